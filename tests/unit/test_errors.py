@@ -15,7 +15,7 @@ LEAVES = [
 
 
 @pytest.mark.parametrize("kind", LEAVES, ids=lambda kind: kind.__name__)
-def test_an_error_survives_the_wire(kind: type[WireError]) -> None:
+def test_error_round_trips_through_status(kind: type[WireError]) -> None:
     error = kind()
     back = from_wire(status_of(error), error.message)
     assert type(back) is kind
@@ -27,7 +27,7 @@ def test_no_two_errors_have_the_same_status() -> None:
     assert len(statuses) == len(set(statuses))
 
 
-def test_an_unknown_status_is_kept_as_it_came() -> None:
+def test_unknown_status_is_preserved() -> None:
     error = from_wire(8, "grpc: received message larger than max (9 vs. 8)")
     assert isinstance(error, StatusError)
     assert (status_of(error), error.message) == (Code.RESOURCE_EXHAUSTED, str(error))

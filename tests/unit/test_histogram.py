@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvorum.histogram import SECONDS, SHORT_SECONDS, Histogram, doubling
 
 
-def test_a_bound_belongs_to_its_bucket() -> None:
+def test_bound_belongs_to_its_bucket() -> None:
     histogram = Histogram((1.0, 2.0, 4.0))
     for value in (0.5, 1.0, 1.5, 2.0, 4.0, 4.5, 100.0):
         histogram.observe(value)
@@ -14,7 +14,7 @@ def test_a_bound_belongs_to_its_bucket() -> None:
     assert histogram.sum == 113.5
 
 
-def test_the_bounds_are_those_of_etcd() -> None:
+def test_bounds_match_etcd() -> None:
     assert doubling(0.5, 3) == (0.5, 1.0, 2.0)
     assert SECONDS[0] == 0.001
     assert SECONDS[-1] == 8.192

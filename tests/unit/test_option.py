@@ -26,24 +26,24 @@ class Whole(Pauses, whole=True):
     pass
 
 
-def test_values_that_stand_for_others_are_replaced() -> None:
+def test_placeholder_values_are_resolved() -> None:
     assert Whole() == Whole(pause_s=2.0, retry_ms=5, looks=1)
     assert Whole(pause_s=1.0, retry_ms=1) == Whole(pause_s=1.0, retry_ms=3)
 
 
-def test_an_option_is_not_changed_afterwards() -> None:
+def test_options_are_frozen() -> None:
     whole: Any = Whole()
     with pytest.raises(FrozenInstanceError):
         whole.looks = 1
 
 
-def test_a_value_below_the_least_is_refused_by_the_name_of_its_flag() -> None:
+def test_value_below_minimum_is_rejected_by_flag_name() -> None:
     check_bounds(Whole())
     with pytest.raises(ConfigError, match=r"^--max-looks must be at least 1$"):
         check_bounds(Whole(looks=0))
 
 
-def test_a_flag_is_named_as_its_field_without_the_unit() -> None:
+def test_flag_is_named_as_its_field_without_the_unit() -> None:
     names = [flag_name(one.name, one.metadata[OPTION]) for one in fields(Whole)]
     assert names == ["pause", "retry", "max-looks"]
 

@@ -32,5 +32,5 @@ assert len(done) == 4 and gc.isenabled()
 """
 
 
-def test_a_garbage_collection_during_a_sample_does_not_deadlock() -> None:
+def test_garbage_collection_during_a_sample_does_not_deadlock() -> None:
     subprocess.run([sys.executable, "-c", PROGRAM], check=True, timeout=60)

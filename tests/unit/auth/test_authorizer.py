@@ -139,7 +139,7 @@ HOLES: tuple[Any, ...] = (
 
 
 @pytest.mark.parametrize("newer", [True, False])
-def test_a_user_may_do_what_his_roles_permit_together(store: AuthStore, newer: bool) -> None:
+def test_user_has_the_union_of_its_roles_permissions(store: AuthStore, newer: bool) -> None:
     guard, ann = guard_of(store, newer=newer), AuthInfo(b"ann", store.revision)
     assert [one for one in PERMITTED if outcome(guard, ann, one) is not None] == []
     assert [one for one in DENIED if outcome(guard, ann, one) is not PermissionDeniedError] == []
@@ -172,7 +172,7 @@ def test_permission_of_unknown_type_grants_nothing(kind: int) -> None:
     assert not rights.writes.covers(b"a")
 
 
-def test_root_may_do_everything_and_everybody_while_it_is_disabled(store: AuthStore) -> None:
+def test_root_is_allowed_everything_and_so_is_anyone_without_auth(store: AuthStore) -> None:
     guard, root = guard_of(store), AuthInfo(b"root", store.revision)
     everything = (*PERMITTED, *DENIED, *HOLES)
     assert {outcome(guard, root, request) for request in everything} == {None}
@@ -180,7 +180,7 @@ def test_root_may_do_everything_and_everybody_while_it_is_disabled(store: AuthSt
     assert {outcome(guard, ANONYMOUS, request) for request in everything} == {None}
 
 
-def test_who_is_not_known_now_is_refused(store: AuthStore) -> None:
+def test_unknown_user_is_rejected(store: AuthStore) -> None:
     guard, request = guard_of(store), PutRequest(key=b"a")
     assert outcome(guard, ANONYMOUS, request) is UserEmptyError
     assert outcome(guard, ANONYMOUS, AuthDisableRequest()) is UserEmptyError
@@ -191,7 +191,7 @@ def test_who_is_not_known_now_is_refused(store: AuthStore) -> None:
     assert outcome(guard_of(store, newer=False), ann, request) is StatusError
 
 
-def test_a_right_that_is_taken_away_is_gone_with_the_next_request(store: AuthStore) -> None:
+def test_revoked_permission_applies_to_the_next_request(store: AuthStore) -> None:
     guard = guard_of(store)
     guard.check_read(AuthInfo(b"ann", store.revision), b"d")
     store.role_delete(requests.AuthRoleDeleteRequest(role=b"reads on"))
@@ -204,7 +204,7 @@ def test_a_right_that_is_taken_away_is_gone_with_the_next_request(store: AuthSto
     key=st.sampled_from(KEYS),
     range_end=st.sampled_from(ENDS),
 )
-def test_a_range_is_permitted_when_each_of_its_keys_is(
+def test_range_is_permitted_if_all_its_keys_are(
     granted: list[tuple[bytes, bytes]], key: bytes, range_end: bytes
 ) -> None:
     def covers(key: bytes, end: bytes, probe: bytes) -> bool:
@@ -232,7 +232,7 @@ def test_a_range_is_permitted_when_each_of_its_keys_is(
         ((b"c", b"a"), (b"c", b""), False),
     ],
 )
-def test_what_makes_no_sense_is_permitted_as_in_stock(
+def test_degenerate_range_is_permitted_as_in_stock(
     granted: tuple[bytes, bytes], asked: tuple[bytes, bytes], is_permitted: bool
 ) -> None:
     key, end = granted

@@ -55,7 +55,7 @@ def options_of(method: str, folder: Path) -> str:
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_token_tells_who_asks_until_it_runs_out(method: str, folder: Path) -> None:
+def test_jwt_identifies_user_until_expiry(method: str, folder: Path) -> None:
     clock = Clock()
     tokens = load_jwt_tokens(f"{options_of(method, folder)},ttl=10s", clock)
     token = tokens.make(b"ann", 7)
@@ -70,7 +70,7 @@ def test_a_token_tells_who_asks_until_it_runs_out(method: str, folder: Path) -> 
     assert tokens.info(token) is None
 
 
-def test_what_the_key_has_not_signed_or_says_too_little_is_refused(folder: Path) -> None:
+def test_jwt_with_bad_signature_or_missing_claims_is_rejected(folder: Path) -> None:
     clock, key = Clock(), KEYS["RSA"]
     tokens = load_jwt_tokens(options_of("RS256", folder), clock)
     good = {"username": "ann", "revision": 7}
@@ -87,7 +87,7 @@ def test_what_the_key_has_not_signed_or_says_too_little_is_refused(folder: Path)
     assert tokens.info(jwt.encode(good, None, "none").encode()) is None
 
 
-def test_a_member_with_the_public_key_alone_checks_and_does_not_sign(folder: Path) -> None:
+def test_jwt_public_key_verifies_but_cannot_sign(folder: Path) -> None:
     signing = load_jwt_tokens(options_of("ES256", folder), Clock())
     checking = load_jwt_tokens(f"sign-method=ES256,pub-key={folder}/secp256r1.pub", Clock())
     assert checking.info(signing.make(b"ann", 7)) == AuthInfo(b"ann", 7)
@@ -117,7 +117,7 @@ REFUSED: dict[str, Callable[[Path], str]] = {
 
 
 @pytest.mark.parametrize("reason", REFUSED)
-def test_keys_and_options_that_do_not_fit_are_told(reason: str, folder: Path) -> None:
+def test_jwt_invalid_keys_and_options_are_reported(reason: str, folder: Path) -> None:
     other = rsa.generate_private_key(65537, 2048).public_key()
     public = other.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     (folder / "other.pub").write_bytes(public)

@@ -4,7 +4,7 @@ from kvorum.auth import passwords
 from kvorum.auth.passwords import PasswordCache, hash_password, is_password
 
 
-def test_a_hash_matches_its_password_alone() -> None:
+def test_hash_matches_only_its_password() -> None:
     hashed = hash_password(b"secret", 4)
     assert is_password(b"secret", hashed)
     assert not is_password(b"Secret", hashed)
@@ -12,7 +12,7 @@ def test_a_hash_matches_its_password_alone() -> None:
     assert not is_password(b"x" * 100, hashed)
 
 
-def test_a_password_found_right_is_known_for_its_hash_alone(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_verified_password_is_cached_per_hash(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     known = PasswordCache()
     known.add(b"secret", b"hash")
     assert known.has(b"secret", b"hash")

@@ -13,7 +13,7 @@ class Clock:
         return self.now_s
 
 
-def test_a_token_is_good_as_long_as_it_is_used() -> None:
+def test_token_use_extends_its_ttl() -> None:
     clock = Clock()
     tokens = SimpleTokens(TTL_S, clock)
     used, idle = new_token_secret(), new_token_secret()
@@ -28,7 +28,7 @@ def test_a_token_is_good_as_long_as_it_is_used() -> None:
     assert len(tokens) == 0
 
 
-def test_what_is_no_token_is_nobodys() -> None:
+def test_malformed_token_has_no_user() -> None:
     """A member that signs its tokens puts a login without letters into the log."""
     tokens = SimpleTokens(TTL_S, Clock())
     tokens.add(b"", b"root")
@@ -37,7 +37,7 @@ def test_what_is_no_token_is_nobodys() -> None:
         assert tokens.user(token) is None
 
 
-def test_a_user_and_everybody_can_be_logged_out() -> None:
+def test_tokens_are_invalidated_per_user_or_all_at_once() -> None:
     tokens = SimpleTokens(TTL_S, Clock())
     ann, bob = new_token_secret(), new_token_secret()
     tokens.add(ann, b"ann")
@@ -48,7 +48,7 @@ def test_a_user_and_everybody_can_be_logged_out() -> None:
     assert tokens.user(bob) is None
 
 
-def test_tokens_are_bounded_and_the_one_unused_for_longest_goes(monkeypatch) -> None:  # type: ignore[no-untyped-def]
+def test_token_limit_evicts_least_recently_used(monkeypatch) -> None:  # type: ignore[no-untyped-def]
     monkeypatch.setattr(simple_token, "TOKENS_MAX", 3)
     tokens = SimpleTokens(TTL_S, Clock())
     letters = [new_token_secret() for _ in range(4)]
@@ -59,7 +59,7 @@ def test_tokens_are_bounded_and_the_one_unused_for_longest_goes(monkeypatch) -> 
     assert [tokens.user(one) for one in letters] == [b"ann", None, b"ann", b"ann"]
 
 
-def test_a_token_tells_the_entry_that_brought_it() -> None:
+def test_token_contains_its_entry_index() -> None:
     assert index_of(new_token_secret() + b".123") == 123
     for token in (
         b"",

@@ -62,7 +62,7 @@ def rows(backend: Backend) -> list[Any]:
     return [backend.range(bucket, b"", None) for bucket in (AUTH, AUTH_USERS, AUTH_ROLES)]
 
 
-def test_changes_are_counted_and_the_count_outlives_a_restart(
+def test_auth_revision_counts_changes_and_survives_restart(
     store: AuthStore, backend: Backend
 ) -> None:
     assert store.revision == 5
@@ -117,7 +117,7 @@ REFUSED: dict[str, tuple[Callable[[AuthStore], Callable[[Any], None]], Any, type
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_what_is_refused_changes_nothing(name: str, store: AuthStore, backend: Backend) -> None:
+def test_rejected_change_has_no_effect(name: str, store: AuthStore, backend: Backend) -> None:
     method, request, error = REFUSED[name]
     before = rows(backend)
     with pytest.raises(error):
@@ -133,7 +133,7 @@ def test_names_may_be_any_bytes(store: AuthStore) -> None:
     assert store.user(UMLAUT).roles == [UMLAUT]
 
 
-def test_a_password_that_an_old_member_has_logged_is_kept_as_its_hash(store: AuthStore) -> None:
+def test_plain_password_from_old_member_is_stored_hashed(store: AuthStore) -> None:
     store.user_add(requests.AuthUserAddRequest(name=b"old", password=b"pass word"))
     kept = store.user(b"old").password
     assert bcrypt.checkpw(b"pass word", kept)
@@ -157,7 +157,7 @@ def test_authentication_needs_a_root_user_with_the_root_role(
     assert AuthStore(backend, has_newer_rules=True).enabled
 
 
-def test_nobody_locks_everybody_out(store: AuthStore) -> None:
+def test_root_user_and_role_cannot_be_removed_while_auth_is_enabled(store: AuthStore) -> None:
     enable(store)
     refused: tuple[tuple[Any, Any], ...] = (
         (store.user_delete, requests.AuthUserDeleteRequest(name=b"root")),
@@ -171,7 +171,7 @@ def test_nobody_locks_everybody_out(store: AuthStore) -> None:
     store.user_delete(requests.AuthUserDeleteRequest(name=b"root"))
 
 
-def test_disabling_logs_everybody_out_and_counts_as_a_change(backend: Backend) -> None:
+def test_auth_disable_invalidates_tokens_and_bumps_revision(backend: Backend) -> None:
     logged_out: list[bytes | None] = []
     store = AuthStore(backend, has_newer_rules=True, logged_out=logged_out.append)
     enable(store)
@@ -182,7 +182,7 @@ def test_disabling_logs_everybody_out_and_counts_as_a_change(backend: Backend) -
     assert not AuthStore(backend, has_newer_rules=True).enabled
 
 
-def test_a_new_password_ends_the_tokens_of_the_old_one(backend: Backend) -> None:
+def test_password_change_invalidates_tokens(backend: Backend) -> None:
     logged_out: list[bytes | None] = []
     store = AuthStore(backend, has_newer_rules=True, logged_out=logged_out.append)
     store.user_add(requests.AuthUserAddRequest(name=b"ann", hashedPassword=b"YWJj"))
@@ -193,7 +193,7 @@ def test_a_new_password_ends_the_tokens_of_the_old_one(backend: Backend) -> None
     assert logged_out == [b"ann", b"ann"]
 
 
-def test_tokens_from_before_a_new_password_are_known_by_their_revision(store: AuthStore) -> None:
+def test_token_before_password_change_is_detected_by_revision(store: AuthStore) -> None:
     before = store.revision
     store.user_change_password(
         requests.AuthUserChangePasswordRequest(name=b"ann", hashedPassword=b"ZGVm")
@@ -203,9 +203,7 @@ def test_tokens_from_before_a_new_password_are_known_by_their_revision(store: Au
     assert not store.is_logged_out(b"ann", store.revision)
 
 
-def test_with_the_users_of_a_leaders_snapshot_everybody_logs_in_again(
-    backend: Backend, tmp_path: Path
-) -> None:
+def test_snapshot_restore_invalidates_all_tokens(backend: Backend, tmp_path: Path) -> None:
     """One of them may have another password by now, and the member was told of no change."""
     logged_out: list[bytes | None] = []
     store = AuthStore(backend, has_newer_rules=True, logged_out=logged_out.append)
@@ -227,7 +225,7 @@ def enable(store: AuthStore) -> None:
     store.enable(None)
 
 
-def test_a_damaged_row_is_told(store: AuthStore, backend: Backend) -> None:
+def test_corrupt_row_is_reported(store: AuthStore, backend: Backend) -> None:
     backend.put(AUTH_USERS, b"ann", User(name=b"ann").SerializeToString()[:-1])
     with pytest.raises(CorruptionError, match="is not a valid User"):
         store.user(b"ann")

@@ -70,7 +70,7 @@ async def test_watches_lose_and_repeat_nothing_while_connections_break(member: S
         assert seen == [written] * 3
 
 
-async def test_a_watch_that_was_compacted_away_while_the_network_was_down_says_so(
+async def test_watch_compacted_during_outage_raises(
     member: Server,
 ) -> None:
     async with (
@@ -93,7 +93,7 @@ async def test_a_watch_that_was_compacted_away_while_the_network_was_down_says_s
         assert watcher.compact_revision == revision
 
 
-async def test_a_lock_by_transaction_has_one_owner(member: Server) -> None:
+async def test_txn_lock_has_one_owner(member: Server) -> None:
     async with Client([member.target]) as client:
 
         async def take(owner: bytes) -> bool:
@@ -110,9 +110,7 @@ async def test_a_lock_by_transaction_has_one_owner(member: Server) -> None:
         assert taken.count(True) == 1
 
 
-async def test_a_lease_is_kept_alive_beyond_its_time_and_then_ends_with_its_keys(
-    member: Server, clock: Clock
-) -> None:
+async def test_lease_is_renewed_and_revoke_deletes_its_keys(member: Server, clock: Clock) -> None:
     async with Client([member.target]) as client:
         lease = await client.leases.grant(3000)
         await client.kv.put(b"leased", b"v", lease=lease.ID)
@@ -129,7 +127,7 @@ async def test_a_lease_is_kept_alive_beyond_its_time_and_then_ends_with_its_keys
             await client.leases.revoke(lease.ID)
 
 
-async def test_members_and_status_are_told(member: Server) -> None:
+async def test_member_list_and_status_are_returned(member: Server) -> None:
     async with Client([member.target]) as client:
         members = (await client.cluster.member_list()).members
         assert [one.name for one in members] == ["m1"]

@@ -56,7 +56,7 @@ class LeasingMember(FakeMember):
         return [moment for asked, moment in self.asked if asked == lease_id]
 
 
-async def test_a_lease_is_asked_for_again_when_a_third_of_its_time_is_over(clock: Clock) -> None:
+async def test_keep_alive_renews_after_a_third_of_ttl(clock: Clock) -> None:
     member = LeasingMember(l1=3000)
     async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
@@ -69,7 +69,7 @@ async def test_a_lease_is_asked_for_again_when_a_third_of_its_time_is_over(clock
         await anext(kept)
 
 
-async def test_the_leases_of_a_client_share_one_stream() -> None:
+async def test_keep_alives_share_one_stream() -> None:
     member = LeasingMember(l1=60, l2=60, l3=60)
     async with serving(member), Client([member.endpoint]) as client:
         kept = [client.leases.keep_alive(number) for number in (1, 2, 3)]
@@ -78,7 +78,7 @@ async def test_the_leases_of_a_client_share_one_stream() -> None:
         assert member.calls == [LEASE_KEEP_ALIVE.path]
 
 
-async def test_a_lease_that_the_member_does_not_know_ends() -> None:
+async def test_keep_alive_of_unknown_lease_ends() -> None:
     member = LeasingMember(l2=60)
     async with serving(member), Client([member.endpoint]) as client:
         lost, kept = client.leases.keep_alive(1), client.leases.keep_alive(2)
@@ -88,7 +88,7 @@ async def test_a_lease_that_the_member_does_not_know_ends() -> None:
         assert (await anext(kept)).ID == 2
 
 
-async def test_a_lease_without_answers_ends_when_its_time_is_over(clock: Clock) -> None:
+async def test_keep_alive_without_responses_ends_at_ttl(clock: Clock) -> None:
     member = LeasingMember(l1=3000)
     async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
@@ -102,7 +102,7 @@ async def test_a_lease_without_answers_ends_when_its_time_is_over(clock: Clock) 
         assert isinstance(await ended, LeaseNotFoundError)
 
 
-async def test_responses_of_a_slow_only_member_count_after_a_new_stream(clock: Clock) -> None:
+async def test_late_responses_of_only_member_count_after_new_stream(clock: Clock) -> None:
     member = LeasingMember(l7=3000)
 
     async def answer_on_the_previous_stream(
@@ -125,13 +125,13 @@ async def test_responses_of_a_slow_only_member_count_after_a_new_stream(clock: C
             assert (await anext(keep_alive)).TTL == 3000
 
 
-async def test_without_any_member_the_first_answer_is_not_waited_for_long() -> None:
+async def test_keep_alive_without_member_times_out() -> None:
     async with Client(["127.0.0.1:1"], options=QUICK) as client:
         with pytest.raises(LeaseNotFoundError):
             await anext(client.leases.keep_alive(1))
 
 
-async def test_a_broken_stream_is_opened_again_and_every_lease_asked_for() -> None:
+async def test_broken_stream_is_reopened_and_all_leases_renewed() -> None:
     member = LeasingMember(l1=60, l2=60)
     async with (
         serving(member),
@@ -147,7 +147,7 @@ async def test_a_broken_stream_is_opened_again_and_every_lease_asked_for() -> No
         assert len(member.calls) == 2
 
 
-async def test_a_lease_that_is_no_longer_kept_is_not_asked_for(clock: Clock) -> None:
+async def test_cancelled_keep_alive_stops_renewing(clock: Clock) -> None:
     member = LeasingMember(l1=3000, l2=3000)
     async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
         async with client.leases.keep_alive(1) as one:
@@ -162,7 +162,7 @@ async def test_a_lease_that_is_no_longer_kept_is_not_asked_for(clock: Clock) -> 
         assert len(member.times(1)) == asked_count
 
 
-async def test_answers_that_nobody_reads_do_not_pile_up() -> None:
+async def test_unread_responses_are_bounded() -> None:
     member = LeasingMember(l1=60)
     async with serving(member), Client([member.endpoint]) as client:
         kept = client.leases.keep_alive(1)
@@ -174,7 +174,7 @@ async def test_answers_that_nobody_reads_do_not_pile_up() -> None:
             await anext(kept)
 
 
-async def test_once_is_once() -> None:
+async def test_keep_alive_once_sends_one_request() -> None:
     member = LeasingMember(l1=60)
     async with serving(member), Client([member.endpoint]) as client:
         assert (await client.leases.keep_alive_once(1)).TTL == 60
@@ -183,7 +183,7 @@ async def test_once_is_once() -> None:
         assert [lease_id for lease_id, _ in member.asked] == [1, 2]
 
 
-async def test_once_waits_no_longer_than_it_may() -> None:
+async def test_keep_alive_once_times_out() -> None:
     member = LeasingMember(l1=60)
     member.silent = True
     async with serving(member), Client([member.endpoint], options=QUICK) as client:
@@ -191,7 +191,7 @@ async def test_once_waits_no_longer_than_it_may() -> None:
             await client.leases.keep_alive_once(1, timeout_s=0.1)
 
 
-async def test_once_asks_another_member_when_one_does_not_answer(clock: Clock) -> None:
+async def test_keep_alive_once_fails_over_from_silent_member(clock: Clock) -> None:
     silent, member = LeasingMember(l1=60), LeasingMember(l1=60)
     silent.silent = True
     options = ClientOptions(read_attempt_s=100)
@@ -208,7 +208,9 @@ async def test_once_asks_another_member_when_one_does_not_answer(clock: Clock) -
 
 
 @pytest.mark.parametrize("timeout_s", [None, 20.0])
-async def test_once_believes_a_member_that_has_no_leader(timeout_s: float | None) -> None:
+async def test_keep_alive_once_raises_no_leader_unless_another_member_has_one(
+    timeout_s: float | None,
+) -> None:
     """Also without a deadline; but there may be another one that has."""
     member = LeasingMember(l1=60)
     refused = 0
@@ -232,7 +234,7 @@ async def test_once_believes_a_member_that_has_no_leader(timeout_s: float | None
             assert (await client.leases.keep_alive_once(1, timeout_s=timeout_s)).TTL == 60
 
 
-async def test_a_member_without_leases_ends_them() -> None:
+async def test_unimplemented_lease_service_ends_keep_alives() -> None:
     member = FakeMember()
     async with serving(member), Client([member.endpoint]) as client:
         with pytest.raises(StatusError) as caught:
@@ -240,7 +242,7 @@ async def test_a_member_without_leases_ends_them() -> None:
         assert caught.value.status is Code.UNIMPLEMENTED
 
 
-async def test_a_granted_lease_waits_its_whole_ttl_for_the_first_response() -> None:
+async def test_granted_lease_waits_its_whole_ttl_for_the_first_response() -> None:
     member = LeasingMember()
     member.silent = True
     async with serving(member), Client([member.endpoint], options=QUICK) as client:
@@ -253,7 +255,7 @@ async def test_a_granted_lease_waits_its_whole_ttl_for_the_first_response() -> N
         await over
 
 
-async def test_a_blocked_loop_does_not_use_up_the_wait_for_the_first_response(
+async def test_blocked_loop_does_not_expire_first_response_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     member = LeasingMember(l1=60)
@@ -263,7 +265,7 @@ async def test_a_blocked_loop_does_not_use_up_the_wait_for_the_first_response(
         assert (await anext(kept)).TTL == 60
 
 
-async def test_the_end_of_a_lease_counts_from_the_request() -> None:
+async def test_lease_expiry_counts_from_request_time() -> None:
     member = LeasingMember(l1=60)
     async with serving(member), Client([member.endpoint]) as client:
         kept = client.leases.keep_alive(1)
@@ -271,7 +273,7 @@ async def test_the_end_of_a_lease_counts_from_the_request() -> None:
         assert kept.ends_s <= member.times(1)[0] + 60
 
 
-async def test_cancelling_a_lease_during_a_round_of_renewals_leaves_the_others_alive() -> None:
+async def test_cancel_during_renewal_round_spares_other_leases() -> None:
     member = LeasingMember(**{f"l{number}": 60 for number in range(1, 21)})
     async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
         kept = [client.leases.keep_alive(number) for number in range(1, 21)]
@@ -284,7 +286,7 @@ async def test_cancelling_a_lease_during_a_round_of_renewals_leaves_the_others_a
 
 @pytest.mark.parametrize("method", ["send", "receive"])
 @pytest.mark.parametrize("owner", ["lease", "watch"])
-async def test_a_background_task_that_dies_fails_its_owners(
+async def test_crashed_background_task_fails_its_owners(
     owner: str, method: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def crash(*_: object) -> None:
@@ -306,7 +308,7 @@ async def never_answer(requests: AsyncIterator[Any], context: object) -> AsyncIt
     yield None
 
 
-async def test_the_work_of_a_renewal_does_not_grow_with_the_number_of_leases() -> None:
+async def test_renewal_work_is_independent_of_lease_count() -> None:
     async def count_lines(lease_id: int) -> int:
         lines = 0
 

@@ -43,7 +43,7 @@ async def take_all(client: Client, **limits: Any) -> list[SnapshotPart]:
     return [part async for part in client.maintenance.snapshot(**limits)]
 
 
-async def test_the_pieces_come_in_order_with_what_remains() -> None:
+async def test_snapshot_chunks_arrive_in_order_with_remaining_bytes() -> None:
     async with serving(member_with(PIECES)) as member, Client([member.endpoint]) as client:
         parts = await take_all(client)
         assert [(part.remaining_bytes, part.blob) for part in parts] == PIECES
@@ -53,7 +53,7 @@ async def test_the_pieces_come_in_order_with_what_remains() -> None:
 @pytest.mark.parametrize(
     "pieces", [[*PIECES[:1], *PIECES[2:]], [PIECES[1], PIECES[0]], [*PIECES[:2], (2, b"ij")]]
 )
-async def test_pieces_that_do_not_follow_each_other_are_refused(
+async def test_snapshot_with_missing_chunks_is_rejected(
     pieces: list[tuple[int, bytes]],
 ) -> None:
     async with serving(member_with(pieces)) as member, Client([member.endpoint]) as client:
@@ -61,13 +61,13 @@ async def test_pieces_that_do_not_follow_each_other_are_refused(
             await take_all(client)
 
 
-async def test_a_member_that_stops_too_early_is_an_error() -> None:
+async def test_snapshot_ending_early_raises() -> None:
     async with serving(member_with(PIECES[:2])) as member, Client([member.endpoint]) as client:
         with pytest.raises(ConnectionLostError, match="2 bytes too early"):
             await take_all(client)
 
 
-async def test_time_that_is_over_is_a_deadline_error() -> None:
+async def test_snapshot_timeout_is_a_deadline_error() -> None:
     """Promise U11 (docs/facts/promises.md, "Upgrading"): not an error of the transport."""
     hanging = member_with(PIECES[:2], hang=True)
     async with serving(hanging) as member, Client([member.endpoint]) as client:
@@ -75,7 +75,7 @@ async def test_time_that_is_over_is_a_deadline_error() -> None:
             await take_all(client, timeout_s=0.3)
 
 
-async def test_a_member_that_cannot_be_reached_is_a_deadline_error() -> None:
+async def test_snapshot_from_unreachable_member_is_a_deadline_error() -> None:
     """Without a limit of its own the call has that of every request, for connecting."""
     async with Client(["127.0.0.1:1"], options=ClientOptions(timeout_s=0.3)) as client:
         for limits in ({}, {"timeout_s": 0.3}):
@@ -83,7 +83,7 @@ async def test_a_member_that_cannot_be_reached_is_a_deadline_error() -> None:
                 await take_all(client, **limits)
 
 
-async def test_a_refusal_is_the_members_own() -> None:
+async def test_snapshot_raises_members_error() -> None:
     async with serving(member_with([])) as member, Client([member.endpoint]) as client:
 
         async def refuse(_: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
@@ -95,7 +95,7 @@ async def test_a_refusal_is_the_members_own() -> None:
             await take_all(client)
 
 
-async def test_the_next_endpoint_is_asked_while_nothing_has_come() -> None:
+async def test_snapshot_fails_over_before_first_chunk() -> None:
     async with (
         serving(member_with([])) as bad,
         serving(member_with(PIECES)) as good,
@@ -111,7 +111,7 @@ async def test_the_next_endpoint_is_asked_while_nothing_has_come() -> None:
         assert bad.calls == [SNAPSHOT.path]
 
 
-async def test_a_token_that_is_old_is_renewed() -> None:
+async def test_snapshot_refreshes_expired_token() -> None:
     member = member_with(PIECES)
     well = member.streams[SNAPSHOT.path]
 
@@ -132,7 +132,7 @@ async def test_a_token_that_is_old_is_renewed() -> None:
     assert len(set(tokens)) == 2
 
 
-async def test_an_iterator_that_is_closed_ends_the_call() -> None:
+async def test_closing_snapshot_iterator_cancels_call() -> None:
     ended = asyncio.Event()
     member = FakeMember()
 

@@ -33,12 +33,12 @@ def test_each_comparison_sets_its_target_and_its_field(relation: Relation) -> No
         assert made == Compare(result=result, target=target, key=b"k", **value)
 
 
-def test_a_comparison_with_zero_is_sent_and_not_left_out() -> None:
+def test_comparison_with_zero_is_serialized() -> None:
     assert compare_version(b"k", "=", 0).HasField("version")
     assert compare_value(b"k", "=", b"").HasField("value")
 
 
-async def test_a_transaction_is_sent_as_it_was_built() -> None:
+async def test_txn_builder_produces_expected_request() -> None:
     seen: list[TxnRequest] = []
 
     async def txn(request: TxnRequest, context: object) -> TxnResponse:

@@ -171,7 +171,9 @@ async def test_watch_moves_to_a_member_with_a_leader() -> None:
         ({"cluster_id": 2}, True),
     ],
 )
-async def test_restore_is_told_from_lag(changes: dict[str, int], is_restored: bool) -> None:
+async def test_restore_is_distinguished_from_lag(
+    changes: dict[str, int], is_restored: bool
+) -> None:
     member = HistoryMember()
     async with (
         serving(member),

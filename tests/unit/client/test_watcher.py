@@ -25,7 +25,7 @@ from tests.unit.client.watch_member import WatchedMember, revisions
 from tests.waiting import async_wait_until
 
 
-async def test_many_watches_share_one_stream_and_get_their_own_events() -> None:
+async def test_watches_share_one_stream_and_get_own_events() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watchers = [client.watch(b"k%d" % i) for i in range(20)]
@@ -39,7 +39,7 @@ async def test_many_watches_share_one_stream_and_get_their_own_events() -> None:
         assert [created.key for created in member.created] == [b"k%d" % i for i in range(20)]
 
 
-async def test_a_broken_watch_goes_on_at_the_revision_after_the_last_event() -> None:
+async def test_watch_resumes_after_last_event() -> None:
     member = WatchedMember()
     async with (
         serving(member),
@@ -55,7 +55,7 @@ async def test_a_broken_watch_goes_on_at_the_revision_after_the_last_event() -> 
         assert [created.start_revision for created in member.created] == [5, 10]
 
 
-async def test_a_watch_from_now_on_that_breaks_goes_on_where_it_began() -> None:
+async def test_watch_from_now_resumes_at_creation_revision() -> None:
     member = WatchedMember()
     member.revision = 41
     async with (
@@ -69,7 +69,7 @@ async def test_a_watch_from_now_on_that_breaks_goes_on_where_it_began() -> None:
         assert [created.start_revision for created in member.created] == [0, 42]
 
 
-async def test_a_broken_watch_goes_on_at_another_endpoint() -> None:
+async def test_watch_resumes_on_another_endpoint() -> None:
     one, other = WatchedMember(), WatchedMember()
     async with (
         serving(one),
@@ -83,7 +83,7 @@ async def test_a_broken_watch_goes_on_at_another_endpoint() -> None:
         assert other.created[0].start_revision == 3
 
 
-async def test_progress_of_one_watch_moves_the_place_where_it_would_go_on() -> None:
+async def test_watch_progress_advances_resume_revision() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5, progress_notify=True)
@@ -94,7 +94,7 @@ async def test_progress_of_one_watch_moves_the_place_where_it_would_go_on() -> N
         assert (len(response.events), watcher.next_revision) == (0, 71)
 
 
-async def test_progress_for_all_reaches_every_watch_and_moves_none() -> None:
+async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -> None:
     """Members before 3.4.25 and 3.5.8 send it while a watch is still catching up."""
     member = WatchedMember()
     member.revision = 70
@@ -109,7 +109,7 @@ async def test_progress_for_all_reaches_every_watch_and_moves_none() -> None:
             assert watcher.next_revision == 5
 
 
-async def test_events_that_come_twice_are_given_once() -> None:
+async def test_duplicate_events_are_delivered_once() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5)
@@ -120,7 +120,7 @@ async def test_events_that_come_twice_are_given_once() -> None:
         assert revisions(await anext(watcher)) == [7]
 
 
-async def test_fragments_come_as_one_response() -> None:
+async def test_fragments_are_merged() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=1, fragment=True)
@@ -133,7 +133,7 @@ async def test_fragments_come_as_one_response() -> None:
         assert not response.fragment
 
 
-async def test_fragments_that_a_break_cut_short_are_asked_for_again() -> None:
+async def test_interrupted_fragments_are_requested_again() -> None:
     member = WatchedMember()
     async with (
         serving(member),
@@ -176,7 +176,7 @@ async def test_fragments_that_a_break_cut_short_are_asked_for_again() -> None:
     ],
 )
 @pytest.mark.parametrize("at_once", [True, False])
-async def test_what_the_member_says_at_the_end_of_a_watch_is_raised(
+async def test_cancel_reason_is_raised(
     response: WatchResponse, error: type[Exception], text: str, at_once: bool
 ) -> None:
     member = WatchedMember()
@@ -201,7 +201,7 @@ async def test_what_the_member_says_at_the_end_of_a_watch_is_raised(
             await anext(watcher)
 
 
-async def test_what_came_before_the_end_is_read_before_the_error() -> None:
+async def test_buffered_events_precede_the_error() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5)
@@ -215,7 +215,7 @@ async def test_what_came_before_the_end_is_read_before_the_error() -> None:
             await anext(watcher)
 
 
-async def test_the_end_of_one_watch_leaves_the_others() -> None:
+async def test_cancelled_watch_spares_others() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         one, other = client.watch(b"k", start_revision=5), client.watch(b"k", start_revision=5)
@@ -229,7 +229,7 @@ async def test_the_end_of_one_watch_leaves_the_others() -> None:
         assert revisions(await anext(other)) == [6]
 
 
-async def test_a_slow_reader_holds_up_to_its_limit_and_loses_nothing() -> None:
+async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
     member = WatchedMember()
     limits = WatchLimits(responses_max=3)
     async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
@@ -250,7 +250,7 @@ async def test_a_slow_reader_holds_up_to_its_limit_and_loses_nothing() -> None:
         assert revisions(await anext(slow)) == [4, 5]
 
 
-async def test_a_slow_reader_is_bounded_in_bytes_too() -> None:
+async def test_slow_consumer_is_bounded_in_bytes() -> None:
     member = WatchedMember()
     limits = WatchLimits(events_size_bytes_max=1000)
     async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
@@ -262,7 +262,7 @@ async def test_a_slow_reader_is_bounded_in_bytes_too() -> None:
         assert watcher.backlog[0] == 2
 
 
-async def test_a_cancelled_watch_is_cancelled_at_the_member_and_ends() -> None:
+async def test_cancel_reaches_member_and_ends_watch() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         async with client.watch(b"k", start_revision=5) as watcher:
@@ -274,7 +274,7 @@ async def test_a_cancelled_watch_is_cancelled_at_the_member_and_ends() -> None:
         await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
 
 
-async def test_a_watch_cancelled_before_it_began_is_not_left_at_the_member() -> None:
+async def test_watch_cancelled_before_creation_is_cancelled_on_member() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         client.watch(b"k").cancel()
@@ -286,7 +286,7 @@ async def test_a_watch_cancelled_before_it_began_is_not_left_at_the_member() -> 
         assert member.open_count == 1
 
 
-async def test_a_watch_can_begin_after_all_others_have_ended() -> None:
+async def test_watch_starts_after_all_others_ended() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         for turn in range(5):
@@ -297,7 +297,7 @@ async def test_a_watch_can_begin_after_all_others_have_ended() -> None:
                 await asyncio.sleep(0)  # meet the stream at different stages of its end
 
 
-async def test_a_leader_can_be_required() -> None:
+async def test_require_leader_raises_no_leader() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         strict = client.watch(b"k", require_leader=True)
@@ -309,7 +309,7 @@ async def test_a_leader_can_be_required() -> None:
         assert [m.get("hasleader") for m in member.metadata] == ["true", "true"]
 
 
-async def test_without_that_a_missing_leader_is_waited_for() -> None:
+async def test_watch_without_require_leader_waits_for_leader() -> None:
     member = WatchedMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=7)
@@ -319,7 +319,7 @@ async def test_without_that_a_missing_leader_is_waited_for() -> None:
         assert member.created[1].start_revision == 7
 
 
-async def test_a_member_that_knows_no_watches_ends_them() -> None:
+async def test_unimplemented_watch_service_ends_watches() -> None:
     member = FakeMember()
     async with serving(member), Client([member.endpoint]) as client:
         with pytest.raises(StatusError) as caught:

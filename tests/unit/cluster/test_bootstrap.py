@@ -15,7 +15,7 @@ _THREE = {
 }
 
 
-def test_the_first_entries_add_the_members_in_order_of_their_ids() -> None:
+def test_bootstrap_entries_add_members_in_id_order() -> None:
     founded = bootstrap(_THREE, "t")
     entries = founded.entries()
     changes = [ConfChange.decode(entry.data or b"") for entry in entries]
@@ -26,12 +26,12 @@ def test_the_first_entries_add_the_members_in_order_of_their_ids() -> None:
     assert {Member.decode(change.context or b"").name for change in changes} == {"a", "b", "c"}
 
 
-def test_all_of_it_is_committed_in_term_1() -> None:
+def test_bootstrap_entries_are_committed_in_term_1() -> None:
     state = bootstrap(_THREE, "t").hard_state()
     assert (state.term, state.vote, state.commit) == (1, 0, 3)
 
 
-def test_the_first_records_are_those_of_stocks_log_to_the_byte() -> None:
+def test_bootstrap_records_match_stock_bytes() -> None:
     """Read from the log of a fresh stock 3.5.1 member named `a`."""
     founded = bootstrap({"a": ["http://127.0.0.1:45981"]}, "etcd-cluster")
     assert founded.entries()[0].encode() == (
@@ -42,7 +42,7 @@ def test_the_first_records_are_those_of_stocks_log_to_the_byte() -> None:
     assert hex_id(founded.cluster_id) == "cdee0af51c34c0c0"
 
 
-def test_a_member_finds_itself_by_name() -> None:
+def test_member_is_found_by_name() -> None:
     founded = bootstrap(_THREE, "t")
     assert founded.member_named("b").peer_urls == ("http://127.0.0.1:2",)
     with pytest.raises(ConfigError) as caught:
@@ -52,7 +52,7 @@ def test_a_member_finds_itself_by_name() -> None:
     )
 
 
-def test_nobody_and_two_of_the_same_are_refused() -> None:
+def test_empty_cluster_and_duplicate_members_are_rejected() -> None:
     with pytest.raises(ConfigError, match="initial cluster unset"):
         bootstrap({}, "t")
     with pytest.raises(ConfigError, match="same peer URLs"):

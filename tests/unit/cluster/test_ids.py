@@ -14,30 +14,30 @@ from kvorum.cluster.ids import (
 )
 
 
-def test_the_default_member_and_cluster_have_stocks_well_known_ids() -> None:
+def test_default_member_and_cluster_have_stocks_well_known_ids() -> None:
     member = bootstrap_member_id(["http://localhost:2380"], "etcd-cluster")
     assert hex_id(member) == "8e9e05c52164694d"
     assert hex_id(cluster_id([member])) == "cdf818194e3a8c32"
 
 
-def test_a_member_on_two_urls_has_the_id_that_stock_3_5_1_logged() -> None:
+def test_member_id_with_two_urls_matches_stock() -> None:
     urls = ["http://127.0.0.1:45972", "http://127.0.0.1:45971"]
     member = bootstrap_member_id(urls, "etcd-cluster")
     assert hex_id(member) == "a05418c58a7bfc4"  # no leading zero
     assert hex_id(cluster_id([member])) == "73727a64d445eabb"
 
 
-def test_the_order_of_urls_and_members_does_not_matter() -> None:
+def test_ids_ignore_order_of_urls_and_members() -> None:
     assert bootstrap_member_id(["b", "a"], "t") == bootstrap_member_id(["a", "b"], "t")
     assert cluster_id([3, 1, 2]) == cluster_id([1, 2, 3])
 
 
-def test_another_token_gives_another_member() -> None:
+def test_member_id_depends_on_token() -> None:
     urls = ["http://localhost:2380"]
     assert bootstrap_member_id(urls, "one") != bootstrap_member_id(urls, "two")
 
 
-def test_a_member_added_later_is_told_apart_by_the_second_it_was_added() -> None:
+def test_added_member_id_depends_on_time() -> None:
     urls = ["http://localhost:2380"]
     assert added_member_id(urls, 1_700_000_000) != added_member_id(urls, 1_700_000_001)
     assert added_member_id(urls, 1) == bootstrap_member_id(urls, "1")
@@ -53,7 +53,7 @@ def test_request_ids_of_a_member_start_with_its_low_bits_and_do_not_repeat(
     assert all(0 < n < 2**64 and n >> 48 == member & 0xFFFF for n in made)
 
 
-def test_zero_is_never_given_out() -> None:
+def test_request_id_is_never_zero() -> None:
     ids = RequestIds(0, 2**48 - 100)
     made = [ids.next() for _ in range(300)]
     assert 0 not in made

@@ -17,24 +17,24 @@ def known(host: str, port: int) -> str:
     return f"{addresses[host]}:{port}"
 
 
-def test_a_name_that_is_not_in_the_cluster_is_refused() -> None:
+def test_unknown_member_name_is_rejected() -> None:
     check_named({"a": (A,)}, "a")
     with pytest.raises(ConfigError, match='couldn\'t find local name "b" in the initial cluster'):
         check_named({"a": (A,)}, "b")
 
 
-def test_a_url_of_two_members_is_refused() -> None:
+def test_duplicate_peer_url_is_rejected() -> None:
     check_distinct({"a": (A,), "b": (B,)})
     with pytest.raises(ConfigError, match=f"initial cluster a={A},b={A} has duplicate url"):
         check_distinct({"a": (A,), "b": (A,)})
 
 
 @pytest.mark.parametrize("advertised", [A, "http://one:2380"])
-def test_urls_match_when_they_stand_for_the_same_address(advertised: str) -> None:
+def test_urls_match_if_they_resolve_to_same_address(advertised: str) -> None:
     check_advertised({"a": (A,)}, "a", (advertised,), known)
 
 
-def test_equal_urls_match_wherever_they_lead() -> None:
+def test_equal_urls_match_without_resolving() -> None:
     """Stock looks the name up even then, and waits for 30 s: a restore is often done elsewhere."""
     check_advertised({"a": ("http://pod:1",)}, "a", ("http://pod:1",), known)
 
@@ -58,7 +58,7 @@ def test_equal_urls_match_wherever_they_lead() -> None:
         ),
     ],
 )
-def test_other_urls_are_refused(advertised: tuple[str, ...], text: str) -> None:
+def test_mismatched_urls_are_rejected(advertised: tuple[str, ...], text: str) -> None:
     with pytest.raises(ConfigError) as refused:
         check_advertised({"a": (A,)}, "a", advertised, known)
     assert str(refused.value) == text

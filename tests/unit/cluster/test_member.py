@@ -10,12 +10,12 @@ from kvorum.errors import DecodeError
 _TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=10)
 
 
-def test_a_record_has_gos_key_order_and_leaves_empty_fields_out() -> None:
+def test_member_json_has_gos_key_order_and_omits_empty_fields() -> None:
     member = Member(id=7, peer_urls=("http://a:1",))
     assert member.encode() == b'{"id":7,"peerURLs":["http://a:1"]}'
 
 
-def test_a_full_record_is_stocks() -> None:
+def test_member_json_matches_stock() -> None:
     member = Member(
         id=2**64 - 1,
         peer_urls=("http://a:1",),
@@ -29,11 +29,11 @@ def test_a_full_record_is_stocks() -> None:
     )
 
 
-def test_unknown_keys_and_nulls_of_other_versions_are_left_alone() -> None:
+def test_member_json_ignores_unknown_keys_and_nulls() -> None:
     assert Member.decode(b'{"id":1,"peerURLs":null,"future":{}}') == Member(id=1)
 
 
-def test_a_member_is_started_once_it_has_a_name() -> None:
+def test_member_is_started_once_it_has_a_name() -> None:
     assert not Member(id=1).is_started
     assert Member(id=1, name="a").is_started
 
@@ -44,7 +44,9 @@ def test_a_member_is_started_once_it_has_a_name() -> None:
     name=_TEXT,
     is_learner=st.booleans(),
 )
-def test_a_record_reads_back(member_id: int, urls: list[str], name: str, is_learner: bool) -> None:
+def test_member_json_round_trips(
+    member_id: int, urls: list[str], name: str, is_learner: bool
+) -> None:
     member = Member(id=member_id, peer_urls=tuple(urls), name=name, is_learner=is_learner)
     assert Member.decode(member.encode()) == member
 
@@ -62,6 +64,6 @@ def test_a_record_reads_back(member_id: int, urls: list[str], name: str, is_lear
         b'{"id":1,"isLearner":"yes"}',
     ],
 )
-def test_a_record_with_a_wrong_type_is_refused(data: bytes) -> None:
+def test_member_json_with_wrong_type_is_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError, match="member record"):
         Member.decode(data)

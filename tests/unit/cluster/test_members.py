@@ -89,7 +89,7 @@ def test_promotion_survives_a_restart(cluster: Cluster, backend: Backend) -> Non
     assert LEARNER.id in reread(cluster, backend).conf_state().voters
 
 
-def test_a_promoted_learner_keeps_what_it_published(cluster: Cluster) -> None:
+def test_promoted_learner_keeps_its_attributes(cluster: Cluster) -> None:
     do(cluster, add_change(1, LEARNER))
     cluster.set_attributes(LEARNER.id, "c", ["http://c:2"])
     do(cluster, promote_change(2, LEARNER.id))
@@ -111,7 +111,7 @@ def test_a_promoted_learner_keeps_what_it_published(cluster: Cluster) -> None:
         (ConfChange(type=ConfChangeType.ADD_NODE, node_id=9), DecodeError),
     ],
 )
-def test_a_change_that_cannot_be_is_refused_and_changes_nothing(
+def test_invalid_change_is_rejected_without_effect(
     cluster: Cluster, change: ConfChange, error: type[Exception]
 ) -> None:
     before = state(cluster)
@@ -120,7 +120,7 @@ def test_a_change_that_cannot_be_is_refused_and_changes_nothing(
     assert state(cluster) == before
 
 
-def test_a_removed_id_never_comes_back(cluster: Cluster) -> None:
+def test_removed_id_cannot_be_reused(cluster: Cluster) -> None:
     do(cluster, add_change(1, B))
     do(cluster, remove_change(2, B.id))
     update = update_change(3, B.id, ["http://b:2"])
@@ -130,14 +130,14 @@ def test_a_removed_id_never_comes_back(cluster: Cluster) -> None:
     assert cluster.is_removed(B.id)
 
 
-def test_a_member_may_keep_its_own_urls_but_not_take_anothers(cluster: Cluster) -> None:
+def test_update_rejects_another_members_urls(cluster: Cluster) -> None:
     do(cluster, add_change(1, B))
     cluster.validate(update_change(2, B.id, [*B.peer_urls, "http://b:7"]))
     with pytest.raises(PeerUrlExistsError):
         cluster.validate(update_change(2, B.id, A.peer_urls))
 
 
-def test_there_is_one_learner_at_a_time_unless_configured(backend: Backend) -> None:
+def test_learner_count_is_limited_to_one_by_default(backend: Backend) -> None:
     second = Member(id=0xD, peer_urls=("http://d:1",), is_learner=True)
     cluster = Cluster(1, MembershipStore(backend))
     do(cluster, add_change(1, LEARNER))
@@ -154,22 +154,20 @@ def test_attributes_of_a_removed_member_are_dropped(cluster: Cluster) -> None:
     assert cluster.member(99) is None
 
 
-def test_the_configuration_for_raft_lists_voters_and_learners(cluster: Cluster) -> None:
+def test_conf_state_lists_voters_and_learners(cluster: Cluster) -> None:
     do(cluster, add_change(1, LEARNER))
     configuration = cluster.conf_state()
     assert (configuration.voters, configuration.learners) == ([A.id], [LEARNER.id])
 
 
-def test_a_snapshots_membership_replaces_everything_that_was_stored(
-    cluster: Cluster, backend: Backend
-) -> None:
+def test_snapshot_replaces_stored_membership(cluster: Cluster, backend: Backend) -> None:
     do(cluster, add_change(1, LEARNER))
     cluster.replace_with(Membership(members={B.id: B}, removed={A.id}, version=None))
     assert state(cluster) == ([B], [A.id], None)
     assert state(reread(cluster, backend)) == state(cluster)
 
 
-def test_the_v2_dump_holds_the_membership(cluster: Cluster) -> None:
+def test_v2_dump_holds_the_membership(cluster: Cluster) -> None:
     do(cluster, add_change(1, LEARNER))
     cluster.set_version(Version(3, 6, 0))
     found = decode_v2(cluster.encode_v2())
@@ -177,7 +175,7 @@ def test_the_v2_dump_holds_the_membership(cluster: Cluster) -> None:
     assert found.version == Version(3, 6, 0)
 
 
-def test_one_started_member_may_grow_to_two_but_two_with_one_down_may_not_grow(
+def test_add_is_allowed_for_lone_member_but_not_without_quorum(
     cluster: Cluster,
 ) -> None:
     cluster.check_add_voter()
@@ -188,7 +186,7 @@ def test_one_started_member_may_grow_to_two_but_two_with_one_down_may_not_grow(
     cluster.check_add_voter()
 
 
-def test_a_removal_that_would_lose_the_quorum_is_refused(cluster: Cluster) -> None:
+def test_removal_that_loses_quorum_is_rejected(cluster: Cluster) -> None:
     do(cluster, add_change(1, B))
     with pytest.raises(MemberNotEnoughStartedError):
         cluster.check_remove(A.id)  # would leave B alone, which never started
@@ -200,14 +198,14 @@ def test_a_removal_that_would_lose_the_quorum_is_refused(cluster: Cluster) -> No
         cluster.check_remove(99)
 
 
-def test_a_learner_may_always_be_removed(cluster: Cluster) -> None:
+def test_learner_may_always_be_removed(cluster: Cluster) -> None:
     do(cluster, add_change(1, LEARNER))
     cluster.check_remove(LEARNER.id)
     do(cluster, remove_change(2, LEARNER.id))
     assert cluster.member(LEARNER.id) is None
 
 
-def test_contexts_are_stocks_to_the_byte() -> None:
+def test_conf_change_contexts_match_stock_bytes() -> None:
     assert promote_change(1, 7).context == b'{"id":7,"peerURLs":null,"isPromote":true}'
     assert update_change(1, 7, ["http://x:1"]).context == b'{"id":7,"peerURLs":["http://x:1"]}'
     assert remove_change(1, 7).context is None
@@ -217,6 +215,6 @@ def test_contexts_are_stocks_to_the_byte() -> None:
     )
 
 
-def test_refusals_carry_a_status_for_the_client(cluster: Cluster) -> None:
+def test_rejections_carry_a_grpc_status(cluster: Cluster) -> None:
     with pytest.raises(RequestError, match="etcdserver: Peer URLs already exists"):
         cluster.validate(add_change(1, Member(id=9, peer_urls=A.peer_urls)))

@@ -41,29 +41,23 @@ def test_rows_have_etcds_keys_and_values(store: MembershipStore, backend: Backen
     assert backend.get(CLUSTER, CLUSTER_VERSION) == b"3.5.0"
 
 
-def test_an_empty_database_has_no_membership(store: MembershipStore) -> None:
+def test_empty_database_has_no_membership(store: MembershipStore) -> None:
     assert (store.members(), store.removed_ids(), store.version()) == ([], [], None)
 
 
-def test_a_record_that_cannot_be_read_names_its_key(
-    store: MembershipStore, backend: Backend
-) -> None:
+def test_unreadable_record_names_its_key(store: MembershipStore, backend: Backend) -> None:
     backend.put(MEMBERS, b"5", b"{")
     with pytest.raises(CorruptionError, match=r"bucket members, key 5: member record is not JSON"):
         store.members()
 
 
-def test_a_record_under_another_members_key_is_damage(
-    store: MembershipStore, backend: Backend
-) -> None:
+def test_record_under_wrong_key_is_corruption(store: MembershipStore, backend: Backend) -> None:
     backend.put(MEMBERS, b"5", Member(id=6).encode())
     with pytest.raises(CorruptionError, match="holds the record of member 6"):
         store.members()
 
 
-def test_a_bad_removed_id_and_a_bad_version_are_damage(
-    store: MembershipStore, backend: Backend
-) -> None:
+def test_bad_removed_id_or_version_is_corruption(store: MembershipStore, backend: Backend) -> None:
     backend.put(MEMBERS_REMOVED, b"xyz", b"removed")
     with pytest.raises(CorruptionError, match="is not a member id"):
         store.removed_ids()

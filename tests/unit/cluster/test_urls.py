@@ -43,17 +43,17 @@ from kvorum.errors import ConfigError
         ("http://a\x01:1", 'parse "http://a\\x01:1": net/url: invalid control character in URL'),
     ],
 )
-def test_a_bad_url_is_refused_in_stocks_words(text: str, refusal: str) -> None:
+def test_invalid_url_has_stocks_error(text: str, refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_urls(text)
     assert str(caught.value) == refusal
 
 
-def test_a_list_comes_out_sorted_trimmed_and_without_repetitions() -> None:
+def test_url_list_is_sorted_trimmed_and_deduplicated() -> None:
     assert parse_urls("http://b:2 , http://a:1,http://b:2") == ("http://a:1", "http://b:2")
 
 
-def test_the_scheme_may_be_written_in_capitals() -> None:
+def test_scheme_is_case_insensitive() -> None:
     assert parse_url("HTTP://h:1").text == "http://h:1"
 
 
@@ -72,11 +72,11 @@ def test_host_and_port_are_found(text: str, host: str, port: int, secure: bool) 
     assert (url.host, url.port, url.secure) == (host, port, secure)
 
 
-def test_a_unix_url_is_known_as_one() -> None:
+def test_unix_url_is_recognized() -> None:
     assert parse_url("unix://run/kvorum.sock").is_unix
 
 
-def test_the_port_of_a_url_can_be_replaced() -> None:
+def test_port_of_a_url_can_be_replaced() -> None:
     assert with_port("http://127.0.0.1:0", 4711) == "http://127.0.0.1:4711"
     assert with_port("http://[::1]:0", 4711) == "http://[::1]:4711"
 
@@ -91,21 +91,21 @@ def test_any_text_is_either_a_url_or_a_configuration_error(text: str) -> None:
 
 
 @given(host=st.sampled_from(["h", "127.0.0.1", "::1", "fe80::1%eth0"]), port=st.integers(0, 65535))
-def test_host_and_port_survive_being_joined(host: str, port: int) -> None:
+def test_host_and_port_round_trip(host: str, port: int) -> None:
     assert split_host_port(join_host_port(host, port)) == (host, str(port))
 
 
 @pytest.mark.parametrize("address", ["h", "a:b:1", "[::1]", "[::1]x", "[::1]:1:2", ""])
-def test_an_address_without_a_port_is_refused(address: str) -> None:
+def test_address_without_a_port_is_rejected(address: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         split_host_port(address)
 
 
-def test_a_relative_url_has_no_scheme() -> None:
+def test_relative_url_has_no_scheme() -> None:
     assert split_url("/a/b").scheme == ""
 
 
-def test_an_initial_cluster_is_read_by_name() -> None:
+def test_initial_cluster_is_parsed_by_name() -> None:
     named = parse_initial_cluster("b=http://b:1,a=http://a:2,,a=http://a:1")
     assert named == {"b": ("http://b:1",), "a": ("http://a:1", "http://a:2")}
     assert format_initial_cluster(named) == "a=http://a:1,a=http://a:2,b=http://b:1"
@@ -114,7 +114,7 @@ def test_an_initial_cluster_is_read_by_name() -> None:
 @pytest.mark.parametrize(
     ("text", "refusal"), [("foo", ": "), ("default=foo", ": foo"), ("a==x", ": =x")]
 )
-def test_a_member_without_a_usable_url_is_refused(text: str, refusal: str) -> None:
+def test_member_without_a_usable_url_is_rejected(text: str, refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_initial_cluster(text)
     assert f"URL scheme must be http, https, unix, or unixs{refusal}" in str(caught.value)

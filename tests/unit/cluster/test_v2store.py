@@ -50,7 +50,7 @@ _STOCK = """
 """
 
 
-def test_a_stock_dump_is_read() -> None:
+def test_stock_dump_is_read() -> None:
     found = decode(_STOCK.encode())
     assert found.members == {
         0x692856FE690B244B: Member(
@@ -66,7 +66,7 @@ def test_a_stock_dump_is_read() -> None:
     assert (found.removed, found.version, found.user_keys) == (set(), Version(3, 5, 0), ())
 
 
-def test_what_is_written_reads_back() -> None:
+def test_dump_round_trips() -> None:
     found = decode(encode([A, LEARNER], [7, 8], Version(3, 6, 0)))
     assert found.members == {A.id: A, LEARNER.id: LEARNER}
     assert (found.removed, found.version) == ({7, 8}, Version(3, 6, 0))
@@ -76,7 +76,7 @@ def test_equal_membership_gives_equal_bytes() -> None:
     assert encode([LEARNER, A], [8, 7], None) == encode([A, LEARNER], [7, 8], None)
 
 
-def test_nodes_have_the_form_of_stocks() -> None:
+def test_nodes_match_stock_format() -> None:
     tree = json.loads(encode([A], [7], Version(3, 6, 0)))
     stock = json.loads(_STOCK)
     ours = tree["Root"]["Children"]["0"]["Children"]
@@ -89,7 +89,7 @@ def test_nodes_have_the_form_of_stocks() -> None:
     assert tree["CurrentVersion"] == 2
 
 
-def test_version_2_data_of_users_is_told() -> None:
+def test_v2_user_data_is_reported() -> None:
     tree = json.loads(encode([A], [], None))
     folder = dict(tree["Root"]["Children"]["1"], Path="/1/dir")
     folder["Children"] = {"key": {"Path": "/1/dir/key", "Value": "v", "Children": None}}
@@ -117,7 +117,7 @@ def test_version_2_data_of_users_is_told() -> None:
         ),
     ],
 )
-def test_a_damaged_dump_is_refused_with_a_reason(data: bytes, reason: str | None) -> None:
+def test_damaged_dump_is_rejected_with_a_reason(data: bytes, reason: str | None) -> None:
     if reason is None:  # an empty list is an empty folder, as for Go
         assert decode(data).members == {}
         return
@@ -134,7 +134,7 @@ _JSON = st.recursive(
 
 
 @given(_JSON)
-def test_any_json_is_read_or_refused(value: object) -> None:
+def test_arbitrary_json_parses_or_is_rejected(value: object) -> None:
     with contextlib.suppress(DecodeError):
         assert decode(json.dumps({"Root": value}).encode()).members == {}
 

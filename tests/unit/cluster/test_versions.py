@@ -13,7 +13,7 @@ from kvorum.proto.versions import (
 )
 
 
-def test_versions_read_back_and_compare_as_numbers() -> None:
+def test_versions_round_trip_and_compare_numerically() -> None:
     assert str(parse_version("3.10.1")) == "3.10.1"
     assert parse_version("3.10.1") > parse_version("3.9.9")
     assert parse_version("3.4.0-rc.1+git") == Version(3, 4, 0)
@@ -23,12 +23,12 @@ def test_versions_read_back_and_compare_as_numbers() -> None:
 
 
 @pytest.mark.parametrize("text", ["", "3", "3.x", "3.4.5.6", "v3.4", "03.4", "not_decided", "3.4 "])
-def test_what_is_no_version_is_refused(text: str) -> None:
+def test_invalid_version_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match="is not a version"):
         parse_version(text)
 
 
-def test_every_emulated_minor_is_presented_and_the_default_is_one_of_them() -> None:
+def test_emulated_versions_include_the_default() -> None:
     assert [str(server_version(minor)) for minor in EMULATED_MINORS] == [
         "3.2.31",
         "3.3.15",
@@ -42,27 +42,27 @@ def test_every_emulated_minor_is_presented_and_the_default_is_one_of_them() -> N
         server_version("3.1")
 
 
-def test_a_new_cluster_runs_at_its_lowest_member() -> None:
+def test_new_cluster_uses_lowest_member_version() -> None:
     members = [Version(3, 6, 2), Version(3, 5, 9)]
     assert next_cluster_version(None, members) == Version(3, 5, 0)
 
 
-def test_a_new_cluster_with_an_unknown_member_runs_at_the_lowest_version_of_all() -> None:
+def test_new_cluster_with_unknown_member_uses_minimum_version() -> None:
     assert next_cluster_version(None, [Version(3, 6, 2), None]) == Version(3, 0, 0)
 
 
-def test_the_version_rises_only_when_all_members_have() -> None:
+def test_cluster_version_rises_when_all_members_have() -> None:
     now = Version(3, 5, 0)
     assert next_cluster_version(now, [Version(3, 6, 0), Version(3, 5, 1)]) is None
     assert next_cluster_version(now, [Version(3, 6, 0), None]) is None
     assert next_cluster_version(now, [Version(3, 6, 0), Version(3, 6, 1)]) == Version(3, 6, 0)
 
 
-def test_the_version_never_falls() -> None:
+def test_cluster_version_never_falls() -> None:
     assert next_cluster_version(Version(3, 6, 0), [Version(3, 5, 0)]) is None
 
 
-def test_the_version_falls_when_it_may_from_3_6_at_once_and_from_3_5_when_all_have_moved() -> None:
+def test_downgrade_lowers_version_at_once_from_3_6_and_after_all_members_from_3_5() -> None:
     v3_4, v3_5, v3_6 = (Version(3, minor, 1) for minor in (4, 5, 6))
     assert next_cluster_version(v3_6.cluster, [v3_6, v3_6], v3_5.cluster) == v3_5.cluster
     assert next_cluster_version(v3_5.cluster, [v3_5, v3_4], v3_4.cluster) is None
@@ -71,7 +71,7 @@ def test_the_version_falls_when_it_may_from_3_6_at_once_and_from_3_5_when_all_ha
     assert next_cluster_version(v3_4.cluster, [v3_4, v3_4], v3_4.cluster) is None
 
 
-def test_a_program_of_the_version_that_its_cluster_goes_down_to_may_run() -> None:
+def test_member_at_downgrade_target_version_may_start() -> None:
     v3_4, v3_5, v3_6 = (Version(3, minor) for minor in (4, 5, 6))
     check_not_downgraded(Version(3, 4, 23), v3_5, v3_4)
     check_not_downgraded(v3_5, v3_6, v3_5)  # as stock 3.5.1 does
@@ -81,7 +81,7 @@ def test_a_program_of_the_version_that_its_cluster_goes_down_to_may_run() -> Non
         check_not_downgraded(v3_4, v3_6, v3_5)
 
 
-def test_a_program_older_than_its_cluster_refuses_to_run() -> None:
+def test_member_older_than_cluster_refuses_to_start() -> None:
     check_not_downgraded(Version(3, 6, 0), None)
     check_not_downgraded(Version(3, 6, 0), Version(3, 6, 0))
     with pytest.raises(DowngradeError, match="server version is lower than determined cluster"):

@@ -10,7 +10,7 @@ from kvorum.errors import ConfigError
 from kvorum.proto.versions import Version
 
 
-def test_a_config_of_nothing_is_a_member_on_the_usual_ports() -> None:
+def test_default_config_uses_standard_ports() -> None:
     config = Config()
     assert config.listen_client_urls == ("http://localhost:2379",)
     assert config.initial_advertise_peer_urls == ("http://localhost:2380",)
@@ -21,7 +21,7 @@ def test_a_config_of_nothing_is_a_member_on_the_usual_ports() -> None:
     assert config.version == Version(3, 6, 16)
 
 
-def test_what_is_advertised_follows_what_is_listened_on() -> None:
+def test_advertise_urls_default_to_listen_urls() -> None:
     config = Config(
         name="a",
         listen_client_urls=("http://127.0.0.1:0",),
@@ -32,7 +32,7 @@ def test_what_is_advertised_follows_what_is_listened_on() -> None:
     assert config.data_path == Path("a.etcd")
 
 
-def test_url_lists_may_be_written_in_any_way() -> None:
+def test_url_lists_accept_any_spelling() -> None:
     urls: Any = "http://127.0.0.1:2,http://127.0.0.1:1"
     assert Config(listen_client_urls=urls).listen_client_urls == (
         "http://127.0.0.1:1",
@@ -40,7 +40,7 @@ def test_url_lists_may_be_written_in_any_way() -> None:
     )
 
 
-def test_one_string_is_a_list_of_one() -> None:
+def test_single_string_becomes_a_list() -> None:
     one: Any = "a.example"
     config = Config(host_whitelist=one, discovery_endpoints=one, discovery_token="t", cors=one)
     assert config.host_whitelist == ("a.example",)
@@ -48,7 +48,7 @@ def test_one_string_is_a_list_of_one() -> None:
     assert config.cors == ("a.example",)
 
 
-def test_zero_stands_for_the_default_where_etcd_says_so() -> None:
+def test_zero_selects_default_as_in_etcd() -> None:
     config = Config(
         snapshot_count=0,
         snapshot_catchup_entries=0,
@@ -62,12 +62,12 @@ def test_zero_stands_for_the_default_where_etcd_says_so() -> None:
     assert config == Config()
 
 
-def test_progress_is_not_notified_more_often_than_ten_times_a_second() -> None:
+def test_progress_notify_interval_is_at_least_100_ms() -> None:
     config = Config(watch_progress_notify_interval_s=0.001)
     assert config.watch_progress_notify_interval_s == 0.1
 
 
-def test_the_quota_is_two_gib_unless_given_and_none_when_negative() -> None:
+def test_quota_defaults_to_2_gib_and_negative_disables_it() -> None:
     assert Config().quota_bytes == 2 * 1024**3
     assert Config(quota_backend_bytes=5).quota_bytes == 5
     assert Config(quota_backend_bytes=-1).quota_bytes == 0
@@ -149,9 +149,7 @@ def test_the_quota_is_two_gib_unless_given_and_none_when_negative() -> None:
         ({"log_outputs": ("stdout", "systemd/journal")}, None),
     ],
 )
-def test_what_cannot_be_is_refused_in_etcds_words(
-    wrong: dict[str, Any], refusal: str | None
-) -> None:
+def test_invalid_config_has_etcds_error(wrong: dict[str, Any], refusal: str | None) -> None:
     with pytest.raises(ConfigError) as caught:
         Config(**wrong)
     assert refusal is None or str(caught.value) == refusal

@@ -57,7 +57,7 @@ def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
     assert config.initial_cluster == ""  # follows the name
 
 
-def test_an_empty_file_is_the_default_member(tmp_path: Path) -> None:
+def test_empty_file_gives_defaults(tmp_path: Path) -> None:
     assert load(tmp_path, "") == load(tmp_path, "{}\n")
 
 
@@ -141,13 +141,13 @@ def test_an_empty_file_is_the_default_member(tmp_path: Path) -> None:
         ),
     ],
 )
-def test_a_wrong_value_is_refused_in_stocks_words(tmp_path: Path, text: str, refusal: str) -> None:
+def test_invalid_value_has_stocks_error(tmp_path: Path, text: str, refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text + "\n")
     assert str(caught.value).startswith(refusal)
 
 
-def test_bad_urls_are_told_in_a_way_of_their_own(tmp_path: Path) -> None:
+def test_invalid_urls_have_a_distinct_error(tmp_path: Path) -> None:
     with pytest.raises(UrlsError) as caught:
         load(tmp_path, "listen-client-urls: foo\n")
     assert str(caught.value) == (
@@ -156,7 +156,7 @@ def test_bad_urls_are_told_in_a_way_of_their_own(tmp_path: Path) -> None:
     )
 
 
-def test_sections_of_defaults_and_unknown_keys_do_no_harm(tmp_path: Path) -> None:
+def test_default_sections_and_unknown_keys_are_harmless(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("peer-transport-security: {auto-tls: false}\nnosuch: 1\nsocket-options:\n")
     settings = read_config_file(str(path))
@@ -164,7 +164,7 @@ def test_sections_of_defaults_and_unknown_keys_do_no_harm(tmp_path: Path) -> Non
     assert assemble(settings.given, from_file=True).name == "default"
 
 
-def test_a_missing_file_is_told_as_the_system_tells_it(tmp_path: Path) -> None:
+def test_missing_file_has_os_error_text(tmp_path: Path) -> None:
     path = tmp_path / "nope"
     with pytest.raises(ConfigError) as caught:
         read_config_file(str(path))
@@ -178,7 +178,7 @@ def test_a_missing_file_is_told_as_the_system_tells_it(tmp_path: Path) -> None:
     )
 )
 @settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=60)
-def test_any_values_make_a_config_or_a_configuration_error(
+def test_arbitrary_values_give_config_or_config_error(
     tmp_path: Path, document: dict[str, object]
 ) -> None:
     try:
@@ -188,7 +188,7 @@ def test_any_values_make_a_config_or_a_configuration_error(
     assert isinstance(config.name, str)
 
 
-def test_the_sections_about_tls_set_the_flags(tmp_path: Path) -> None:
+def test_tls_sections_set_flags(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("""
 client-transport-security:
@@ -215,7 +215,7 @@ peer-transport-security:
     assert config.peer_skip_client_san_verification
 
 
-def test_config_file_above_the_size_limit_is_refused(tmp_path: Path) -> None:
+def test_config_file_above_the_size_limit_is_rejected(tmp_path: Path) -> None:
     largest = "name: a\n#".ljust(1 << 20, "x")
     assert load(tmp_path, largest).name == "a"
     with pytest.raises(ConfigError, match="the limit is 1 MiB"):
@@ -238,7 +238,7 @@ _PIECES = (
 )
 
 
-def test_no_file_gives_a_traceback(tmp_path: Path) -> None:
+def test_arbitrary_file_raises_no_traceback(tmp_path: Path) -> None:
     path, counts = tmp_path / "etcd.yml", Counter[str]()
     for seed in seeds(2000):
         random = Random(seed)

@@ -40,7 +40,7 @@ def given(**flags: str) -> dict[str, Given]:
 
 
 @pytest.mark.integration
-def test_all_flags_of_stocks_help_are_known_with_stocks_defaults() -> None:
+def test_flags_and_defaults_match_stock_help() -> None:
     stock = subprocess.run(
         [str(require_stock_35().etcd), "--help"], capture_output=True, text=True, check=True
     ).stdout
@@ -62,7 +62,7 @@ def test_every_supported_flag_sets_a_field_and_every_field_has_a_flag() -> None:
     assert known - fields_of_flags == {gate.field for gate in GATES.values() if gate.field}
 
 
-def test_every_default_can_be_given() -> None:
+def test_every_default_is_a_valid_value() -> None:
     for flag in FLAGS.values():
         if flag.replaced_by:
             continue
@@ -70,12 +70,12 @@ def test_every_default_can_be_given() -> None:
         assert assemble({flag.name: one}, from_file=True) == assemble({}, from_file=True)
 
 
-def test_an_old_name_sets_what_the_new_one_sets() -> None:
+def test_deprecated_name_sets_successor() -> None:
     config = assemble(given(experimental_compaction_batch_limit="7"))
     assert config.compaction_batch_limit == 7
 
 
-def test_an_old_and_a_new_name_together_are_refused() -> None:
+def test_deprecated_and_new_name_together_are_rejected() -> None:
     with pytest.raises(ConfigError) as caught:
         assemble(
             given(
@@ -102,7 +102,7 @@ def test_gates_are_set_by_the_gate_or_by_the_old_flag() -> None:
     assert by_gate.lease_checkpoint_persist
 
 
-def test_a_gate_and_its_old_flag_together_are_refused() -> None:
+def test_gate_and_its_old_flag_together_are_rejected() -> None:
     with pytest.raises(ConfigError) as caught:
         assemble(
             given(experimental_enable_lease_checkpoint="true", feature_gates="LeaseCheckpoint=true")
@@ -122,13 +122,13 @@ def test_a_gate_and_its_old_flag_together_are_refused() -> None:
         ("LeaseCheckpoint=x", "invalid value of LeaseCheckpoint=x, err: strconv.ParseBool"),
     ],
 )
-def test_a_wrong_gate_is_refused(text: str, refusal: str) -> None:
+def test_invalid_gate_is_rejected(text: str, refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         FLAGS["feature-gates"].parse(text)
     assert str(caught.value).startswith(refusal)
 
 
-def test_a_gate_may_be_set_to_how_it_is_here() -> None:
+def test_fixed_gate_accepts_its_actual_value() -> None:
     gates = "AllAlpha=false, TxnModeWriteWithSharedBuffer=true,InitialCorruptCheck=false"
     assert assemble(given(feature_gates=gates)) == assemble({})
 
@@ -140,12 +140,12 @@ def test_a_gate_may_be_set_to_how_it_is_here() -> None:
         ("experimental-txn-mode-write-with-shared-buffer", "false"),
     ],
 )
-def test_a_gate_without_effect_is_refused_with_the_reason(flag: str, text: str) -> None:
+def test_gate_without_effect_is_rejected_with_the_reason(flag: str, text: str) -> None:
     with pytest.raises(ConfigError, match=r"^feature gate \w+=(true|false) has no effect here: ."):
         assemble({flag: Given(FLAGS[flag].parse(text), text)})
 
 
-def test_gates_of_a_later_version_are_known_to_that_version_alone() -> None:
+def test_gate_is_known_only_from_its_version_on() -> None:
     for version, gate in (("3.6", "FastLeaseKeepAlive=true"), ("3.5", "PriorityRequest=false")):
         with pytest.raises(ConfigError, match=f"^unrecognized feature gate: {gate.split('=')[0]}$"):
             assemble(given(feature_gates=gate, emulated_version=version))
@@ -156,7 +156,7 @@ def test_gates_of_a_later_version_are_known_to_that_version_alone() -> None:
     assert not later & set(feature_values(Config())["etcd_server_feature_enabled"])
 
 
-def test_all_gates_of_a_stage_are_set_but_those_that_are_named() -> None:
+def test_stage_wide_setting_spares_named_gates() -> None:
     named = "StopGRPCServiceOnDefrag=false,LeaseCheckpoint=false,LeaseCheckpointPersist=false"
     config = assemble(given(feature_gates=f"AllAlpha=true,{named}"))
     assert (config.initial_corrupt_check, config.set_member_local_addr) == (True, True)
@@ -168,16 +168,16 @@ def test_all_gates_of_a_stage_are_set_but_those_that_are_named() -> None:
         assemble(given(feature_gates="AllBeta=false"))
 
 
-def test_the_compaction_mode_may_be_any_while_compaction_is_off() -> None:
+def test_compaction_mode_is_unchecked_while_compaction_is_off() -> None:
     for mode in ("periodic", "revision", ""):
         assert assemble(given(auto_compaction_mode=mode, auto_compaction_retention="0s"))
 
 
-def test_ignored_flags_are_none_that_set_something() -> None:
+def test_ignored_flags_set_no_field() -> None:
     assert not set(IGNORED) & set(FLAGS)
 
 
-def test_every_field_is_read_by_somebody() -> None:
+def test_every_config_field_is_used() -> None:
     """An option that nobody reads has no effect: declare it with `refused` instead."""
     source = Path(kvorum.__file__).parent
     definitions = {"config.py", "check.py", "assemble.py", "flags.py", "gates.py"}

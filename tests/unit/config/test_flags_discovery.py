@@ -34,7 +34,7 @@ def load(**flags: str) -> Config:
     return assemble(given)
 
 
-def test_the_flags_of_a_discovery_service() -> None:
+def test_discovery_flags_are_parsed() -> None:
     config = load(
         discovery_endpoints="http://10.0.0.2:2379,http://10.0.0.1:2379",
         discovery_token="t",
@@ -44,7 +44,7 @@ def test_the_flags_of_a_discovery_service() -> None:
     assert (config.discovery_token, config.discovery_dial_timeout_s) == ("t", 1.5)
 
 
-def test_the_section_of_the_file_is_the_same(tmp_path: Path) -> None:
+def test_discovery_file_section_equals_flags(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text(FILE)
     config = assemble(read_config_file(str(path)).given, from_file=True)
@@ -60,7 +60,7 @@ def test_the_section_of_the_file_is_the_same(tmp_path: Path) -> None:
     assert "secret" not in repr(config)
 
 
-def test_what_a_section_of_the_file_cannot_hold_is_refused(tmp_path: Path) -> None:
+def test_invalid_discovery_section_is_rejected(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("discovery-config: {client: [1]}")
     with pytest.raises(ConfigError, match="cannot unmarshal array into Go struct field"):
@@ -78,12 +78,12 @@ def test_token_and_endpoints_need_each_other(flags: dict[str, str]) -> None:
         load(**flags)
 
 
-def test_an_empty_endpoint_is_refused() -> None:
+def test_empty_endpoint_is_rejected() -> None:
     with pytest.raises(ConfigError, match="must not contain empty endpoints"):
         load(discovery_token="t", discovery_endpoints="http://10.0.0.1:2379,")
 
 
-def test_one_way_of_founding_is_enough() -> None:
+def test_conflicting_bootstrap_methods_are_rejected() -> None:
     with pytest.raises(ConfigError, match="multiple discovery or bootstrap flags are set"):
         load(
             discovery_token="t",
@@ -92,7 +92,7 @@ def test_one_way_of_founding_is_enough() -> None:
         )
 
 
-def test_a_proxy_is_for_the_version_2_protocol_alone() -> None:
+def test_discovery_proxy_applies_only_to_v2() -> None:
     both = {"discovery_proxy": "http://p:1", "discovery_user": "u"}
     with pytest.raises(ConfigError, match=r"both v2 discovery settings .* are set"):
         load(**both)

@@ -72,14 +72,14 @@ def wrong_by_flag(flag: Flag, case: Case) -> tuple[int, str]:
     return 2, f'invalid value "{case.wrong}" for flag -{flag.name}: {case.refusal}'
 
 
-def test_every_supported_flag_has_its_values_here() -> None:
+def test_every_supported_flag_has_test_values() -> None:
     for flag in VALUED:
         assert case_of(flag).value != flag.parse(flag.default), flag.name
     assert {plain_name(flag) for flag in VALUED} >= set(SPECIAL)
 
 
 @pytest.mark.parametrize("flag", VALUED, ids=name_of)
-def test_a_right_value_is_taken_from_flag_variable_and_file(flag: Flag, tmp_path: Path) -> None:
+def test_valid_value_is_read_from_flag_variable_and_file(flag: Flag, tmp_path: Path) -> None:
     case = case_of(flag)
     more = NEEDED_WITH.get(plain_name(flag), [])
     by_flag = config(f"--{flag.name}={case.text}", *more)
@@ -95,7 +95,7 @@ def test_a_right_value_is_taken_from_flag_variable_and_file(flag: Flag, tmp_path
 
 
 @pytest.mark.parametrize("flag", VALUED, ids=name_of)
-def test_a_wrong_value_is_refused_with_the_reason(flag: Flag) -> None:
+def test_invalid_value_is_rejected_with_reason(flag: Flag) -> None:
     case = case_of(flag)
     if not case.refusal:
         assert refusal_of(f"--{flag.name}") == (2, f"flag needs an argument: -{flag.name}")
@@ -116,7 +116,7 @@ def wrong_in_file(flag: Flag) -> tuple[str, str]:
 
 
 @pytest.mark.parametrize("flag", VALUED, ids=name_of)
-def test_a_value_of_the_wrong_type_in_the_file_is_refused(flag: Flag, tmp_path: Path) -> None:
+def test_value_of_the_wrong_type_in_the_file_is_rejected(flag: Flag, tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     line, refusal = wrong_in_file(flag)
     if flag.kind is Kind.FLAG_DURATION:
@@ -127,7 +127,7 @@ def test_a_value_of_the_wrong_type_in_the_file_is_refused(flag: Flag, tmp_path: 
 
 
 @pytest.mark.parametrize("flag", UNSUPPORTED, ids=name_of)
-def test_a_flag_without_effect_takes_what_changes_nothing_and_no_more(flag: Flag) -> None:
+def test_no_op_flag_accepts_only_its_neutral_value(flag: Flag) -> None:
     for text in (flag.default, *flag.inert):
         assert (
             config(f"--{flag.name}={text}")
@@ -195,7 +195,7 @@ def _usage() -> str:
 
 
 @pytest.mark.integration
-def test_stock_says_the_same_of_the_same_wrong_values(tmp_path: Path) -> None:
+def test_invalid_value_errors_match_stock(tmp_path: Path) -> None:
     compared = 0
     for flag in VALUED:
         case = case_of(flag)
@@ -207,7 +207,7 @@ def test_stock_says_the_same_of_the_same_wrong_values(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-def test_stock_says_the_same_of_wrong_types_in_the_file(tmp_path: Path) -> None:
+def test_file_type_errors_match_stock(tmp_path: Path) -> None:
     compared = 0
     path = tmp_path / "etcd.yml"
     for flag in VALUED:

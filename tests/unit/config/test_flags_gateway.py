@@ -25,7 +25,7 @@ from kvorum.errors import ConfigError
         ("host-whitelist", "", ("",)),
     ],
 )
-def test_a_flag_is_parsed(name: str, text: str, value: object) -> None:
+def test_gateway_flag_is_parsed(name: str, text: str, value: object) -> None:
     assert FLAGS[name].parse(text) == value
     assert FLAGS[name].supported
 
@@ -38,12 +38,12 @@ def test_a_flag_is_parsed(name: str, text: str, value: object) -> None:
         ("a.com:80", "URL scheme must be http, https, unix, or unixs: a.com:80"),
     ],
 )
-def test_an_origin_is_a_url_with_a_port(text: str, reason: str) -> None:
+def test_cors_origin_must_be_url_with_port(text: str, reason: str) -> None:
     with pytest.raises(ConfigError, match=reason):
         FLAGS["cors"].parse(text)
 
 
-def test_everything_is_open_unless_it_is_said() -> None:
+def test_cors_and_host_whitelist_default_to_open() -> None:
     config = Config()
     assert config.enable_grpc_gateway
     assert (config.cors, config.host_whitelist) == (("*",), ("*",))
@@ -59,7 +59,7 @@ def test_everything_is_open_unless_it_is_said() -> None:
         ("enable-grpc-gateway: false", "enable-grpc-gateway", False),
     ],
 )
-def test_the_file_has_them_too(tmp_path: Path, line: str, name: str, value: Any) -> None:
+def test_gateway_flags_are_read_from_file(tmp_path: Path, line: str, name: str, value: Any) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text(line + "\n")
     assert read_config_file(str(path)).given[name].value == value

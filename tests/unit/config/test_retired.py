@@ -66,12 +66,12 @@ def test_old_flag_without_effect_warns(flag: str) -> None:
         ("3.6", "--v2-deprecation=not-yet", 'invalid value "not-yet"'),
     ],
 )
-def test_old_flag_is_refused_with_the_reason(version: str, flags: str, refusal: str) -> None:
+def test_old_flag_is_rejected_with_the_reason(version: str, flags: str, refusal: str) -> None:
     with pytest.raises((ConfigError, Exit), match=refusal):
         load(flags.split(), {"ETCD_EMULATED_VERSION": version}, NO_LOG)
 
 
-def test_not_yet_as_variable_is_for_35_alone() -> None:
+def test_not_yet_variable_is_accepted_only_by_3_5() -> None:
     environ = {"ETCD_V2_DEPRECATION": "not-yet"}
     assert load(["--emulated-version=3.5"], environ, NO_LOG).version.short == "3.5"
     with pytest.raises(ConfigError, match='invalid value "not-yet"'):

@@ -24,13 +24,13 @@ def test_numbers_are_read_in_gos_bases(text: str, number: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "x", "-1", "+1", " 1", "1 ", "1.5", "1__0", "_1", "08", "٣"])
-def test_what_is_no_unsigned_number_is_a_parse_error(text: str) -> None:
+def test_invalid_unsigned_number_is_a_parse_error(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_uint(text)
     assert str(caught.value) == "parse error"
 
 
-def test_the_bounds_of_64_bits_are_kept() -> None:
+def test_numbers_are_limited_to_64_bits() -> None:
     assert parse_uint(str(2**64 - 1)) == 2**64 - 1
     assert parse_int(str(-(2**63))) == -(2**63)
     for parse, text in ((parse_uint, 2**64), (parse_int, 2**63), (parse_int, -(2**63) - 1)):
@@ -38,7 +38,7 @@ def test_the_bounds_of_64_bits_are_kept() -> None:
             parse(str(text))
 
 
-def test_booleans_are_gos() -> None:
+def test_booleans_parse_as_in_go() -> None:
     assert [parse_bool(text) for text in ("1", "t", "T", "true", "True", "TRUE")] == [True] * 6
     assert [parse_bool(text) for text in ("0", "f", "F", "false", "False", "FALSE")] == [False] * 6
     for text in ("", "yes", "tRUE", "2"):
@@ -61,7 +61,7 @@ def test_booleans_are_gos() -> None:
         ("9223372036854775807ns", 2**63 - 1),
     ],
 )
-def test_durations_are_read(text: str, duration_ns: int) -> None:
+def test_durations_are_parsed(text: str, duration_ns: int) -> None:
     assert parse_duration_ns(text) == duration_ns
 
 
@@ -84,7 +84,7 @@ def test_durations_are_read(text: str, duration_ns: int) -> None:
         ("1_000", 'unknown unit "_" in'),
     ],
 )
-def test_what_is_no_duration_is_refused_in_gos_words(text: str, reason: str) -> None:
+def test_invalid_duration_has_gos_error(text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_duration_ns(text)
     assert str(caught.value) == f'time: {reason} duration "{text}"'
@@ -109,5 +109,5 @@ def test_durations_are_printed_as_go_prints_them(duration_ns: int, text: str) ->
 
 
 @given(st.integers(-(2**63) + 1, 2**63 - 1))
-def test_a_printed_duration_reads_back(duration_ns: int) -> None:
+def test_duration_round_trips(duration_ns: int) -> None:
     assert parse_duration_ns(format_duration(duration_ns)) == duration_ns

@@ -46,7 +46,7 @@ def make_member(data_dir: Path, kind: str, *, keys: int = 2000) -> Path:
 
 
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
-def test_the_file_shrinks_and_holds_the_same(kind: str, tmp_path: Path) -> None:
+def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)
     before, hashed = snapshot_status(database), file_hash_kv(database)
     told: list[tuple[int, int]] = []
@@ -67,7 +67,7 @@ def test_the_file_shrinks_and_holds_the_same(kind: str, tmp_path: Path) -> None:
         assert source.check() == []
 
 
-def test_a_running_members_database_is_refused(tmp_path: Path) -> None:
+def test_running_members_database_is_rejected(tmp_path: Path) -> None:
     database = make_member(tmp_path, "lmdb")
     with (
         Backend.open(database),
@@ -76,13 +76,13 @@ def test_a_running_members_database_is_refused(tmp_path: Path) -> None:
         defrag(tmp_path)
 
 
-def test_a_missing_database_is_refused(tmp_path: Path) -> None:
+def test_missing_database_is_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"db: no such file or directory; is .* the data dir"):
         defrag(tmp_path)
 
 
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
-def test_a_damaged_database_is_left_as_it_is(kind: str, tmp_path: Path) -> None:
+def test_corrupt_database_is_left_unchanged(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)
     content = bytearray(database.read_bytes())
     for page in range(4, len(content) // 4096, 2):
@@ -95,7 +95,7 @@ def test_a_damaged_database_is_left_as_it_is(kind: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
-def test_a_failed_write_leaves_the_old_file(
+def test_failed_write_leaves_the_old_file(
     kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     database = make_member(tmp_path, kind)
@@ -113,7 +113,7 @@ def test_a_failed_write_leaves_the_old_file(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
-def test_kill9_at_any_point_leaves_one_of_the_two_files(kind: str, tmp_path: Path) -> None:
+def test_kill9_leaves_old_or_new_file(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)
     expected = file_hash_kv(database)
     random = Random(SEED)

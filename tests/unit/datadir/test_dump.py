@@ -123,7 +123,7 @@ def test_no_secret_is_shown(log_dir: Path, database: Path) -> None:
     assert REDACTED in rows
 
 
-def test_a_filter_chooses_by_index_kind_and_method(log_dir: Path) -> None:
+def test_filter_selects_by_index_kind_and_method(log_dir: Path) -> None:
     def indexes(wanted: WalFilter) -> list[int]:
         return [line.index for line in dump_wal(log_dir, wanted)]
 
@@ -133,7 +133,7 @@ def test_a_filter_chooses_by_index_kind_and_method(log_dir: Path) -> None:
     assert {line.kind for line in dump_wal(log_dir, WalFilter(kinds=frozenset({"crc"})))} == {"crc"}
 
 
-def test_a_record_is_found_where_the_line_says(log_dir: Path) -> None:
+def test_record_offset_is_accurate(log_dir: Path) -> None:
     for line in dump_wal(log_dir):
         content = (log_dir / line.segment).read_bytes()
         length = int.from_bytes(content[line.offset : line.offset + 7], "little")
@@ -141,14 +141,14 @@ def test_a_record_is_found_where_the_line_says(log_dir: Path) -> None:
         assert length > line.size_bytes
 
 
-def test_a_log_is_found_from_its_data_directory(log_dir: Path) -> None:
+def test_wal_is_found_from_data_directory(log_dir: Path) -> None:
     for path in (log_dir, log_dir.parent, log_dir.parent.parent):
         assert find_wal_directory(path) == log_dir
     with pytest.raises(ConfigError, match=r"has no WAL: there are no \*\.wal files"):
         find_wal_directory(log_dir.parent.parent.parent)
 
 
-def test_what_stands_before_the_damage_is_shown(log_dir: Path) -> None:
+def test_records_before_corruption_are_shown(log_dir: Path) -> None:
     lines = list(dump_wal(log_dir))
     at = next(line for line in lines if line.method == "put")
     path = log_dir / at.segment
@@ -204,13 +204,13 @@ def test_rows_are_decoded(kind: str, request: pytest.FixtureRequest) -> None:
     assert meta["confState"] == {"voters": [2748], "auto_leave": False}
 
 
-def test_rows_can_begin_at_a_key_and_an_unknown_bucket_is_refused(database: Path) -> None:
+def test_rows_can_begin_at_a_key_and_an_unknown_bucket_is_rejected(database: Path) -> None:
     rows = list(dump_bucket(database, "key"))
     assert list(dump_bucket(database, "key", start=rows[3].key)) == rows[3:]
     with pytest.raises(ConfigError, match=r"has no bucket 'keys'; it has alarm, auth,"):
         list(dump_bucket(database, "keys"))
 
 
-def test_a_transaction_that_is_nested_too_deep_is_named() -> None:
+def test_overly_nested_txn_is_reported() -> None:
     data = entries.encode(entries.TXN, nested_txn(127, b""), 7)
     assert decoded_entry(Entry(data=data)) == ("txn", {"error": "nested too deep to be shown"})

@@ -69,7 +69,7 @@ def forced(
     return after, added, read
 
 
-def test_every_other_member_is_removed_behind_the_last_committed_entry(tmp_path: Path) -> None:
+def test_force_removes_other_members_after_last_committed_entry(tmp_path: Path) -> None:
     entries = [add(1, OWN), add(2, OTHER), add(3, THIRD), Entry(term=2, index=4, data=b"x")]
     state, added, read = forced(tmp_path, entries, commit=4)
     removal = ConfChangeType.REMOVE_NODE
@@ -78,7 +78,7 @@ def test_every_other_member_is_removed_behind_the_last_committed_entry(tmp_path:
     assert read.hard_state.commit == 6
 
 
-def test_what_is_not_known_to_be_committed_is_kept(tmp_path: Path) -> None:
+def test_force_keeps_uncommitted_entries(tmp_path: Path) -> None:
     """A client may have been told that it is written."""
     entries = [add(1, OWN), add(2, OTHER), Entry(term=2, index=3, data=b"kept")]
     state, added, read = forced(tmp_path, entries, commit=2)
@@ -87,20 +87,20 @@ def test_what_is_not_known_to_be_committed_is_kept(tmp_path: Path) -> None:
     assert [entry.data for entry in read.entries][2] == b"kept"
 
 
-def test_a_member_that_was_removed_before_is_not_removed_again(tmp_path: Path) -> None:
+def test_force_skips_already_removed_member(tmp_path: Path) -> None:
     entries = [add(1, OWN), add(2, OTHER), change(3, remove_change(0, OTHER))]
     _, added, _ = forced(tmp_path, entries, commit=3)
     assert added == []
 
 
-def test_what_the_database_has_applied_is_not_looked_up_in_the_log(tmp_path: Path) -> None:
+def test_force_does_not_replay_applied_entries(tmp_path: Path) -> None:
     entries = [add(1, OWN), add(2, OTHER), add(3, THIRD)]
     known = ConfState(voters=[OWN, THIRD])
     _, added, _ = forced(tmp_path, entries, commit=3, known=known, applied=3)
     assert added == [(4, ConfChangeType.REMOVE_NODE, THIRD)]
 
 
-def test_a_learner_becomes_a_voter_and_learners_go(tmp_path: Path) -> None:
+def test_force_promotes_own_learner_and_removes_other_learners(tmp_path: Path) -> None:
     entries = [add(1, OWN, is_learner=True), add(2, OTHER), add(3, THIRD, is_learner=True)]
     _, added, _ = forced(tmp_path, entries, commit=3)
     assert added == [
@@ -110,7 +110,7 @@ def test_a_learner_becomes_a_voter_and_learners_go(tmp_path: Path) -> None:
     ]
 
 
-def test_a_member_that_its_own_log_does_not_know_is_refused(tmp_path: Path) -> None:
+def test_force_rejects_member_missing_from_its_wal(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="not in the membership recorded in its own WAL"):
         forced(tmp_path, [add(1, OTHER)], commit=1)
 

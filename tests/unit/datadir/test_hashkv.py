@@ -23,7 +23,7 @@ STEPS = st.lists(
 
 @settings(max_examples=40)
 @given(steps=STEPS)
-def test_a_file_has_the_hash_of_its_member_at_every_revision(
+def test_file_hash_equals_member_hash_at_every_revision(
     steps: list[Step], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     path = tmp_path_factory.mktemp("hash") / "db"
@@ -48,7 +48,7 @@ def test_a_file_has_the_hash_of_its_member_at_every_revision(
     assert file_hash_kv(path).hash_revision == newest
 
 
-def test_revisions_that_are_not_there_are_refused_as_by_a_member(database: Path) -> None:
+def test_missing_revisions_are_rejected_as_by_a_member(database: Path) -> None:
     newest = file_hash_kv(database)
     assert file_hash_kv(database, newest.compact_revision)
     with pytest.raises(CompactedError):
@@ -57,7 +57,7 @@ def test_revisions_that_are_not_there_are_refused_as_by_a_member(database: Path)
         file_hash_kv(database, newest.hash_revision + 1)
 
 
-def test_an_empty_store_has_stocks_hash(tmp_path: Path) -> None:
+def test_empty_store_has_stocks_hash(tmp_path: Path) -> None:
     Backend.open(tmp_path / "db").close()
     expected = FileHash(hash=1084519789, hash_revision=1, compact_revision=-1)
     assert file_hash_kv(tmp_path / "db") == expected

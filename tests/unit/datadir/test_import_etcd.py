@@ -73,7 +73,7 @@ def assert_untouched(stock: StockDirectory, before: dict[str, bytes]) -> None:
     assert is_bolt(stock.database)
 
 
-def test_every_row_of_clients_is_there_afterwards(stock: StockDirectory) -> None:
+def test_import_keeps_all_client_rows(stock: StockDirectory) -> None:
     for number in range(300):
         stock.put(b"key/%d" % number, b"v" * number)
     long_name = b"\x0a" + b"n" * 600
@@ -90,7 +90,7 @@ def test_every_row_of_clients_is_there_afterwards(stock: StockDirectory) -> None
     assert not is_bolt(stock.database)
 
 
-def test_the_member_is_the_same_one(stock: StockDirectory) -> None:
+def test_import_keeps_member_identity(stock: StockDirectory) -> None:
     stock.write()
     member = opened(stock)
     try:
@@ -100,7 +100,7 @@ def test_the_member_is_the_same_one(stock: StockDirectory) -> None:
         member.close()
 
 
-def test_an_adopted_directory_is_not_adopted_again(stock: StockDirectory) -> None:
+def test_import_runs_once(stock: StockDirectory) -> None:
     stock.write()
     opened(stock).close()
     before = stock.database.stat().st_ino
@@ -109,9 +109,7 @@ def test_an_adopted_directory_is_not_adopted_again(stock: StockDirectory) -> Non
 
 
 @pytest.mark.parametrize("version", ["3.4", "3.5"])
-def test_the_members_are_those_of_the_log_and_not_those_of_the_rows(
-    stock: StockDirectory, version: str
-) -> None:
+def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: str) -> None:
     """3.5.1 never overwrites a row; a restored directory of 3.4 has those of another cluster."""
     stock.version = version
     attributes = '{"name":"new name","clientURLs":["http://127.0.0.1:1"]}'
@@ -146,7 +144,7 @@ def test_the_members_are_those_of_the_log_and_not_those_of_the_rows(
         member.close()
 
 
-def test_the_log_is_replayed_from_the_newest_snapshot_to_the_consistent_index_only(
+def test_import_replays_wal_from_snapshot_to_consistent_index(
     stock: StockDirectory,
 ) -> None:
     """What is behind the consistent index is applied by the start; twice would be once too many."""
@@ -169,7 +167,7 @@ def test_the_log_is_replayed_from_the_newest_snapshot_to_the_consistent_index_on
         member.close()
 
 
-def test_of_data_of_36_the_database_says_who_the_members_are(stock: StockDirectory) -> None:
+def test_import_of_3_6_takes_members_from_database(stock: StockDirectory) -> None:
     known = Member(id=OWN.id, peer_urls=("http://127.0.0.1:6",), name="row")
     stock.rows = {
         MEMBERS: {member_key(OWN.id): known.encode()},
@@ -186,7 +184,7 @@ def test_of_data_of_36_the_database_says_who_the_members_are(stock: StockDirecto
         member.close()
 
 
-def test_a_member_of_a_larger_cluster_keeps_all_members(stock: StockDirectory) -> None:
+def test_import_keeps_all_members_of_larger_cluster(stock: StockDirectory) -> None:
     stock.change(add_change(0, OTHER))
     stock.write()
     member = opened(stock)
@@ -197,7 +195,7 @@ def test_a_member_of_a_larger_cluster_keeps_all_members(stock: StockDirectory) -
         member.close()
 
 
-def test_a_snapshot_that_contradicts_itself_is_refused(stock: StockDirectory) -> None:
+def test_import_rejects_inconsistent_snapshot(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.put(b"a", b"")
     stock.snapshot_conf = ConfState(voters=[OWN.id, OTHER.id])
     stock.write()
@@ -207,7 +205,7 @@ def test_a_snapshot_that_contradicts_itself_is_refused(stock: StockDirectory) ->
     assert_untouched(stock, before)
 
 
-def test_a_snapshot_that_the_log_does_not_know_is_ignored(stock: StockDirectory) -> None:
+def test_import_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None:
     stock.put(b"a", b"")
     stock.snapshot_at = 1
     stock.write()
@@ -222,7 +220,7 @@ def test_a_snapshot_that_the_log_does_not_know_is_ignored(stock: StockDirectory)
         member.close()
 
 
-def test_U14_a_snapshot_without_a_database_is_refused(stock: StockDirectory) -> None:
+def test_U14_import_rejects_snapshot_without_database(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.put(b"a", b"")
     stock.write()
     stock.database.unlink()
@@ -231,7 +229,7 @@ def test_U14_a_snapshot_without_a_database_is_refused(stock: StockDirectory) -> 
     assert not stock.database.exists()
 
 
-def test_a_database_older_than_the_snapshot_is_refused(stock: StockDirectory) -> None:
+def test_database_older_than_the_snapshot_is_rejected(stock: StockDirectory) -> None:
     stock.put(b"a", b"")
     stock.snapshot_at = stock.put(b"b", b"")
     stock.applied = 1
@@ -243,7 +241,7 @@ def test_a_database_older_than_the_snapshot_is_refused(stock: StockDirectory) ->
 
 
 @pytest.mark.parametrize("old_is_there", [True, False])
-def test_a_database_that_a_leader_has_sent_is_taken_in_its_place(
+def test_import_installs_database_received_from_leader(
     stock: StockDirectory, old_is_there: bool
 ) -> None:
     """As stock does after a crash between receiving it and giving it its name."""
@@ -264,7 +262,7 @@ def test_a_database_that_a_leader_has_sent_is_taken_in_its_place(
     assert not received.exists()
 
 
-def test_a_database_that_is_ahead_of_the_log_is_refused(stock: StockDirectory) -> None:
+def test_import_rejects_database_ahead_of_wal(stock: StockDirectory) -> None:
     stock.applied = 5
     stock.write()
     before = stock.files()
@@ -273,7 +271,7 @@ def test_a_database_that_is_ahead_of_the_log_is_refused(stock: StockDirectory) -
     assert_untouched(stock, before)
 
 
-def test_a_database_without_its_log_is_refused(stock: StockDirectory) -> None:
+def test_import_rejects_database_without_wal(stock: StockDirectory) -> None:
     stock.write()
     for segment in stock.wal_dir.iterdir():
         segment.unlink()
@@ -283,14 +281,14 @@ def test_a_database_without_its_log_is_refused(stock: StockDirectory) -> None:
     assert is_bolt(stock.database)
 
 
-def test_a_database_of_somebody_else_is_refused(stock: StockDirectory) -> None:
+def test_import_rejects_foreign_database(stock: StockDirectory) -> None:
     stock.write()
     write_bolt(stock.database, {}, more={b"zettel": {b"a": b"b"}})
     with pytest.raises(ConfigError, match="has a bucket 'zettel' that etcd does not have"):
         opened(stock)
 
 
-def test_a_directory_in_use_is_refused(stock: StockDirectory) -> None:
+def test_directory_in_use_is_rejected(stock: StockDirectory) -> None:
     stock.write()
     before = stock.files()
     with stock.database.open("rb") as held:
@@ -300,7 +298,7 @@ def test_a_directory_in_use_is_refused(stock: StockDirectory) -> None:
     assert_untouched(stock, before)
 
 
-def test_a_cluster_at_a_higher_version_is_refused_before_anything_is_changed(
+def test_cluster_at_a_higher_version_is_rejected_before_anything_is_changed(
     stock: StockDirectory,
 ) -> None:
     stock.v2("PUT", "/0/version", "3.5.0")
@@ -311,7 +309,7 @@ def test_a_cluster_at_a_higher_version_is_refused_before_anything_is_changed(
     assert_untouched(stock, before)
 
 
-def test_enabled_authentication_stays_enabled(stock: StockDirectory) -> None:
+def test_import_keeps_auth_enabled(stock: StockDirectory) -> None:
     stock.rows = {AUTH: {AUTH_ENABLED: b"\x01"}}
     stock.write()
     member = opened(stock)
@@ -319,7 +317,7 @@ def test_enabled_authentication_stays_enabled(stock: StockDirectory) -> None:
     member.close()
 
 
-def test_requests_that_are_not_applied_yet_must_be_known(stock: StockDirectory) -> None:
+def test_import_rejects_unknown_unapplied_requests(stock: StockDirectory) -> None:
     stock.request(downgrade_version_test={"ver": "applied"})
     stock.applied = 2
     stock.request(auth_role_add={"name": b"known"})
@@ -331,7 +329,7 @@ def test_requests_that_are_not_applied_yet_must_be_known(stock: StockDirectory) 
     assert_untouched(stock, before)
 
 
-def test_what_a_killed_adoption_left_is_removed(stock: StockDirectory) -> None:
+def test_import_removes_leftovers_of_killed_import(stock: StockDirectory) -> None:
     stock.write()
     (stock.snap_dir / IMPORT_TEMP_NAME).write_bytes(b"half")
     opened(stock).close()
@@ -341,7 +339,7 @@ def test_what_a_killed_adoption_left_is_removed(stock: StockDirectory) -> None:
     assert not list(stock.snap_dir.glob("db.tmp*"))
 
 
-def test_a_full_disk_leaves_the_directory_as_it_was(
+def test_import_on_full_disk_leaves_directory_unchanged(
     stock: StockDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stock.write()
@@ -356,7 +354,7 @@ def test_a_full_disk_leaves_the_directory_as_it_was(
     assert_untouched(stock, before)
 
 
-def test_the_log_tells_what_happens_and_how_long_it_took(stock: StockDirectory) -> None:
+def test_import_logs_steps_and_duration(stock: StockDirectory) -> None:
     stock.put(b"a", b"")
     stock.write()
     events: list[Event] = []
@@ -370,7 +368,7 @@ def test_the_log_tells_what_happens_and_how_long_it_took(stock: StockDirectory) 
     assert end.fields["took"].endswith("s")
 
 
-def test_progress_is_in_the_log_at_most_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_import_logs_progress_at_most_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
     now_s = 100.0
     monkeypatch.setattr("kvorum.datadir.import_etcd.monotonic_s", lambda: now_s)
     events: list[Event] = []
@@ -430,7 +428,7 @@ def test_U15_version_2_data_is_kept_in_a_file_when_the_check_is_skipped(
     assert warning.fields["path"] == str(kept)
 
 
-def test_the_log_of_an_adopted_directory_is_left_as_it_was(stock: StockDirectory) -> None:
+def test_import_leaves_wal_unchanged(stock: StockDirectory) -> None:
     for number in range(10):
         stock.put(b"%d" % number, b"")
     stock.write()
@@ -446,7 +444,7 @@ def test_the_log_of_an_adopted_directory_is_left_as_it_was(stock: StockDirectory
     ("in_raft", "in_row"),
     [("learner", "voter"), ("voter", "learner"), (None, "voter"), (None, "learner")],
 )
-def test_import_of_36_with_a_member_row_that_contradicts_raft_is_refused(
+def test_import_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
     stock: StockDirectory, in_raft: str | None, in_row: str, snapshot_at: int
 ) -> None:
     """Stock has left such rows. This member would count other quorums than its peers."""

@@ -35,7 +35,7 @@ def row(main: int, value: bytes = b"\x0a\x01k") -> bytes:
 
 @settings(max_examples=25)
 @given(before=STEPS, after=STEPS)
-def test_a_database_is_continued_to_every_revision(
+def test_changes_roll_database_forward_to_any_revision(
     before: list[tuple[bool, int]],
     after: list[tuple[bool, int]],
     tmp_path_factory: pytest.TempPathFactory,
@@ -64,7 +64,7 @@ def test_a_database_is_continued_to_every_revision(
             assert hash_at(copy, revision, NEVER_COMPACTED) == expected
 
 
-def test_new_leases_stand_beside_those_that_were_there(database: Path, tmp_path: Path) -> None:
+def test_changes_add_leases_beside_existing_ones(database: Path, tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(encode(LEASE_KIND, lease_key(5), b"five") + row(1000))
     with PointInTimeView(open_database(database), changes, 1000) as copy:
@@ -72,7 +72,7 @@ def test_new_leases_stand_beside_those_that_were_there(database: Path, tmp_path:
     assert [key for key, _ in rows] == [lease_key(5), lease_key(7)]
 
 
-def test_what_the_changes_do_not_reach_is_refused(database: Path, tmp_path: Path) -> None:
+def test_revision_beyond_changes_is_rejected(database: Path, tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(row(1000))
     with (
@@ -82,21 +82,21 @@ def test_what_the_changes_do_not_reach_is_refused(database: Path, tmp_path: Path
         PointInTimeView(source, changes, 1001)
 
 
-def test_the_revision_of_a_moment_is_the_last_one_seen_by_then(tmp_path: Path) -> None:
+def test_time_maps_to_last_revision_before_it(tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(encode_time(100) + row(5) + row(6) + encode_time(200) + row(7))
     assert [revision_at(changes, moment) for moment in (99, 100, 199, 200)] == [0, 6, 6, 7]
 
 
 @pytest.mark.parametrize("kept", [3, 10, -1])
-def test_a_file_that_is_cut_off_is_refused(kept: int, tmp_path: Path) -> None:
+def test_truncated_file_is_rejected(kept: int, tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(row(5)[:kept])
     with pytest.raises(CorruptionError, match="truncated"):
         list(read_changes(changes))
 
 
-def test_a_file_of_something_else_is_refused(tmp_path: Path) -> None:
+def test_foreign_file_is_rejected(tmp_path: Path) -> None:
     changes = tmp_path / "changes"
     changes.write_bytes(b"something else")
     with pytest.raises(CorruptionError, match="unknown record kind"):

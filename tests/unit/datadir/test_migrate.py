@@ -81,9 +81,7 @@ def to_stock(data_dir: Path, target: Version | None, *, force: bool = False) -> 
 
 
 @pytest.mark.parametrize("target", [V3_4, V3_5, V3_6], ids=str)
-def test_keys_are_the_same_and_the_snapshot_has_the_members(
-    tmp_path: Path, target: Version
-) -> None:
+def test_export_keeps_keys_and_writes_members_to_snapshot(tmp_path: Path, target: Version) -> None:
     data_dir = ours(tmp_path)
     before = rows(data_dir, KEY)
     to_stock(data_dir, target)
@@ -102,7 +100,7 @@ def test_keys_are_the_same_and_the_snapshot_has_the_members(
     [(V3_4, set()), (V3_5, {TERM, CONF_STATE}), (V3_6, {TERM, CONF_STATE, STORAGE_VERSION})],
     ids=["3.4", "3.5", "3.6"],
 )
-def test_the_database_says_no_more_than_the_target_knows(
+def test_export_omits_fields_unknown_to_target(
     tmp_path: Path, target: Version, has: set[bytes]
 ) -> None:
     data_dir = ours(tmp_path)
@@ -111,14 +109,14 @@ def test_the_database_says_no_more_than_the_target_knows(
     assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == str(target).encode()
 
 
-def test_without_a_target_it_is_given_to_the_version_of_the_cluster(tmp_path: Path) -> None:
+def test_export_defaults_to_cluster_version(tmp_path: Path) -> None:
     data_dir = ours(tmp_path, V3_5)
     to_stock(data_dir, None)
     assert newest(data_dir)[0].version == V3_5
     assert STORAGE_VERSION not in rows(data_dir, META)
 
 
-def test_given_back_and_adopted_again_it_goes_on(tmp_path: Path) -> None:
+def test_export_and_import_round_trip(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     before = rows(data_dir, KEY)
     to_stock(data_dir, V3_5)
@@ -129,7 +127,7 @@ def test_given_back_and_adopted_again_it_goes_on(tmp_path: Path) -> None:
     assert len(rows(data_dir, KEY)) > len(before)
 
 
-def test_the_commit_index_covers_the_snapshot(tmp_path: Path) -> None:
+def test_commit_index_covers_the_snapshot(tmp_path: Path) -> None:
     """The log's record of a snapshot counts only up to the commit index that the log knows."""
     data_dir = ours(tmp_path)
     wal, contents = Wal.open(data_dir / "member" / "wal", WalSnapshot(), fsync=False)
@@ -140,7 +138,7 @@ def test_the_commit_index_covers_the_snapshot(tmp_path: Path) -> None:
     assert newest(data_dir)[1].index > 3
 
 
-def test_entries_that_the_target_does_not_know_must_be_in_the_database(tmp_path: Path) -> None:
+def test_export_requires_unknown_entries_to_be_applied(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
         backend.put(META, b"consistent_index", (2).to_bytes(8, "big"))
@@ -165,7 +163,7 @@ def large(stock: StockDirectory, version: str = "3.6.0") -> Path:
     return stock.path
 
 
-def test_the_version_of_a_larger_cluster_is_not_lowered_behind_its_back(
+def test_export_does_not_lower_version_of_larger_cluster(
     stock: StockDirectory,
 ) -> None:
     data_dir = large(stock)
@@ -177,7 +175,7 @@ def test_the_version_of_a_larger_cluster_is_not_lowered_behind_its_back(
     assert (set(membership.members), membership.version) == ({OWN.id, OTHER.id}, V3_5)
 
 
-def test_what_the_members_have_agreed_on_is_left_to_them(stock: StockDirectory) -> None:
+def test_export_keeps_agreed_cluster_version(stock: StockDirectory) -> None:
     """The leader has not lowered it yet; stock etcd 3.5 goes by the permission until then."""
     data_dir = large(stock)
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
@@ -188,7 +186,7 @@ def test_what_the_members_have_agreed_on_is_left_to_them(stock: StockDirectory) 
     assert newest(data_dir)[0].version == V3_6
 
 
-def test_the_way_below_3_5_is_by_a_restart_of_each_member_and_the_refusal_says_so(
+def test_export_below_3_5_is_rejected_with_restart_advice(
     stock: StockDirectory,
 ) -> None:
     data_dir = large(stock, "3.5.0")
@@ -196,7 +194,7 @@ def test_the_way_below_3_5_is_by_a_restart_of_each_member_and_the_refusal_says_s
         to_stock(data_dir, V3_4)
 
 
-def test_a_larger_cluster_at_the_target_s_version_is_given_back(stock: StockDirectory) -> None:
+def test_export_of_larger_cluster_at_target_version_succeeds(stock: StockDirectory) -> None:
     """Before the last member moves: the cluster is still at the old version."""
     stock.change(add_change(0, OTHER))
     stock.v2("PUT", "/0/version", "3.5.0")
@@ -206,7 +204,7 @@ def test_a_larger_cluster_at_the_target_s_version_is_given_back(stock: StockDire
     assert newest(stock.path)[0].version == V3_5
 
 
-def test_a_running_member_is_refused(tmp_path: Path) -> None:
+def test_running_member_is_rejected(tmp_path: Path) -> None:
     async def run() -> None:
         async with running(tmp_path):
             for kind in ("stock", "kvorum", None):
@@ -217,13 +215,13 @@ def test_a_running_member_is_refused(tmp_path: Path) -> None:
     assert not is_bolt(tmp_path / "member" / "snap" / "db")
 
 
-def test_a_directory_without_a_database_is_refused(tmp_path: Path) -> None:
+def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
     for kind in ("stock", "kvorum", None):
         with pytest.raises(ConfigError, match="no such file or directory"):
             migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)  # type: ignore[arg-type]
 
 
-def test_a_directory_without_a_log_is_refused(tmp_path: Path) -> None:
+def test_directory_without_a_log_is_rejected(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     for segment in (data_dir / "member" / "wal").iterdir():
         segment.unlink()
@@ -231,7 +229,7 @@ def test_a_directory_without_a_log_is_refused(tmp_path: Path) -> None:
         to_stock(data_dir, V3_5)
 
 
-def test_what_a_killed_migration_left_is_removed(tmp_path: Path) -> None:
+def test_migrate_removes_leftovers_of_killed_run(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     left = data_dir / "member" / "snap" / MIGRATING
     left.write_bytes(b"half")
@@ -242,14 +240,14 @@ def test_what_a_killed_migration_left_is_removed(tmp_path: Path) -> None:
     assert not left.exists()
 
 
-def test_nothing_of_ours_stays_beside_the_database(tmp_path: Path) -> None:
+def test_export_leaves_no_kvorum_files(tmp_path: Path) -> None:
     data_dir = ours(tmp_path)
     to_stock(data_dir, V3_5)
     names = {path.name for path in (data_dir / "member" / "snap").iterdir()}
     assert {name for name in names if not name.endswith(".snap")} == {"db"}
 
 
-def test_a_format_that_it_has_already_is_left_alone(stock: StockDirectory) -> None:
+def test_migrate_to_current_format_does_nothing(stock: StockDirectory) -> None:
     stock.write()
     before = stock.files()
     migrate(stock.path, format="stock", log=NO_LOG)
@@ -260,7 +258,7 @@ def test_a_format_that_it_has_already_is_left_alone(stock: StockDirectory) -> No
     assert stock.database.stat().st_ino == inode
 
 
-def test_an_adoption_can_set_the_storage_version_as_well(stock: StockDirectory) -> None:
+def test_import_can_set_storage_version(stock: StockDirectory) -> None:
     stock.version = "3.4"
     stock.write()
     migrate(stock.path, format="kvorum", target_version=V3_6, log=NO_LOG)
@@ -268,7 +266,7 @@ def test_an_adoption_can_set_the_storage_version_as_well(stock: StockDirectory) 
     assert rows(stock.path, META)[STORAGE_VERSION] == b"3.6.0"
 
 
-def test_progress_is_told_up_to_the_end(tmp_path: Path) -> None:
+def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
     told: list[tuple[int, int]] = []
     data_dir = ours(tmp_path)
     migrate(
@@ -294,7 +292,7 @@ def of_35(request: pytest.FixtureRequest, stock: StockDirectory) -> Path:
     return stock.path
 
 
-def test_the_storage_version_is_set_and_removed(of_35: Path) -> None:
+def test_storage_version_is_set_and_removed(of_35: Path) -> None:
     kind = is_bolt(of_35 / "member" / "snap" / "db")
     keys = rows(of_35, KEY)
     migrate(of_35, target_version=V3_6, log=NO_LOG)
@@ -305,7 +303,7 @@ def test_the_storage_version_is_set_and_removed(of_35: Path) -> None:
     assert is_bolt(of_35 / "member" / "snap" / "db") == kind
 
 
-def test_a_version_that_it_has_already_is_left_alone(of_35: Path) -> None:
+def test_migrate_to_current_version_does_nothing(of_35: Path) -> None:
     events: list[Event] = []
     inode = (of_35 / "member" / "snap" / "db").stat().st_ino
     migrate(of_35, target_version=V3_5, log=Logger(events.append, Level.INFO))
@@ -325,7 +323,7 @@ def test_a_version_that_it_has_already_is_left_alone(of_35: Path) -> None:
     ],
     ids=str,
 )
-def test_versions_that_cannot_be_reached_are_refused_unless_forced(
+def test_unreachable_version_is_rejected_unless_forced(
     of_35: Path, target: Version, text: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -335,7 +333,7 @@ def test_versions_that_cannot_be_reached_are_refused_unless_forced(
     assert rows(of_35, META)[STORAGE_VERSION] == str(target).encode()
 
 
-def test_a_log_with_entries_of_36_is_refused_unless_forced(stock: StockDirectory) -> None:
+def test_log_with_entries_of_36_is_rejected_unless_forced(stock: StockDirectory) -> None:
     stock.request(downgrade_version_test={"ver": "3.6.0"})
     stock.rows = {META: {STORAGE_VERSION: b"3.6.0"}}
     stock.write()
@@ -359,7 +357,7 @@ def test_data_of_34_has_no_storage_version(stock: StockDirectory) -> None:
         migrate(stock.path, target_version=V3_6, log=NO_LOG)
 
 
-def test_a_migration_needs_a_target_or_a_format(stock: StockDirectory) -> None:
+def test_migration_needs_a_target_or_a_format(stock: StockDirectory) -> None:
     stock.write()
     with pytest.raises(ConfigError, match="target-version"):
         migrate(stock.path, log=NO_LOG)
@@ -374,12 +372,12 @@ def test_a_migration_needs_a_target_or_a_format(stock: StockDirectory) -> None:
         ("a.b", "failed to parse target version: "),
     ],
 )
-def test_target_versions_are_refused_in_stocks_words(text: str, error: str) -> None:
+def test_invalid_target_version_has_stocks_error(text: str, error: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_target_version(text)
     assert str(caught.value).startswith(error)
 
 
-def test_a_target_version_has_two_parts() -> None:
+def test_target_version_has_two_parts() -> None:
     assert parse_target_version("3.6") == V3_6
     assert parse_target_version("3.4", lowest=V3_4) == V3_4

@@ -36,7 +36,7 @@ PEER = "http://10.0.0.1:2380"
 
 
 @pytest.mark.parametrize("kind", ["snapshot", "bare", "database"])
-def test_all_kinds_of_backup_give_the_same_member(
+def test_all_backup_kinds_restore_same_member(
     kind: str, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     source: Path = request.getfixturevalue(kind)
@@ -62,7 +62,7 @@ def test_all_kinds_of_backup_give_the_same_member(
         assert new.get(b"meta", b"finishedCompactRev") == finished
 
 
-def test_files_have_the_modes_that_a_member_gives_them(snapshot: Path, tmp_path: Path) -> None:
+def test_restored_files_have_member_modes(snapshot: Path, tmp_path: Path) -> None:
     restore(options(snapshot, tmp_path / "a/b/data"), NO_LOG)
     modes = {
         str(path.relative_to(tmp_path / "a")): path.stat().st_mode & 0o777
@@ -90,9 +90,7 @@ def umask() -> int:
     return found
 
 
-def test_an_empty_data_directory_is_filled_and_stays_the_same_directory(
-    snapshot: Path, tmp_path: Path
-) -> None:
+def test_restore_fills_empty_directory_in_place(snapshot: Path, tmp_path: Path) -> None:
     """It may be a mount point."""
     data_dir = tmp_path / "data"
     data_dir.mkdir()
@@ -103,7 +101,7 @@ def test_an_empty_data_directory_is_filled_and_stays_the_same_directory(
 
 
 @pytest.mark.parametrize("place", ["wal", "deep/er/wal", "data/wal", "data/member/log"])
-def test_the_log_can_be_elsewhere(place: str, snapshot: Path, tmp_path: Path) -> None:
+def test_restore_supports_separate_wal_dir(place: str, snapshot: Path, tmp_path: Path) -> None:
     here = tmp_path / "here"
     restore(options(snapshot, here / "data", wal_dir=here / place), NO_LOG)
     assert [one.name for one in (here / place).iterdir()] == [f"{0:016x}-{0:016x}.wal"]
@@ -112,7 +110,7 @@ def test_the_log_can_be_elsewhere(place: str, snapshot: Path, tmp_path: Path) ->
     assert not [name for name in names_below(here) if ".restoring" in name]
 
 
-def test_what_is_done_is_logged_as_stock_logs_it(snapshot: Path, tmp_path: Path) -> None:
+def test_restore_logs_as_stock_does(snapshot: Path, tmp_path: Path) -> None:
     events: list[Event] = []
     restore(options(snapshot, tmp_path / "data"), Logger(events.append))
     assert [event.message for event in events] == [
@@ -130,7 +128,7 @@ def test_what_is_done_is_logged_as_stock_logs_it(snapshot: Path, tmp_path: Path)
     }
 
 
-def test_B11_a_bumped_revision_is_the_newest_and_all_before_is_compacted(
+def test_B11_bumped_revision_is_newest_and_history_is_compacted(
     snapshot: Path, tmp_path: Path
 ) -> None:
     before = snapshot_status(snapshot).revision
@@ -253,7 +251,7 @@ REFUSALS: list[tuple[Spoil, str]] = [
 
 
 @pytest.mark.parametrize(("case", "text"), REFUSALS)
-def test_a_refused_restore_leaves_nothing_behind(
+def test_refused_restore_leaves_nothing_behind(
     case: Spoil, text: str, snapshot: Path, tmp_path: Path
 ) -> None:
     folder = tmp_path / "here"
@@ -267,7 +265,7 @@ def test_a_refused_restore_leaves_nothing_behind(
     assert names_below(folder) == before
 
 
-def test_a_full_disk_is_foreseen(
+def test_restore_checks_free_space_first(
     snapshot: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(restoring, "SPARE_BYTES", 1 << 60)
@@ -279,7 +277,7 @@ def test_a_full_disk_is_foreseen(
 
 @pytest.mark.parametrize("exists", [False, True])
 @pytest.mark.parametrize("wal", [None, "deep/wal"])
-def test_an_interrupted_restore_leaves_nothing_behind(
+def test_interrupted_restore_leaves_nothing_behind(
     exists: bool, wal: str | None, snapshot: Path, tmp_path: Path
 ) -> None:
     """Ctrl-C is an exception at any place; here it comes with the progress."""
@@ -300,7 +298,7 @@ def test_an_interrupted_restore_leaves_nothing_behind(
 
 @pytest.mark.parametrize("exists", [False, True])
 @pytest.mark.parametrize("wal", [None, "deep/wal"])
-def test_what_a_killed_restore_has_left_goes_with_the_next_one(
+def test_restore_removes_leftovers_of_killed_run(
     exists: bool, wal: str | None, snapshot: Path, tmp_path: Path
 ) -> None:
     data_dir, wal_dir = tmp_path / "data", tmp_path / wal if wal else None
@@ -328,7 +326,7 @@ def test_what_a_killed_restore_has_left_goes_with_the_next_one(
 
 
 @pytest.mark.parametrize("page", range(3))
-def test_a_damaged_database_of_ours_is_refused(page: int, database: Path, tmp_path: Path) -> None:
+def test_restore_rejects_corrupt_lmdb_file(page: int, database: Path, tmp_path: Path) -> None:
     content = bytearray(database.read_bytes())
     at = len(content) - 4096 * (page + 3)
     content[at : at + 4096] = bytes(4096)
@@ -345,7 +343,7 @@ def test_a_damaged_database_of_ours_is_refused(page: int, database: Path, tmp_pa
 
 
 @pytest.mark.integration
-def test_kill9_at_any_point_leaves_the_whole_or_only_what_is_named_as_unfinished(
+def test_kill9_leaves_complete_or_marked_unfinished_directory(
     tmp_path: Path,
 ) -> None:
     database = make_database(tmp_path / "db", keys=4000)

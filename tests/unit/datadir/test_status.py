@@ -19,7 +19,7 @@ from tests.servers import server_environment
 from tests.unit.datadir.files import LONG_NAME, make_snapshot
 
 
-def test_a_database_of_ours_and_its_snapshot_have_one_status(
+def test_database_and_its_snapshot_have_same_status(
     database: Path, snapshot: Path, bare: Path
 ) -> None:
     ours, stocks = snapshot_status(database), snapshot_status(snapshot)
@@ -34,7 +34,7 @@ def test_a_database_of_ours_and_its_snapshot_have_one_status(
         assert ours.hash == hash_all(backend, frozenset())
 
 
-def test_a_database_in_use_is_summed_up_as_of_its_newest_commit(database: Path) -> None:
+def test_status_of_database_in_use_reflects_last_commit(database: Path) -> None:
     """In a process of its own: LMDB lets a process open a file once."""
     with Backend.open(database) as backend:
         backend.put(AUTH_USERS, LONG_NAME + b"2", b"")
@@ -55,14 +55,14 @@ def test_a_database_in_use_is_summed_up_as_of_its_newest_commit(database: Path) 
     assert told.strip() == str(snapshot_status(database))
 
 
-def test_a_bbolt_file_in_use_is_refused(bare: Path) -> None:
+def test_bbolt_file_in_use_is_rejected(bare: Path) -> None:
     with bare.open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
         with pytest.raises(ConfigError, match=r"is in use by a running member.*snapshot save"):
             snapshot_status(bare)
 
 
-def test_a_file_is_not_changed(snapshot: Path, database: Path) -> None:
+def test_status_does_not_modify_file(snapshot: Path, database: Path) -> None:
     before = snapshot.read_bytes(), database.read_bytes()
     names = sorted(snapshot.parent.iterdir())
     snapshot_status(snapshot)
@@ -71,7 +71,7 @@ def test_a_file_is_not_changed(snapshot: Path, database: Path) -> None:
     assert sorted(snapshot.parent.iterdir()) == names
 
 
-def test_progress_ends_with_all(snapshot: Path) -> None:
+def test_progress_reaches_total(snapshot: Path) -> None:
     seen: list[tuple[int, int]] = []
     snapshot_status(snapshot, progress=lambda done, total: seen.append((done, total)))
     size = snapshot.stat().st_size - 32
@@ -79,7 +79,7 @@ def test_progress_ends_with_all(snapshot: Path) -> None:
     assert seen == sorted(seen)
 
 
-def test_what_is_no_file_is_refused_with_stocks_words(tmp_path: Path) -> None:
+def test_non_file_has_stocks_error(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=f"^stat {tmp_path}/no: no such file or directory$"):
         snapshot_status(tmp_path / "no")
     with pytest.raises(ConfigError, match=f"^open {tmp_path}: is a directory"):
@@ -98,7 +98,7 @@ def test_what_is_no_file_is_refused_with_stocks_words(tmp_path: Path) -> None:
         (bytes(50_000), "nothing but zeros"),
     ],
 )
-def test_a_foreign_file_is_refused(content: bytes, looks_like: str, tmp_path: Path) -> None:
+def test_foreign_file_is_rejected(content: bytes, looks_like: str, tmp_path: Path) -> None:
     path = tmp_path / "foreign"
     path.write_bytes(content)
     with pytest.raises(ConfigError, match=f"^invalid database: .*{looks_like}"):
@@ -107,7 +107,7 @@ def test_a_foreign_file_is_refused(content: bytes, looks_like: str, tmp_path: Pa
 
 @pytest.mark.parametrize("kind", ["snapshot", "database"])
 @pytest.mark.parametrize("part", [0.2, 0.4, 0.6])
-def test_a_truncated_file_is_refused(
+def test_truncated_file_is_rejected(
     kind: str, part: float, request: pytest.FixtureRequest, tmp_path: Path
 ) -> None:
     content = request.getfixturevalue(kind).read_bytes()
@@ -117,9 +117,7 @@ def test_a_truncated_file_is_refused(
         snapshot_status(path)
 
 
-def test_the_problems_of_a_damaged_file_are_listed_as_stock_lists_them(
-    database: Path, tmp_path: Path
-) -> None:
+def test_corruption_is_listed_as_in_stock(database: Path, tmp_path: Path) -> None:
     path = make_snapshot(database, tmp_path / "damaged.db")
     content = bytearray(path.read_bytes())
     page = 2 * 4096

@@ -38,17 +38,17 @@ def after(*requests: Request, snapshot: bytes | None = None) -> list[str]:
     return data.keys()
 
 
-def test_the_cluster_s_own_records_are_not_data_of_users() -> None:
+def test_cluster_records_are_not_user_data() -> None:
     assert after(snapshot=store()) == []
 
 
-def test_keys_and_empty_folders_of_a_snapshot_are_named() -> None:
+def test_snapshot_keys_and_empty_directories_are_reported() -> None:
     inner = folder("/1/a", b=leaf("/1/a/b"), empty=folder("/1/a/empty"))
     keys = folder("/1", a=inner, c=leaf("/1/c"))
     assert after(snapshot=store(n1=keys)) == ["/a/b", "/a/empty/", "/c"]
 
 
-def test_users_and_roles_are_data_but_their_empty_folders_are_not() -> None:
+def test_users_and_roles_are_data_but_their_empty_directories_are_not() -> None:
     made_by_itself = {"users": folder("/2/users"), "roles": folder("/2/roles"), "enabled": leaf("")}
     assert after(snapshot=store(n2=folder("/2", **made_by_itself))) == []
     users = folder("/2/users", root=leaf("/2/users/root"))
@@ -56,16 +56,16 @@ def test_users_and_roles_are_data_but_their_empty_folders_are_not() -> None:
 
 
 @pytest.mark.parametrize("method", ["GET", "QGET", "HEAD", "SYNC"])
-def test_requests_that_write_nothing_are_not_data(method: str) -> None:
+def test_read_only_requests_are_not_data(method: str) -> None:
     assert after(Request(Method=method, Path="/1/a")) == []
 
 
-def test_requests_of_the_cluster_itself_are_not_data() -> None:
+def test_cluster_requests_are_not_data() -> None:
     assert after(Request(Method="PUT", Path="/0/version", Val="3.5.0")) == []
     assert after(Request(Method="PUT", Path="/0/members/1/attributes", Val="{}")) == []
 
 
-def test_what_requests_write_is_named() -> None:
+def test_written_keys_are_reported() -> None:
     assert after(
         Request(Method="PUT", Path="/1/a"),
         Request(Method="PUT", Path="/1/folder", Dir=True),
@@ -73,7 +73,7 @@ def test_what_requests_write_is_named() -> None:
     ) == ["/a", "/folder/", "/queue/*"]
 
 
-def test_what_is_deleted_for_certain_is_gone() -> None:
+def test_unconditional_delete_removes_key() -> None:
     keys = folder("/1", a=leaf("/1/a"), d=folder("/1/d", x=leaf("/1/d/x")), e=folder("/1/e"))
     assert after(
         Request(Method="DELETE", Path="/1/a"),
@@ -86,13 +86,13 @@ def test_what_is_deleted_for_certain_is_gone() -> None:
 @pytest.mark.parametrize(
     "condition", [{"PrevValue": "y"}, {"PrevIndex": 7}, {"PrevExist": True}], ids=str
 )
-def test_what_is_deleted_on_a_condition_may_still_exist(condition: dict[str, Any]) -> None:
+def test_conditional_delete_keeps_key(condition: dict[str, Any]) -> None:
     assert after(
         Request(Method="PUT", Path="/1/a"), Request(Method="DELETE", Path="/1/a", **condition)
     ) == ["/a"]
 
 
-def test_a_summary_tells_the_count_and_the_first_keys() -> None:
+def test_summary_has_count_and_first_keys() -> None:
     data = V2Data(None)
     for number in range(9):
         data.take(number, Request(Method="PUT", Path=f"/1/k{number}"))
@@ -100,12 +100,12 @@ def test_a_summary_tells_the_count_and_the_first_keys() -> None:
 
 
 @pytest.mark.parametrize("bad", [b"", b"{}", b'{"Root":{}}', b'{"Root":{"Children":{"1":5}}}'])
-def test_a_store_that_cannot_be_read_is_refused(bad: bytes) -> None:
+def test_unreadable_store_is_rejected(bad: bytes) -> None:
     with pytest.raises(DecodeError):
         V2Data(bad)
 
 
-def test_a_store_that_is_nested_without_end_is_refused() -> None:
+def test_overly_nested_store_is_rejected() -> None:
     node = leaf("/x")
     for _ in range(300):
         node = folder("/x", x=node)

@@ -127,14 +127,14 @@ CASES: list[tuple[Callable[[Path], None], str]] = [
 ]
 
 
-def test_a_sound_member_has_no_problems(data_dir: Path) -> None:
+def test_verify_finds_no_problem_in_valid_member(data_dir: Path) -> None:
     assert verify_data_dir(data_dir) == []
     no_snap(data_dir)
     assert verify_data_dir(data_dir) == []
 
 
 @pytest.mark.parametrize(("spoil", "problem"), CASES)
-def test_a_problem_is_told_with_its_file(
+def test_verify_names_file_of_problem(
     spoil: Callable[[Path], None], problem: str, data_dir: Path
 ) -> None:
     spoil(data_dir)
@@ -143,13 +143,13 @@ def test_a_problem_is_told_with_its_file(
     assert all(one.startswith(str(data_dir)) for one in found)
 
 
-def test_nothing_is_changed(data_dir: Path) -> None:
+def test_verify_modifies_nothing(data_dir: Path) -> None:
     before = {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()}
     verify_data_dir(data_dir)
     assert {path: path.read_bytes() for path in data_dir.rglob("*") if path.is_file()} == before
 
 
-def test_a_running_member_is_refused(data_dir: Path) -> None:
+def test_running_member_is_rejected(data_dir: Path) -> None:
     with (
         Backend.open(data_dir / "member/snap/db"),
         pytest.raises(ConfigError, match="db is in use by a running member"),
@@ -164,9 +164,7 @@ def test_a_running_member_is_refused(data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("name", [SEGMENT, SNAP])
-def test_verify_file_that_the_system_refuses_to_read_is_no_damage(
-    name: str, data_dir: Path
-) -> None:
+def test_verify_unreadable_file_is_not_corruption(name: str, data_dir: Path) -> None:
     (data_dir / name).unlink()
     (data_dir / name).symlink_to(data_dir / name)  # unlike a permission, this stops root too
     with pytest.raises(ConfigError, match="cannot be read: Too many levels"):

@@ -119,7 +119,7 @@ PROGRAMS = {
 
 @pytest.mark.usefixtures("etcd")
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_a_program(name: str, endpoint: str) -> None:
+def test_module_level_client_survives_interrupt_fork_and_gevent(name: str, endpoint: str) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", PROGRAMS[name]],
         env=server_environment({"ETCDCTL_ENDPOINTS": endpoint}),
@@ -131,11 +131,11 @@ def test_a_program(name: str, endpoint: str) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-async def test_inside_a_running_loop(etcd: Etcd) -> None:
+async def test_blocking_call_works_inside_running_loop(etcd: Etcd) -> None:
     etcd.put("a", "1")
     assert etcd.get("a") == "1"
 
 
-def test_a_call_from_the_background_loop_raises(etcd: Etcd) -> None:
+def test_call_from_the_background_loop_raises(etcd: Etcd) -> None:
     with pytest.raises(RuntimeError, match="own event loop"):
         etcd.call(lambda _: etcd.get("a"))

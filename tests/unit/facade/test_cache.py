@@ -12,7 +12,7 @@ from kvorum import AsyncEtcd, Etcd
 from kvorum.client import ClientClosedError
 
 
-def test_a_callback_may_read_the_cache_and_the_store(etcd: Etcd) -> None:
+def test_callback_may_read_the_cache_and_the_store(etcd: Etcd) -> None:
     seen: queue.SimpleQueue[tuple[object, ...]] = queue.SimpleQueue()
     first = etcd.put("c/a", "")
 
@@ -45,7 +45,7 @@ def test_another_thread_never_sees_half_a_transaction(etcd: Etcd) -> None:
 
 
 @pytest.mark.usefixtures("etcd")
-async def test_a_coroutine_function_is_awaited(endpoint: str) -> None:
+async def test_coroutine_callback_is_awaited(endpoint: str) -> None:
     events: asyncio.Queue = asyncio.Queue()
     async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
         await etcd.cache("c/", callback=events.put)

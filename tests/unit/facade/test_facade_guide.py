@@ -11,7 +11,7 @@ PAGE = Path(__file__).parents[3] / "docs" / "guide.md"
 
 
 @pytest.mark.usefixtures("etcd")
-def test_the_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_guide_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_ENDPOINTS", endpoint)
     names: dict = {}
     for example in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL):

@@ -26,21 +26,21 @@ def members(kind: type) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("name", gen_sync.BASES)
-def test_signatures_are_equal(name: str) -> None:
+def test_sync_and_async_signatures_are_equal(name: str) -> None:
     assert members(getattr(kvorum, name)) == members(getattr(kvorum, f"Async{name}")) != {}
 
 
-def test_the_generated_module_is_current() -> None:
+def test_generated_module_is_current() -> None:
     assert gen_sync.TARGET.read_text() == gen_sync.generate(), "run tools/gen_sync.py"
 
 
-def test_the_clients_are_exported_and_loaded_lazily() -> None:
+def test_clients_are_exported_and_loaded_lazily() -> None:
     assert set(kvorum.__all__) == {"ETCD_VERSION", "__version__", *facade.__all__}
     program = "import kvorum, sys; assert not [m for m in sys.modules if m.startswith('kvorum.')]"
     subprocess.run([sys.executable, "-c", program], check=True)
 
 
-def test_a_lock_timeout_can_be_pickled() -> None:
+def test_lock_timeout_can_be_pickled() -> None:
     error = pickle.loads(pickle.dumps(LockTimeoutError("late")))
     assert (type(error), str(error)) == (LockTimeoutError, "late")
 
@@ -95,7 +95,7 @@ async def asynchronous() -> None:
 
 
 @pytest.mark.extended
-def test_type_checkers_know_the_results(tmp_path: Path) -> None:
+def test_result_types_pass_mypy(tmp_path: Path) -> None:
     (tmp_path / "program.py").write_text(TYPED)
     command = [sys.executable, "-m", "mypy", str(tmp_path / "program.py")]
     done = subprocess.run(command, capture_output=True, text=True, check=False)

@@ -23,7 +23,7 @@ from tests.servers import free_port
 from tests.waiting import wait_until
 
 
-def test_a_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
+def test_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
     with etcd.lease(60) as lease:
         etcd.put("a", "1", lease=lease)
         etcd.replace("a", "1", "2")
@@ -36,7 +36,7 @@ def test_a_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
     assert etcd.call(lambda client: client.leases.time_to_live(lease_id)).grantedTTL == 77
 
 
-def test_closing_ends_everything(etcd: Etcd, endpoint: str) -> None:
+def test_close_releases_leases_locks_and_watches(etcd: Etcd, endpoint: str) -> None:
     with Etcd(endpoint) as other:
         other.put("a", "1", lease=other.lease(60))
         other.lock("job").acquire()
@@ -46,7 +46,7 @@ def test_closing_ends_everything(etcd: Etcd, endpoint: str) -> None:
         other.get("a")
 
 
-def test_a_collected_client_is_closed_unless_it_holds_something(etcd: Etcd, endpoint: str) -> None:
+def test_collected_client_is_closed_unless_it_holds_resources(etcd: Etcd, endpoint: str) -> None:
     async def own(client: object) -> object:
         return client
 
@@ -110,7 +110,7 @@ async def test_tasks_exclude_each_other_whenever_they_are_cancelled(
         await asyncio.to_thread(wait_until, lambda: not etcd.get_prefix("job/"))
 
 
-def test_an_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
+def test_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
     for name, call in (
         ("guard", lambda: etcd.put("a", "1", guard="x")),
         ("lease", lambda: etcd.put("a", "1", lease="x")),
@@ -132,7 +132,7 @@ def test_an_argument_of_the_wrong_type_is_named(etcd: Etcd) -> None:
     assert etcd.get("a") is None
 
 
-def test_a_lock_times_out(etcd: Etcd) -> None:
+def test_lock_times_out(etcd: Etcd) -> None:
     with etcd.lock("job", timeout_s=0) as lock:
         for other in (lock, etcd.lock("job", timeout_s=0), etcd.lock("job", timeout_s=0.05)):
             with pytest.raises(LockTimeoutError):
@@ -140,7 +140,7 @@ def test_a_lock_times_out(etcd: Etcd) -> None:
         assert len(etcd.get_prefix("job/")) == 1
 
 
-def test_a_lost_lock_fences_every_write_and_raises(etcd: Etcd) -> None:
+def test_lost_lock_fences_every_write_and_raises(etcd: Etcd) -> None:
     etcd.put("a", "1")
     lock = etcd.lock("job").__enter__()
     etcd.delete_prefix("job/")
@@ -165,7 +165,7 @@ def test_a_lost_lock_fences_every_write_and_raises(etcd: Etcd) -> None:
     assert etcd.get_prefix("") == {"a": "1"}
 
 
-def test_a_waiter_whose_key_is_gone_does_not_get_the_lock(etcd: Etcd) -> None:
+def test_waiter_whose_key_is_gone_does_not_get_the_lock(etcd: Etcd) -> None:
     with ThreadPoolExecutor() as pool:
         with etcd.lock("job"):
             held = etcd.get_prefix("job/").keys()
@@ -175,7 +175,7 @@ def test_a_waiter_whose_key_is_gone_does_not_get_the_lock(etcd: Etcd) -> None:
         assert isinstance(waiter.exception(30), LockLostError)
 
 
-def test_an_election(etcd: Etcd) -> None:
+def test_election_passes_leadership_and_reports_loss(etcd: Etcd) -> None:
     assert etcd.leader("boss") is None
     first, second = etcd.election("boss", "a"), etcd.election("boss", "b")
     with ThreadPoolExecutor() as pool:
@@ -193,7 +193,9 @@ def test_an_election(etcd: Etcd) -> None:
         second.proclaim("b2")
 
 
-def test_a_callback_may_block_fail_and_cancel(etcd: Etcd, caplog: pytest.LogCaptureFixture) -> None:
+def test_watch_callback_may_block_fail_and_cancel(
+    etcd: Etcd, caplog: pytest.LogCaptureFixture
+) -> None:
     seen: queue.SimpleQueue[tuple[str, str | None]] = queue.SimpleQueue()
 
     def callback(event: Event) -> None:
@@ -211,7 +213,7 @@ def test_a_callback_may_block_fail_and_cancel(etcd: Etcd, caplog: pytest.LogCapt
     assert "ValueError: mine" in caplog.text
 
 
-def test_threads_that_share_a_watch_get_each_event_once_however_far_they_lag(etcd: Etcd) -> None:
+def test_shared_watch_delivers_each_event_once_to_lagging_threads(etcd: Etcd) -> None:
     def consume(watch: Watch, counts: queue.SimpleQueue[int], seen: list[int]) -> None:
         while count := counts.get():
             for _ in range(count):
@@ -241,7 +243,7 @@ def test_threads_that_share_a_watch_get_each_event_once_however_far_they_lag(etc
         assert sorted(revision for own in seen for revision in own) == written
 
 
-def test_a_watch_raises_when_its_history_is_gone(etcd: Etcd) -> None:
+def test_watch_raises_compacted(etcd: Etcd) -> None:
     first, last = etcd.put("a", "1"), etcd.put("a", "2")
     assert next(etcd.watch("a", start_revision=first)).value == "1"
     etcd.call(lambda client: client.kv.compact(last))
@@ -259,7 +261,7 @@ def test_cancelling_ends_an_iteration_in_another_thread(etcd: Etcd) -> None:
         assert events.result(30) == []
 
 
-def test_everything_times_out_without_a_member() -> None:
+def test_calls_time_out_without_member() -> None:
     with Etcd(f"127.0.0.1:{free_port()}", timeout_s=0.05) as etcd:
         lock = etcd.lock("job")
         calls = etcd.status, lock.acquire, lock.acquire, lambda: etcd.lease(5)
@@ -269,7 +271,7 @@ def test_everything_times_out_without_a_member() -> None:
 
 
 @pytest.mark.soak
-def test_a_lock_outlives_its_ttl_but_not_an_outage(
+def test_lock_outlives_its_ttl_but_not_an_outage(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with EtcdCluster(tmp_path, tls=True, auth=True) as server:

@@ -68,7 +68,7 @@ async def busy(server: EchoServer, ssl: Any = None, **settings: Any) -> AsyncIte
 
 
 @pytest.mark.parametrize("is_secured", [False, True])
-async def test_messages_of_any_size(tmp_path: Path, is_secured: bool) -> None:
+async def test_direct_call_carries_messages_of_any_size(tmp_path: Path, is_secured: bool) -> None:
     context, tls = secured(tmp_path, issued(member())) if is_secured else (None, None)
     rng = random.Random(SEED)
     server = EchoServer(rng, {SettingCodes.INITIAL_WINDOW_SIZE: 20_000})
@@ -81,7 +81,7 @@ async def test_messages_of_any_size(tmp_path: Path, is_secured: bool) -> None:
 
 @pytest.mark.parametrize("how", ["refused", "GOAWAY before it", "reset", "disconnect", "garbage"])
 @pytest.mark.parametrize("method", [ECHO, READ], ids=["write", "read"])
-async def test_only_a_safe_retry_is_made(how: str, method: Any) -> None:
+async def test_direct_call_is_retried_only_if_safe(how: str, method: Any) -> None:
     def fail(peer: Peer, stream_id: int) -> bool:
         server.intercept = lambda *_: False
         assert peer is server.peers[1]
@@ -109,7 +109,7 @@ async def test_only_a_safe_retry_is_made(how: str, method: Any) -> None:
         await echo(etcd)
 
 
-async def test_a_write_avoids_a_connection_that_has_ended() -> None:
+async def test_write_avoids_a_connection_that_has_ended() -> None:
     server = EchoServer()
     async with busy(server) as etcd:
         server.peers[1].transport.abort()
@@ -118,7 +118,7 @@ async def test_a_write_avoids_a_connection_that_has_ended() -> None:
         assert len(server.requests) == 1
 
 
-async def test_a_waiting_call_ends_by_deadline_keepalive_or_close(
+async def test_waiting_call_ends_by_deadline_keepalive_or_close(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(blocking, "KEEPALIVE_TIME_S_MIN", 0)
@@ -143,7 +143,7 @@ async def test_a_waiting_call_ends_by_deadline_keepalive_or_close(
             await call
 
 
-async def test_an_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(direct, "IDLE_S", 0.02)
     server = EchoServer()
     async with busy(server) as etcd:
@@ -159,7 +159,7 @@ async def test_threads_share_two_connections() -> None:
         assert (len(server.requests), len(server.peers)) == (20, 2)
 
 
-async def test_an_expired_token_is_replaced() -> None:
+async def test_expired_token_is_replaced() -> None:
     async with serving(GuardedMember()) as guarded:
         with Etcd(guarded.endpoint, user="u", password="pw", timeout_s=30) as etcd:
             for logins in range(1, 4):
@@ -168,7 +168,7 @@ async def test_an_expired_token_is_replaced() -> None:
                 guarded.good.clear()
 
 
-def test_an_interrupted_call_leaves_the_client_usable(
+def test_interrupted_call_leaves_the_client_usable(
     etcd: Etcd, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C may come at any point of a response."""

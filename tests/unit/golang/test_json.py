@@ -17,7 +17,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 
 
-def test_fields_come_in_the_order_of_their_declaration_without_zeros() -> None:
+def test_fields_are_in_declaration_order_without_zeros() -> None:
     kv = KeyValue(lease=7, value=b"\xff", version=3, mod_revision=2, create_revision=1, key=b"k")
     response = RangeResponse(kvs=[kv], header=ResponseHeader(revision=9), count=1, more=True)
     assert encode(response) == (
@@ -26,12 +26,12 @@ def test_fields_come_in_the_order_of_their_declaration_without_zeros() -> None:
     )
 
 
-def test_an_empty_message_that_is_there_is_written() -> None:
+def test_present_empty_message_is_written() -> None:
     assert encode(PutResponse(header=ResponseHeader())) == '{"header":{}}'
     assert encode(PutResponse()) == "{}"
 
 
-def test_the_one_of_several_stands_in_a_field_of_its_own() -> None:
+def test_oneof_is_wrapped_in_its_own_field() -> None:
     response = TxnResponse(succeeded=True, responses=[ResponseOp(response_put=PutResponse())])
     assert encode(response) == ('{"succeeded":true,"responses":[{"Response":{"response_put":{}}}]}')
 
@@ -40,7 +40,7 @@ def test_enums_are_numbers() -> None:
     assert encode(Event(type=Event.DELETE)) == '{"type":1}'
 
 
-def test_what_html_would_take_for_markup_is_escaped() -> None:
+def test_html_characters_are_escaped() -> None:
     assert encode_string("<a&b>\u2028") == r'"\u003ca\u0026b\u003e\u2028"'
     assert encode_string('"\\\n\r\t\b\x1f') == r'"\"\\\n\r\t\u0008\u001f"'
     assert encode_string("\x7fé") == '"\x7fé"'
@@ -59,10 +59,10 @@ def test_what_html_would_take_for_markup_is_escaped() -> None:
         ([{"a": None}, b"\x00"], '[{"a":null},"AA=="]'),
     ],
 )
-def test_plain_values(value: object, text: str) -> None:
+def test_scalars_are_encoded_as_in_go(value: object, text: str) -> None:
     assert encode(value) == text
 
 
 @given(st.text(st.characters(exclude_categories=["Cs"])))
-def test_every_string_reads_back_as_itself(text: str) -> None:
+def test_strings_round_trip(text: str) -> None:
     assert json.loads(encode_string(text)) == text

@@ -10,7 +10,7 @@ from kvorum.errors import DecodeError
 from kvorum.golang import json as gojson
 
 
-def test_characters_that_html_knows_are_escaped_as_go_does() -> None:
+def test_html_characters_are_escaped_as_in_go() -> None:
     assert gojson.dumps({"a": "<b> & \u2028"}) == b'{"a":"\\u003cb\\u003e \\u0026 \\u2028"}'
 
 
@@ -23,20 +23,20 @@ def test_control_characters_are_escaped_by_number() -> None:
     assert gojson.dumps("\b\f") == b'"\\u0008\\u000c"'
 
 
-def test_half_a_surrogate_pair_becomes_the_replacement_character() -> None:
+def test_lone_surrogate_becomes_replacement_character() -> None:
     assert gojson.dumps("\udc80") == b'"\\ufffd"'
 
 
-def test_the_largest_id_stays_exact() -> None:
+def test_largest_id_stays_exact() -> None:
     assert gojson.loads_object(b'{"id":18446744073709551615}', "x") == {"id": 2**64 - 1}
 
 
 @given(st.dictionaries(st.text(st.characters(exclude_categories=["Cs"])), st.integers()))
-def test_what_is_written_reads_back(value: dict[str, int]) -> None:
+def test_record_round_trips(value: dict[str, int]) -> None:
     assert json.loads(gojson.dumps(value)) == value
 
 
 @pytest.mark.parametrize("data", [b"", b"{", b"[]", b"null", b"\xff", b"[" * 100_000])
-def test_what_is_no_object_is_refused_with_the_name_of_the_record(data: bytes) -> None:
+def test_non_object_is_rejected_with_record_name(data: bytes) -> None:
     with pytest.raises(DecodeError, match="member record"):
         gojson.loads_object(data, "member record")

@@ -30,7 +30,7 @@ def test_bytes_are_quoted_as_go_quotes_them(value: bytes, literal: str) -> None:
 
 
 @given(st.binary())
-def test_what_is_quoted_unquotes_to_the_same_bytes(value: bytes) -> None:
+def test_quote_round_trips(value: bytes) -> None:
     assert unquote(to_bytes(quote(value))) == value
     assert to_bytes(to_text(value)) == value
 
@@ -66,7 +66,7 @@ def test_literals_are_read_as_go_reads_them(literal: bytes, value: bytes) -> Non
         b'"\\"',
     ],
 )
-def test_what_is_no_literal_is_refused(literal: bytes) -> None:
+def test_invalid_literal_is_rejected(literal: bytes) -> None:
     with pytest.raises(UnquoteError, match="invalid syntax"):
         unquote(literal)
 
@@ -74,5 +74,5 @@ def test_what_is_no_literal_is_refused(literal: bytes) -> None:
 @pytest.mark.parametrize(
     ("text", "quoted"), [("x", "'x'"), ("'", r"'\''"), ('"', "'\"'"), ("é", "'Ã'"), ("\n", r"'\n'")]
 )
-def test_a_flag_is_named_by_its_first_byte(text: str, quoted: str) -> None:
+def test_flag_is_named_by_its_first_byte(text: str, quoted: str) -> None:
     assert quote_first_byte(text) == quoted

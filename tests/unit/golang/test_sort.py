@@ -54,7 +54,7 @@ def random_keys(random):
 
 
 @pytest.mark.integration
-def test_go_sorted_leaves_ties_where_go_does(tmp_path):
+def test_go_sorted_orders_ties_as_go_does(tmp_path):
     if shutil.which("go") is None:
         pytest.skip("no Go")
     (tmp_path / "main.go").write_text(PROGRAM)

@@ -59,12 +59,12 @@ def test_numbers_are_read_as_go_reads_them(text: str, base: int, value: int) -> 
         ("1.5", 0),
     ],
 )
-def test_what_go_does_not_read_is_invalid_syntax(text: str, base: int) -> None:
+def test_malformed_number_is_invalid_syntax(text: str, base: int) -> None:
     with pytest.raises(GoParseError, match="invalid syntax"):
         parse_int(text, base)
 
 
-def test_a_number_of_more_than_64_bits_is_out_of_range() -> None:
+def test_number_of_more_than_64_bits_is_out_of_range() -> None:
     with pytest.raises(GoParseError) as caught:
         parse_int("9223372036854775808", 10)
     assert str(caught.value) == (
@@ -74,7 +74,7 @@ def test_a_number_of_more_than_64_bits_is_out_of_range() -> None:
 
 @pytest.mark.parametrize("prefix", ["", "-", "+"])
 @pytest.mark.parametrize("base", [0, 10, 16])
-def test_a_number_of_very_many_digits_is_out_of_range(prefix: str, base: int) -> None:
+def test_number_of_very_many_digits_is_out_of_range(prefix: str, base: int) -> None:
     """Python itself would not read one of more than 4300."""
     text = prefix + "9" * 5000
     with pytest.raises(GoParseError) as caught:
@@ -97,7 +97,7 @@ def test_a_number_of_very_many_digits_is_out_of_range(prefix: str, base: int) ->
         ("+_5", "invalid syntax"),
     ],
 )
-def test_the_first_fault_of_a_number_is_told(text: str, reason: str) -> None:
+def test_number_reports_first_error(text: str, reason: str) -> None:
     """Seen in stock etcdctl 3.5.1, `get k --limit=...`."""
     with pytest.raises(GoParseError) as caught:
         parse_int(text, 0)
@@ -105,14 +105,14 @@ def test_the_first_fault_of_a_number_is_told(text: str, reason: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
-def test_every_word_for_true(text: str) -> None:
+def test_bool_parses_true_spellings(text: str) -> None:
     assert parse_bool(text) is True
     with pytest.raises(GoParseError):
         parse_bool(text + "x")
 
 
 @pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
-def test_every_word_for_false(text: str) -> None:
+def test_bool_parses_false_spellings(text: str) -> None:
     assert parse_bool(text) is False
 
 
@@ -133,7 +133,7 @@ def test_every_word_for_false(text: str) -> None:
         ("0.9223372036854775807h", 3_320_413_933_267),
     ],
 )
-def test_durations_are_read(text: str, nanoseconds: int) -> None:
+def test_durations_are_parsed(text: str, nanoseconds: int) -> None:
     assert parse_duration_ns(text) == nanoseconds
 
 
@@ -155,7 +155,7 @@ def test_durations_are_read(text: str, nanoseconds: int) -> None:
         ("5é", 'time: unknown unit "é" in duration "5é"'),
     ],
 )
-def test_what_is_no_duration_has_gos_text(text: str, error: str) -> None:
+def test_invalid_duration_has_gos_error(text: str, error: str) -> None:
     with pytest.raises(GoParseError) as caught:
         parse_duration_ns(text)
     assert str(caught.value) == error
@@ -177,12 +177,12 @@ def test_what_is_no_duration_has_gos_text(text: str, error: str) -> None:
         (-1_500_000, "-1.5ms"),
     ],
 )
-def test_durations_are_written(nanoseconds: int, text: str) -> None:
+def test_durations_are_formatted(nanoseconds: int, text: str) -> None:
     assert format_duration(nanoseconds) == text
 
 
 @given(st.integers(-(2**62), 2**62))
-def test_what_is_written_reads_as_the_same_duration(nanoseconds: int) -> None:
+def test_duration_round_trips(nanoseconds: int) -> None:
     assert parse_duration_ns(format_duration(nanoseconds)) == nanoseconds
 
 
@@ -203,7 +203,7 @@ def test_what_is_written_reads_as_the_same_duration(nanoseconds: int) -> None:
         (10**12, "1.0 TB"),
     ],
 )
-def test_sizes_are_written(size_bytes: int, text: str) -> None:
+def test_sizes_are_formatted(size_bytes: int, text: str) -> None:
     assert format_size(size_bytes) == text
 
 
@@ -211,18 +211,18 @@ def test_sizes_are_written(size_bytes: int, text: str) -> None:
     ("text", "base", "value"),
     [("5", 10, 5), ("0x1F", 0, 31), ("18446744073709551615", 0, 2**64 - 1)],
 )
-def test_numbers_without_a_sign_are_read(text: str, base: int, value: int) -> None:
+def test_unsigned_numbers_are_parsed(text: str, base: int, value: int) -> None:
     assert parse_uint(text, base) == value
 
 
 @pytest.mark.parametrize("text", ["-1", "+1", "", "x"])
 @pytest.mark.parametrize("base", [0, 10])
-def test_a_sign_is_invalid_syntax_where_there_is_none(text: str, base: int) -> None:
+def test_unsigned_number_rejects_sign(text: str, base: int) -> None:
     with pytest.raises(GoParseError) as caught:
         parse_uint(text, base)
     assert str(caught.value) == f'strconv.ParseUint: parsing "{text}": invalid syntax'
 
 
-def test_a_number_without_a_sign_has_64_bits() -> None:
+def test_unsigned_number_has_64_bits() -> None:
     with pytest.raises(GoParseError, match="value out of range"):
         parse_uint("18446744073709551616", 10)

@@ -38,7 +38,7 @@ def u32(value: int) -> bytes:
     return struct.pack(">I", value)
 
 
-def test_the_server_greets_with_its_settings() -> None:
+def test_server_preface_has_its_settings() -> None:
     server = Server(Limits(concurrent_streams=7, stream_window=70_000))
     (settings, update) = server.receive(b"")
     assert settings[0] == SETTINGS
@@ -47,7 +47,7 @@ def test_the_server_greets_with_its_settings() -> None:
     assert update == (UPDATE, 0, 0, u32(16 * 1024 * 1024 - 65_535))
 
 
-def test_a_greeting_may_come_byte_by_byte() -> None:
+def test_preface_may_arrive_byte_by_byte() -> None:
     server = Server()
     server.output()
     found = []
@@ -64,7 +64,7 @@ def test_a_greeting_may_come_byte_by_byte() -> None:
         PREFACE + http2_frame(PING, 0, 0, b"\0" * 8),
     ],
 )
-def test_a_connection_without_a_greeting_is_ended(data: bytes) -> None:
+def test_missing_preface_closes_connection(data: bytes) -> None:
     server = Server()
     server.output()
     (found,) = server.receive(data)
@@ -134,7 +134,7 @@ def test_a_connection_without_a_greeting_is_ended(data: bytes) -> None:
         pytest.param(b"\0\x40\x01" + b"\0" * 6, ErrorCode.FRAME_SIZE_ERROR, id="4.2 too large"),
     ],
 )
-def test_a_broken_rule_ends_the_connection(data: bytes, code: ErrorCode) -> None:
+def test_connection_error_closes_connection(data: bytes, code: ErrorCode) -> None:
     client = RawClient()
     client.receive(client.open(1, STREAM))
     assert client.goaway(data) == code
@@ -151,7 +151,7 @@ def test_a_broken_rule_ends_the_connection(data: bytes, code: ErrorCode) -> None
         ),
     ],
 )
-def test_a_rule_of_one_stream_ends_that_stream(data: bytes, code: ErrorCode) -> None:
+def test_stream_error_resets_only_that_stream(data: bytes, code: ErrorCode) -> None:
     client = RawClient()
     client.receive(client.open(1, STREAM))
     assert client.reset(data) == [(1, code)]
@@ -163,7 +163,7 @@ def test_a_rule_of_one_stream_ends_that_stream(data: bytes, code: ErrorCode) -> 
 @pytest.mark.parametrize(
     "late", [http2_frame(DATA, 0, 1, b"x"), http2_frame(HEADERS, 5, 1, b"\x82")]
 )
-def test_what_comes_after_the_end_of_a_stream_resets_it(late: bytes) -> None:
+def test_frame_after_end_stream_resets_it(late: bytes) -> None:
     client = RawClient()
     call = client.open(1, EAGER)
     client.receive(call)
@@ -175,7 +175,7 @@ def test_what_comes_after_the_end_of_a_stream_resets_it(late: bytes) -> None:
     assert client.is_well(3)
 
 
-def test_what_comes_after_our_end_of_a_stream_is_passed_over() -> None:
+def test_frame_after_our_end_stream_is_ignored() -> None:
     """5.1: the client could not know; its header block still counts for its table."""
     client = RawClient()
     found = client.receive(client.open(1, "/no.Such/Method"))
@@ -187,7 +187,7 @@ def test_what_comes_after_our_end_of_a_stream_is_passed_over() -> None:
     assert client.goaway(client.open(3, ECHO)) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_a_response_before_the_clients_end_asks_it_to_stop() -> None:
+def test_early_response_resets_stream_with_no_error() -> None:
     """8.1: a reset without error, behind the whole response, and only then."""
     client = RawClient()
     message = grpc_frame(b"\x0a\x01k")
@@ -199,7 +199,7 @@ def test_a_response_before_the_clients_end_asks_it_to_stop() -> None:
     assert not client.server.connection.streams
 
 
-def test_a_refusal_of_a_request_without_body_needs_no_reset() -> None:
+def test_rejected_request_without_body_needs_no_reset() -> None:
     client = RawClient()
     found = client.receive(client.open(1, "/no.Such/Method", flags=OPEN_FLAG_END))
     assert [kind for kind, *_ in found] == [HEADERS]
@@ -215,7 +215,7 @@ def test_padding_priority_and_unknown_frames_change_nothing() -> None:
     assert [kind for kind, *_ in found] == [HEADERS, DATA, HEADERS]
 
 
-def test_a_header_block_may_come_in_pieces() -> None:
+def test_header_block_may_be_fragmented() -> None:
     client = RawClient()
     block = client.block(ECHO)
     data = http2_frame(HEADERS, 0, 1, block[:1])
@@ -226,13 +226,13 @@ def test_a_header_block_may_come_in_pieces() -> None:
 
 
 @pytest.mark.parametrize("piece", [b"", b"x" * 16_384])
-def test_a_header_block_without_end_is_cut_off(piece: bytes) -> None:
+def test_endless_header_block_is_cut_off(piece: bytes) -> None:
     client = RawClient()
     data = http2_frame(HEADERS, 0, 1, b"\x82") + http2_frame(CONTINUATION, 0, 1, piece) * 6
     assert client.goaway(data) == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_too_many_streams_are_refused_and_may_be_tried_again() -> None:
+def test_excess_streams_get_refused_stream() -> None:
     client = RawClient(Limits(concurrent_streams=2))
     client.receive(client.open(1, STREAM) + client.open(3, STREAM))
     assert client.reset(client.open(5, STREAM)) == [(5, ErrorCode.REFUSED_STREAM)]
@@ -240,7 +240,7 @@ def test_too_many_streams_are_refused_and_may_be_tried_again() -> None:
     assert client.is_well(7)
 
 
-def test_requests_that_are_reset_at_once_leave_nothing_behind() -> None:
+def test_rapid_reset_leaves_no_state() -> None:
     """CVE-2023-44487: each costs the client what it costs us, and nothing is kept."""
     client = RawClient()
     for stream in range(1, 20_001, 2):
@@ -252,14 +252,14 @@ def test_requests_that_are_reset_at_once_leave_nothing_behind() -> None:
     assert client.is_well(20_001)
 
 
-def test_streams_that_we_ended_are_remembered_in_a_bounded_way() -> None:
+def test_closed_stream_history_is_bounded() -> None:
     client = RawClient()
     for stream in range(1, 10_001, 2):
         client.receive(client.open(stream, "/no.Such/Method"))
     assert len(client.server.connection._late) <= 1024
 
 
-def test_a_flood_of_settings_ends_the_connection() -> None:
+def test_settings_flood_closes_connection() -> None:
     client = RawClient()
     flood = http2_frame(SETTINGS, 0, 0) * (SETTINGS_FRAMES_MAX - 1)
     assert client.goaway(flood) is None
@@ -268,7 +268,7 @@ def test_a_flood_of_settings_ends_the_connection() -> None:
     assert client.goaway(http2_frame(SETTINGS, 0, 0) * 2) == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_after_the_goodbye_open_streams_go_on_and_new_ones_are_refused() -> None:
+def test_goaway_keeps_open_streams_and_refuses_new_ones() -> None:
     client = RawClient()
     client.receive(client.open(1, STREAM))
     client.server.connection.go_away(ErrorCode.NO_ERROR, "graceful_stop")
@@ -279,7 +279,7 @@ def test_after_the_goodbye_open_streams_go_on_and_new_ones_are_refused() -> None
     assert [kind for kind, *_ in found] == [HEADERS, DATA, HEADERS]
 
 
-async def test_a_lost_connection_cancels_what_is_open() -> None:
+async def test_connection_loss_cancels_open_streams() -> None:
     client = RawClient()
     client.receive(client.request(1, LATER) + client.open(3, STREAM))
     server = client.server

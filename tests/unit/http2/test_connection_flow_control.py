@@ -46,7 +46,7 @@ def data_bytes(frames: list[tuple[int, int, int, bytes]], stream: int | None = N
     )
 
 
-def test_a_response_waits_for_the_streams_window() -> None:
+def test_response_waits_for_the_streams_window() -> None:
     client = RawClient()
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 10)))
     found = client.receive(sized(client, 1, 20))
@@ -60,7 +60,7 @@ def test_a_response_waits_for_the_streams_window() -> None:
     assert not client.server.connection.unsent_bytes
 
 
-def test_a_response_waits_for_the_connections_window() -> None:
+def test_response_waits_for_the_connections_window() -> None:
     client = RawClient()
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 1 << 20)))
     found = client.receive(sized(client, 1, 100_000))
@@ -71,7 +71,7 @@ def test_a_response_waits_for_the_connections_window() -> None:
     assert found[-1][:2] == (HEADERS, 5)
 
 
-def test_streams_share_what_the_connection_allows() -> None:
+def test_streams_share_connection_window() -> None:
     client = RawClient()
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 1 << 24)))
     client.receive(sized(client, 1, 1 << 20) + sized(client, 3, 1 << 20))
@@ -82,7 +82,7 @@ def test_streams_share_what_the_connection_allows() -> None:
     assert served == {1, 3}
 
 
-def test_a_window_may_be_made_negative_by_settings() -> None:
+def test_window_may_be_made_negative_by_settings() -> None:
     """6.9.2: then nothing is sent until updates have brought it above 0."""
     client = RawClient()
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 100)))
@@ -100,7 +100,7 @@ def test_only_the_last_of_many_window_settings_counts() -> None:
     assert data_bytes(client.receive(sized(client, 1, 300))) == 10
 
 
-def test_settings_may_not_lift_a_window_above_the_largest() -> None:
+def test_settings_may_not_overflow_a_window() -> None:
     client = RawClient()
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 0)) + client.open(1, STREAM))
     client.receive(http2_frame(UPDATE, 0, 1, u32(2**31 - 1)))
@@ -108,7 +108,7 @@ def test_settings_may_not_lift_a_window_above_the_largest() -> None:
     assert client.goaway(data) == ErrorCode.FLOW_CONTROL_ERROR
 
 
-def test_a_client_that_keeps_to_its_windows_gets_them_renewed() -> None:
+def test_window_is_renewed_for_compliant_client() -> None:
     client = H2Client(Limits(stream_window=70_000))
     stream = client.open(STREAM)
     for _ in range(50):
@@ -118,7 +118,7 @@ def test_a_client_that_keeps_to_its_windows_gets_them_renewed() -> None:
     assert messages_in(client.responses[stream].body) == [b"x" * 10_000] * 50
 
 
-def test_a_client_that_sends_beyond_its_window_is_stopped() -> None:
+def test_window_violation_stops_client() -> None:
     client = RawClient(Limits(stream_window=50_000, stream_buffer_bytes=1000))
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 0)) + client.open(1, STREAM))
     message = grpc_frame(RangeRequest(key=b"x" * 5000).SerializeToString())
@@ -130,7 +130,7 @@ def test_a_client_that_sends_beyond_its_window_is_stopped() -> None:
     assert client.server.connection.held_bytes == client.server.connection.unsent_bytes == 0
 
 
-def test_a_client_that_asks_and_never_reads_is_not_listened_to() -> None:
+def test_client_that_never_reads_is_paused() -> None:
     """Its messages wait unread, its window closes; when it reads, all of them are answered."""
     limits = Limits(stream_window=100_000, stream_buffer_bytes=2000)
     client = H2Client(limits, window=0)
@@ -156,7 +156,7 @@ def test_a_client_that_asks_and_never_reads_is_not_listened_to() -> None:
     assert client.responses[stream].status == ("0", "")
 
 
-def test_an_end_that_comes_while_the_client_does_not_read_is_remembered() -> None:
+def test_end_stream_during_backpressure_is_remembered() -> None:
     client = H2Client(Limits(stream_buffer_bytes=100), window=0)
     stream = client.open(STREAM)
     client.send(stream, key=b"x" * 200)
@@ -170,7 +170,7 @@ def test_an_end_that_comes_while_the_client_does_not_read_is_remembered() -> Non
     assert messages_in(client.responses[stream].body) == handler.keys
 
 
-def test_a_wide_window_does_not_make_the_output_grow() -> None:
+def test_large_window_does_not_grow_output_buffer() -> None:
     """Windows of 2 GB and a socket that is not read: the streams are told to wait."""
     client = RawClient(Limits(output_bytes=100_000, stream_buffer_bytes=100_000))
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 2**31 - 1)))
@@ -283,7 +283,7 @@ def test_unfinished_messages_share_a_limit() -> None:
     assert client.server.connection.held_bytes == 0
 
 
-def test_small_pieces_that_wait_are_put_together() -> None:
+def test_small_pending_chunks_are_coalesced() -> None:
     pending = Pending()
     expected = b""
     for n in range(5000):

@@ -87,7 +87,7 @@ def feed(server: Server, data: bytes, cut: int) -> None:
 
 @settings(max_examples=200)
 @given(st.binary(max_size=400), st.integers(1, 200))
-def test_any_bytes_after_the_greeting_are_survived(data: bytes, cut: int) -> None:
+def test_arbitrary_bytes_after_preface_raise_nothing(data: bytes, cut: int) -> None:
     server = Server(LIMITS)
     server.receive(PREFACE + http2_frame(SETTINGS, 0, 0))
     feed(server, data, cut)
@@ -95,7 +95,7 @@ def test_any_bytes_after_the_greeting_are_survived(data: bytes, cut: int) -> Non
 
 @settings(max_examples=200)
 @given(FRAMES, st.integers(1, 200))
-def test_any_frames_are_survived(data: bytes, cut: int) -> None:
+def test_arbitrary_frames_raise_nothing(data: bytes, cut: int) -> None:
     client = RawClient(LIMITS)
     client.receive(client.open(1, STREAM) + client.request(3, ECHO))
     feed(client.server, data, cut)
@@ -125,12 +125,12 @@ def traffic(draw: st.DrawFn) -> tuple[RawClient, bytes]:
 
 @settings(max_examples=300, suppress_health_check=[HealthCheck.too_slow])
 @given(traffic(), st.integers(1, 300))
-def test_mutated_traffic_is_survived(made: tuple[RawClient, bytes], cut: int) -> None:
+def test_mutated_traffic_raises_nothing(made: tuple[RawClient, bytes], cut: int) -> None:
     client, data = made
     feed(client.server, data, cut)
 
 
-def test_what_is_sent_after_an_error_is_not_even_looked_at() -> None:
+def test_input_after_connection_error_is_ignored() -> None:
     client = RawClient(LIMITS)
     assert client.goaway(http2_frame(DATA, 0, 0) + client.request(1, ECHO)) is not None
     assert all(kind == GOAWAY for kind, *_ in client.receive(client.request(1, ECHO)))

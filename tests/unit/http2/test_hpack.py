@@ -23,7 +23,7 @@ FIELDS = st.lists(st.tuples(NAMES, VALUES, st.booleans()), max_size=12)
 
 
 @given(st.lists(st.tuples(FIELDS, st.booleans(), st.none() | st.integers(0, 4096)), max_size=12))
-def test_what_another_encoder_writes_is_read_back(
+def test_decoder_reads_library_encoder_output(
     blocks: list[tuple[list[tuple[bytes, bytes, bool]], bool, int | None]],
 ) -> None:
     encoder, decoder = hpack.Encoder(), HeaderDecoder()
@@ -36,14 +36,14 @@ def test_what_another_encoder_writes_is_read_back(
 
 
 @given(FIELDS)
-def test_a_block_that_is_repeated_reads_the_same(fields: list[tuple[bytes, bytes, bool]]) -> None:
+def test_repeated_block_decodes_identically(fields: list[tuple[bytes, bytes, bool]]) -> None:
     encoder, decoder = hpack.Encoder(), HeaderDecoder()
     expected = [(name, value) for name, value, _ in fields]
     for _ in range(4):
         assert list(decoder.decode(encoder.encode(fields))) == expected
 
 
-def test_a_remembered_block_is_forgotten_when_the_table_changes() -> None:
+def test_block_cache_is_invalidated_by_table_change() -> None:
     decoder = HeaderDecoder()
     decoder.decode(indexed_literal(b"a", b"1"))
     assert list(decoder.decode(b"\xbe")) == [(b"a", b"1")]
@@ -52,7 +52,7 @@ def test_a_remembered_block_is_forgotten_when_the_table_changes() -> None:
     assert list(decoder.decode(b"\xbe")) == [(b"b", b"2")]
 
 
-def test_old_entries_leave_the_table_for_new_ones() -> None:
+def test_dynamic_table_evicts_oldest_entries() -> None:
     decoder = HeaderDecoder()
     for n in range(200):
         decoder.decode(indexed_literal(b"n%d" % n, b"v" * 100))
@@ -63,7 +63,7 @@ def test_old_entries_leave_the_table_for_new_ones() -> None:
         decoder.decode(bytes((0x80 | 62 + 30,)))
 
 
-def test_an_entry_larger_than_the_table_empties_it() -> None:
+def test_entry_larger_than_the_table_empties_it() -> None:
     decoder = HeaderDecoder()
     decoder.decode(indexed_literal(b"a", b"1"))
     assert list(decoder.decode(indexed_literal(b"b", b"x" * 5000))) == [(b"b", b"x" * 5000)]
@@ -72,7 +72,7 @@ def test_an_entry_larger_than_the_table_empties_it() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_read_or_refused(block: bytes) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(block: bytes) -> None:
     refused, fields = None, []
     try:
         fields = list(HeaderDecoder().decode(block))
@@ -97,13 +97,13 @@ def test_any_bytes_are_read_or_refused(block: bytes) -> None:
         (b"\x00\x81\x00\x00", "Huffman"),
     ],
 )
-def test_a_malformed_block_ends_the_connection(block: bytes, reason: str) -> None:
+def test_malformed_block_ends_the_connection(block: bytes, reason: str) -> None:
     with pytest.raises(Http2Error, match=reason) as caught:
         HeaderDecoder().decode(block)
     assert caught.value.code == ErrorCode.COMPRESSION_ERROR
 
 
-def test_a_small_block_of_many_large_fields_is_refused() -> None:
+def test_small_block_of_many_large_fields_is_rejected() -> None:
     """One entry of 4 kB, and an index of one byte for each time it is meant again."""
     decoder = HeaderDecoder()
     decoder.decode(indexed_literal(b"a", b"x" * 4000))
@@ -112,7 +112,7 @@ def test_a_small_block_of_many_large_fields_is_refused() -> None:
     assert caught.value.code == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_long_blocks_and_strings_are_not_remembered() -> None:
+def test_long_blocks_and_strings_are_not_cached() -> None:
     decoder = HeaderDecoder()
     long = literal(b"a", b"x" * 2000)
     assert decoder.decode(long) is not decoder.decode(long)
@@ -125,14 +125,14 @@ def test_long_blocks_and_strings_are_not_remembered() -> None:
 
 
 @given(st.lists(st.tuples(NAMES, VALUES, st.booleans()), max_size=20))
-def test_what_we_write_is_read_by_another_decoder(fields: list[tuple[bytes, bytes, bool]]) -> None:
+def test_library_decoder_reads_our_output(fields: list[tuple[bytes, bytes, bool]]) -> None:
     decoder = hpack.Decoder()
     for name, value, indexed in fields:
         block = (indexed_literal if indexed else literal)(name, value)
         assert [tuple(one) for one in decoder.decode(block, raw=True)] == [(name, value)]
 
 
-def test_the_static_table_is_that_of_the_library() -> None:
+def test_static_table_matches_library() -> None:
     for index in range(1, 62):
         block = bytes((0x80 | index,))
         assert list(HeaderDecoder().decode(block)) == hpack.Decoder().decode(block, raw=True)

@@ -16,12 +16,12 @@ ENCODER = HuffmanEncoder(REQUEST_CODES, REQUEST_CODES_LENGTH)
 
 
 @given(st.binary(max_size=64))
-def test_what_was_encoded_is_decoded(text: bytes) -> None:
+def test_huffman_round_trips(text: bytes) -> None:
     assert decode_huffman(ENCODER.encode(text)) == text
 
 
 @given(st.binary(max_size=32))
-def test_any_bytes_are_taken_or_refused_as_the_library_does(data: bytes) -> None:
+def test_arbitrary_bytes_decode_as_in_library(data: bytes) -> None:
     try:
         wanted = library_decode(data)
     except HPACKDecodingError:

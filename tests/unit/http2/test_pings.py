@@ -36,7 +36,7 @@ def policy(min_time_s: float = 5.0) -> tuple[PingPolicy, Clock]:
 @pytest.mark.parametrize(
     ("has_streams", "interval_s"), [(True, 5.0), (False, IDLE_PING_INTERVAL_S)]
 )
-def test_pings_at_the_allowed_pace_go_on_for_ever(has_streams: bool, interval_s: float) -> None:
+def test_pings_at_allowed_rate_are_accepted(has_streams: bool, interval_s: float) -> None:
     pings, clock = policy()
     for _ in range(100):
         assert not pings.too_many(has_streams)
@@ -46,9 +46,7 @@ def test_pings_at_the_allowed_pace_go_on_for_ever(has_streams: bool, interval_s:
 @pytest.mark.parametrize(
     ("has_streams", "interval_s"), [(True, 4.9), (False, IDLE_PING_INTERVAL_S - 1)]
 )
-def test_the_third_ping_that_comes_too_soon_is_one_too_many(
-    has_streams: bool, interval_s: float
-) -> None:
+def test_third_early_ping_is_rejected(has_streams: bool, interval_s: float) -> None:
     pings, clock = policy()
     judged = []
     for _ in range(4):
@@ -57,7 +55,7 @@ def test_the_third_ping_that_comes_too_soon_is_one_too_many(
     assert judged == [False, False, False, True]
 
 
-def test_what_was_sent_in_between_forgives_earlier_pings() -> None:
+def test_sent_data_resets_ping_strikes() -> None:
     pings, _ = policy()
     for _ in range(100):
         pings.note_sent()
@@ -65,7 +63,7 @@ def test_what_was_sent_in_between_forgives_earlier_pings() -> None:
         assert not pings.too_many(True)
 
 
-def test_settings_are_counted_by_the_minute() -> None:
+def test_settings_rate_is_limited_per_minute() -> None:
     pings, clock = policy()
     for _ in range(3):
         for _ in range(SETTINGS_FRAMES_MAX):
@@ -78,25 +76,25 @@ def test_settings_are_counted_by_the_minute() -> None:
     assert caught.value.code == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_a_ping_is_answered_with_what_it_said() -> None:
+def test_ping_ack_echoes_payload() -> None:
     client = RawClient()
     assert client.receive(A_PING) == [(PING, 1, 0, b"12345678")]
     assert client.receive(http2_frame(PING, 1, 0, b"12345678")) == []
 
 
-def test_a_flood_of_pings_ends_the_connection() -> None:
+def test_ping_flood_closes_connection() -> None:
     client = RawClient(keep_alive=KeepAlive(min_time_s=1.0))
     client.receive(client.open(1, STREAM))
     assert client.goaway(A_PING * 1000) == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_pings_beside_calls_are_welcome() -> None:
+def test_pings_during_calls_are_accepted() -> None:
     client = RawClient()
     for stream in range(1, 201, 2):
         assert client.goaway(client.request(stream, ECHO) + A_PING + A_PING) is None
 
 
-def test_frequent_probes_wait_for_their_answer_unless_a_response_is_long() -> None:
+def test_bandwidth_ping_ack_is_delayed_unless_response_is_large() -> None:
     client = RawClient()
 
     def answers(data: bytes) -> int:

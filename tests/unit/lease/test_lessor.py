@@ -26,7 +26,7 @@ HOUR_S = 3_600
 
 
 @pytest.mark.parametrize("asked", [0, -5, 1, 2, -(2**63)])
-def test_a_ttl_below_the_least_is_raised(asked: int) -> None:
+def test_grant_raises_ttl_to_minimum(asked: int) -> None:
     """Checked on 3.5.1 with each of these."""
     with bench() as b:
         assert b.lessor.grant(1, asked).ttl == MIN_TTL_S
@@ -34,13 +34,13 @@ def test_a_ttl_below_the_least_is_raised(asked: int) -> None:
 
 
 @pytest.mark.parametrize("asked", [3, 9_000_000_000])
-def test_a_ttl_is_granted_as_asked(asked: int) -> None:
+def test_grant_keeps_requested_ttl(asked: int) -> None:
     with bench() as b:
         assert b.lessor.grant(1, asked).ttl == asked
 
 
 @pytest.mark.parametrize("asked", [9_000_000_001, 2**63 - 1])
-def test_a_ttl_that_is_too_large_is_refused_even_for_a_taken_id(asked: int) -> None:
+def test_grant_rejects_oversized_ttl_before_duplicate_id(asked: int) -> None:
     """The order of the checks is that of 3.5.1."""
     with bench() as b:
         b.lessor.grant(1, 10)
@@ -51,7 +51,7 @@ def test_a_ttl_that_is_too_large_is_refused_even_for_a_taken_id(asked: int) -> N
         assert b.ids() == [1]
 
 
-def test_an_id_is_granted_once() -> None:
+def test_grant_rejects_duplicate_id() -> None:
     with bench() as b:
         b.lessor.grant(-9, 10)
         with pytest.raises(LeaseExistsError):
@@ -66,7 +66,7 @@ def test_id_0_is_no_lease() -> None:
         b.lessor.grant(0, 10)
 
 
-def test_a_lease_that_ran_out_keeps_its_id_until_it_is_revoked() -> None:
+def test_expired_lease_keeps_id_until_revoked() -> None:
     with bench() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(60)
@@ -78,7 +78,7 @@ def test_a_lease_that_ran_out_keeps_its_id_until_it_is_revoked() -> None:
 # --- the life of a lease
 
 
-def test_remaining_time_is_told_in_whole_seconds() -> None:
+def test_remaining_ttl_is_whole_seconds() -> None:
     """Checked on 3.5.1: it counts down from one below the TTL, and stays until revoked."""
     with bench() as b:
         b.lessor.grant(1, 2)
@@ -89,7 +89,7 @@ def test_remaining_time_is_told_in_whole_seconds() -> None:
         assert seen == [1, 0, 0, 0, -1]
 
 
-def test_a_renewed_lease_runs_its_ttl_again() -> None:
+def test_renew_restarts_ttl() -> None:
     with bench() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(9)
@@ -102,7 +102,7 @@ def test_a_renewed_lease_runs_its_ttl_again() -> None:
 
 
 @pytest.mark.parametrize("lease_id", [0, 2, -1])
-def test_an_unknown_lease_is_not_found(lease_id: int) -> None:
+def test_unknown_lease_is_not_found(lease_id: int) -> None:
     with bench() as b:
         b.lessor.grant(1, 10)
         for call in (
@@ -117,7 +117,7 @@ def test_an_unknown_lease_is_not_found(lease_id: int) -> None:
         assert not b.lessor.exists(lease_id)
 
 
-def test_a_lease_that_ran_out_cannot_be_renewed() -> None:
+def test_renew_rejects_expired_lease() -> None:
     with bench() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(10)
@@ -126,7 +126,7 @@ def test_a_lease_that_ran_out_cannot_be_renewed() -> None:
         assert b.lessor.expired(10) == [1]
 
 
-def test_expired_leases_are_named_soonest_first_and_once() -> None:
+def test_expired_returns_leases_once_in_expiry_order() -> None:
     with bench(retry_s=3) as b:
         for lease_id, ttl in ((1, 30), (2, 10), (3, 20), (4, 99)):
             b.lessor.grant(lease_id, ttl)
@@ -149,7 +149,7 @@ def test_leases_are_listed_soonest_expiry_first() -> None:
         assert b.ids() == [3, 2, 1]
 
 
-def test_many_renewed_leases_that_come_up_together_do_not_hold_the_loop() -> None:
+def test_expiry_scan_of_renewed_leases_is_bounded() -> None:
     with bench() as b:
         for lease_id in range(1, 6_001):
             b.lessor.grant(lease_id, 10)
@@ -165,7 +165,7 @@ def test_many_renewed_leases_that_come_up_together_do_not_hold_the_loop() -> Non
 # --- bounded memory
 
 
-def test_renewals_do_not_pile_up() -> None:
+def test_renewals_do_not_grow_the_queue() -> None:
     with bench() as b:
         b.lessor.grant(1, HOUR_S)
         before = b.lessor.statistics().heap_entries
@@ -175,7 +175,7 @@ def test_renewals_do_not_pile_up() -> None:
         assert b.lessor.statistics().heap_entries == before
 
 
-def test_leases_that_were_revoked_early_are_not_remembered() -> None:
+def test_revoked_leases_leave_the_queue() -> None:
     with bench() as b:
         for _ in range(10_000):
             b.lessor.grant(1, 9_000_000_000)
@@ -188,7 +188,7 @@ def test_leases_that_were_revoked_early_are_not_remembered() -> None:
 # --- leaders
 
 
-def test_a_follower_has_no_expiries() -> None:
+def test_follower_has_no_expiries() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 10)
         b.clock.advance(HOUR_S)
@@ -200,7 +200,7 @@ def test_a_follower_has_no_expiries() -> None:
                 call(1)
 
 
-def test_a_new_leader_gives_every_lease_its_ttl_and_one_extension() -> None:
+def test_promote_resets_ttl_with_one_extension() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 10)
         b.clock.advance(HOUR_S)
@@ -211,7 +211,7 @@ def test_a_new_leader_gives_every_lease_its_ttl_and_one_extension() -> None:
         assert b.lessor.expired(10) == [1]
 
 
-def test_a_renewal_after_an_extension_counts_from_now() -> None:
+def test_renewal_after_an_extension_counts_from_now() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 10)
         b.lessor.promote(100)
@@ -222,7 +222,7 @@ def test_a_renewal_after_an_extension_counts_from_now() -> None:
         assert b.lessor.expired(10) == []
 
 
-def test_a_leader_that_steps_down_forgets_expiries() -> None:
+def test_demote_clears_expiries() -> None:
     with bench() as b:
         b.lessor.grant(1, 10)
         b.lessor.demote()
@@ -232,7 +232,7 @@ def test_a_leader_that_steps_down_forgets_expiries() -> None:
         assert b.remaining(1) == 10
 
 
-def test_leases_that_would_all_expire_at_once_are_spread_by_a_new_leader() -> None:
+def test_promote_spreads_simultaneous_expiries() -> None:
     with bench(leader=False) as b:
         for lease_id in range(1, 3_001):
             b.lessor.grant(lease_id, 10)
@@ -249,7 +249,7 @@ def test_leases_that_would_all_expire_at_once_are_spread_by_a_new_leader() -> No
         assert len(counts) == 9
 
 
-def test_a_few_leases_are_not_put_off_by_a_new_leader() -> None:
+def test_promote_does_not_spread_few_leases() -> None:
     with bench(leader=False) as b:
         for lease_id in range(1, 1_000):
             b.lessor.grant(lease_id, 10)
@@ -261,7 +261,7 @@ def test_a_few_leases_are_not_put_off_by_a_new_leader() -> None:
 # --- checkpoints
 
 
-def test_a_lease_that_is_not_renewed_is_checkpointed_at_every_interval() -> None:
+def test_idle_lease_is_checkpointed_every_interval() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.grant(2, 300)  # over before it would be worth it
@@ -274,7 +274,7 @@ def test_a_lease_that_is_not_renewed_is_checkpointed_at_every_interval() -> None
         assert b.apply_checkpoints() == [(1, 400)]
 
 
-def test_a_checkpoint_that_got_lost_is_made_again() -> None:
+def test_lost_checkpoint_is_repeated() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(300)
@@ -284,7 +284,7 @@ def test_a_checkpoint_that_got_lost_is_made_again() -> None:
         assert b.apply_checkpoints() == [(1, 400)]
 
 
-def test_a_lease_that_is_renewed_is_not_checkpointed() -> None:
+def test_renewed_lease_is_not_checkpointed() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         for _ in range(20):
@@ -295,7 +295,7 @@ def test_a_lease_that_is_renewed_is_not_checkpointed() -> None:
         assert b.apply_checkpoints() == [(1, 700)]
 
 
-def test_a_lease_that_had_little_left_is_checkpointed_again_once_renewed() -> None:
+def test_nearly_expired_lease_is_checkpointed_again_after_renewal() -> None:
     with bench(leader=False, checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 100)
@@ -306,7 +306,7 @@ def test_a_lease_that_had_little_left_is_checkpointed_again_once_renewed() -> No
         assert b.apply_checkpoints() == [(1, 700)]
 
 
-def test_the_interval_counts_from_the_last_renewal() -> None:
+def test_checkpoint_interval_counts_from_last_renewal() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(200)
@@ -317,7 +317,7 @@ def test_the_interval_counts_from_the_last_renewal() -> None:
         assert b.apply_checkpoints() == [(1, 700)]
 
 
-def test_a_renewal_after_a_lost_checkpoint_counts_the_interval_anew() -> None:
+def test_renewal_after_lost_checkpoint_restarts_interval() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 500)
         b.clock.advance(300)
@@ -328,14 +328,14 @@ def test_a_renewal_after_a_lost_checkpoint_counts_the_interval_anew() -> None:
         assert b.apply_checkpoints() == [(1, 200)]
 
 
-def test_a_lease_that_ran_out_is_not_checkpointed() -> None:
+def test_expired_lease_is_not_checkpointed() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 301)
         b.clock.advance(301)
         assert b.lessor.due_checkpoints() == []
 
 
-def test_a_renewal_while_a_checkpoint_is_on_its_way_takes_it_back() -> None:
+def test_renewal_resets_checkpoint_in_flight() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(300)
@@ -347,7 +347,7 @@ def test_a_renewal_while_a_checkpoint_is_on_its_way_takes_it_back() -> None:
         assert b.apply_checkpoints() == []
 
 
-def test_what_is_owed_for_a_renewal_ends_with_the_lease_or_the_leader() -> None:
+def test_pending_checkpoint_reset_ends_with_lease_or_leadership() -> None:
     with bench(leader=False) as b:
         for lease_id in (1, 2):
             b.lessor.grant(lease_id, 1_000)
@@ -365,7 +365,7 @@ def test_what_is_owed_for_a_renewal_ends_with_the_lease_or_the_leader() -> None:
         assert not b.lessor.has_resets
 
 
-def test_becoming_leader_again_and_again_does_not_pile_up() -> None:
+def test_repeated_promotion_does_not_grow_queues() -> None:
     with bench(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         before = b.lessor.statistics().heap_entries
@@ -376,7 +376,7 @@ def test_becoming_leader_again_and_again_does_not_pile_up() -> None:
         assert b.lessor.statistics().heap_entries == 0
 
 
-def test_a_checkpoint_below_0_is_none() -> None:
+def test_negative_checkpoint_is_ignored() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, -5)
@@ -384,7 +384,7 @@ def test_a_checkpoint_below_0_is_none() -> None:
         assert b.remaining(1) == 1_000
 
 
-def test_a_checkpoint_bounds_what_a_new_leader_gives() -> None:
+def test_checkpoint_bounds_ttl_after_promotion() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
@@ -394,7 +394,7 @@ def test_a_checkpoint_bounds_what_a_new_leader_gives() -> None:
         assert b.lessor.expired(10) == [1]
 
 
-def test_a_renewal_takes_its_checkpoint_back_through_the_log() -> None:
+def test_renewal_resets_checkpoint_through_raft() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
@@ -410,7 +410,7 @@ def test_a_renewal_takes_its_checkpoint_back_through_the_log() -> None:
         assert b.remaining(1) == 1_000
 
 
-def test_a_renewal_asks_again_until_its_checkpoint_was_taken_back() -> None:
+def test_renewal_repeats_checkpoint_reset_until_applied() -> None:
     with bench(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
@@ -421,7 +421,7 @@ def test_a_renewal_asks_again_until_its_checkpoint_was_taken_back() -> None:
         assert b.apply_checkpoints() == [(1, 0)]
 
 
-def test_checkpoints_come_in_batches() -> None:
+def test_checkpoints_are_batched() -> None:
     with bench(checkpoint_interval_s=300) as b:
         for lease_id in range(1, 6):
             b.lessor.grant(lease_id, 1_000)
@@ -429,7 +429,7 @@ def test_checkpoints_come_in_batches() -> None:
         assert [len(b.lessor.due_checkpoints(2)) for _ in range(4)] == [2, 2, 1, 0]
 
 
-def test_checkpoints_can_be_off() -> None:
+def test_checkpoints_can_be_disabled() -> None:
     with bench(checkpoint_interval_s=None) as b:
         b.lessor.grant(1, 9_000_000_000)
         b.clock.advance(10 * HOUR_S)
@@ -439,7 +439,7 @@ def test_checkpoints_can_be_off() -> None:
 
 
 @pytest.mark.parametrize("persist", [False, True])
-def test_a_checkpoint_outlives_a_restart_when_it_is_persisted(persist: bool) -> None:
+def test_persisted_checkpoint_survives_restart(persist: bool) -> None:
     with bench(checkpoint_persist=persist) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
@@ -451,7 +451,7 @@ def test_a_checkpoint_outlives_a_restart_when_it_is_persisted(persist: bool) -> 
 # --- restarts
 
 
-def test_leases_are_there_after_a_restart() -> None:
+def test_leases_survive_restart() -> None:
     with bench() as b:
         for lease_id, ttl in ((1, 10), (-7, 20), (2**63 - 1, 30), (5, 40)):
             b.lessor.grant(lease_id, ttl)
@@ -464,21 +464,21 @@ def test_leases_are_there_after_a_restart() -> None:
         assert b.lessor.time_to_live(-7) == (20, 20)
 
 
-def test_rows_are_those_of_etcd() -> None:
+def test_lease_rows_match_etcd() -> None:
     with bench() as b:
         b.lessor.grant(-2, 10)
         rows = b.backend.range(LEASE, b"", None)
         assert rows == [(b"\xff" * 7 + b"\xfe", StoredLease(ID=-2, TTL=10).SerializeToString())]
 
 
-def test_a_damaged_row_stops_the_start() -> None:
+def test_damaged_row_stops_the_start() -> None:
     with bench() as b:
         b.backend.put(LEASE, lease_key(1), b"\xff")
         with pytest.raises(CorruptionError, match="0000000000000001"):
             b.restart()
 
 
-def test_a_replaced_database_replaces_the_leases(tmp_path: Path) -> None:
+def test_replaced_database_replaces_the_leases(tmp_path: Path) -> None:
     with bench() as b, Backend.open(tmp_path / "db", fsync=False) as other:
         b.lessor.grant(1, 10)
         b.lessor.attach(1, b"k")
@@ -512,7 +512,7 @@ def put(store: Store, key: bytes, lease_id: int = 0) -> None:
     writer.end()
 
 
-def test_a_revoked_lease_takes_its_keys_along_in_one_revision_and_in_order() -> None:
+def test_revoke_deletes_keys_in_order_in_one_revision() -> None:
     with bench() as b:
         store = with_store(b)
         told = []
@@ -529,7 +529,7 @@ def test_a_revoked_lease_takes_its_keys_along_in_one_revision_and_in_order() -> 
         assert b.backend.range(LEASE, b"", None) == []
 
 
-def test_a_revoked_lease_without_keys_makes_no_revision() -> None:
+def test_revoked_lease_without_keys_makes_no_revision() -> None:
     with bench() as b:
         store = with_store(b)
         b.lessor.grant(1, 10)
@@ -537,7 +537,7 @@ def test_a_revoked_lease_without_keys_makes_no_revision() -> None:
         assert store.revision == 1
 
 
-def test_a_key_belongs_to_the_lease_of_its_last_put() -> None:
+def test_key_belongs_to_the_lease_of_its_last_put() -> None:
     with bench() as b:
         store = with_store(b)
         b.lessor.grant(1, 10)
@@ -565,7 +565,7 @@ def test_keys_are_attached_again_after_a_restart() -> None:
         assert b.lessor.keys(1) == [b"k"]
 
 
-def test_keys_are_attached_to_leases_that_exist_alone() -> None:
+def test_keys_attach_only_to_existing_leases() -> None:
     with bench() as b:
         with pytest.raises(LeaseNotFoundError):
             b.lessor.attach(9, b"k")
@@ -573,7 +573,7 @@ def test_keys_are_attached_to_leases_that_exist_alone() -> None:
         assert b.lessor.statistics().keys == 0
 
 
-def test_a_lease_whose_last_key_goes_takes_no_more_memory_than_before() -> None:
+def test_detaching_last_key_frees_memory() -> None:
     with bench() as b:
         lease = b.lessor.grant(1, 10)
         b.lessor.attach(1, b"k")

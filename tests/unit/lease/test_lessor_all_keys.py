@@ -82,7 +82,7 @@ def test_all_keys_with_bounds_equals_a_walk_for_any_permissions(lessor):
 
 
 @pytest.mark.parametrize("forbidden", [None, b"0000", b"1999"])
-def test_the_smallest_and_largest_key_decide_without_a_walk(lessor, forbidden):
+def test_smallest_and_largest_key_decide_without_a_walk(lessor, forbidden):
     tested = []
 
     def predicate(key):
@@ -95,7 +95,7 @@ def test_the_smallest_and_largest_key_decide_without_a_walk(lessor, forbidden):
     assert len(tested) <= 2
 
 
-def test_a_repeated_denial_tests_one_key(lessor):
+def test_repeated_denial_tests_one_key(lessor):
     tested = []
 
     def predicate(key):
@@ -116,7 +116,7 @@ def counted_check(lessor, permitted):
     return lessor.all_keys(1, covers, between), covers.call_count + between.call_count
 
 
-def test_a_large_lease_is_bisected_for_permissions_with_gaps(lessor):
+def test_large_lease_is_bisected_for_permissions_with_gaps(lessor):
     attached = {b"%c%04d" % (prefix, number) for prefix in b"ace" for number in range(MANY_KEYS)}
     for key in attached:
         lessor.attach(1, key)

@@ -174,7 +174,7 @@ class Run:
 
 @settings(max_examples=300)
 @given(steps=st.lists(steps, max_size=50))
-def test_a_lessor_does_what_its_model_does(steps: list[tuple[Any, ...]]) -> None:
+def test_lessor_matches_model(steps: list[tuple[Any, ...]]) -> None:
     with bench(
         leader=False, checkpoint_interval_s=INTERVAL_S, checkpoint_persist=True, retry_s=RETRY_S
     ) as b:

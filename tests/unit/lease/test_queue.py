@@ -9,7 +9,7 @@ from kvorum.lease.lease import Lease
 from kvorum.lease.queue import LeaseQueue, spread_expiries
 
 
-def test_entries_come_up_in_the_order_of_their_times() -> None:
+def test_queue_pops_in_time_order() -> None:
     current = {1: 30.0, 2: 10.0, 3: 20.0}
     heap = LeaseQueue(lambda due, lease_id: current[lease_id] == due)
     for lease_id, due in current.items():
@@ -21,7 +21,7 @@ def test_entries_come_up_in_the_order_of_their_times() -> None:
     assert not heap.is_due(99.0)
 
 
-def test_entries_that_count_no_more_are_removed_when_most_are_such() -> None:
+def test_queue_is_compacted_when_most_entries_are_stale() -> None:
     heap = LeaseQueue(lambda due, lease_id: lease_id % 10 == 0)
     for number in range(5_000):
         heap.push(float(number), number)
@@ -36,7 +36,7 @@ def test_entries_that_count_no_more_are_removed_when_most_are_such() -> None:
     expiries=st.lists(st.floats(0, 20), max_size=60),
     per_s_max=st.integers(1, 10),
 )
-def test_expiries_are_put_off_no_more_than_needed(expiries: list[float], per_s_max: int) -> None:
+def test_expiries_are_postponed_minimally(expiries: list[float], per_s_max: int) -> None:
     leases = []
     for number, expiry in enumerate(expiries, 1):
         lease = Lease(number, 10)

@@ -27,7 +27,7 @@ def opened(path: Path, **rotation: int) -> AuditFile:
     return AuditFile(str(path), Rotation(**rotation), Logger(quiet))
 
 
-def test_lines_are_written_soon_and_in_order(tmp_path: Path) -> None:
+def test_audit_lines_are_flushed_in_order(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     file = opened(path)
     file.write("1\n")
@@ -38,7 +38,7 @@ def test_lines_are_written_soon_and_in_order(tmp_path: Path) -> None:
     assert path.read_text().split() == [str(number) for number in range(1, 1000)]
 
 
-def test_only_its_owner_reads_it_also_after_a_new_file_was_begun(tmp_path: Path) -> None:
+def test_audit_files_are_owner_only_after_rotation(tmp_path: Path) -> None:
     file = opened(tmp_path / "audit.log", size_bytes_max=10)
     for _ in range(3):
         file.write("123456789\n")
@@ -49,7 +49,7 @@ def test_only_its_owner_reads_it_also_after_a_new_file_was_begun(tmp_path: Path)
     assert {stat.S_IMODE(path.stat().st_mode) for path in files} == {0o600}
 
 
-def test_a_disk_that_takes_nothing_makes_nobody_wait_and_the_file_tells_the_loss(
+def test_stalled_disk_does_not_block_writes_and_drops_are_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(audit, "WAITING_CHARS_MAX", 100_000)
@@ -76,7 +76,7 @@ def test_a_disk_that_takes_nothing_makes_nobody_wait_and_the_file_tells_the_loss
     assert (json.loads(told)["dropped"], last) == (10_000 - 1001, "last\n")
 
 
-def test_a_full_disk_loses_lines_and_the_member_is_told() -> None:
+def test_full_disk_drops_lines_and_logs_error() -> None:
     events: list[Event] = []
     file = AuditFile("/dev/full", Rotation(), Logger(events.append))
     file.write("1\n")
@@ -86,6 +86,6 @@ def test_a_full_disk_loses_lines_and_the_member_is_told() -> None:
     ]
 
 
-def test_a_file_that_cannot_be_opened_is_named(tmp_path: Path) -> None:
+def test_unopenable_file_is_named(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match=r"--audit-log: open .*/no/audit.log: no such file"):
         opened(tmp_path / "no" / "audit.log")

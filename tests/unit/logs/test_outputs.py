@@ -33,7 +33,7 @@ def lines(path: Path) -> list[dict[str, object]]:
     return [json.loads(line) for line in path.read_text().splitlines()]
 
 
-def test_a_line_has_etcds_keys_in_etcds_order(tmp_path: Path) -> None:
+def test_line_has_etcds_keys_in_etcds_order(tmp_path: Path) -> None:
     path = tmp_path / "log"
     log = open_log(Settings(log_outputs=(str(path),)))
     log.logger.named("raft").info("became leader", local_member_id="8e9e", term=2, ok=True)
@@ -71,7 +71,7 @@ def test_lines_below_the_level_are_not_written(tmp_path: Path) -> None:
     assert not log.logger.takes(Level.INFO, "e")
 
 
-def test_of_many_lines_alike_in_a_second_a_hundredth_is_written(
+def test_sampling_keeps_every_hundredth_repeated_line(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now_s = 1000.0
@@ -103,7 +103,7 @@ def test_errors_carry_the_stack_of_their_cause(tmp_path: Path) -> None:
     assert list(line)[-1] == "stacktrace"
 
 
-def test_secrets_are_blanked_whatever_they_hold(tmp_path: Path) -> None:
+def test_secrets_are_redacted_whatever_their_value(tmp_path: Path) -> None:
     path = tmp_path / "log"
     log = open_log(Settings(log_outputs=(str(path),)))
     log.logger.bound(token="t0p").info("x", password="s3cret", hashed_password=b"h", name="n")
@@ -123,16 +123,16 @@ def test_values_of_any_type_are_written() -> None:
     assert line["at"] == {"1": "/x"}
 
 
-def test_a_field_does_not_hide_a_key_of_the_line() -> None:
+def test_field_cannot_shadow_a_standard_key() -> None:
     line = json.loads(encode_json(event(msg="other", level=3)))
     assert (line["msg"], line["level"], line["msg_"]) == ("ready", "info", "other")
 
 
-def test_a_line_stays_a_line_whatever_is_in_it() -> None:
+def test_control_characters_do_not_split_a_line() -> None:
     assert "\n" not in encode_json(event(a="x\ny"))
 
 
-def test_the_console_form_is_parted_by_tabs() -> None:
+def test_console_format_is_tab_separated() -> None:
     parts = encode_console(event(a=1)).split("\t")
     assert parts[1:] == ["info", "embed/member.py:7", "ready", '{"a":1}']
 
@@ -147,7 +147,7 @@ def test_several_files_get_the_same_lines_and_are_appended_to(tmp_path: Path) ->
     assert paths[0].read_text() == paths[1].read_text()
 
 
-def test_the_default_output_is_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+def test_default_output_is_stderr(capsys: pytest.CaptureFixture[str]) -> None:
     log = open_log(Settings(log_format="console"))
     log.logger.info("hello")
     log.close()
@@ -156,12 +156,12 @@ def test_the_default_output_is_stderr(capsys: pytest.CaptureFixture[str]) -> Non
     assert captured.err.endswith("\thello\n")
 
 
-def test_stdout_may_be_asked_for(capsys: pytest.CaptureFixture[str]) -> None:
+def test_stdout_output_is_supported(capsys: pytest.CaptureFixture[str]) -> None:
     open_log(Settings(log_outputs=("stdout",))).logger.info("hello")
     assert json.loads(capsys.readouterr().out)["msg"] == "hello"
 
 
-def test_a_file_that_cannot_be_opened_is_refused_in_stocks_words(tmp_path: Path) -> None:
+def test_unopenable_file_has_stocks_error(tmp_path: Path) -> None:
     path = tmp_path / "no" / "x.log"
     for output, reason in ((str(path), f"open {path}: "), ("", "open : ")):
         with pytest.raises(ConfigError) as caught:
@@ -171,7 +171,7 @@ def test_a_file_that_cannot_be_opened_is_refused_in_stocks_words(tmp_path: Path)
         )
 
 
-def test_a_log_that_cannot_be_written_does_not_end_the_member(
+def test_write_error_does_not_stop_member(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     closed = StringIO()
@@ -182,7 +182,7 @@ def test_a_log_that_cannot_be_written_does_not_end_the_member(
     assert logger.takes(Level.INFO, "still")
 
 
-def test_libraries_log_into_the_members_log_until_it_is_closed(tmp_path: Path) -> None:
+def test_library_logs_are_captured_until_close(tmp_path: Path) -> None:
     path = tmp_path / "log"
     library = logging.getLogger("h2corn")
     library.setLevel(logging.DEBUG)
@@ -201,7 +201,7 @@ def test_libraries_log_into_the_members_log_until_it_is_closed(tmp_path: Path) -
     assert not library.handlers
 
 
-def test_an_embedded_member_logs_into_the_programs_own_logging(
+def test_embedded_member_logs_through_python_logging(
     caplog: pytest.LogCaptureFixture,
 ) -> None:
     with caplog.at_level(logging.INFO, "kvorum"):
@@ -209,7 +209,7 @@ def test_an_embedded_member_logs_into_the_programs_own_logging(
     assert caplog.record_tuples == [("kvorum", logging.WARNING, 'disk is slow {"took-ms":12}')]
 
 
-def test_a_part_has_a_name_and_common_fields() -> None:
+def test_child_logger_has_name_and_common_fields() -> None:
     seen: list[Event] = []
     logger = Logger(seen.append).named("a").named("b").bound(member="m1")
     logger.fatal("x", reason="y", from_="z")

@@ -67,19 +67,19 @@ SINGLE = "--log-outputs requires a single file path when --log-rotate-config-jso
     ],
     ids=str,
 )
-def test_outputs_that_do_not_go_together_are_refused(settings: Settings, refusal: str) -> None:
+def test_incompatible_outputs_are_rejected(settings: Settings, refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         check_log_settings(settings)
     assert str(caught.value).startswith(refusal)
 
 
-def test_the_rotation_is_not_looked_at_unless_it_is_on() -> None:
+def test_rotation_config_is_ignored_unless_enabled() -> None:
     settings = Settings(log_rotation_config_json="nonsense")
     check_log_settings(settings)
     open_log(settings).close()
 
 
-def test_without_a_journal_the_journal_is_refused_in_stocks_words(tmp_path: Path) -> None:
+def test_missing_journal_has_stocks_error(tmp_path: Path) -> None:
     path = tmp_path / "socket"
     with pytest.raises(ConfigError) as caught:
         Journal(str(path))
@@ -105,7 +105,7 @@ def fields_of(datagram: bytes) -> dict[str, str]:
 @pytest.mark.parametrize(
     ("level", "priority"), [("debug", 7), ("info", 6), ("warn", 4), ("error", 3), ("fatal", 2)]
 )
-def test_the_journal_gets_the_line_with_its_priority(
+def test_journal_gets_the_line_with_its_priority(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, level: str, priority: int
 ) -> None:
     path = str(tmp_path / "socket")
@@ -124,7 +124,7 @@ def test_the_journal_gets_the_line_with_its_priority(
     }
 
 
-def test_what_the_journal_does_not_take_goes_to_stderr(
+def test_journal_failure_falls_back_to_stderr(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = str(tmp_path / "socket")
@@ -137,7 +137,7 @@ def test_what_the_journal_does_not_take_goes_to_stderr(
     assert json.loads(capsys.readouterr().err)["msg"] == "nobody is there"
 
 
-def test_the_level_can_be_changed_for_a_logger_and_all_that_come_of_it(tmp_path: Path) -> None:
+def test_level_change_applies_to_derived_loggers(tmp_path: Path) -> None:
     path = tmp_path / "log"
     log = open_log(Settings((str(path),)))
     part = log.logger.named("raft").bound(member="m1")
@@ -161,7 +161,7 @@ def test_secrets_of_the_command_line_are_in_no_log(tmp_path: Path) -> None:
     assert "s3cret" not in text
 
 
-def test_a_hangup_ends_the_process_as_it_ends_stock() -> None:
+def test_sighup_ends_process_as_in_stock() -> None:
     with start_server() as server:
         os.kill(server.pid, signal.SIGHUP)
         assert server.wait_exit() == -signal.SIGHUP

@@ -42,7 +42,7 @@ def make_old(path: Path, *, days: float = 0.0, ending: str = "", millisecond: in
     return old
 
 
-def test_a_full_file_is_renamed_and_a_new_one_begun(path: Path) -> None:
+def test_full_file_is_rotated(path: Path) -> None:
     write(path, 25)
     assert path.read_text() == LINE * 5
     names = old_files(path)
@@ -52,14 +52,14 @@ def test_a_full_file_is_renamed_and_a_new_one_begun(path: Path) -> None:
         assert (path.parent / name).read_text() == LINE * 10
 
 
-def test_no_line_is_lost_or_cut(path: Path) -> None:
+def test_rotation_loses_and_splits_no_line(path: Path) -> None:
     write(path, 1234)
     files = [path, *(path.parent / name for name in old_files(path))]
     assert sum(file.read_text().count(LINE) for file in files) == 1234
     assert sum(file.stat().st_size for file in files) == 123_400
 
 
-def test_several_threads_may_write(path: Path) -> None:
+def test_rotation_is_thread_safe(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=1000))
     threads = [
         threading.Thread(target=lambda: [rotated.write(LINE) for _ in range(200)]) for _ in range(4)
@@ -73,7 +73,7 @@ def test_several_threads_may_write(path: Path) -> None:
     assert sum(file.read_text().count(LINE) for file in files) == 800
 
 
-def test_a_file_that_is_there_is_appended_to(path: Path) -> None:
+def test_existing_file_is_appended_to(path: Path) -> None:
     write(path, 4)
     write(path, 4)
     assert (path.read_text(), old_files(path)) == (LINE * 8, [])
@@ -81,7 +81,7 @@ def test_a_file_that_is_there_is_appended_to(path: Path) -> None:
     assert len(old_files(path)) == 1
 
 
-def test_a_line_longer_than_a_file_gets_a_file(path: Path) -> None:
+def test_oversized_line_gets_its_own_file(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=50))
     rotated.write(LINE)
     rotated.write(LINE)
@@ -90,14 +90,14 @@ def test_a_line_longer_than_a_file_gets_a_file(path: Path) -> None:
     assert len(old_files(path)) == 1
 
 
-def test_the_rights_of_the_file_stay(path: Path) -> None:
+def test_rotation_keeps_file_mode(path: Path) -> None:
     path.touch()
     path.chmod(0o640)
     write(path, 15)
     assert path.stat().st_mode & 0o777 == 0o640
 
 
-def test_only_so_many_old_files_stay(path: Path) -> None:
+def test_max_backups_limits_old_files(path: Path) -> None:
     oldest = make_old(path, days=3)
     packed = make_old(path, days=2, ending=".gz")
     write(path, 25, backups_max=3)
@@ -106,7 +106,7 @@ def test_only_so_many_old_files_stay(path: Path) -> None:
     assert len(old_files(path)) == 3
 
 
-def test_files_that_are_too_old_go(path: Path) -> None:
+def test_max_age_removes_old_files(path: Path) -> None:
     gone, packed = make_old(path, days=2.5), make_old(path, days=3, ending=".gz")
     kept = make_old(path, days=1.5)
     write(path, 1, age_days_max=2)
@@ -115,7 +115,7 @@ def test_files_that_are_too_old_go(path: Path) -> None:
     assert not packed.exists()
 
 
-def test_files_of_others_are_left_alone(path: Path) -> None:
+def test_unrelated_files_are_kept(path: Path) -> None:
     others = ["etcd-notes.log", "etcd-2026-11-21T10-18-00.123.txt", "other.log", "etcd.log.1"]
     others += ["etcd-2026-99-99T99-99-99.999.log"]
     for name in others:
@@ -135,7 +135,7 @@ def test_old_files_are_compressed(path: Path) -> None:
         assert gzip.decompress((path.parent / name).read_bytes()).decode() == LINE * 10
 
 
-def test_an_old_file_that_is_compressed_already_is_not_overwritten(path: Path) -> None:
+def test_compressed_backup_is_not_overwritten(path: Path) -> None:
     now = datetime.now(UTC)
     for ms in range(2000):
         stamp = f"{now + timedelta(milliseconds=ms):%Y-%m-%dT%H-%M-%S.%f}"[:-3]
@@ -145,7 +145,7 @@ def test_an_old_file_that_is_compressed_already_is_not_overwritten(path: Path) -
     assert f"{name}.gz" not in old_files(path)
 
 
-def test_names_are_in_local_time_where_that_is_asked_for(
+def test_localtime_option_names_files_in_local_time(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("TZ", "XXX-11")
@@ -162,7 +162,7 @@ def test_names_are_in_local_time_where_that_is_asked_for(
     assert timedelta(hours=10) < stamp - datetime.now(UTC) < timedelta(hours=12)
 
 
-def test_a_folder_that_takes_no_new_file_costs_no_line(path: Path) -> None:
+def test_unwritable_directory_loses_no_line(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=1000))
     path.unlink()  # then it cannot be renamed
     for _ in range(15):
@@ -172,11 +172,11 @@ def test_a_folder_that_takes_no_new_file_costs_no_line(path: Path) -> None:
     assert size == 1500
 
 
-def test_the_default_is_stocks() -> None:
+def test_default_config_matches_stock() -> None:
     assert parse_rotation(LOG_ROTATION) == Rotation(size_bytes_max=100 * MIB) == Rotation()
 
 
-def test_every_key_is_read_whatever_its_case() -> None:
+def test_config_keys_are_case_insensitive() -> None:
     text = '{"MaxSize":7, "maxAge":3, "maxbackups":2, "localtime":true, "Compress":true, "x":1}'
     assert parse_rotation(text) == Rotation(
         size_bytes_max=7 * MIB, age_days_max=3, backups_max=2, local_time=True, compress=True
@@ -214,7 +214,7 @@ FIELD = "into Go struct field logRotationConfig."
         ('{"maxsize":-1}', "invalid log rotation config: maxsize must not be negative"),
     ],
 )
-def test_a_wrong_configuration_is_refused_in_stocks_words(text: str, refusal: str) -> None:
+def test_invalid_config_has_stocks_error(text: str, refusal: str) -> None:
     """All but the last were seen of 3.5.1, which logs nothing at all when the size is negative."""
     with pytest.raises(ConfigError) as caught:
         parse_rotation(text)

@@ -21,7 +21,7 @@ from tests.stock import require_stock_35
 
 
 @pytest.mark.integration
-async def test_a_mixed_cluster_tells_who_is_gone() -> None:
+async def test_mixed_cluster_status_reports_dead_members() -> None:
     with start_cluster(["kvorum3.5", "stock3.5", "stock3.5"]) as cluster:
         leader = cluster.wait_leader()
         async with Client(cluster.endpoints[:1]) as client:

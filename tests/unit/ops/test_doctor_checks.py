@@ -51,7 +51,7 @@ def found(judged: Evidence, subject: str) -> list[tuple[Severity, str]]:
     return [(one.severity, one.text) for one in run_checks(judged) if one.check.subject == subject]
 
 
-def test_alarms_that_cannot_be_read_are_not_reported_as_none() -> None:
+def test_unreadable_alarms_are_not_reported_as_none() -> None:
     healthy = evidence(member(1))
     stalled = replace(healthy, view=replace(healthy.view, alarms_error="timed out"))
     assert found(healthy, "alarms") == [(Severity.OK, "none")]
@@ -59,7 +59,7 @@ def test_alarms_that_cannot_be_read_are_not_reported_as_none() -> None:
     assert stalled.view.find_problems() == ["the alarms cannot be read: timed out"]
 
 
-def test_clocks_that_differ_are_told() -> None:
+def test_clock_skew_is_reported() -> None:
     both = member(1), member(2)
     well = evidence(*both, m1=HttpProbe(clock_ahead_s=0.4), m2=HttpProbe(clock_ahead_s=-0.6))
     assert found(well, "clock") == [(Severity.OK, "the members' clocks agree")]
@@ -75,13 +75,13 @@ def test_clocks_that_differ_are_told() -> None:
     ("days", "severity"),
     [(-1, Severity.PROBLEM), (3, Severity.PROBLEM), (20, Severity.WARNING), (90, Severity.OK)],
 )
-def test_certificates_that_end_are_told(days: int, severity: Severity) -> None:
+def test_expiring_certificates_are_reported(days: int, severity: Severity) -> None:
     until = datetime.now(UTC) + timedelta(days=days, hours=1)
     ((told, _),) = found(evidence(member(1), m1=HttpProbe(certificate_until=until)), "certificates")
     assert told == severity
 
 
-def test_a_database_that_soon_is_full_is_told_unless_it_is_compacted() -> None:
+def test_nearly_full_database_is_reported_unless_compacted() -> None:
     started_s = unix_ms() / 1000 - 3600
     values = {
         "process_start_time_seconds": started_s,
@@ -98,7 +98,7 @@ def test_a_database_that_soon_is_full_is_told_unless_it_is_compacted() -> None:
     assert all(severity is Severity.OK for severity, _ in found(compacted, "space"))
 
 
-def test_versions_that_lose_data_or_do_not_fit_are_told() -> None:
+def test_unsafe_or_mismatched_versions_are_reported() -> None:
     stock = HttpProbe(metrics="etcd_server_version 1")
     ((severity, text), _) = found(evidence(member(1, "3.5.1"), m1=stock), "versions")
     assert (severity, "can lose data" in text) == (Severity.WARNING, True)
@@ -122,7 +122,7 @@ def test_quorum_remediation_suggests_adding_only_if_all_members_are_healthy() ->
     assert remediation(member(1), member(2), down).startswith("Start, replace or remove")
 
 
-def test_histograms_are_read() -> None:
+def test_histograms_are_parsed() -> None:
     values = parse_metrics(
         '# HELP t x\nt_bucket{le="0.001"} 98\nt_bucket{le="0.002"} 99\n'
         't_bucket{le="+Inf"} 100\nt_sum 1\nt_count 100\n'

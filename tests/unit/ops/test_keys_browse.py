@@ -92,7 +92,7 @@ def skewed_keys(random: Random) -> list[bytes]:
     return [stem + random_key(random) for stem in stems for _ in range(random.randrange(40))]
 
 
-async def test_reads_equal_the_model_whatever_was_learned_before(
+async def test_browse_matches_model_with_any_cached_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(reader, "PAGE_KEYS_MAX", 3)
@@ -154,7 +154,7 @@ def large_keyspace(shape: str) -> list[bytes]:
 
 
 @pytest.mark.parametrize("shape", ["nested", "flat", "binary", "skewed"])
-async def test_many_keys_are_walked_at_once_only_until_their_shape_is_known(
+async def test_large_walks_stop_once_key_shape_is_known(
     shape: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(browse, "WINDOW_KEYS", most := 400)
@@ -189,7 +189,7 @@ async def test_many_keys_are_walked_at_once_only_until_their_shape_is_known(
         assert space.requests < requests, work
 
 
-async def test_scans_take_turns_and_pause_in_proportion_to_the_work(
+async def test_scans_are_serialized_and_pause_in_proportion_to_work(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     space, pauses = Keyspace(b"%d" % n for n in range(2000)), []

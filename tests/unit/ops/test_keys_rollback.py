@@ -28,7 +28,7 @@ async def client(server: Server) -> AsyncIterator[Client]:
         yield found
 
 
-async def test_nothing_changes_when_somebody_writes_in_between(client: Client) -> None:
+async def test_rollback_aborts_on_concurrent_write(client: Client) -> None:
     well = (await client.kv.put(b"/a/1", b"old")).header.revision
     await client.kv.put(b"/a/1", b"new")
     keys = prefix_range(b"/a/")
@@ -42,7 +42,7 @@ async def test_nothing_changes_when_somebody_writes_in_between(client: Client) -
     assert [(one.key, one.value) for one in (await client.kv.get(*keys)).kvs] == [(b"/a/1", b"old")]
 
 
-async def test_what_does_not_fit_into_one_transaction_is_refused_before(client: Client) -> None:
+async def test_rollback_rejects_oversized_txn_up_front(client: Client) -> None:
     large = b"x" * (CHANGES_BYTES_MAX // 2)
     for number in range(3):
         well = (await client.kv.put(b"/large/%d" % number, large)).header.revision

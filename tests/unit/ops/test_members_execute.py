@@ -28,7 +28,7 @@ class Answers:
         return MemberListResponse(members=[Member(ID=one) for one in self.members])
 
 
-async def test_not_found_is_asked_again_while_the_member_is_there() -> None:
+async def test_remove_retries_not_found_while_member_is_listed() -> None:
     cluster: Any = Answers(UnavailableError("timed out"), MemberNotFoundError(), None)
     await remove_member(cast("Client", SimpleNamespace(cluster=cluster)), 3)
     assert cluster.members == [1, 2]

@@ -79,7 +79,7 @@ JOIN = ["add m4", "join m4", "promote m4"]
         (["m1", "m2", "m4 new"], ["join m4"]),
     ],
 )
-def test_a_replacement_has_the_steps_that_are_left(members: list[str], steps: list[str]) -> None:
+def test_replace_plans_only_remaining_steps(members: list[str], steps: list[str]) -> None:
     was_removed = not any(word.startswith("m3") for word in members)
     assert told(plan_replace(cluster(*members), "m3", new("m4"), was_removed=was_removed)) == steps
 
@@ -95,19 +95,19 @@ def test_a_replacement_has_the_steps_that_are_left(members: list[str], steps: li
         (["m3"], []),
     ],
 )
-def test_a_member_that_lost_its_disk_keeps_name_and_url(third: list[str], steps: list[str]) -> None:
+def test_replace_after_disk_loss_keeps_name_and_url(third: list[str], steps: list[str]) -> None:
     view = cluster("m1", "m2", *third)
     assert told(plan_replace(view, "m3", new("m3"), was_removed=third != ["m3 gone"])) == steps
 
 
-def test_a_place_must_be_free_for_a_member_of_another_name() -> None:
+def test_replace_with_new_name_needs_free_url() -> None:
     with pytest.raises(RefusedError, match=r"m3 still runs at http://m3:2380; stop it first"):
         plan_replace(cluster("m1", "m2", "m3"), "m3", new("m4", at="m3"))
     steps = plan_replace(cluster("m1", "m2", "m3 gone"), "m3", new("m4", at="m3"))
     assert told(steps) == ["remove m3", *JOIN]
 
 
-def test_who_is_no_member_is_not_replaced() -> None:
+def test_replace_rejects_unknown_member() -> None:
     with pytest.raises(ConfigError, match=r"no member m9: they are m1, m2, m3; .*member add m4"):
         plan_replace(cluster("m1", "m2", "m3"), "m9", new("m4"))
     with pytest.raises(ConfigError, match="there is a member m2 at http://m2:2380 already"):
@@ -123,16 +123,14 @@ def test_who_is_no_member_is_not_replaced() -> None:
         (["m1", "m2 gone"], "m2", "needs quorum", "recover-quorum"),
     ],
 )
-def test_no_removal_takes_the_majority(
-    members: list[str], old: str, reason: str, instead: str
-) -> None:
+def test_remove_never_loses_quorum(members: list[str], old: str, reason: str, instead: str) -> None:
     with pytest.raises(RefusedError) as refused:
         plan_remove(cluster(*members), old)
     assert reason in refused.value.reason
     assert instead in refused.value.instead
 
 
-def test_nobody_joins_beside_members_that_are_gone_or_joining() -> None:
+def test_add_is_rejected_while_members_are_down_or_joining() -> None:
     with pytest.raises(RefusedError, match=r"m3 must be healthy.*member remove m3"):
         plan_add(cluster("m1", "m2", "m3 gone"), new("m4"))
     with pytest.raises(RefusedError, match=r"already joining.*member add m3 --peer-url=http://m3"):
@@ -142,7 +140,7 @@ def test_nobody_joins_beside_members_that_are_gone_or_joining() -> None:
         plan_replace(five, "m4", new("m6"))
 
 
-def test_a_cluster_grows_by_those_that_are_named() -> None:
+def test_scale_up_adds_named_members() -> None:
     two = [new("m4"), new("m5")]
     both = [*JOIN, "add m5", "join m5", "promote m5"]
     assert told(plan_scale(cluster("m1", "m2", "m3"), 5, two)) == both
@@ -154,7 +152,7 @@ def test_a_cluster_grows_by_those_that_are_named() -> None:
         plan_scale(cluster("m1", "m2", "m3"), 5, [])
 
 
-def test_a_cluster_shrinks_by_those_that_are_gone_first_and_the_leader_last() -> None:
+def test_scale_down_removes_dead_members_first_and_leader_last() -> None:
     five = cluster("m1", "m2 gone", "m3", "m4", "m5")
     assert told(plan_scale(five, 3, [])) == ["remove m2", "remove m5"]
     assert told(plan_scale(five, 1, []))[-1] == "remove m3"
@@ -165,7 +163,7 @@ def test_a_cluster_shrinks_by_those_that_are_gone_first_and_the_leader_last() ->
         plan_scale(five, 0, [])
 
 
-def test_replace_of_unknown_name_is_refused_at_any_cluster_size() -> None:
+def test_replace_of_unknown_name_is_rejected_at_any_cluster_size() -> None:
     with pytest.raises(ConfigError, match="there is no member m33"):
         plan_replace(cluster("m1", "m2", "m3", "m4"), "m33", new("m5"))
 
@@ -245,7 +243,7 @@ def after(view: ClusterView, step: Step) -> ClusterView:
     return replace(view, members=tuple(members))
 
 
-def test_random_replacement_is_refused_or_reaches_its_goal_through_interruptions() -> None:
+def test_random_replacement_is_rejected_or_reaches_its_goal_through_interruptions() -> None:
     for seed in seeds(3000):
         rng = random.Random(seed)
         states = ["", "", "", "", "", " gone", " learner", " learner new"]
@@ -285,7 +283,7 @@ def test_random_replacement_is_refused_or_reaches_its_goal_through_interruptions
         (new("m4"), new("m5", at="m2")),
     ],
 )
-def test_scale_with_name_or_url_in_use_is_refused(two: tuple[NewMember, NewMember]) -> None:
+def test_scale_with_name_or_url_in_use_is_rejected(two: tuple[NewMember, NewMember]) -> None:
     with pytest.raises(ConfigError, match="there is a member"):
         plan_scale(cluster("m1", "m2", "m3"), 5, two)
 

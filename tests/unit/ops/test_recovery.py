@@ -23,7 +23,7 @@ from tests.unit.embed.clusters import NAMES, member_of, new_url
 from tests.waiting import async_wait_until
 
 
-async def test_the_copy_of_a_recovery_that_was_given_up_is_not_taken_for_a_new_one(
+async def test_abandoned_recovery_copy_is_not_reused(
     tmp_path: Path,
 ) -> None:
     urls = {name: new_url() for name in NAMES}

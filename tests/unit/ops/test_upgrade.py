@@ -39,14 +39,14 @@ def blocks(view: ClusterView, to: str, words: Sequence[str] = STOCK) -> list[str
     return [one.problem for one in check_upgrade(view, parse_version(to), lines) if one.blocks]
 
 
-def test_the_leader_moves_last_and_who_has_moved_stays() -> None:
+def test_upgrade_order_puts_leader_last_and_skips_upgraded_members() -> None:
     view = cluster("3.5.26", "3.6.1", "3.5.26")
     assert next_version(view) == (3, 6, 0)
     assert [one.label for one in members_to_upgrade(view, next_version(view))] == ["m3", "m1"]
     assert next_version(cluster("3.5.26")) == (3, 6, 0)
 
 
-def test_old_patches_of_stock_must_move_up_first() -> None:
+def test_old_stock_patch_blocks_upgrade() -> None:
     too_old = "it runs 3.5.25, which cannot be safely upgraded to 3.6"
     assert blocks(cluster("3.5.26", "3.5.25", "3.5.26"), "3.6") == [too_old]
     assert blocks(cluster("3.5.1"), "3.6", KVORUM) == []
@@ -55,7 +55,7 @@ def test_old_patches_of_stock_must_move_up_first() -> None:
     ]
 
 
-def test_flags_that_are_gone_are_named_however_they_are_written() -> None:
+def test_removed_flags_are_reported_in_any_spelling() -> None:
     words = ("/usr/bin/etcd", "-enable-v2", "--proxy=off", "--name", "proxy-read-timeout")
     assert blocks(cluster("3.5.26"), "3.6", words) == [
         "3.6 does not start with --enable-v2",
@@ -63,7 +63,7 @@ def test_flags_that_are_gone_are_named_however_they_are_written() -> None:
     ]
 
 
-def test_every_flag_whose_end_is_announced_for_3_7_is_named() -> None:
+def test_flags_removed_in_3_7_are_reported() -> None:
     flags = sorted(f"--{name}" for name, text in DEPRECATED.items() if "3.7" in text)
     assert flags
     found = blocks(cluster("3.6.11"), "3.7", [*STOCK, *flags, "--max-snapshots=5"])
@@ -71,14 +71,14 @@ def test_every_flag_whose_end_is_announced_for_3_7_is_named() -> None:
     assert blocks(cluster("3.6.0"), "3.7", [*KVORUM, *flags]) == []
 
 
-def test_a_cluster_goes_back_as_long_as_one_has_not_moved_or_it_is_allowed() -> None:
+def test_rollback_needs_unfinished_upgrade_or_enabled_downgrade() -> None:
     beyond = ["the cluster version is already above 3.5"]
     assert blocks(cluster("3.6.1", "3.5.26"), "3.5") == []
     assert blocks(cluster("3.6.1", "3.6.1"), "3.5") == beyond
     assert blocks(cluster("3.6.1", "3.6.1", downgrade_to="3.5.0"), "3.5") == []
 
 
-def test_members_that_tell_no_version_are_an_error() -> None:
+def test_member_without_version_is_an_error() -> None:
     silent = MemberView(1, "m1", (), (), is_learner=False)
     with pytest.raises(OperationError, match="no member reports its version"):
         next_version(ClusterView(id=9, members=(silent,), leader_id=0, revision=0))

@@ -66,14 +66,14 @@ def swap_in(folder: Path) -> BinarySwap:
     return prepare(process, TargetBinary(Version(3, 6, 0), "", "", folder / "no manifest"))
 
 
-def test_a_successor_cannot_write_what_the_process_could_only_read(tmp_path: Path) -> None:
+def test_successor_gains_no_write_access(tmp_path: Path) -> None:
     with impostor(tmp_path, STRANGER) as process:
         swap_in(tmp_path).apply()
         assert next_line(process) == b"77 0.wal\n"
     assert (tmp_path / "passwd").read_text() == ""
 
 
-def test_a_link_leads_a_successor_into_no_other_folder(tmp_path: Path) -> None:
+def test_symlink_does_not_redirect_successor(tmp_path: Path) -> None:
     with impostor(tmp_path, STRANGER) as process:
         swap = swap_in(tmp_path)
         (tmp_path / "home").rename(tmp_path / "moved")
@@ -82,13 +82,13 @@ def test_a_link_leads_a_successor_into_no_other_folder(tmp_path: Path) -> None:
         assert next_line(process) == b"77 0.wal\n"
 
 
-def test_a_process_of_root_with_the_log_of_a_stranger_is_refused(tmp_path: Path) -> None:
+def test_root_process_with_another_users_wal_is_rejected(tmp_path: Path) -> None:
     """A stranger gets such a process from a setuid program, and chooses its words."""
     with impostor(tmp_path, 0), pytest.raises(RefusedError, match="does not own its WAL"):
         swap_in(tmp_path)
 
 
-def test_a_python_without_pidfds_exchanges_a_process(
+def test_replace_works_without_os_pidfd_functions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)

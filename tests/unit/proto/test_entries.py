@@ -24,7 +24,7 @@ RAW_PUT = PUT.SerializeToString()
 
 
 @pytest.mark.parametrize("depth", [0, 48, 49, 128, 5000])
-def test_a_transaction_is_read_however_deep_it_is_nested(depth: int) -> None:
+def test_deeply_nested_txn_is_parsed(depth: int) -> None:
     entry = entries.decode(entries.encode(entries.TXN, nested_txn(depth, RAW_PUT), 7))
     assert isinstance(entry, InternalRaftRequest)
     assert entry.header.ID == 7
@@ -34,7 +34,7 @@ def test_a_transaction_is_read_however_deep_it_is_nested(depth: int) -> None:
     assert txn.success[0].request_put == PUT
 
 
-def test_a_v2_request_is_known_by_its_method() -> None:
+def test_v2_request_is_recognized_by_method() -> None:
     data = v2requests.publish_version(7, Version(3, 5))
     assert isinstance(entries.decode(data), V2Request)
 
@@ -47,7 +47,7 @@ def test_a_v2_request_is_known_by_its_method() -> None:
         entries.encode(entries.TXN, nested_txn(60, RAW_PUT)[:-1], 7),
     ],
 )
-def test_what_cannot_be_read_is_an_error_and_no_v2_request(data: bytes) -> None:
+def test_unparsable_entry_is_an_error_not_a_v2_request(data: bytes) -> None:
     with pytest.raises(DecodeError, match="is not a request"):
         entries.decode(data)
 
@@ -66,7 +66,7 @@ KINDS = {"Put": PutRequest, "Txn": TxnRequest}
     ],
     ids=lambda request: type(request).__name__,
 )
-def test_a_request_of_a_client_library_stays_as_it_came(request_: Any) -> None:
+def test_client_request_bytes_are_preserved(request_: Any) -> None:
     raw = request_.SerializeToString()
     assert entries.canonical(type(request_).FromString(raw), raw) == raw
 
@@ -79,14 +79,14 @@ def test_a_request_of_a_client_library_stays_as_it_came(request_: Any) -> None:
         (b"\x08\x01", "wrong wireType = 0 for field Key"),
     ],
 )
-def test_a_field_of_the_wrong_type_is_refused(more: bytes, fault: str) -> None:
+def test_field_of_the_wrong_type_is_rejected(more: bytes, fault: str) -> None:
     raw = RAW_PUT + more
     with pytest.raises(DecodeError, match=fault):
         entries.canonical(PutRequest.FromString(raw), raw)
 
 
 @given(st.integers())
-def test_what_is_written_is_read_alike_by_both_parsers(seed: int) -> None:
+def test_both_parsers_agree_on_encoded_entries(seed: int) -> None:
     for method, raw in odd_requests(seed, 5):
         kind = KINDS[method]
         try:
@@ -99,6 +99,6 @@ def test_what_is_written_is_read_alike_by_both_parsers(seed: int) -> None:
         assert by_stock.SerializeToString() == written
 
 
-def test_what_is_not_known_is_left_out() -> None:
+def test_unknown_fields_are_dropped() -> None:
     raw = RAW_PUT + unknown_groups(100)
     assert entries.canonical(PutRequest.FromString(raw), raw) == RAW_PUT

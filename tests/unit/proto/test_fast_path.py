@@ -18,7 +18,7 @@ from tests.unit.mvcc.stores import delete_op, put_op, range_op
 
 @pytest.mark.parametrize("key_bytes", [1, 16, 127])
 @pytest.mark.parametrize("value_bytes", [1, 127, 128, 129, 300, 16_383])
-def test_a_usual_put_is_read_as_the_library_reads_it(key_bytes: int, value_bytes: int) -> None:
+def test_common_put_matches_protobuf(key_bytes: int, value_bytes: int) -> None:
     key, value = b"k" * key_bytes, b"v" * value_bytes
     put = parse_fast_put(PutRequest(key=key, value=value).SerializeToString())
     assert type(put) is FastPut
@@ -48,11 +48,11 @@ PUT = PutRequest(key=b"key", value=b"v" * 200)
         b"\x0a\x01k\x12\x80",
     ],
 )
-def test_any_other_put_is_left_to_the_library(raw: bytes) -> None:
+def test_other_puts_fall_back_to_protobuf(raw: bytes) -> None:
     assert parse_fast_put(raw) is None
 
 
-def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
+def test_common_get_matches_protobuf() -> None:
     for size, serializable in (
         (1, False),
         (127, False),
@@ -82,7 +82,7 @@ def test_a_usual_get_is_read_as_the_library_reads_it() -> None:
         {"range_end": b"b"},
     ],
 )
-def test_any_other_get_is_left_to_the_library(fields: dict[str, Any]) -> None:
+def test_other_gets_fall_back_to_protobuf(fields: dict[str, Any]) -> None:
     assert parse_fast_get(RangeRequest(**fields).SerializeToString()) is None
 
 
@@ -107,9 +107,7 @@ def written_again(txn: FastTxn) -> bytes:
 
 @pytest.mark.parametrize("key_bytes", [1, 113, 122, 128, 400])
 @pytest.mark.parametrize("value_bytes", [1, 120, 128, 16_384, 1_500_000])
-def test_a_usual_transaction_is_read_as_the_library_reads_it(
-    key_bytes: int, value_bytes: int
-) -> None:
+def test_common_txn_matches_protobuf(key_bytes: int, value_bytes: int) -> None:
     for number, gets in ((0, False), (128, True), (2**63 - 1, False)):
         request = kube_txn(b"k" * key_bytes, number, b"v" * value_bytes, number, gets)
         txn = parse_fast_txn(request.SerializeToString())
@@ -119,7 +117,7 @@ def test_a_usual_transaction_is_read_as_the_library_reads_it(
         assert txn.message() == request
 
 
-def test_an_entry_takes_the_fast_path_only_as_the_library_reads_it() -> None:
+def test_fast_entry_parse_matches_protobuf() -> None:
     for seed in seeds(3):
         rng = random.Random(seed)
         for _ in range(2000):
@@ -143,7 +141,7 @@ def test_an_entry_takes_the_fast_path_only_as_the_library_reads_it() -> None:
 
 
 @pytest.mark.parametrize("key", [b"key", b"k" * 130])
-def test_no_damaged_transaction_is_taken_for_another(key: bytes) -> None:
+def test_corrupt_txn_is_never_misparsed(key: bytes) -> None:
     """What is read by hand goes into the log as it is, where stock members read it too."""
     raw = kube_txn(key, 300, b"value", 5).SerializeToString()
     taken = 0
@@ -186,7 +184,7 @@ def test_no_damaged_transaction_is_taken_for_another(key: bytes) -> None:
         {"failure": [RequestOp()]},
     ],
 )
-def test_any_other_transaction_is_left_to_the_library(changed: dict[str, list[object]]) -> None:
+def test_other_txns_fall_back_to_protobuf(changed: dict[str, list[object]]) -> None:
     parts = {"compare": [by_mod()], "success": [put_op(b"a", b"v")], "failure": [range_op(b"a")]}
     assert parse_fast_txn(TxnRequest(**parts).SerializeToString()) is not None
     assert parse_fast_txn(TxnRequest(**parts | changed).SerializeToString()) is None

@@ -11,13 +11,13 @@ ADD = st.tuples(st.just("add"), KEYS, st.one_of(st.none(), KEYS))
 REMOVE = st.tuples(st.just("remove"), KEYS)
 
 
-def test_an_empty_set_holds_nothing() -> None:
+def test_empty_set_holds_nothing() -> None:
     empty = IntervalSet()
     assert not empty
     assert b"a" not in empty
 
 
-def test_an_inverted_interval_holds_nothing() -> None:
+def test_inverted_interval_holds_nothing() -> None:
     intervals = IntervalSet()
     intervals.add(b"d", b"b")
     assert not intervals
@@ -25,7 +25,7 @@ def test_an_inverted_interval_holds_nothing() -> None:
 
 
 @given(changes=st.lists(st.one_of(ADD, ADD, REMOVE), max_size=12))
-def test_a_key_is_in_the_set_when_the_last_change_that_touched_it_added_it(
+def test_membership_follows_last_change_covering_key(
     changes: list[tuple],
 ) -> None:
     intervals = IntervalSet()
@@ -46,7 +46,7 @@ def test_a_key_is_in_the_set_when_the_last_change_that_touched_it_added_it(
     first=st.lists(st.tuples(KEYS, st.one_of(st.none(), KEYS)), max_size=5),
     second=st.lists(st.tuples(KEYS, st.one_of(st.none(), KEYS)), max_size=5),
 )
-def test_a_union_holds_what_either_holds(
+def test_union_contains_both_sets(
     first: list[tuple[bytes, bytes | None]], second: list[tuple[bytes, bytes | None]]
 ) -> None:
     one, other = IntervalSet(), IntervalSet()

@@ -69,7 +69,7 @@ flat_messages = st.builds(
         (flat_messages, raft_pb2.Message),
     ],
 )
-def test_a_record_is_written_as_protobuf_writes_it(strategy: Any, reference: Any) -> None:
+def test_records_encode_as_protobuf_does(strategy: Any, reference: Any) -> None:
     @given(strategy)
     def check(record: Any) -> None:
         data = record.encode()
@@ -80,14 +80,14 @@ def test_a_record_is_written_as_protobuf_writes_it(strategy: Any, reference: Any
     check()
 
 
-def test_the_first_records_of_a_stock_log_are_written_byte_for_byte() -> None:
+def test_bootstrap_records_match_stock_bytes() -> None:
     """Bytes from docs/facts/disk.md, "Raft records"."""
     assert HardState(1, 0, 1).encode() == bytes.fromhex("080110001801")
     assert Entry(0, 2, 2, None).encode() == bytes.fromhex("080010021802")
     assert Entry(0, 1, 1, b"").encode().endswith(b"\x22\x00")
 
 
-def test_the_heartbeat_of_a_stock_member_is_read_and_written() -> None:
+def test_stock_heartbeat_round_trips() -> None:
     """Bytes from docs/facts/peer.md, "Message stream"."""
     stock = bytes.fromhex("08081000180020002800300040004a0a12080a0228001000180050005800")
     message = Message.decode(stock)
@@ -95,7 +95,7 @@ def test_the_heartbeat_of_a_stock_member_is_read_and_written() -> None:
     assert message.encode(legacy_snapshot_field=True) == stock
 
 
-def test_the_fast_decoder_agrees_with_the_general_one_on_damaged_messages() -> None:
+def test_fast_decoder_agrees_with_the_general_one_on_damaged_messages() -> None:
     decoded = 0
     for seed in seeds(3):
         rng = random.Random(seed)
@@ -125,7 +125,7 @@ def test_packed_lists_of_ids_are_read_too() -> None:
 
 
 @given(st.binary(max_size=60))
-def test_any_bytes_are_a_message_or_a_decode_error(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_raise_decode_error(data: bytes) -> None:
     for kind in (Entry, HardState, ConfState, Snapshot, Message, ConfChange, ConfChangeV2):
         try:
             kind.decode(data)
@@ -136,6 +136,6 @@ def test_any_bytes_are_a_message_or_a_decode_error(data: bytes) -> None:
 @pytest.mark.parametrize(
     "data", [b"\x08", b"\x0a\x05ab", b"\x08" + b"\xff" * 10 + b"\x01", b"\x07"]
 )
-def test_cut_or_wild_records_are_refused(data: bytes) -> None:
+def test_truncated_or_invalid_records_are_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         HardState.decode(data)

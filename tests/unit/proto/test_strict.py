@@ -38,13 +38,13 @@ from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest, WatchRequ
         (WatchRequest, b"\x0a\x02\x08\x01", "proto: wrong wireType = 0 for field Key"),
     ],
 )
-def test_the_first_fault_is_named(kind: Any, data: bytes, reason: str | None) -> None:
+def test_first_fault_is_reported(kind: Any, data: bytes, reason: str | None) -> None:
     assert strict.fault(kind, data) == reason
 
 
 @given(st.binary(max_size=40))
 @example(b"\xa0\xb5\xe5\xed\x10\x00")
-def test_any_bytes_are_judged(data: bytes) -> None:
+def test_arbitrary_bytes_raise_nothing(data: bytes) -> None:
     reason = strict.fault(TxnRequest, data)
     assert reason is None or reason
     if reason is None:
@@ -57,12 +57,12 @@ def test_any_bytes_are_judged(data: bytes) -> None:
 
 
 @given(st.binary(), st.binary(), st.integers(-(2**63), 2**63 - 1))
-def test_a_message_has_no_fault(key: bytes, value: bytes, lease: int) -> None:
+def test_valid_message_has_no_fault(key: bytes, value: bytes, lease: int) -> None:
     data = PutRequest(key=key, value=value, lease=lease, prev_kv=True).SerializeToString()
     assert strict.fault(PutRequest, data) is None
 
 
-def test_names_are_those_of_go() -> None:
+def test_field_names_match_go() -> None:
     assert strict.go_name("range_end") == "RangeEnd"
     assert strict.go_name("ID") == "ID"
 

@@ -40,7 +40,7 @@ def place_with(pair: Pair) -> Iterator[int]:
             thread.join()
 
 
-def test_only_members_with_a_certificate_for_the_domain_are_taken(
+def test_discovery_accepts_only_members_certified_for_domain(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     certificates = Certificates(tmp_path)

@@ -53,7 +53,7 @@ WRITES = {
 
 
 @pytest.mark.parametrize("write", WRITES)
-async def test_an_answer_that_a_write_has_overtaken_is_not_kept(write: str) -> None:
+async def test_response_overtaken_by_write_is_not_cached(write: str) -> None:
     member, request = Member(), RangeRequest(key=b"k", serializable=True)
     reading = asyncio.create_task(member.ask("Range", request))
     await asyncio.sleep(0)
@@ -63,7 +63,7 @@ async def test_an_answer_that_a_write_has_overtaken_is_not_kept(write: str) -> N
     assert await member.ask("Range", request) == b"new"
 
 
-async def test_an_answer_is_kept_while_others_write_other_keys() -> None:
+async def test_response_stays_cached_across_unrelated_writes() -> None:
     member, request = Member(), RangeRequest(key=b"k", serializable=True)
     reading = asyncio.create_task(member.ask("Range", request))
     await asyncio.sleep(0)
@@ -78,7 +78,7 @@ def add(cache: RangeCache, key: bytes) -> None:
     cache.end_read(asked)
 
 
-def test_the_cache_counts_requests_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_counts_requests_and_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(cache_module, "BYTES_MAX", 10_000)
     monkeypatch.setattr(cache_module, "monotonic_s", lambda: 0.0)
     cache = RangeCache()
@@ -87,7 +87,7 @@ def test_the_cache_counts_requests_and_keys(monkeypatch: pytest.MonkeyPatch) -> 
     assert len(cache) == 3  # each has the request, the key and the end of the key's range
 
 
-def test_the_cache_drops_expired_entries(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cache_drops_expired_entries(monkeypatch: pytest.MonkeyPatch) -> None:
     cache = RangeCache()
     for number in range(5):
         monkeypatch.setattr(cache_module, "monotonic_s", lambda now_s=2.0 * number: now_s)

@@ -89,14 +89,14 @@ async def started(*names: str) -> list[Place]:
     return places
 
 
-async def test_members_take_turns() -> None:
+async def test_connections_rotate_over_members() -> None:
     places = await started("a", "b", "c")
     async with gateway_to(places) as (port, _):
         answers = [await ask(port) for _ in range(6)]
     assert answers == [b"aover", b"bover", b"cover"] * 2
 
 
-async def test_members_of_a_higher_priority_are_for_when_no_other_takes_a_client() -> None:
+async def test_lower_priority_members_are_a_fallback() -> None:
     places = await started("far", "a", "b")
     async with gateway_to(places, (10, 0, 0)) as (port, _):
         assert [await ask(port) for _ in range(4)] == [b"aover", b"bover"] * 2
@@ -105,13 +105,13 @@ async def test_members_of_a_higher_priority_are_for_when_no_other_takes_a_client
         assert await ask(port) == b"farover"
 
 
-async def test_much_comes_through_whole_in_both_directions_and_each_may_end_first() -> None:
+async def test_large_transfer_and_half_close_work_both_ways() -> None:
     text = bytes(range(256)) * 40_000
     async with gateway_to(await started("a")) as (port, _):
         assert await ask(port, text) == b"a" + text + b"over"
 
 
-async def test_a_member_that_fails_is_left_out_until_it_is_back() -> None:
+async def test_failed_member_is_skipped_until_it_recovers() -> None:
     places = await started("a", "b")
     await places[1].stop()
     async with gateway_to(places) as (port, events):
@@ -127,7 +127,7 @@ async def test_a_member_that_fails_is_left_out_until_it_is_back() -> None:
         assert {await ask(port) for _ in range(2)} == {b"aover", b"bover"}
 
 
-async def test_a_client_is_turned_away_only_while_no_member_takes_it() -> None:
+async def test_client_is_refused_only_while_no_member_is_up() -> None:
     places = await started("a")
     await places[0].stop()
     async with gateway_to(places) as (port, _):
@@ -137,7 +137,7 @@ async def test_a_client_is_turned_away_only_while_no_member_takes_it() -> None:
 
 
 @pytest.mark.parametrize("who", ["client", "member"])
-async def test_when_one_side_breaks_off_so_does_the_other(who: str) -> None:
+async def test_abort_on_one_side_closes_the_other(who: str) -> None:
     lost = asyncio.Event()
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

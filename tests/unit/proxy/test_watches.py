@@ -41,7 +41,7 @@ class Call:
 
 
 @pytest.mark.parametrize(("told", "expected"), [(4, 1), (-1, -1)])
-def test_a_refused_watch_has_the_name_that_the_client_knows(told: int, expected: int) -> None:
+def test_rejected_watch_has_clients_watch_id(told: int, expected: int) -> None:
     """Stock 3.5 answers with the id in the request, which is the proxy's; later ones with -1."""
     feeds: Any = Feeds()
     call: Any = Call()
@@ -52,7 +52,7 @@ def test_a_refused_watch_has_the_name_that_the_client_knows(told: int, expected:
     assert [(one.watch_id, one.created) for one in call.sent] == [(expected, True)]
 
 
-async def test_a_feed_that_crashes_fails_its_receivers() -> None:
+async def test_crashed_feed_fails_its_receivers() -> None:
     async def crash() -> None:
         raise ZeroDivisionError
 

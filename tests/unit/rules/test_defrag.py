@@ -31,7 +31,7 @@ SIZES = Sizes(size=900 * MIB, in_use=600 * MIB, quota=1000 * MIB)
         "dbSize>=dbSize&&dbSize<=dbSize",
     ],
 )
-def test_a_rule_that_holds(text: str) -> None:
+def test_rule_is_evaluated(text: str) -> None:
     assert Rule(text).holds(SIZES)
     if text.strip():
         assert not Rule(f"!({text})").holds(SIZES)
@@ -57,17 +57,17 @@ def test_a_rule_that_holds(text: str) -> None:
         ("__import__(1)", "unknown variable __import__"),
     ],
 )
-def test_a_wrong_rule_is_refused_before_anything_is_done(text: str, reason: str) -> None:
+def test_invalid_rule_is_rejected_up_front(text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as raised:
         Rule(text)
     assert reason in str(raised.value)
 
 
-def test_a_division_by_zero_is_told() -> None:
+def test_division_by_zero_is_reported() -> None:
     for text in ("1 / (dbSize - dbSize) > 1", "1 % (dbSize - dbSize) > 1"):
         with pytest.raises(ConfigError, match="divides by zero"):
             Rule(text).holds(SIZES)
 
 
-def test_without_a_quota_no_part_of_it_is_taken() -> None:
+def test_quota_usage_is_zero_without_quota() -> None:
     assert not Rule("dbQuotaUsage > 0 || dbSize > dbQuota*80/100").holds(Sizes(1, 1, math.inf))

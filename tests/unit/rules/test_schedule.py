@@ -35,7 +35,7 @@ BEGIN = datetime(2026, 12, 17, 13, 45, 30, tzinfo=UTC)  # a Thursday
         ("5-5/2 * * * *", "2026-12-17 14:05"),
     ],
 )
-def test_the_next_time_is_crons(text: str, expected: str) -> None:
+def test_next_time_matches_cron(text: str, expected: str) -> None:
     assert f"{Schedule(text).next(BEGIN):%Y-%m-%d %H:%M}" == expected
 
 
@@ -52,7 +52,7 @@ def test_the_next_time_is_crons(text: str, expected: str) -> None:
         ("0 0 */31 * 1#2", "that day never comes"),
     ],
 )
-def test_what_cron_would_not_run_is_refused(text: str, told: str) -> None:
+def test_invalid_schedule_is_rejected(text: str, told: str) -> None:
     with pytest.raises(ConfigError, match=told):
         Schedule(text)
 

@@ -70,7 +70,7 @@ class Gate:
 # Rows.
 
 
-def test_a_row_is_read_before_and_after_it_is_committed(backend: Backend) -> None:
+def test_row_is_read_before_and_after_it_is_committed(backend: Backend) -> None:
     backend.put(KEY, b"a", b"1")
     assert backend.get(KEY, b"a") == b"1"
     backend.commit()
@@ -81,7 +81,7 @@ def test_a_row_is_read_before_and_after_it_is_committed(backend: Backend) -> Non
     assert backend.get(KEY, b"a") is None
 
 
-def test_a_row_is_read_while_it_is_being_written(backend: Backend) -> None:
+def test_row_is_read_while_it_is_being_written(backend: Backend) -> None:
     gate = Gate(backend)
     backend.put(KEY, b"a", b"1")
     backend.put(KEY, b"b", b"1")
@@ -98,7 +98,7 @@ def test_a_row_is_read_while_it_is_being_written(backend: Backend) -> None:
     assert backend.range(KEY, b"", None) == [(b"b", b"2"), (b"c", b"3")]
 
 
-def test_all_buckets_are_there_and_apart(backend: Backend) -> None:
+def test_buckets_exist_and_are_separate(backend: Backend) -> None:
     for bucket in BUCKETS:
         assert backend.range(bucket, b"", None) == []
         backend.put(bucket, b"k", bucket.name)
@@ -113,11 +113,11 @@ def test_empty_values_are_kept(backend: Backend) -> None:
     assert backend.get(META, b"k") == b""
 
 
-def test_an_empty_key_is_never_found(backend: Backend) -> None:
+def test_empty_key_is_never_found(backend: Backend) -> None:
     assert backend.get(AUTH_USERS, b"") is None
 
 
-def test_a_range_is_half_open_ordered_and_limited(backend: Backend) -> None:
+def test_range_is_half_open_ordered_and_limited(backend: Backend) -> None:
     for n in range(0, 10, 2):
         backend.put(LEASE, lease_key(n), b"stored")
     backend.commit()
@@ -130,7 +130,7 @@ def test_a_range_is_half_open_ordered_and_limited(backend: Backend) -> None:
     assert backend.range(LEASE, lease_key(8), lease_key(8)) == []
 
 
-def test_a_scan_reads_every_row_once_in_chunks(path: Path) -> None:
+def test_scan_reads_every_row_once_in_chunks(path: Path) -> None:
     rows = [(revision_key(n, 0), b"v" * (n % 50)) for n in range(3000)]
     with open_backend(path) as backend:
         for key, value in rows:
@@ -155,7 +155,7 @@ def test_scan_of_uncommitted_rows_is_chunked_too(backend: Backend) -> None:
     assert max(map(len, chunks)) == 100
 
 
-def test_a_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
+def test_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
     value = b"v" * (1 << 20)
     for n in range(100):
         backend.put(KEY, revision_key(n, 0), value)
@@ -165,7 +165,7 @@ def test_a_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
     assert max(sizes) == 8
 
 
-def test_what_is_put_behind_a_running_scan_is_seen_by_it(backend: Backend) -> None:
+def test_scan_sees_later_puts_ahead_of_it(backend: Backend) -> None:
     for n in range(100):
         backend.put(KEY, revision_key(n, 0), b"v")
     backend.commit()
@@ -250,7 +250,7 @@ class BackendAgainstDictionary(RuleBasedStateMachine):
         self.backend.close()
 
 
-def test_a_backend_behaves_like_a_dictionary(path: Path) -> None:
+def test_backend_matches_dict_model(path: Path) -> None:
     BackendAgainstDictionary.path = path
     run_state_machine_as_test(  # type: ignore[no-untyped-call]
         BackendAgainstDictionary,
@@ -260,7 +260,7 @@ def test_a_backend_behaves_like_a_dictionary(path: Path) -> None:
 
 @settings(max_examples=40)
 @given(st.lists(st.tuples(st.integers(0, 60), st.booleans()), max_size=40), st.integers(0, 60))
-def test_rows_in_any_order_are_written_like_rows_in_order(
+def test_unordered_writes_equal_ordered_writes(
     tmp_path_factory: pytest.TempPathFactory, changes: list[tuple[int, bool]], stored: int
 ) -> None:
     """New revisions are appended; older ones, and deletions among them, must not be lost by it."""
@@ -284,7 +284,7 @@ def test_rows_in_any_order_are_written_like_rows_in_order(
 # Commits.
 
 
-def test_a_batch_is_due_when_it_is_old_enough(path: Path) -> None:
+def test_batch_is_due_after_interval(path: Path) -> None:
     with open_backend(path, batch_interval_s=0.02) as backend:
         wait_until(lambda: time.monotonic() > backend._due_at)
         assert not backend.due()  # nothing to write
@@ -302,7 +302,7 @@ def test_a_batch_is_due_when_it_is_old_enough(path: Path) -> None:
 
 
 @pytest.mark.parametrize(("count", "value"), [(50, b"x"), (5, b"x" * 1000)])
-def test_a_batch_is_due_when_it_is_large_enough(path: Path, count: int, value: bytes) -> None:
+def test_batch_is_due_at_size_limit(path: Path, count: int, value: bytes) -> None:
     with open_backend(path, batch_interval_s=3600, batch_limit=50, batch_bytes=5000) as backend:
         for n in range(count - 1):
             backend.put(KEY, revision_key(n, 0), value)
@@ -311,7 +311,7 @@ def test_a_batch_is_due_when_it_is_large_enough(path: Path, count: int, value: b
         assert backend.due()
 
 
-def test_the_owner_is_held_only_when_the_backlog_is_full(path: Path) -> None:
+def test_commit_blocks_only_when_backlog_is_full(path: Path) -> None:
     with open_backend(path, batch_interval_s=3600, batch_limit=10) as backend:
         gate = Gate(backend)
         wait_finished = backend._committer.wait_finished
@@ -334,7 +334,7 @@ def test_put_never_seals_so_that_an_entry_is_not_split(path: Path) -> None:
         assert backend.sealed_count == 0
 
 
-def test_the_consistent_index_goes_into_the_same_transaction(path: Path) -> None:
+def test_consistent_index_goes_into_the_same_transaction(path: Path) -> None:
     index = 0
     with open_backend(path, batch_interval_s=0, batch_limit=5) as backend:
 
@@ -364,7 +364,7 @@ def test_the_consistent_index_goes_into_the_same_transaction(path: Path) -> None
     assert seen[-1][0] == 199
 
 
-def test_commit_calls_the_hook_when_nothing_else_changed(backend: Backend) -> None:
+def test_commit_calls_hook_without_changes(backend: Backend) -> None:
     backend.before_commit = lambda one: one.put(META, CONSISTENT_INDEX, encode_u64(7))
     backend.commit()
     backend.before_commit = None
@@ -372,7 +372,7 @@ def test_commit_calls_the_hook_when_nothing_else_changed(backend: Backend) -> No
     assert backend.settled_count == 1
 
 
-def test_what_was_put_is_there_after_close_and_open(path: Path) -> None:
+def test_rows_survive_reopen(path: Path) -> None:
     with open_backend(path) as backend:
         backend.put(KEY, b"a", b"1")
     with open_backend(path) as backend:
@@ -391,7 +391,7 @@ def settle(backend: Backend) -> None:
 
 
 @pytest.mark.pure
-def test_a_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> None:
+def test_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> None:
     """By the committer: neither the owner nor the log waits for it."""
     flushed: list[tuple[str, int]] = []
     flush = backend._environment.sync
@@ -409,7 +409,7 @@ def test_a_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) ->
 
 
 @pytest.mark.pure
-def test_a_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
+def test_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
     def fail() -> None:
         raise lmdb.DiskError("flush")
 
@@ -424,7 +424,7 @@ def test_a_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
         backend.close()
 
 
-def test_a_closed_backend_is_not_used(path: Path) -> None:
+def test_closed_backend_raises(path: Path) -> None:
     backend = open_backend(path)
     backend.close()
     backend.close()
@@ -437,7 +437,7 @@ def test_a_closed_backend_is_not_used(path: Path) -> None:
 # Room.
 
 
-def test_the_map_grows_by_itself(path: Path) -> None:
+def test_map_grows_automatically(path: Path) -> None:
     with open_backend(path, map_bytes=1 << 18) as backend:
         rows = [(revision_key(n, 0), random.randbytes(5000)) for n in range(1000)]
         for key, value in rows:
@@ -464,7 +464,7 @@ def test_reads_go_on_while_the_map_grows(path: Path) -> None:
         assert seen == 200
 
 
-def test_space_of_deleted_rows_is_used_again(path: Path) -> None:
+def test_deleted_space_is_reused(path: Path) -> None:
     with open_backend(path) as backend:
         sizes = []
         for turn in range(12):
@@ -477,7 +477,7 @@ def test_space_of_deleted_rows_is_used_again(path: Path) -> None:
         assert sizes[-1] == sizes[5]
 
 
-def test_sizes_are_those_of_pages(path: Path) -> None:
+def test_sizes_are_page_multiples(path: Path) -> None:
     with open_backend(path) as backend:
         for n in range(500):
             backend.put(KEY, revision_key(n, 0), bytes(3000))
@@ -506,7 +506,7 @@ def no_file_above(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_failed_commit_surfaces_at_the_next_call_and_stays(path: Path) -> None:
+def test_failed_commit_raises_on_every_later_call(path: Path) -> None:
     backend = open_backend(path, batch_interval_s=3600)
     backend.put(KEY, b"a", b"1")
     backend.commit()
@@ -532,7 +532,7 @@ def test_a_failed_commit_surfaces_at_the_next_call_and_stays(path: Path) -> None
         assert backend.range(KEY, b"", None) == [(b"a", b"1")]
 
 
-def test_a_failed_commit_is_not_swallowed_by_close(path: Path) -> None:
+def test_failed_commit_is_not_swallowed_by_close(path: Path) -> None:
     backend = open_backend(path, batch_interval_s=3600)
     with no_file_above(path.stat().st_size):
         for n in range(100):

@@ -23,7 +23,7 @@ PAGE_BYTES = 4096
 META_PAGES = 2
 
 
-def test_a_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
+def test_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
     """Rows and consistent index agree, nothing that was durable is gone, and it can be gone on."""
     path, rng = tmp_path / "db", Random(SEED)
     newest = 0
@@ -105,7 +105,7 @@ def test_power_loss_leaves_the_last_commit_or_the_one_before(
         assert backend.range(KEY, b"", revision_key(1000, 0)) == states[turn]
 
 
-def test_the_newest_commit_is_durable_once_the_file_was_opened(tmp_path: Path) -> None:
+def test_open_makes_newest_commit_durable(tmp_path: Path) -> None:
     """Its meta page is not where the flush failed that should have written it.
 
     The kernel takes the page for written all the same, so this shows only with the next power loss.

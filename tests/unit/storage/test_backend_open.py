@@ -28,7 +28,7 @@ def path(tmp_path: Path) -> Path:
     return tmp_path / "db"
 
 
-def test_a_second_opening_is_refused_with_what_to_do(path: Path) -> None:
+def test_second_open_is_rejected_with_advice(path: Path) -> None:
     with open_backend(path), pytest.raises(ConfigError) as caught:
         open_backend(path)
     assert str(path) in str(caught.value)
@@ -36,7 +36,7 @@ def test_a_second_opening_is_refused_with_what_to_do(path: Path) -> None:
     assert "stop that process" in str(caught.value)
 
 
-def test_another_process_is_refused(path: Path) -> None:
+def test_another_process_is_rejected(path: Path) -> None:
     program = (
         "import sys, pathlib\n"
         "from kvorum.errors import ConfigError\n"
@@ -58,7 +58,7 @@ def test_another_process_is_refused(path: Path) -> None:
     assert "is in use by another process" in done.stdout
 
 
-def test_opening_waits_for_a_process_that_is_just_stopping(path: Path) -> None:
+def test_open_waits_for_lock_release(path: Path) -> None:
     first = open_backend(path)
     stopper = threading.Timer(0.1, first.close)
     stopper.start()
@@ -67,7 +67,7 @@ def test_opening_waits_for_a_process_that_is_just_stopping(path: Path) -> None:
     stopper.join()
 
 
-def test_who_waits_is_not_let_in_when_another_file_takes_the_name(
+def test_waiting_open_is_rejected_after_file_is_replaced(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """As after a defragmentation: the old file's lock is free then, and keeps nobody off."""
@@ -85,7 +85,7 @@ def test_who_waits_is_not_let_in_when_another_file_takes_the_name(
         assert not other.exists()
 
 
-def test_a_new_database_gets_its_name_when_it_is_whole(
+def test_new_database_is_renamed_only_when_complete(
     path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """So power loss cannot leave a half of one, which would be refused for ever."""
@@ -104,7 +104,7 @@ def test_a_new_database_gets_its_name_when_it_is_whole(
 
 
 @pytest.mark.parametrize("left", [b"", b"half", bytes(8192)])
-def test_what_power_loss_left_of_a_new_database_is_replaced(path: Path, left: bytes) -> None:
+def test_partial_new_database_is_replaced(path: Path, left: bytes) -> None:
     path.touch()
     path.with_name("db.tmp.new").write_bytes(left)
     with Backend.open(path, lock_wait_s=0) as backend:
@@ -114,7 +114,7 @@ def test_what_power_loss_left_of_a_new_database_is_replaced(path: Path, left: by
     assert sorted(one.name for one in path.parent.iterdir()) == ["db", "db-lock"]
 
 
-def test_a_database_of_stock_etcd_is_not_touched(path: Path) -> None:
+def test_bbolt_database_is_rejected_and_untouched(path: Path) -> None:
     content = bytes(16) + bytes.fromhex("edda0ced02000000") + bytes(4096)
     path.write_bytes(content)
     with pytest.raises(ConfigError, match="bbolt database, written by stock etcd"):
@@ -123,14 +123,14 @@ def test_a_database_of_stock_etcd_is_not_touched(path: Path) -> None:
 
 
 @pytest.mark.parametrize("content", [b"x", b"x" * 5000, bytes(8192)])
-def test_a_file_that_is_no_database_is_refused(path: Path, content: bytes) -> None:
+def test_foreign_file_is_rejected(path: Path, content: bytes) -> None:
     path.write_bytes(content)
     with pytest.raises(CorruptionError, match="the database cannot be read") as caught:
         open_backend(path)
     assert caught.value.path == path
 
 
-def test_a_truncated_database_is_refused_and_kills_nobody(path: Path) -> None:
+def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
     """A read behind the end of a mapped file would be a SIGBUS."""
     with open_backend(path) as backend:
         for n in range(2000):

@@ -29,7 +29,7 @@ def write_file(path: Path, rows: list[Row]) -> None:
         writer.finish()
 
 
-def test_what_was_added_is_what_a_member_opens(tmp_path: Path) -> None:
+def test_bulk_file_opens_as_backend(tmp_path: Path) -> None:
     path, rows = tmp_path / "db", some_rows(3_000, 700)
     users = [(b"a", b"1"), (b"b" * 2000, b"2"), (b"c", b"3")]
     with BulkWriter(path) as writer:
@@ -57,7 +57,7 @@ def test_pages_are_filled(tmp_path: Path) -> None:
     assert (tmp_path / "db").stat().st_size < 1.2 * sum(len(k) + len(v) for k, v in rows)
 
 
-def test_the_map_grows_as_needed(tmp_path: Path) -> None:
+def test_map_grows_as_needed(tmp_path: Path) -> None:
     rows = some_rows(60, 1 << 20)
     with BulkWriter(tmp_path / "db", map_bytes=20 << 20) as writer:
         for row in rows:
@@ -67,7 +67,7 @@ def test_the_map_grows_as_needed(tmp_path: Path) -> None:
         assert [row for part in file.rows(b"key") for row in part] == rows
 
 
-def test_without_finish_nothing_is_left(tmp_path: Path) -> None:
+def test_unfinished_bulk_load_leaves_no_file(tmp_path: Path) -> None:
     with BulkWriter(tmp_path / "db") as writer:
         writer.add(KEY, some_rows(10, 10))
     with pytest.raises(KeyError), BulkWriter(tmp_path / "db") as writer:
@@ -75,7 +75,7 @@ def test_without_finish_nothing_is_left(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == []
 
 
-def test_a_file_that_is_there_is_not_touched(tmp_path: Path) -> None:
+def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
     path = tmp_path / "db"
     path.write_bytes(b"precious")
     with pytest.raises(ConfigError, match="already exists"):
@@ -83,7 +83,7 @@ def test_a_file_that_is_there_is_not_touched(tmp_path: Path) -> None:
     assert path.read_bytes() == b"precious"
 
 
-def test_a_disk_that_is_full_is_an_error_and_leaves_nothing(tmp_path: Path) -> None:
+def test_full_disk_raises_and_leaves_no_file(tmp_path: Path) -> None:
     import resource  # noqa: PLC0415 - a limit on the size of files stands for a full disk
     import signal  # noqa: PLC0415
 
@@ -108,7 +108,7 @@ def bolt_file(path: Path, buckets: dict[bytes, list[Row]]) -> Path:
     return path
 
 
-def test_a_stock_file_becomes_one_of_ours_and_back(tmp_path: Path) -> None:
+def test_bbolt_to_lmdb_round_trips(tmp_path: Path) -> None:
     rows = some_rows(5_000, 300)
     source = bolt_file(tmp_path / "stock", {b"authUsers": [(b"u" * 900, b"1")], b"key": rows})
     told: list[tuple[int, int]] = []
@@ -126,14 +126,14 @@ def test_a_stock_file_becomes_one_of_ours_and_back(tmp_path: Path) -> None:
         assert [row for part in back.rows(b"key") for row in part] == rows
 
 
-def test_a_bucket_that_etcd_does_not_have_is_refused(tmp_path: Path) -> None:
+def test_unknown_bucket_is_rejected(tmp_path: Path) -> None:
     source = bolt_file(tmp_path / "other", {b"key": [], b"kittens": [(b"a", b"b")]})
     with open_database(source) as file, pytest.raises(ConfigError, match="'kittens'"):
         copy_database(file, tmp_path / "db")
     assert os.listdir(tmp_path) == ["other"]
 
 
-def test_a_damaged_source_leaves_no_copy(tmp_path: Path) -> None:
+def test_damaged_source_leaves_no_copy(tmp_path: Path) -> None:
     path = tmp_path / "source"
     write_file(path, some_rows(3_000, 300))
     content = path.read_bytes()

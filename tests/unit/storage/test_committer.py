@@ -20,7 +20,7 @@ class LateEvent(threading.Event):
         super().set()
 
 
-def test_the_end_of_a_batch_is_not_taken_for_the_end_of_the_next() -> None:
+def test_wait_finished_ignores_signal_of_previous_batch() -> None:
     gate = threading.Event()
     written: list[Batch] = []
 

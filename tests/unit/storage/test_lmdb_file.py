@@ -108,7 +108,7 @@ def test_every_row_of_every_bucket_is_read_in_order(sample: Path) -> None:
         assert file.size_bytes >= sum(len(value) for _, value in expected[KEY])
 
 
-def test_a_range_begins_where_it_should(sample: Path) -> None:
+def test_range_starts_at_given_key(sample: Path) -> None:
     expected = expected_of(sample)[KEY]
     with LmdbFile.open(sample) as file:
         for place in (0, 1, 17, 4_000, len(expected) - 1):
@@ -124,7 +124,7 @@ def test_a_range_begins_where_it_should(sample: Path) -> None:
         assert all_rows(file, AUTH_USERS, b"b") == [(b"n" * 700, b"2"), (b"z", b"3")]
 
 
-def test_lists_of_rows_are_bounded(sample: Path) -> None:
+def test_row_chunks_are_bounded(sample: Path) -> None:
     with LmdbFile.open(sample) as file:
         for rows in file.rows(b"key"):
             assert sum(len(value) for _, value in rows) < 2 << 20
@@ -143,7 +143,7 @@ def test_reading_writes_nothing(sample: Path, tmp_path: Path) -> None:
     assert path.read_bytes() == sample.read_bytes()
 
 
-def test_a_new_database_has_empty_buckets(tmp_path: Path) -> None:
+def test_new_database_has_empty_buckets(tmp_path: Path) -> None:
     write(tmp_path / "db", {})
     with LmdbFile.open(tmp_path / "db") as file:
         assert [all_rows(file, bucket) for bucket in BUCKETS] == [[] for _ in BUCKETS]
@@ -160,7 +160,7 @@ def test_a_new_database_has_empty_buckets(tmp_path: Path) -> None:
     ),
     start=st.one_of(st.just(b""), st.binary(min_size=500, max_size=600), st.binary(max_size=5)),
 )
-def test_keys_of_every_length_stand_in_their_order(
+def test_keys_of_any_length_are_ordered(
     tmp_path_factory: pytest.TempPathFactory, rows: dict[bytes, bytes], start: bytes
 ) -> None:
     path = tmp_path_factory.mktemp("rows") / "db"
@@ -178,7 +178,7 @@ def test_keys_of_every_length_stand_in_their_order(
 
 
 @pytest.mark.parametrize("rounds", [1, 30])
-def test_a_live_reader_keeps_seeing_its_transaction(tmp_path: Path, rounds: int) -> None:
+def test_live_reader_keeps_seeing_its_transaction(tmp_path: Path, rounds: int) -> None:
     path, rng = tmp_path / "db", Random(SEED)
     with Backend.open(path, fsync=False) as backend:
         for revision in range(2, 2_000):
@@ -242,7 +242,7 @@ def refusal(path: Path) -> str:
     return ""
 
 
-def test_a_truncated_file_is_refused_at_every_length(small: Path, damaged: Path) -> None:
+def test_truncated_file_is_rejected_at_every_length(small: Path, damaged: Path) -> None:
     data, whole = small.read_bytes(), drain(small)
     refused_count = 0
     for length in [0, 1, 100, 4095, 4097, *range(4096, len(data), 1024)]:
@@ -267,7 +267,7 @@ def test_a_truncated_file_is_refused_at_every_length(small: Path, damaged: Path)
         max_size=8,
     )
 )
-def test_any_change_of_bytes_is_an_error_or_harmless(
+def test_arbitrary_corruption_raises_or_is_harmless(
     small: Path, damaged: Path, changes: list[tuple[int, int, bytes]]
 ) -> None:
     """It must not crash: it reads lengths and page numbers that are wrong."""
@@ -281,7 +281,7 @@ def test_any_change_of_bytes_is_an_error_or_harmless(
     assert not text or str(damaged) in text
 
 
-def test_a_page_that_is_its_own_child_is_no_endless_loop(sample: Path, damaged: Path) -> None:
+def test_page_cycle_does_not_hang(sample: Path, damaged: Path) -> None:
     content, texts = sample.read_bytes(), []
     for page in range(2, len(content) // PAGE_BYTES):
         base = page * PAGE_BYTES
@@ -303,9 +303,7 @@ def test_a_page_that_is_its_own_child_is_no_endless_loop(sample: Path, damaged: 
         (b"hello, world", "its first bytes are 68656c6c6f2c"),
     ],
 )
-def test_a_foreign_file_is_refused_by_what_it_looks_like(
-    tmp_path: Path, content: bytes, words: str
-) -> None:
+def test_foreign_file_is_rejected_with_its_kind(tmp_path: Path, content: bytes, words: str) -> None:
     path = tmp_path / "thing"
     path.write_bytes(content)
     with pytest.raises(ConfigError) as caught:
@@ -314,7 +312,7 @@ def test_a_foreign_file_is_refused_by_what_it_looks_like(
     assert str(path) in str(caught.value)
 
 
-def test_a_missing_file_and_a_directory_are_refused(tmp_path: Path) -> None:
+def test_missing_file_and_a_directory_are_rejected(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="no such file"):
         open_database(tmp_path / "nothing")
     with pytest.raises(ConfigError, match="member/snap/db"):
@@ -331,7 +329,7 @@ def test_a_missing_file_and_a_directory_are_refused(tmp_path: Path) -> None:
         (LEASE, (b"1", b""), "bucket lease: key 31"),
     ],
 )
-def test_rows_that_do_not_belong_into_their_bucket_are_found(
+def test_invalid_rows_for_bucket_are_found(
     tmp_path: Path, bucket: Bucket, row: Row, words: str
 ) -> None:
     write(tmp_path / "db", {bucket: [row]})

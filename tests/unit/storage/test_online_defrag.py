@@ -80,7 +80,7 @@ def install(backend: Backend, rewrite: Rewrite) -> None:
     rewrite.close()
 
 
-def test_the_copy_has_what_was_changed_meanwhile(backend: Backend, tmp_path: Path) -> None:
+def test_defrag_copy_includes_concurrent_changes(backend: Backend, tmp_path: Path) -> None:
     rewrite = copied(backend, tmp_path / "db.tmp.1")
     backend.put(KEY, revision_key(3000, 0), b"added")
     backend.put(KEY, revision_key(5, 0), b"changed")
@@ -104,7 +104,7 @@ def test_the_copy_has_what_was_changed_meanwhile(backend: Backend, tmp_path: Pat
     assert sorted(path.name for path in tmp_path.iterdir()) == ["db", "db-lock"]
 
 
-def test_the_new_file_has_no_free_pages(backend: Backend, tmp_path: Path) -> None:
+def test_new_file_has_no_free_pages(backend: Backend, tmp_path: Path) -> None:
     for number in range(2, 3000):
         if number % 3:
             backend.delete(KEY, revision_key(number, 0))
@@ -118,7 +118,7 @@ def test_the_new_file_has_no_free_pages(backend: Backend, tmp_path: Path) -> Non
     assert backend.size() - backend.size_in_use() < 20 * 4096
 
 
-def test_it_survives_being_opened_again(backend: Backend, tmp_path: Path) -> None:
+def test_defragmented_file_survives_reopen(backend: Backend, tmp_path: Path) -> None:
     rewrite = copied(backend, tmp_path / "db.tmp.1")
     hold(backend, rewrite)
     backend.put(KEY, revision_key(4000, 0), b"put while commits are held")
@@ -130,7 +130,7 @@ def test_it_survives_being_opened_again(backend: Backend, tmp_path: Path) -> Non
         assert rows_of(again) == wanted
 
 
-def test_a_reader_of_the_old_file_keeps_it(backend: Backend, tmp_path: Path) -> None:
+def test_reader_of_the_old_file_keeps_it(backend: Backend, tmp_path: Path) -> None:
     with LmdbFile.open(backend.path) as old:
         rewrite = copied(backend, tmp_path / "db.tmp.1")
         backend.delete(KEY, revision_key(2, 0))
@@ -145,7 +145,7 @@ def test_a_reader_of_the_old_file_keeps_it(backend: Backend, tmp_path: Path) -> 
         assert sum(map(len, old.rows(b"key"))) == 2998
 
 
-def test_a_batch_that_is_full_ends_the_hold(tmp_path: Path) -> None:
+def test_full_batch_ends_the_hold(tmp_path: Path) -> None:
     with Backend.open(tmp_path / "db", fsync=False, batch_limit=10) as backend:
         rewrite = copied(backend, tmp_path / "db.tmp.1")
         hold(backend, rewrite)
@@ -161,7 +161,7 @@ def test_a_batch_that_is_full_ends_the_hold(tmp_path: Path) -> None:
         assert len(rows_of(backend)["key"]) == 58
 
 
-def test_a_received_database_goes_before_a_copy(backend: Backend, tmp_path: Path) -> None:
+def test_received_database_overrides_copy(backend: Backend, tmp_path: Path) -> None:
     with Backend.open(tmp_path / "received", fsync=False) as received:
         received.put(META, b"k", b"received")
     rewrite = copied(backend, tmp_path / "db.tmp.1")
@@ -175,9 +175,7 @@ def test_a_received_database_goes_before_a_copy(backend: Backend, tmp_path: Path
     assert not (tmp_path / "db.tmp.1").exists()
 
 
-def test_a_received_database_goes_before_an_installed_copy(
-    backend: Backend, tmp_path: Path
-) -> None:
+def test_received_database_overrides_installed_copy(backend: Backend, tmp_path: Path) -> None:
     with Backend.open(tmp_path / "received", fsync=False) as received:
         received.put(META, b"k", b"received")
     rewrite = copied(backend, tmp_path / "db.tmp.1")
@@ -194,7 +192,7 @@ def test_a_received_database_goes_before_an_installed_copy(
     backend.commit()
 
 
-def test_a_commit_that_must_be_now_ends_the_rewrite(backend: Backend, tmp_path: Path) -> None:
+def test_forced_commit_aborts_defrag(backend: Backend, tmp_path: Path) -> None:
     rewrite = copied(backend, tmp_path / "db.tmp.1")
     hold(backend, rewrite)
     backend.put(META, b"k", b"now")
@@ -205,7 +203,7 @@ def test_a_commit_that_must_be_now_ends_the_rewrite(backend: Backend, tmp_path: 
         assert file.get(b"meta", b"k") == b"now"
 
 
-def test_any_changes_at_any_time_are_brought_over(tmp_path: Path) -> None:
+def test_random_concurrent_changes_are_copied(tmp_path: Path) -> None:
     chance = random.Random(SEED)
     with Backend.open(tmp_path / "db", fsync=False, batch_interval_s=0) as backend:
         newest = 1

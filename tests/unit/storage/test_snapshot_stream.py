@@ -22,7 +22,7 @@ def source(tmp_path: Path) -> Path:
     return tmp_path / "db"
 
 
-def test_the_size_is_known_first_and_the_checksum_is_last(source: Path) -> None:
+def test_stream_has_size_first_and_checksum_last(source: Path) -> None:
     with LmdbFile.open(source) as file:
         stream = SnapshotStream(file)
         size_bytes = stream.size_bytes
@@ -34,7 +34,7 @@ def test_the_size_is_known_first_and_the_checksum_is_last(source: Path) -> None:
     assert max(map(len, chunks)) < 4 << 20
 
 
-def test_the_database_holds_the_same_rows(source: Path, tmp_path: Path) -> None:
+def test_streamed_database_has_same_rows(source: Path, tmp_path: Path) -> None:
     copy = tmp_path / "snapshot"
     with LmdbFile.open(source) as file:
         copy.write_bytes(b"".join(SnapshotStream(file).chunks()))
@@ -47,7 +47,7 @@ def test_the_database_holds_the_same_rows(source: Path, tmp_path: Path) -> None:
             ]
 
 
-def test_what_tick_raises_ends_the_work(source: Path) -> None:
+def test_tick_exception_aborts_stream(source: Path) -> None:
     def tick() -> None:
         raise KeyError
 

@@ -23,24 +23,24 @@ def meet(server: Pair, client: Pair, ca: Path, host: str = "127.0.0.1", **more: 
     return handshake(server, client, server_ca=ca, client_ca=ca, host=host, **more)
 
 
-def test_both_ends_take_what_the_authority_signed(certificates: Certificates) -> None:
+def test_both_sides_accept_issued_certificates(certificates: Certificates) -> None:
     assert meet(certificates.server, certificates.client, certificates.ca) == "client"
     assert meet(certificates.peer, certificates.peer, certificates.ca, host="::1") == "peer"
 
 
-def test_a_certificate_is_good_for_its_usage_alone(certificates: Certificates) -> None:
+def test_certificate_is_valid_only_for_its_usage(certificates: Certificates) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match="unsuitable certificate purpose"):
         meet(certificates.server, certificates.server, certificates.ca)
     with pytest.raises(ssl.SSLCertVerificationError, match="unsuitable certificate purpose"):
         meet(certificates.client, certificates.client, certificates.ca)
 
 
-def test_a_server_is_taken_under_its_own_names_alone(certificates: Certificates) -> None:
+def test_server_is_accepted_only_under_its_names(certificates: Certificates) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match="not valid for 'example"):
         meet(certificates.server, certificates.client, certificates.ca, host="example.org")
 
 
-def test_wrong_times_and_other_authorities_are_refused(certificates: Certificates) -> None:
+def test_wrong_times_and_other_authorities_are_rejected(certificates: Certificates) -> None:
     with pytest.raises(ssl.SSLCertVerificationError, match="has expired"):
         meet(certificates.server, certificates.expired, certificates.ca)
     with pytest.raises(ssl.SSLCertVerificationError, match="not yet valid"):
@@ -49,7 +49,7 @@ def test_wrong_times_and_other_authorities_are_refused(certificates: Certificate
         meet(certificates.server, certificates.other.client, certificates.ca)
 
 
-def test_a_revoked_certificate_is_refused_and_the_others_are_not(
+def test_revoked_certificate_is_rejected_and_the_others_are_not(
     certificates: Certificates,
 ) -> None:
     lost = certificates.pair("lost")
@@ -59,12 +59,12 @@ def test_a_revoked_certificate_is_refused_and_the_others_are_not(
         meet(certificates.server, lost, certificates.ca, crl=crl)
 
 
-def test_only_the_owner_reads_a_key(certificates: Certificates) -> None:
+def test_key_is_readable_only_by_owner(certificates: Certificates) -> None:
     for key in (certificates.server.key, certificates.folder / "ca" / "ca.key"):
         assert key.stat().st_mode & 0o777 == 0o600
 
 
-def test_an_authority_is_opened_again_and_never_replaced(certificates: Certificates) -> None:
+def test_existing_authority_is_reopened_not_replaced(certificates: Certificates) -> None:
     folder = certificates.ca.parent
     with pytest.raises(ConfigError, match="already exists"):
         Authority.create(folder)
@@ -73,7 +73,7 @@ def test_an_authority_is_opened_again_and_never_replaced(certificates: Certifica
     assert meet(certificates.server, late, certificates.ca) == "late"
 
 
-def test_a_wrong_file_is_named_and_its_content_is_not(certificates: Certificates) -> None:
+def test_invalid_file_error_omits_content(certificates: Certificates) -> None:
     folder = certificates.ca.parent
     (folder / "ca.key").write_bytes(certificates.other.server.key.read_bytes())
     with pytest.raises(ConfigError, match=r"ca\.key: this is not the key of .*ca\.crt"):
@@ -85,9 +85,7 @@ def test_a_wrong_file_is_named_and_its_content_is_not(certificates: Certificates
 
 
 @pytest.mark.parametrize("host", ["", "https://a", "a:2379", "a b", "ä.example"])
-def test_what_is_no_host_is_refused_before_anything_is_written(
-    certificates: Certificates, host: str
-) -> None:
+def test_invalid_host_is_rejected_before_writing(certificates: Certificates, host: str) -> None:
     with pytest.raises(ConfigError, match="neither an IP address nor a host name"):
         certificates.pair("wrong", hosts=[host])
     assert not (certificates.folder / "wrong.key").exists()

@@ -77,7 +77,7 @@ def client_context(certificates: Certificates) -> ssl.SSLContext:
     return context
 
 
-async def test_what_is_sent_comes_back(certificates: Certificates) -> None:
+async def test_echo_round_trips_any_size(certificates: Certificates) -> None:
     async with served(certificates) as port, asyncio.timeout(WAIT_S):
         reader, writer = await asyncio.open_connection(
             "127.0.0.1", port, ssl=client_context(certificates)
@@ -128,7 +128,7 @@ async def test_long_write_is_encrypted_in_steps_under_backpressure(
     assert (max(steps), max(sizes)) == (connection.STEP_BYTES, connection.SLICE_BYTES)
 
 
-async def test_bytes_may_come_one_by_one(certificates: Certificates) -> None:
+async def test_handshake_works_byte_by_byte(certificates: Certificates) -> None:
     """Also the first words of the client behind the end of its handshake."""
     async with served(certificates) as port, asyncio.timeout(WAIT_S):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
@@ -156,7 +156,7 @@ async def test_bytes_may_come_one_by_one(certificates: Certificates) -> None:
         writer.close()
 
 
-async def test_the_client_chooses_the_cipher(certificates: Certificates) -> None:
+async def test_client_chooses_the_cipher(certificates: Certificates) -> None:
     """Go's clients choose the quickest that is safe."""
     wanted = ["ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"]
     context = client_context(certificates)
@@ -169,7 +169,7 @@ async def test_the_client_chooses_the_cipher(certificates: Certificates) -> None
             writer.close()
 
 
-async def test_who_comes_again_is_known_still(certificates: Certificates) -> None:
+async def test_resumed_session_keeps_client_identity(certificates: Certificates) -> None:
     """TLS 1.2 can leave out the certificates then."""
 
     context = client_context(certificates)
@@ -190,7 +190,7 @@ async def test_who_comes_again_is_known_still(certificates: Certificates) -> Non
         assert await asyncio.to_thread(ask, port) == (b"client\n", True)
 
 
-async def test_plain_text_is_let_in_where_that_is_wanted(certificates: Certificates) -> None:
+async def test_plain_text_is_accepted_only_if_allowed(certificates: Certificates) -> None:
     for allowed in (True, False):
         async with (
             served(certificates, allows_plain=allowed) as port,
@@ -204,7 +204,7 @@ async def test_plain_text_is_let_in_where_that_is_wanted(certificates: Certifica
             writer.close()
 
 
-async def test_who_leaves_in_the_middle_is_forgotten(certificates: Certificates) -> None:
+async def test_aborted_handshake_is_freed_without_gc(certificates: Certificates) -> None:
     """At once: a member looks for garbage rarely, and what OpenSSL holds is 50 kB."""
     gc.collect()
     gc.disable()
@@ -221,7 +221,7 @@ async def test_who_leaves_in_the_middle_is_forgotten(certificates: Certificates)
         gc.enable()
 
 
-async def test_one_handshake_that_cannot_begin_stops_no_other(
+async def test_failed_handshake_registration_spares_others(
     certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The kernel has a limit to what can be waited for at a time."""

@@ -34,7 +34,7 @@ def refusal(wanted: TlsInfo, kind: type[TlsServer | TlsClient] = TlsServer) -> s
     return str(caught.value)
 
 
-def test_good_files_are_taken(certificates: Certificates) -> None:
+def test_valid_files_are_accepted(certificates: Certificates) -> None:
     TlsServer(info(certificates.server, certificates.ca), NO_LOG)
     TlsServer(info(certificates.peer, certificates.ca, has_common_ca=True), NO_LOG)
     TlsClient(info(certificates.peer, certificates.ca, has_common_ca=True), NO_LOG)
@@ -76,7 +76,7 @@ def test_each_fault_names_the_file(
 
 @pytest.mark.parametrize("kind", [TlsServer, TlsClient])
 @pytest.mark.parametrize("name", ["peer.crt", "peer.key", "ca/ca.crt", "ca.crl"])
-def test_a_file_that_the_member_may_not_read_is_named(
+def test_unreadable_file_is_named(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: type[TlsServer | TlsClient], name: str
 ) -> None:
     monkeypatch.chdir(tmp_path)  # another user cannot pass the folders above
@@ -95,12 +95,12 @@ def test_a_file_that_the_member_may_not_read_is_named(
     assert told == f"open {name}: permission denied"
 
 
-def test_a_server_has_a_name(certificates: Certificates) -> None:
+def test_server_identity_is_loaded(certificates: Certificates) -> None:
     pair = certificates.pair("nameless", hosts=())
     assert f"{pair.cert}: it has no subjectAltName" in refusal(info(pair))
     TlsClient(info(pair), NO_LOG)
 
 
-def test_old_cipher_suites_alone_are_refused(certificates: Certificates) -> None:
+def test_old_cipher_suites_alone_are_rejected(certificates: Certificates) -> None:
     wanted = info(certificates.server, cipher_suites=("TLS_RSA_WITH_RC4_128_SHA",))
     assert refusal(wanted).startswith("--cipher-suites: OpenSSL supports none of TLS_RSA")

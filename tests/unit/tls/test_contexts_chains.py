@@ -91,7 +91,7 @@ def connect(
     return client, accepted
 
 
-def test_any_valid_chain_is_enough_whatever_the_order_of_the_cas(tmp_path: Path) -> None:
+def test_any_valid_chain_is_accepted_in_any_ca_order(tmp_path: Path) -> None:
     expired = [ROOT.certificate(ROOT, -1), INTERMEDIATE.certificate(ROOT, -1)]
     chain = [LEAF.certificate(INTERMEDIATE), INTERMEDIATE.certificate(ROOT)]
     for cas in permutations([*expired, ROOT.certificate(ROOT)]):
@@ -100,7 +100,7 @@ def test_any_valid_chain_is_enough_whatever_the_order_of_the_cas(tmp_path: Path)
         TlsServer(info(*write(tmp_path, chain, expired), has_common_ca=True), NO_LOG)
 
 
-def test_a_server_does_not_send_the_expired_one_of_two_cas(tmp_path: Path) -> None:
+def test_server_omits_expired_ca(tmp_path: Path) -> None:
     root = ROOT.certificate(ROOT)
     cas = [INTERMEDIATE.certificate(ROOT, -1), INTERMEDIATE.certificate(ROOT), root]
     pair, ca = write(tmp_path, [LEAF.certificate(INTERMEDIATE)], cas)
@@ -112,7 +112,7 @@ def test_a_server_does_not_send_the_expired_one_of_two_cas(tmp_path: Path) -> No
 
 @pytest.mark.parametrize("by", ["ticket", "session id", "TLS 1.3"])
 @pytest.mark.parametrize("fault", ["leaf expired", "CA expired", "CA revoked"])
-def test_a_resumed_session_is_checked_again(
+def test_resumed_session_is_checked_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, fault: str, by: str
 ) -> None:
     class Later:
@@ -148,7 +148,7 @@ def test_a_resumed_session_is_checked_again(
         connect(server, client, second.session)
 
 
-def test_every_revocation_list_of_a_file_counts(tmp_path: Path) -> None:
+def test_every_crl_in_a_file_applies(tmp_path: Path) -> None:
     authorities = [Certificates(tmp_path / name) for name in ("a", "b")]
     lists = [authority.crl(authority.client).read_bytes() for authority in authorities]
     path = tmp_path / "all.crl"

@@ -28,11 +28,11 @@ HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1
         ("", False),
     ],
 )
-def test_a_certificate_is_good_for_its_hosts(host: str, matches_host: bool) -> None:
+def test_identity_matches_its_hosts(host: str, matches_host: bool) -> None:
     assert HOLDER.matches_host(host) is matches_host
 
 
-def test_a_member_comes_from_where_its_certificate_says() -> None:
+def test_peer_address_must_match_certificate() -> None:
     assert names_to_look_up(HOLDER, "10.0.0.1") == ()
     assert names_to_look_up(HOLDER, "10.0.0.9") == HOLDER.dns_names
     assert names_to_look_up(PeerIdentity("m1"), "10.0.0.9") == ()
@@ -40,7 +40,7 @@ def test_a_member_comes_from_where_its_certificate_says() -> None:
         names_to_look_up(PeerIdentity("m1", (), ("10.0.0.1",)), "10.0.0.9")
 
 
-def test_names_are_looked_up() -> None:
+def test_dns_names_are_resolved_for_peer_check() -> None:
     assert is_address_of("127.0.0.1", ["no.such.name.invalid", "localhost"])
     assert is_address_of("127.0.0.1", ["a" * 64, "localhost"])  # the first can be nobody's
     assert not is_address_of("127.0.0.9", ["no.such.name.invalid", "*.invalid"])

@@ -42,7 +42,7 @@ def watched(tmp_path: Path) -> Watched:
     return Watched(tmp_path)
 
 
-def test_a_change_is_seen_by_the_next_who_asks(watched: Watched) -> None:
+def test_change_is_seen_on_next_access(watched: Watched) -> None:
     assert [watched.value.now() for _ in range(3)] == ["a", "a", "a"]
     assert watched.made == 1
     for text in "bcdefgh":  # quicker than the clock of the files, and of one size
@@ -50,7 +50,7 @@ def test_a_change_is_seen_by_the_next_who_asks(watched: Watched) -> None:
         assert watched.value.now() == text
 
 
-def test_a_file_that_is_put_in_its_place_is_seen(watched: Watched, tmp_path: Path) -> None:
+def test_replaced_file_is_reloaded(watched: Watched, tmp_path: Path) -> None:
     for path in watched.paths:
         new = tmp_path / "new"
         new.write_text("b")
@@ -59,9 +59,7 @@ def test_a_file_that_is_put_in_its_place_is_seen(watched: Watched, tmp_path: Pat
     assert watched.value.now() == "b"
 
 
-def test_what_cannot_be_used_changes_nothing(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_invalid_file_keeps_old_value(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     watched.write("b", "a")
     assert [watched.value.now() for _ in range(3)] == ["a", "a", "a"]
     assert watched.made == 2
@@ -75,9 +73,7 @@ def test_what_cannot_be_used_changes_nothing(
     assert "no such file" in str(watched.told[-1].fields["error"])
 
 
-def test_files_are_not_read_when_nothing_has_changed(
-    watched: Watched, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_unchanged_files_are_not_reread(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reload, "SETTLED_MS", -1)
     assert watched.value.now() == "a"
     monkeypatch.setattr(reload, "read_file", None)
@@ -85,9 +81,7 @@ def test_files_are_not_read_when_nothing_has_changed(
 
 
 @pytest.mark.parametrize("error", [KeyError(61), ssl.SSLError(102, "bad end line"), ValueError()])
-def test_whatever_a_library_makes_of_a_damaged_file_the_value_stays(
-    error: Exception, tmp_path: Path
-) -> None:
+def test_any_load_exception_keeps_old_value(error: Exception, tmp_path: Path) -> None:
     path = tmp_path / "file"
     path.write_text("good")
 
@@ -103,6 +97,6 @@ def test_whatever_a_library_makes_of_a_damaged_file_the_value_stays(
         Reloaded([str(path)], make, NO_LOG)
 
 
-def test_a_value_without_files_stays() -> None:
+def test_value_without_files_is_constant() -> None:
     value = Reloaded(["", ""], object, NO_LOG)
     assert value.now() is value.now()

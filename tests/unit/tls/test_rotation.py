@@ -93,7 +93,7 @@ class Changes:
         monkeypatch.setattr(name, counted)
 
 
-def test_a_step_that_breaks_off_anywhere_can_be_repeated(
+def test_interrupted_step_can_be_repeated(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     changes = Changes(monkeypatch)
@@ -115,7 +115,7 @@ def test_a_step_that_breaks_off_anywhere_can_be_repeated(
     assert number == 9
 
 
-def test_no_step_can_be_left_out(folder: Path) -> None:
+def test_steps_cannot_be_skipped(folder: Path) -> None:
     rotation = Rotation(folder)
     with pytest.raises(ConfigError, match="first run the step `trust`"):
         rotation.renew([])
@@ -132,7 +132,7 @@ def test_no_step_can_be_left_out(folder: Path) -> None:
         rotation.trust(days=10)
 
 
-def test_other_authorities_that_are_trusted_stay(folder: Path, tmp_path: Path) -> None:
+def test_other_trusted_cas_are_kept(folder: Path, tmp_path: Path) -> None:
     other = Authority.create(tmp_path / "other", common_name="other").cert_path.read_bytes()
     with (folder / "ca.crt").open("ab") as file:
         file.write(other)
@@ -142,9 +142,7 @@ def test_other_authorities_that_are_trusted_stay(folder: Path, tmp_path: Path) -
     assert sorted(names) == ["CN=etcd-ca", "CN=other"]
 
 
-def test_what_was_revoked_or_comes_from_elsewhere_is_not_signed_anew(
-    folder: Path, tmp_path: Path
-) -> None:
+def test_revoked_or_foreign_certificate_is_not_reissued(folder: Path, tmp_path: Path) -> None:
     authority = Authority.open(folder)
     authority.revoke([folder / "root.crt"])
     foreign = tmp_path / "foreign.crt"

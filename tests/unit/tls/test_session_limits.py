@@ -133,7 +133,7 @@ def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
 
 @pytest.mark.parametrize("generate", hostile.CHAINS)
 @pytest.mark.usefixtures("measure")
-def test_hostile_chain_is_rejected_with_little_cpu_and_log(
+def test_hostile_chain_is_rejected_with_bounded_work_and_log(
     tmp_path: Path, generate: Callable[..., list[bytes]]
 ) -> None:
     for seed in seeds(12):
@@ -148,7 +148,7 @@ def test_hostile_chain_is_rejected_with_little_cpu_and_log(
 
 
 @pytest.mark.usefixtures("measure")
-def test_trusted_chain_with_hostile_extras_takes_little_cpu_without_its_key(tmp_path: Path) -> None:
+def test_replayed_chain_with_hostile_extras_takes_bounded_work(tmp_path: Path) -> None:
     """Anybody can replay a certificate. The handshake ends only where the key is needed."""
     for seed in seeds(30):
         rng = Random(seed)
@@ -160,7 +160,7 @@ def test_trusted_chain_with_hostile_extras_takes_little_cpu_without_its_key(tmp_
 
 
 @pytest.mark.usefixtures("measure")
-def test_hostile_client_hello_takes_little_cpu_and_log(tmp_path: Path) -> None:
+def test_hostile_client_hello_takes_bounded_work_and_log(tmp_path: Path) -> None:
     info = files(tmp_path, issued(member()))
     servers = [TlsServer(info, NO_LOG), TlsServer(replace(info, trusted_ca_file=""), NO_LOG)]
     for seed in seeds(80):

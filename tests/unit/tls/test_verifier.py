@@ -246,7 +246,7 @@ async def test_client_that_leaves_before_its_handshake_is_not_logged(tmp_path: P
     assert not events
 
 
-def test_handshake_goes_on_in_pieces_after_a_check_of_openssl_has_failed(tmp_path: Path) -> None:
+def test_fragmented_handshake_continues_after_failed_openssl_check(tmp_path: Path) -> None:
     """OpenSSL takes the first CA of a name, here with the wrong key, and checks the signature."""
     top, right, wrong = (authority("top"), authority("ca", "rsa2048"), authority("ca", "rsa1024"))
     case = issued(member(), right, top)
@@ -337,7 +337,7 @@ def test_pem_forms_are_read_from_pipes_by_members_and_clients() -> None:
             os.close(pipe)
 
 
-def test_preflight_tells_what_would_stop_the_start(tmp_path: Path) -> None:
+def test_preflight_reports_tls_errors(tmp_path: Path) -> None:
     def refusal(leaf: Template, **more: Any) -> str:
         pair, urls = files(tmp_path, issued(leaf)).cert_file, ("https://127.0.0.1:2379",)
         listener = {"listen_client_urls": urls, "advertise_client_urls": urls}

@@ -57,7 +57,7 @@ def read(directory: Path, start: WalSnapshot, runs: list[bool] | None) -> tuple[
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_runs_give_what_single_records_give(tmp_path: Path, seed: int) -> None:
+def test_batch_decoding_matches_record_decoding(tmp_path: Path, seed: int) -> None:
     for start in write_log(tmp_path / "wal", Random(seed), 400):
         runs: list[bool] = []
         found, flushed = read(tmp_path / "wal", start, runs)
@@ -68,7 +68,7 @@ def test_runs_give_what_single_records_give(tmp_path: Path, seed: int) -> None:
         assert sum(runs) > 8
 
 
-def test_damage_in_a_run_is_told_as_that_of_a_single_record(tmp_path: Path) -> None:
+def test_batch_corruption_error_matches_record_error(tmp_path: Path) -> None:
     directory, random = tmp_path / "wal", Random(SEED)
     write_log(directory, random, 60)
     path = list_segments(directory)[0].path

@@ -10,7 +10,7 @@ from kvorum.proto.raftpb import ConfState, Entry, HardState
 from kvorum.wal import Wal, WalSnapshot
 
 
-def test_entries_that_a_leaders_snapshot_has_replaced_do_not_come_back(tmp_path: Path) -> None:
+def test_entries_replaced_by_snapshot_are_not_replayed(tmp_path: Path) -> None:
     """They are of another term's leader, and do not follow what the snapshot stands for."""
     wal = Wal.create(tmp_path / "wal", b"", fsync=False)
     stale = [Entry(0, 1, index, b"stale") for index in range(1, 121)]
@@ -26,7 +26,7 @@ def test_entries_that_a_leaders_snapshot_has_replaced_do_not_come_back(tmp_path:
 
 
 @pytest.mark.parametrize("rewritten_from", [50, 90, 99, 100])
-def test_entries_that_a_newer_leader_has_replaced_do_not_come_back_behind_a_snapshot(
+def test_entries_replaced_by_newer_leader_are_not_replayed_after_snapshot(
     tmp_path: Path, rewritten_from: int
 ) -> None:
     """The log was longer once than it is at the snapshot; the snapshot is its last entry."""
@@ -44,7 +44,7 @@ def test_entries_that_a_newer_leader_has_replaced_do_not_come_back_behind_a_snap
             again.save(None, [Entry(0, 2, index, b"") for index in (101, 102, 103)], must_sync=True)
 
 
-def test_entries_behind_a_snapshot_of_this_log_stay(tmp_path: Path) -> None:
+def test_entries_after_local_snapshot_are_kept(tmp_path: Path) -> None:
     wal = Wal.create(tmp_path / "wal", b"", fsync=False)
     entries = [Entry(0, 1, index, b"") for index in range(1, 121)]
     wal.save(HardState(1, 1, 110), entries, must_sync=True)

@@ -19,7 +19,7 @@ some_entries = st.lists(st.builds(Entry, st.integers(0, 2), numbers, numbers, pa
 
 
 @given(u64)
-def test_a_number_is_written_as_the_wire_format_says(value: int) -> None:
+def test_varint_matches_wire_format(value: int) -> None:
     groups = [value >> shift & 0x7F for shift in range(0, max(value.bit_length(), 1), 7)]
     assert wire.varint(value) == bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
 
@@ -45,7 +45,7 @@ def test_entries_are_framed_one_by_one_with_a_running_checksum(
 
 
 @given(some_entries, st.integers(0, 2**32 - 1))
-def test_the_fast_reader_agrees_with_the_careful_one(entries: list[Entry], crc: int) -> None:
+def test_fast_reader_matches_general_reader(entries: list[Entry], crc: int) -> None:
     for entry in entries:
         encoder = Encoder(crc)
         framed = b"".join(encoder.entries([entry]))
@@ -70,9 +70,7 @@ def test_most_records_take_the_fast_path() -> None:
 
 
 @given(st.binary(max_size=60), st.integers(0, 2**32 - 1))
-def test_no_bytes_make_the_readers_fail_otherwise_than_by_decode_error(
-    data: bytes, crc: int
-) -> None:
+def test_arbitrary_bytes_raise_only_decode_error(data: bytes, crc: int) -> None:
     records.read_canonical(data, crc)
     for read in (records.parse_record, Entry.decode, records.WalSnapshot.decode):
         try:
@@ -90,7 +88,7 @@ def test_any_record_is_framed_as_an_entry_would_be(kind: int, data: bytes) -> No
     assert records.parse_record(framed[8 : 8 + length]) == (kind, encoder.crc, data)
 
 
-def test_frames_are_those_of_a_stock_log() -> None:
+def test_frames_match_stock_wal() -> None:
     """The first frames of a fresh 3.5.1 log: docs/facts/disk.md, "WAL records"."""
     assert records.crc_frame(0).hex() == "0400000000000084" + "08041000" + "00" * 4
     encoder = Encoder(0)
@@ -102,7 +100,7 @@ def test_frames_are_those_of_a_stock_log() -> None:
     assert HardState(1, 0, 1).encode().hex() == "080110001801"
 
 
-def test_an_entry_without_data_and_one_with_empty_data_differ() -> None:
+def test_entry_without_data_and_one_with_empty_data_differ() -> None:
     encoder = Encoder(0)
     without, empty = (b"".join(encoder.entries([Entry(0, 2, 2, data)])) for data in (None, b""))
     assert b"\x08\x00\x10\x02\x18\x02" in without
@@ -111,20 +109,18 @@ def test_an_entry_without_data_and_one_with_empty_data_differ() -> None:
 
 
 @given(u64, u64, st.one_of(st.none(), st.builds(ConfState, st.lists(u64, max_size=3))))
-def test_a_snapshot_record_is_read_as_it_was_written(
-    index: int, term: int, conf_state: ConfState | None
-) -> None:
+def test_snapshot_record_round_trips(index: int, term: int, conf_state: ConfState | None) -> None:
     snapshot = WalSnapshot(index, term, conf_state)
     assert WalSnapshot.decode(snapshot.encode()) == snapshot
 
 
 @pytest.mark.parametrize("data", [b"\x0a\x00", b"\x18\x01", b"\x12\x01\x00"])
-def test_a_snapshot_record_with_a_field_of_the_wrong_type_is_refused(data: bytes) -> None:
+def test_snapshot_record_with_a_field_of_the_wrong_type_is_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         WalSnapshot.decode(data)
 
 
 @pytest.mark.parametrize("record", [b"\x0a\x00", b"\x12\x00", b"\x18\x01", b"\x08"])
-def test_a_record_with_a_field_of_the_wrong_type_is_refused(record: bytes) -> None:
+def test_record_with_a_field_of_the_wrong_type_is_rejected(record: bytes) -> None:
     with pytest.raises(DecodeError):
         records.parse_record(record)

@@ -22,14 +22,14 @@ def files(tmp_path: Path) -> SnapshotFiles:
     return SnapshotFiles(tmp_path, fsync=False)
 
 
-def test_a_snapshot_is_read_as_it_was_written(tmp_path: Path) -> None:
+def test_snapshot_round_trips(tmp_path: Path) -> None:
     path = SnapshotFiles(tmp_path).save(snapshot(10, 3, b"x" * 5000))
     assert path == tmp_path / "0000000000000003-000000000000000a.snap"
     assert read_snapshot(path) == snapshot(10, 3, b"x" * 5000)
     assert [one.name for one in tmp_path.iterdir()] == [path.name]
 
 
-def test_the_newest_snapshot_that_the_log_knows_is_loaded(files: SnapshotFiles) -> None:
+def test_newest_snapshot_in_wal_is_loaded(files: SnapshotFiles) -> None:
     for index, term in ((5, 1), (9, 1), (7, 2), (12, 2)):
         files.save(snapshot(index, term))
     valid = [WalSnapshot(), WalSnapshot(5, 1), WalSnapshot(9, 1), WalSnapshot(7, 2)]
@@ -38,12 +38,12 @@ def test_the_newest_snapshot_that_the_log_knows_is_loaded(files: SnapshotFiles) 
     assert files.load_newest([WalSnapshot(12, 1)]) is None
 
 
-def test_no_snapshot_is_loaded_where_there_is_none(files: SnapshotFiles) -> None:
+def test_empty_directory_loads_no_snapshot(files: SnapshotFiles) -> None:
     assert files.load_newest([WalSnapshot()]) is None
     assert files.oldest_index() is None
 
 
-def test_a_damaged_snapshot_is_put_aside_and_the_one_before_loaded(
+def test_corrupt_snapshot_is_renamed_and_previous_loaded(
     files: SnapshotFiles, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     files.save(snapshot(5))
@@ -67,7 +67,7 @@ def test_a_damaged_snapshot_is_put_aside_and_the_one_before_loaded(
         (b"\xff\xff", "unexpected end"),
     ],
 )
-def test_a_file_that_is_no_snapshot_is_refused(tmp_path: Path, content: bytes, reason: str) -> None:
+def test_foreign_file_is_rejected(tmp_path: Path, content: bytes, reason: str) -> None:
     path = tmp_path / "0000000000000001-0000000000000001.snap"
     path.write_bytes(content)
     with pytest.raises(DecodeError, match=reason):
@@ -75,7 +75,7 @@ def test_a_file_that_is_no_snapshot_is_refused(tmp_path: Path, content: bytes, r
 
 
 @given(st.integers(0, 400), st.integers(0, 7))
-def test_no_flipped_bit_goes_unnoticed(
+def test_every_bit_flip_is_detected(
     tmp_path_factory: pytest.TempPathFactory, place: int, bit: int
 ) -> None:
     directory = tmp_path_factory.mktemp("flip")
@@ -94,13 +94,13 @@ def test_only_the_newest_files_are_kept(files: SnapshotFiles) -> None:
     assert files.oldest_index() == 4
 
 
-def test_all_files_are_kept_where_there_is_no_limit(files: SnapshotFiles) -> None:
+def test_purge_without_limit_keeps_all_files(files: SnapshotFiles) -> None:
     paths = [files.save(snapshot(index)) for index in range(1, 9)]
     assert files.purge(0) == []
     assert all(path.exists() for path in paths)
 
 
-def test_what_a_crash_left_half_written_is_removed(tmp_path: Path) -> None:
+def test_partial_files_of_crash_are_removed(tmp_path: Path) -> None:
     leftover = tmp_path / "tmp-0000000000000001-0000000000000001.snap"
     leftover.write_bytes(b"half")
     database = tmp_path / "db"
@@ -110,7 +110,7 @@ def test_what_a_crash_left_half_written_is_removed(tmp_path: Path) -> None:
     assert database.exists()
 
 
-def test_a_snapshot_that_cannot_be_written_leaves_nothing(tmp_path: Path) -> None:
+def test_failed_save_leaves_no_file(tmp_path: Path) -> None:
     files = SnapshotFiles(tmp_path, fsync=False)
     target = tmp_path / "0000000000000001-0000000000000005.snap"
     target.mkdir()
@@ -120,9 +120,7 @@ def test_a_snapshot_that_cannot_be_written_leaves_nothing(tmp_path: Path) -> Non
     assert os.listdir(tmp_path) == [target.name]
 
 
-def test_snapshot_that_the_system_refuses_to_read_keeps_its_name(
-    files: SnapshotFiles, tmp_path: Path
-) -> None:
+def test_unreadable_snapshot_is_not_renamed(files: SnapshotFiles, tmp_path: Path) -> None:
     path = files.save(snapshot(5))
     path.unlink()
     path.symlink_to(path)  # unlike a permission, this stops root too

@@ -36,7 +36,7 @@ BATCHES: list[Batch] = [
 ]
 
 
-def test_a_log_cut_off_at_any_byte_of_its_last_records_starts_without_them(tmp_path: Path) -> None:
+def test_wal_truncated_at_any_byte_opens_without_torn_records(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     whole, offsets = path.read_bytes(), frame_offsets(path)
     for length in range(offsets[-6], offsets[-1]):
@@ -53,7 +53,7 @@ def test_a_log_cut_off_at_any_byte_of_its_last_records_starts_without_them(tmp_p
             assert found.repaired.name == path.name + ".broken"
 
 
-def test_a_repaired_log_is_written_on_and_read_again(tmp_path: Path) -> None:
+def test_repaired_wal_accepts_appends(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     os.truncate(path, frame_offsets(path)[-1] - 3)
     wal, found = reopen(tmp_path / "wal")
@@ -68,7 +68,7 @@ def test_a_repaired_log_is_written_on_and_read_again(tmp_path: Path) -> None:
     assert path.stat().st_size == SEGMENT_BYTES
 
 
-def test_repair_can_be_refused(tmp_path: Path) -> None:
+def test_repair_can_be_disabled(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     os.truncate(path, frame_offsets(path)[-1] - 3)
     before = path.read_bytes()
@@ -77,7 +77,7 @@ def test_repair_can_be_refused(tmp_path: Path) -> None:
     assert path.read_bytes() == before
 
 
-def test_reading_leaves_a_torn_record_where_it_is(tmp_path: Path) -> None:
+def test_read_only_keeps_torn_record(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     os.truncate(path, frame_offsets(path)[-1] - 3)
     before = path.read_bytes()
@@ -85,7 +85,7 @@ def test_reading_leaves_a_torn_record_where_it_is(tmp_path: Path) -> None:
     assert path.read_bytes() == before
 
 
-def test_a_torn_segment_that_is_not_the_last_is_damage(tmp_path: Path) -> None:
+def test_torn_segment_before_the_last_is_corruption(tmp_path: Path) -> None:
     with create(tmp_path / "wal", segment_bytes=2048) as wal:
         for index in range(1, 31):
             wal.save(None, [entry(index, bytes(range(200)))], must_sync=True)
@@ -95,7 +95,7 @@ def test_a_torn_segment_that_is_not_the_last_is_damage(tmp_path: Path) -> None:
         contents(tmp_path / "wal")
 
 
-def test_sectors_that_were_not_written_make_a_torn_write(tmp_path: Path) -> None:
+def test_unwritten_sectors_are_a_torn_write(tmp_path: Path) -> None:
     """The last batch, less any one of its sectors."""
     big = [*BATCHES, (entries(10, 14, size=1500), HardState(1, 1, 9))]
     path = make_log(tmp_path / "wal", big)
@@ -143,7 +143,7 @@ class Disk:
     ),
     seed=st.integers(0, 2**32),
 )
-def test_power_loss_takes_nothing_that_was_flushed(
+def test_power_loss_keeps_flushed_entries(
     tmp_path_factory: pytest.TempPathFactory,
     plan: list[tuple[int, int, bool, bool]],
     seed: int,
@@ -220,7 +220,7 @@ def test_no_flipped_bit_of_a_length_field_passes_for_a_torn_write(tmp_path: Path
         assert refusal(other) is not None
 
 
-def test_damage_in_a_record_that_holds_zeros_is_not_taken_for_a_torn_write(tmp_path: Path) -> None:
+def test_corrupt_record_with_zeros_is_not_a_torn_write(tmp_path: Path) -> None:
     """Stock etcd would cut the log here, and lose what follows."""
     zeros = [
         (entries(1, 2), HardState(1, 1, 0)),
@@ -235,7 +235,7 @@ def test_damage_in_a_record_that_holds_zeros_is_not_taken_for_a_torn_write(tmp_p
         contents(tmp_path / "wal")
 
 
-def test_empty_sectors_in_the_middle_are_not_taken_for_the_end(tmp_path: Path) -> None:
+def test_zeroed_middle_sectors_are_not_the_end(tmp_path: Path) -> None:
     batches: list[Batch] = [(entries(n, n, size=700), HardState(1, 1, n - 1)) for n in range(1, 12)]
     path = make_log(tmp_path / "wal", batches)
     whole, offsets = path.read_bytes(), frame_offsets(path)
@@ -250,7 +250,7 @@ def test_empty_sectors_in_the_middle_are_not_taken_for_the_end(tmp_path: Path) -
     assert refused > 10
 
 
-def test_a_stored_value_that_looks_like_a_log_does_not_keep_a_torn_one_from_starting(
+def test_value_resembling_wal_does_not_block_repair(
     tmp_path: Path,
 ) -> None:
     decoy = make_log(tmp_path / "decoy", BATCHES).read_bytes()[:2000]
@@ -269,7 +269,7 @@ def test_a_stored_value_that_looks_like_a_log_does_not_keep_a_torn_one_from_star
         assert contents(directory).last_index == 3
 
 
-def test_an_overwritten_length_field_allocates_nothing_wild(tmp_path: Path) -> None:
+def test_corrupt_length_field_allocates_no_huge_buffer(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     damaged = bytearray(path.read_bytes())
     offset = frame_offsets(path)[4]
@@ -279,7 +279,7 @@ def test_an_overwritten_length_field_allocates_nothing_wild(tmp_path: Path) -> N
         contents(tmp_path / "wal")
 
 
-def test_an_empty_segment_is_damage(tmp_path: Path) -> None:
+def test_empty_segment_is_corruption(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     for content in (b"", bytes(4096)):
         path.write_bytes(content)
@@ -287,7 +287,7 @@ def test_an_empty_segment_is_damage(tmp_path: Path) -> None:
             contents(tmp_path / "wal")
 
 
-def test_a_segment_that_does_not_begin_with_a_checksum_is_damage(tmp_path: Path) -> None:
+def test_segment_without_crc_record_is_corruption(tmp_path: Path) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     path.write_bytes(path.read_bytes()[16:])
     with pytest.raises(CorruptionError, match="does not start with a CRC record"):
@@ -296,7 +296,7 @@ def test_a_segment_that_does_not_begin_with_a_checksum_is_damage(tmp_path: Path)
 
 @settings(max_examples=100)
 @given(st.binary(max_size=300), st.integers(0, 400))
-def test_garbage_never_escapes_as_another_error(
+def test_garbage_raises_only_corruption_error(
     tmp_path_factory: pytest.TempPathFactory, garbage: bytes, place: int
 ) -> None:
     directory = tmp_path_factory.mktemp("garbage") / "wal"

@@ -56,7 +56,7 @@ def fill_segments(directory: Path, count: int) -> None:
             wal.save(HardState(1, 1, index - 1), [entry(index, bytes(300))], must_sync=True)
 
 
-def test_a_new_log_holds_its_metadata_and_nothing_else(directory: Path) -> None:
+def test_new_wal_has_only_metadata(directory: Path) -> None:
     create(directory).close()
     found = contents(directory)
     assert found.metadata == METADATA
@@ -76,12 +76,12 @@ def test_files_have_etcds_names_sizes_and_modes(directory: Path) -> None:
     assert not (directory.parent / "wal.tmp").exists()
 
 
-def test_nothing_is_left_of_a_prepared_segment_after_close(directory: Path) -> None:
+def test_close_removes_preallocated_segment(directory: Path) -> None:
     create(directory).close()
     assert [path.suffix for path in directory.iterdir()] == [".wal"]
 
 
-def test_a_log_is_found_by_its_segments(directory: Path) -> None:
+def test_wal_is_detected_by_its_segments(directory: Path) -> None:
     assert not exists(directory)
     directory.mkdir()
     assert not exists(directory)
@@ -89,13 +89,13 @@ def test_a_log_is_found_by_its_segments(directory: Path) -> None:
     assert exists(directory)
 
 
-def test_a_log_is_not_made_where_something_is(directory: Path) -> None:
+def test_create_rejects_nonempty_directory(directory: Path) -> None:
     create(directory).close()
     with pytest.raises(ConfigError, match="is not empty"):
         create(directory)
 
 
-def test_what_a_crash_left_of_a_log_under_creation_is_replaced(directory: Path) -> None:
+def test_create_replaces_leftovers_of_crash(directory: Path) -> None:
     directory.mkdir()
     leftover = directory / "first.tmp"
     leftover.write_bytes(b"half" * 1000)
@@ -104,7 +104,7 @@ def test_what_a_crash_left_of_a_log_under_creation_is_replaced(directory: Path) 
     assert not leftover.exists()
 
 
-def test_what_was_saved_is_read_again(directory: Path) -> None:
+def test_saved_entries_are_read_back(directory: Path) -> None:
     saved = [*entries(1, 40), Entry(1, 1, 41, b"change"), Entry(0, 2, 42, None), entry(43, b"")]
     with create(directory) as wal:
         wal.save(HardState(1, 2, 3), saved[:10], must_sync=True)
@@ -116,7 +116,7 @@ def test_what_was_saved_is_read_again(directory: Path) -> None:
     assert found.last_index == 43
 
 
-def test_an_empty_hard_state_is_not_written(directory: Path) -> None:
+def test_empty_hard_state_is_not_written(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(HardState(3, 4, 0), [], must_sync=True)
         wal.save(HardState(), entries(1, 1), must_sync=True)
@@ -124,7 +124,7 @@ def test_an_empty_hard_state_is_not_written(directory: Path) -> None:
     assert contents(directory).hard_state == HardState(3, 4, 0)
 
 
-def test_a_log_goes_on_after_it_was_opened(directory: Path) -> None:
+def test_reopened_wal_accepts_appends(directory: Path) -> None:
     create(directory).close()
     for index in range(1, 6):
         wal, found = reopen(directory)
@@ -134,7 +134,7 @@ def test_a_log_goes_on_after_it_was_opened(directory: Path) -> None:
     assert contents(directory).entries == [entry(index) for index in range(1, 6)]
 
 
-def test_reading_changes_nothing_and_works_while_the_log_is_open(directory: Path) -> None:
+def test_read_only_works_while_wal_is_open(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(None, entries(1, 3), must_sync=True)
         before = {path: path.read_bytes() for path in directory.glob("*.wal")}
@@ -142,7 +142,7 @@ def test_reading_changes_nothing_and_works_while_the_log_is_open(directory: Path
         assert {path: path.read_bytes() for path in directory.glob("*.wal")} == before
 
 
-def test_entries_written_again_replace_what_followed_them(directory: Path) -> None:
+def test_rewritten_entries_truncate_their_successors(directory: Path) -> None:
     """A new leader overwrites entries that were never committed."""
     with create(directory) as wal:
         wal.save(HardState(1, 1, 2), entries(1, 9), must_sync=True)
@@ -156,7 +156,7 @@ def test_entries_written_again_replace_what_followed_them(directory: Path) -> No
     ]
 
 
-def test_a_gap_between_entries_is_refused(directory: Path) -> None:
+def test_gap_between_entries_is_rejected(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(None, entries(1, 3), must_sync=True)
         wal.save(None, entries(5, 5), must_sync=True)
@@ -166,7 +166,7 @@ def test_a_gap_between_entries_is_refused(directory: Path) -> None:
     assert str(caught.value.path).endswith(".wal")
 
 
-def test_a_commit_index_behind_the_end_of_the_log_is_refused(directory: Path) -> None:
+def test_commit_index_beyond_last_entry_is_rejected(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(HardState(1, 1, 5), entries(1, 4), must_sync=True)
     with pytest.raises(CorruptionError, match="ends at entry 4, but entries up to 5"):
@@ -179,7 +179,7 @@ def test_a_commit_index_behind_the_end_of_the_log_is_refused(directory: Path) ->
         st.tuples(st.integers(0, 4), st.integers(0, 700), st.booleans()), min_size=1, max_size=12
     )
 )
-def test_any_sequence_of_saves_is_read_again(
+def test_random_saves_are_read_back(
     tmp_path_factory: pytest.TempPathFactory, plan: list[tuple[int, int, bool]]
 ) -> None:
     directory = tmp_path_factory.mktemp("any") / "wal"
@@ -202,7 +202,7 @@ def test_any_sequence_of_saves_is_read_again(
 # Segments.
 
 
-def test_a_full_segment_is_followed_by_the_next(directory: Path) -> None:
+def test_full_segment_is_cut(directory: Path) -> None:
     with create(directory, segment_bytes=SMALL) as wal:
         for index in range(1, 31):
             wal.save(HardState(4, 1, index - 1), [entry(index, bytes(200))], must_sync=True)
@@ -231,7 +231,7 @@ def test_each_segment_can_be_read_without_those_before_it(directory: Path) -> No
     assert found.hard_state == HardState(4, 1, 30)
 
 
-def test_a_batch_larger_than_a_segment_is_kept_whole(directory: Path) -> None:
+def test_batch_larger_than_a_segment_is_kept_whole(directory: Path) -> None:
     batch = entries(1, 50, size=500)
     with create(directory, segment_bytes=SMALL) as wal:
         wal.save(HardState(1, 1, 0), batch, must_sync=True)
@@ -239,7 +239,7 @@ def test_a_batch_larger_than_a_segment_is_kept_whole(directory: Path) -> None:
     assert contents(directory).entries == [*batch, *entries(51, 51)]
 
 
-def test_a_crash_between_preparing_and_naming_a_segment_loses_nothing(directory: Path) -> None:
+def test_crash_before_segment_rename_loses_nothing(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(None, entries(1, 5), must_sync=True)
     (directory / "0.tmp").write_bytes(b"\1" * 3000)
@@ -252,7 +252,7 @@ def test_a_crash_between_preparing_and_naming_a_segment_loses_nothing(directory:
     assert contents(directory).last_index == 39
 
 
-def test_a_missing_segment_is_noticed(directory: Path) -> None:
+def test_missing_segment_is_noticed(directory: Path) -> None:
     fill_segments(directory, 4)
     list_segments(directory)[2].path.unlink()
     with pytest.raises(CorruptionError, match="do not increase continuously"):
@@ -261,7 +261,7 @@ def test_a_missing_segment_is_noticed(directory: Path) -> None:
         valid_snapshot_entries(directory)
 
 
-def test_a_log_without_its_first_segment_cannot_be_opened_from_the_start(directory: Path) -> None:
+def test_log_without_its_first_segment_cannot_be_opened_from_the_start(directory: Path) -> None:
     fill_segments(directory, 3)
     list_segments(directory)[0].path.unlink()
     with pytest.raises(CorruptionError, match="wal: file not found which matches"):
@@ -269,13 +269,13 @@ def test_a_log_without_its_first_segment_cannot_be_opened_from_the_start(directo
 
 
 @pytest.mark.parametrize("read", [contents, valid_snapshot_entries])
-def test_a_directory_without_segments_is_no_log(directory: Path, read: object) -> None:
+def test_directory_without_segments_is_rejected(directory: Path, read: object) -> None:
     assert callable(read)
     with pytest.raises(CorruptionError, match="wal: file not found"):
         read(directory)
 
 
-def test_a_segment_cut_short_at_a_record_in_the_middle_of_the_log_is_noticed(
+def test_segment_truncated_at_record_boundary_is_detected(
     directory: Path,
 ) -> None:
     """The next segment begins with the checksum of everything before it."""
@@ -286,7 +286,7 @@ def test_a_segment_cut_short_at_a_record_in_the_middle_of_the_log_is_noticed(
         contents(directory)
 
 
-def test_segments_of_another_log_are_refused(tmp_path: Path) -> None:
+def test_segments_of_another_wal_are_rejected(tmp_path: Path) -> None:
     for name, metadata in (("a", b"\x08\x01\x10\x01"), ("b", b"\x08\x02\x10\x01")):
         with Wal.create(tmp_path / name, metadata, segment_bytes=SMALL, fsync=False) as wal:
             for index in range(1, 12):
@@ -297,7 +297,7 @@ def test_segments_of_another_log_are_refused(tmp_path: Path) -> None:
         contents(tmp_path / "a")
 
 
-def test_conflicting_metadata_is_refused(directory: Path) -> None:
+def test_conflicting_metadata_is_rejected(directory: Path) -> None:
     wal = create(directory)
     wal._append(wal._encoder.record(METADATA_KIND, b"\x08\x63"), sync=True)
     wal.close()
@@ -305,7 +305,7 @@ def test_conflicting_metadata_is_refused(directory: Path) -> None:
         contents(directory)
 
 
-def test_a_record_of_an_unknown_type_is_refused(directory: Path) -> None:
+def test_record_of_an_unknown_type_is_rejected(directory: Path) -> None:
     wal = create(directory)
     wal._append(wal._encoder.record(9, b"?"), sync=True)
     wal.close()
@@ -316,7 +316,7 @@ def test_a_record_of_an_unknown_type_is_refused(directory: Path) -> None:
 # Snapshots.
 
 
-def test_a_log_is_opened_from_a_snapshot(directory: Path) -> None:
+def test_wal_opens_at_snapshot(directory: Path) -> None:
     snapshot = WalSnapshot(5, 1, ConfState([1, 2], [3]))
     with create(directory) as wal:
         wal.save(HardState(1, 1, 6), entries(1, 8), must_sync=True)
@@ -338,7 +338,7 @@ def test_entries_may_all_lie_before_the_snapshot(directory: Path) -> None:
     assert found.last_index == 100
 
 
-def test_a_snapshot_that_the_log_does_not_know_is_refused(directory: Path) -> None:
+def test_unknown_snapshot_is_rejected(directory: Path) -> None:
     with create(directory) as wal:
         wal.save(HardState(1, 1, 5), entries(1, 8), must_sync=True)
         wal.save_snapshot(WalSnapshot(5, 1))
@@ -356,7 +356,7 @@ def test_snapshots_above_the_commit_index_are_not_valid(directory: Path) -> None
     assert [one.index for one in valid_snapshot_entries(directory)] == [0, 3, 4]
 
 
-def test_only_the_segments_that_matter_are_read_for_valid_snapshots(directory: Path) -> None:
+def test_valid_snapshots_reads_only_needed_segments(directory: Path) -> None:
     with create(directory, segment_bytes=SMALL) as wal:
         for index in range(1, 41):
             wal.save(HardState(1, 1, index), [entry(index, bytes(200))], must_sync=True)
@@ -373,14 +373,14 @@ def test_only_the_segments_that_matter_are_read_for_valid_snapshots(directory: P
 # Locks and purge.
 
 
-def test_a_second_opening_is_refused_while_the_first_lasts(directory: Path) -> None:
+def test_second_open_is_rejected(directory: Path) -> None:
     with create(directory) as wal, pytest.raises(ConfigError, match="in use by another process"):
         reopen(directory)
     assert wal.directory == directory
     assert contents(directory).entries == []
 
 
-def test_another_process_is_refused_too(directory: Path) -> None:
+def test_open_from_another_process_is_rejected(directory: Path) -> None:
     program = (
         "import sys, pathlib\n"
         "from kvorum.errors import ConfigError\n"
@@ -403,7 +403,7 @@ def test_another_process_is_refused_too(directory: Path) -> None:
     assert str(directory) in done.stdout
 
 
-def test_only_segments_that_were_released_are_purged(directory: Path) -> None:
+def test_purge_removes_only_released_segments(directory: Path) -> None:
     with create(directory, segment_bytes=SMALL) as wal:
         for index in range(1, 61):
             wal.save(HardState(1, 1, index), [entry(index, bytes(300))], must_sync=True)
@@ -422,7 +422,7 @@ def test_only_segments_that_were_released_are_purged(directory: Path) -> None:
     assert [one.index for one in found.entries] == list(range(51, 62))
 
 
-def test_the_newest_segments_are_not_purged(directory: Path) -> None:
+def test_newest_segments_are_not_purged(directory: Path) -> None:
     with create(directory, segment_bytes=SMALL) as wal:
         for index in range(1, 61):
             wal.save(HardState(1, 1, index), [entry(index, bytes(300))], must_sync=True)
@@ -448,7 +448,7 @@ def no_file_above(size: int) -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
-def test_a_write_that_failed_poisons_the_log(directory: Path) -> None:
+def test_failed_write_poisons_wal(directory: Path) -> None:
     wal = create(directory)
     wal.save(HardState(1, 1, 0), entries(1, 3), must_sync=True)
     with no_file_above(SEGMENT_BYTES), pytest.raises(WalFailedError, match="start the member"):
@@ -462,9 +462,7 @@ def test_a_write_that_failed_poisons_the_log(directory: Path) -> None:
     assert contents(directory).entries == entries(1, 3)
 
 
-def test_a_flush_that_failed_is_not_tried_again(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_fsync_is_not_retried(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel may have dropped the dirty pages: a second fsync would succeed, and lie."""
     wal = Wal.create(directory, METADATA, segment_bytes=SEGMENT_BYTES)
 
@@ -480,7 +478,7 @@ def test_a_flush_that_failed_is_not_tried_again(
     wal.close()
 
 
-def test_a_segment_that_could_not_be_prepared_is_tried_again_when_it_is_needed(
+def test_failed_preallocation_is_retried_on_demand(
     directory: Path,
 ) -> None:
     directory.mkdir()
@@ -493,9 +491,7 @@ def test_a_segment_that_could_not_be_prepared_is_tried_again_when_it_is_needed(
     pipeline.close()
 
 
-def test_must_sync_decides_about_the_flush(
-    directory: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_must_sync_controls_fsync(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wal = Wal.create(directory, METADATA, segment_bytes=SEGMENT_BYTES)
     flushed: list[int] = []
     flush = os.fdatasync
@@ -515,7 +511,7 @@ def test_must_sync_decides_about_the_flush(
     assert len(flushed) == 3
 
 
-def test_close_may_be_called_twice(directory: Path) -> None:
+def test_close_is_idempotent(directory: Path) -> None:
     wal = create(directory)
     wal.close()
     wal.close()

@@ -24,7 +24,7 @@ Save = tuple[int, int, bool]
 
 @settings(max_examples=50)
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 900), st.booleans()), max_size=12))
-def test_what_a_start_has_read_survives_power_loss_after_a_failed_flush(
+def test_open_makes_entries_of_failed_flush_durable(
     tmp_path_factory: pytest.TempPathFactory, plan: list[Save]
 ) -> None:
     directory = tmp_path_factory.mktemp("failed") / "wal"
@@ -51,7 +51,7 @@ def test_what_a_start_has_read_survives_power_loss_after_a_failed_flush(
     assert after.repaired is None
 
 
-def test_a_start_writes_no_more_than_the_last_batch(tmp_path: Path) -> None:
+def test_open_rewrites_only_last_batch(tmp_path: Path) -> None:
     directory = tmp_path / "wal"
     with create(directory) as wal:
         for index in range(1, 101):

@@ -35,7 +35,7 @@ asyncio.run(start())
 """
 
 
-def test_a_plain_start_imports_what_it_needs(tmp_path: Path) -> None:
+def test_default_start_imports_no_optional_module(tmp_path: Path) -> None:
     done = subprocess.run(
         [sys.executable, "-c", PROGRAM, str(tmp_path / "data")],
         env=server_environment(),

@@ -107,9 +107,7 @@ def logged(*argv: str, **environ: str) -> list[Event]:
         (["--version", "--max-wals=x"], 'invalid value "x" for flag -max-wals: parse error'),
     ],
 )
-def test_a_flag_of_wrong_syntax_is_told_with_the_usage_and_exit_code_2(
-    argv: list[str], refusal: str
-) -> None:
+def test_flag_syntax_error_prints_usage_and_exits_2(argv: list[str], refusal: str) -> None:
     with pytest.raises(Exit) as caught:
         config(*argv)
     assert caught.value.stderr.startswith(refusal)
@@ -148,39 +146,39 @@ def test_a_flag_of_wrong_syntax_is_told_with_the_usage_and_exit_code_2(
         ),
     ],
 )
-def test_what_else_is_wrong_is_a_configuration_error(argv: list[str], refusal: str) -> None:
+def test_invalid_value_is_a_config_error(argv: list[str], refusal: str) -> None:
     with pytest.raises(ConfigError) as caught:
         config(*argv)
     assert str(caught.value).startswith(refusal)
 
 
-def test_flags_are_written_in_any_of_gos_ways() -> None:
+def test_flags_accept_all_go_syntaxes() -> None:
     made = config("-name", "a", "--max-wals=0x10", "-pre-vote=F", "--unsafe-no-fsync", "--")
     assert (made.name, made.max_wals, made.pre_vote, made.unsafe_no_fsync) == ("a", 16, False, True)
 
 
-def test_a_value_may_hold_an_equals_sign_and_look_like_a_flag() -> None:
+def test_value_may_hold_an_equals_sign_and_look_like_a_flag() -> None:
     made = config("--initial-cluster", "default=http://a:1", "--name=--x")
     assert (made.initial_cluster, made.name) == ("default=http://a:1", "--x")
 
 
-def test_the_last_of_a_repeated_flag_counts() -> None:
+def test_repeated_flag_uses_last_value() -> None:
     assert config("--name=a", "--name", "b").name == "b"
 
 
-def test_the_initial_cluster_follows_the_name_unless_given() -> None:
+def test_initial_cluster_follows_the_name_unless_given() -> None:
     assert config().initial_cluster == "default=http://localhost:2380"
     assert config("--name=a").initial_cluster == ""
     assert config("--name=a", "--initial-cluster=a=http://h:1").initial_cluster == "a=http://h:1"
 
 
-def test_an_initial_cluster_that_is_given_empty_names_nobody() -> None:
+def test_empty_initial_cluster_has_no_members() -> None:
     """Who forgot to fill it in would found a cluster of one for each member."""
     with pytest.raises(ConfigError, match="couldn't find local name"):
         build_new_cluster(config("--name=a", "--initial-cluster="))
 
 
-def test_an_empty_list_of_urls_changes_nothing() -> None:
+def test_empty_list_of_urls_changes_nothing() -> None:
     given = ("--listen-peer-urls=http://127.0.0.1:1", "--initial-advertise-peer-urls=http://a:1")
     empty = ("--listen-peer-urls=", "--initial-advertise-peer-urls", "")
     assert config(*given, *empty) == config(*given)
@@ -192,7 +190,7 @@ def test_advertised_urls_keep_stocks_defaults_when_not_given() -> None:
     assert made.initial_advertise_peer_urls == ("http://localhost:2380",)
 
 
-def test_flags_of_long_ago_are_taken_and_told_to_do_nothing() -> None:
+def test_obsolete_flags_are_accepted_with_a_warning() -> None:
     given = ("-v", "--config=etcd.yml", "--cluster-active-size=3")
     assert config(*given) == config()
     assert [event.message for event in logged(*given)] == [
@@ -207,7 +205,7 @@ def test_variables_set_flags_and_empty_ones_do_not() -> None:
     assert (made.name, made.heartbeat_interval_ms, made.max_wals) == ("env", 50, 5)
 
 
-def test_a_variable_is_told_when_it_is_used_and_when_nobody_knows_it() -> None:
+def test_used_and_unknown_variables_are_logged() -> None:
     events = logged(ETCD_NAME="env", ETCD_FOO="x", OTHER="y")
     assert [(event.message, dict(event.fields)) for event in events] == [
         (
@@ -218,7 +216,7 @@ def test_a_variable_is_told_when_it_is_used_and_when_nobody_knows_it() -> None:
     ]
 
 
-def test_a_flag_and_its_variable_together_are_refused_even_when_equal() -> None:
+def test_flag_and_its_variable_together_are_rejected_even_when_equal() -> None:
     with pytest.raises(ShadowedVariableError) as caught:
         config("--name=x", ETCD_NAME="x")
     assert caught.value.variable == "ETCD_NAME"
@@ -240,7 +238,7 @@ def test_a_flag_and_its_variable_together_are_refused_even_when_equal() -> None:
         ("ETCD_INITIAL_CLUSTER_STATE", "foo", 'invalid value "foo"'),
     ],
 )
-def test_a_bad_variable_is_refused_by_its_name(variable: str, text: str, reason: str) -> None:
+def test_invalid_variable_is_rejected_by_name(variable: str, text: str, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         config(**{variable: text})
     assert str(caught.value) == f'invalid value "{text}" for {variable}: {reason}'
@@ -251,7 +249,7 @@ def test_listening_by_a_variable_needs_an_advertised_url_too() -> None:
         config(ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:1")
 
 
-def test_the_version_variable_is_told_and_taken_away() -> None:
+def test_version_variable_is_logged_and_removed() -> None:
     environ = {"ETCD_VERSION": "1"}
     seen: list[Event] = []
     load([], environ, Logger(seen.append))
@@ -259,7 +257,7 @@ def test_the_version_variable_is_told_and_taken_away() -> None:
     assert environ == {}
 
 
-def test_a_file_stands_alone(tmp_path: Path) -> None:
+def test_config_file_overrides_flags_and_variables(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("name: from-file\n")
     for made in (
@@ -269,7 +267,7 @@ def test_a_file_stands_alone(tmp_path: Path) -> None:
         assert (made.name, made.max_wals, made.max_snapshots) == ("from-file", 5, 5)
 
 
-def test_what_is_set_beside_a_file_is_told(tmp_path: Path) -> None:
+def test_flags_beside_config_file_are_logged_as_ignored(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text("name: from-file\n")
     assert len(logged(f"--config-file={path}", ETCD_MAX_WALS="")) == 1
@@ -278,13 +276,13 @@ def test_what_is_set_beside_a_file_is_told(tmp_path: Path) -> None:
     assert "are ignored because a configuration file is used" in last.message
 
 
-def test_the_file_of_the_flag_comes_before_that_of_the_variable(tmp_path: Path) -> None:
+def test_config_file_flag_precedes_its_variable(tmp_path: Path) -> None:
     (tmp_path / "a").write_text("name: a\n")
     made = config(f"--config-file={tmp_path / 'a'}", ETCD_CONFIG_FILE="/nope")
     assert made.name == "a"
 
 
-def test_unknown_keys_of_a_file_are_told(tmp_path: Path) -> None:
+def test_config_file_unknown_keys_are_logged(tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     path.write_text(
         "nosuch: 1\nsocket-options: {reuse: true}\ndiscovery-config: {client: {timeout: 1}}\n"
@@ -325,7 +323,7 @@ def test_help_shows_every_supported_flag_with_its_default_and_names_the_others()
     assert all(f"--{flag.name}" in later for flag in UNSUPPORTED if not flag.help)
 
 
-def test_the_version_has_stocks_four_labels() -> None:
+def test_version_has_stocks_four_labels() -> None:
     with pytest.raises(Exit) as caught:
         config("--version")
     assert caught.value.code == 0
@@ -335,7 +333,7 @@ def test_the_version_has_stocks_four_labels() -> None:
     assert caught.value.stdout.startswith("etcd Version: 3.6.16\nGit SHA: kvorum-")
 
 
-def test_the_version_is_the_one_that_a_member_would_tell() -> None:
+def test_version_matches_the_members_version() -> None:
     for argv, environ in (
         (["--emulated-version=3.5"], {}),
         ([], {"ETCD_EMULATED_VERSION": "3.5"}),
@@ -360,7 +358,7 @@ def test_secrets_are_blanked_in_the_arguments_that_are_logged() -> None:
 
 
 @given(st.lists(st.text(max_size=12) | st.sampled_from(["--name", "-pre-vote", "--max-wals="])))
-def test_any_arguments_are_read_or_refused(argv: list[str]) -> None:
+def test_arbitrary_arguments_parse_or_are_rejected(argv: list[str]) -> None:
     try:
         line = parse_command_line(argv)
     except Exit as leave:

@@ -14,7 +14,7 @@ def lines(text: str) -> list[tuple[str, str]]:
     return [(line["level"], line["msg"]) for line in map(json.loads, text.splitlines())]
 
 
-def test_a_start_is_logged_with_its_arguments(capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_is_logged_with_its_arguments(capsys: pytest.CaptureFixture[str]) -> None:
     config, log = prepare("etcd", ["--name=a"], {"ETCD_DISCOVERY_PASSWORD": ""})
     log.close()
     captured = capsys.readouterr()
@@ -27,7 +27,7 @@ def test_a_start_is_logged_with_its_arguments(capsys: pytest.CaptureFixture[str]
     assert json.loads(captured.err.splitlines()[0])["args"] == ["etcd", "--name=a"]
 
 
-def test_the_log_is_the_configured_one(capsys: pytest.CaptureFixture[str]) -> None:
+def test_logger_follows_configuration(capsys: pytest.CaptureFixture[str]) -> None:
     prepare("etcd", ["--log-outputs=stdout", "--log-format=console", "--data-dir=x"], {})
     captured = capsys.readouterr()
     assert captured.err == ""
@@ -37,7 +37,7 @@ def test_the_log_is_the_configured_one(capsys: pytest.CaptureFixture[str]) -> No
     )
 
 
-def test_a_wrong_configuration_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_config_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--listen-client-urls=http://127.0.0.1:1"], {})
     assert caught.value.code == 1
@@ -48,7 +48,7 @@ def test_a_wrong_configuration_ends_with_1(capsys: pytest.CaptureFixture[str]) -
     ]
 
 
-def test_a_log_that_cannot_be_opened_ends_with_1(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unopenable_log_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--log-outputs=/nonexistent/x.log"], {})
     assert caught.value.code == 1
@@ -59,14 +59,14 @@ def test_a_log_that_cannot_be_opened_ends_with_1(capsys: pytest.CaptureFixture[s
     )
 
 
-def test_a_wrong_flag_ends_with_2_and_no_log_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_flag_exits_2_without_log_line(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--nosuch"], {})
     assert caught.value.code == 2
     assert capsys.readouterr().err.startswith("flag provided but not defined: -nosuch\nUsage:\n")
 
 
-def test_the_version_is_printed_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_is_printed_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--version"], {})
     assert caught.value.code == 0
@@ -75,7 +75,7 @@ def test_the_version_is_printed_on_stdout(capsys: pytest.CaptureFixture[str]) ->
     assert captured.err == ""
 
 
-def test_a_shadowed_variable_is_fatal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_shadowed_variable_is_fatal(capsys: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--name=a"], {"ETCD_NAME": "b"})
     assert caught.value.code == 1
@@ -83,7 +83,7 @@ def test_a_shadowed_variable_is_fatal(capsys: pytest.CaptureFixture[str]) -> Non
     assert (line["level"], line["environment-variable"]) == ("fatal", "ETCD_NAME")
 
 
-def test_a_failed_start_is_told_in_stocks_two_lines() -> None:
+def test_failed_start_logs_stocks_two_lines() -> None:
     seen: list[Event] = []
     error = OSError("listen tcp 127.0.0.1:2380: bind: address already in use")
     assert log_start_failure(Logger(seen.append), error) == 1
@@ -94,7 +94,7 @@ def test_a_failed_start_is_told_in_stocks_two_lines() -> None:
     assert {str(event.fields["error"]) for event in seen} == {str(error)}
 
 
-def test_what_the_system_refused_is_told_without_the_words_of_python() -> None:
+def test_os_error_is_logged_without_python_wording() -> None:
     seen: list[Event] = []
     log_start_failure(Logger(seen.append), NotADirectoryError(20, "Not a directory", "/a/wal"))
     assert [dict(one.fields)["error"] for one in seen] == ["/a/wal: not a directory"] * 2

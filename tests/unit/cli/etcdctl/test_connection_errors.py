@@ -8,7 +8,7 @@ from kvorum.client.calls.status import CLOSED
 from kvorum.errors import EmptyKeyError
 
 
-def test_a_reason_is_told_as_go_would() -> None:
+def test_connection_error_has_gos_text() -> None:
     for reason, text in (
         ("dial tcp [::1]:1: connect: connection refused", "Error while dialing "),
         ("remote error: tls: bad certificate", "authentication handshake failed: "),
@@ -18,12 +18,12 @@ def test_a_reason_is_told_as_go_would() -> None:
         assert told == f'connection error: desc = "transport: {text}{reason}"'
 
 
-def test_a_connection_that_is_closed_at_once() -> None:
+def test_immediate_close_has_gos_text() -> None:
     failure = ConnectionFailedError(CLOSED, "h:1")
     assert describe_connection(failure) == "connection closed"
 
 
-def test_names_and_addresses_that_lead_nowhere() -> None:
+def test_unreachable_names_and_addresses_have_gos_text() -> None:
     unknown = ConnectionFailedError("dial tcp: lookup foo.invalid: no such host", "foo.invalid:1")
     assert "dial tcp: lookup foo.invalid: no such host" in describe_connection(unknown)
     silent = ConnectionFailedError("connection timed out", "10.0.0.1:2379")
@@ -32,7 +32,7 @@ def test_names_and_addresses_that_lead_nowhere() -> None:
     assert "dial tcp: address x: missing port in address" in describe_connection(nonsense)
 
 
-def test_the_log_line_of_a_deadline_tells_of_the_connection_that_was_not_made() -> None:
+def test_deadline_log_line_includes_connection_error() -> None:
     failure = ConnectionFailedError("connection timed out", "h:1")
     assert describe_attempt(ConnectDeadlineError(failure)).startswith(
         "rpc error: code = DeadlineExceeded desc = latest balancer error: last connection error: "

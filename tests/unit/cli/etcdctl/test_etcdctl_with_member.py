@@ -50,7 +50,7 @@ def revisions(server: Server) -> dict[bytes, int]:
         (("--rev=5", "--max-txn-ops=0"), 3, 1),
     ],
 )
-def test_a_mirror_begins_where_it_is_told(
+def test_make_mirror_starts_at_given_revision(
     server: Server, other: Server, flags: tuple[str, ...], keys: int, transactions: int
 ) -> None:
     command = [*OURS, f"--endpoints={server.target}", "make-mirror", *flags, other.target]
@@ -60,7 +60,7 @@ def test_a_mirror_begins_where_it_is_told(
     assert len(set(revisions(other).values())) == transactions
 
 
-def test_a_mirror_of_changes_that_are_gone_is_refused(server: Server, other: Server) -> None:
+def test_make_mirror_rejects_compacted_revision(server: Server, other: Server) -> None:
     at = f"--endpoints={other.target}"
     for _ in range(3):
         output_of(at, "put", "k", "v")
@@ -95,7 +95,7 @@ class Terminal:
         self.process.communicate()
 
 
-def test_a_person_can_still_prevent_the_deletion_of_a_range(other: Server) -> None:
+def test_del_range_on_a_terminal_can_be_cancelled(other: Server) -> None:
     at = f"--endpoints={other.target}"
     output_of(at, "put", "k1", "v")
     terminal = Terminal(at, "del", "k1", "k9")
@@ -115,19 +115,19 @@ def test_a_person_can_still_prevent_the_deletion_of_a_range(other: Server) -> No
     assert not revisions(other)
 
 
-def test_a_script_deletes_a_range_without_a_warning(other: Server) -> None:
+def test_del_range_in_a_script_has_no_warning(other: Server) -> None:
     done = etcdctl(f"--endpoints={other.target}", "del", "k1", "k9")
     assert (done.returncode, done.stdout, done.stderr) == (0, "0\n", "")
 
 
 @pytest.mark.parametrize(("version", "columns"), [("3.5", 10), ("3.6", 16)])
-def test_a_status_has_the_columns_of_the_members_version(version: str, columns: int) -> None:
+def test_endpoint_status_columns_follow_member_version(version: str, columns: int) -> None:
     with start_server(extra_flags=[f"--emulated-version={version}"]) as server:
         told = output_of(f"--endpoints={server.target}", "endpoint", "status")
     assert len(told.split(", ")) == columns
 
 
-def test_a_range_comes_in_pieces_from_a_member_that_can_do_that(server: Server) -> None:
+def test_get_streams_range_if_member_supports_it(server: Server) -> None:
     words = ("get", "", "--prefix", "--stream", "-w", "json")
     refused = etcdctl(f"--endpoints={server.target}", *words)
     assert refused.returncode == 1
@@ -140,7 +140,7 @@ def test_a_range_comes_in_pieces_from_a_member_that_can_do_that(server: Server) 
         assert output_of(at, *words) == output_of(at, *(w for w in words if w != "--stream"))
 
 
-def test_the_global_flags_have_a_command_of_their_own() -> None:
+def test_options_command_lists_global_flags() -> None:
     told = output_of("options")
     assert told.startswith("Global options:\n")
     assert "--max-recv-bytes" in told

@@ -23,7 +23,7 @@ def etcdctl(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_version_tells_what_kvorum_presents_itself_as() -> None:
+def test_version_prints_emulated_version() -> None:
     result = etcdctl("version")
     assert result.stdout == "etcdctl version: 3.6.16\nAPI version: 3.6\n"
 
@@ -41,7 +41,7 @@ def test_version_tells_what_kvorum_presents_itself_as() -> None:
         ["watch", "-i", "--help"],
     ],
 )
-def test_help_is_printed_and_is_no_error(words: list[str]) -> None:
+def test_help_exits_0(words: list[str]) -> None:
     result = etcdctl(*words)
     assert result.returncode == 0
     assert result.stdout.startswith("Usage: etcdctl")
@@ -49,36 +49,36 @@ def test_help_is_printed_and_is_no_error(words: list[str]) -> None:
     assert result.stderr == ""
 
 
-def test_the_help_of_a_command_names_its_own_flags_first() -> None:
+def test_help_of_a_command_names_its_own_flags_first() -> None:
     text = etcdctl("get", "--help").stdout
     assert text.startswith("Usage: etcdctl get [flags] KEY [RANGE_END]\n")
     assert text.index("--keys-only") < text.index("Global options:") < text.index("--endpoints")
 
 
-def test_the_help_of_etcdctl_lists_every_command() -> None:
+def test_help_of_etcdctl_lists_every_command() -> None:
     text = etcdctl().stdout
     for name in ("put", "lease keep-alive", "endpoint hashkv", "member list", "watch"):
         assert f"  {name} " in text
 
 
-def test_help_for_what_is_no_command_shows_all() -> None:
+def test_help_for_unknown_command_lists_all() -> None:
     result = etcdctl("help", "nosuch")
     assert result.stderr == "Unknown help topic [`nosuch`]\n"
     assert result.stdout.startswith("Usage: etcdctl [flags] COMMAND\n")
 
 
 @pytest.mark.parametrize("version", ["2", "4", "x"])
-def test_the_old_api_is_refused(version: str) -> None:
+def test_v2_api_is_rejected(version: str) -> None:
     result = etcdctl("get", "k", ETCDCTL_API=version)
     assert (result.returncode, result.stderr) == (1, f"unsupported API version: {version}\n")
 
 
-def test_a_password_that_is_missing_is_asked_for() -> None:
+def test_missing_password_is_prompted_for() -> None:
     result = etcdctl("--endpoints=127.0.0.1:1", "--command-timeout=1ms", "--user=u", "get", "k")
     assert result.stdout == "Password: \n"
 
 
-def test_output_that_nobody_reads_ends_the_process_quietly() -> None:
+def test_closed_pipe_exits_quietly() -> None:
     reading, writing = os.pipe()
     os.close(reading)
     with subprocess.Popen(
@@ -93,7 +93,7 @@ def test_output_that_nobody_reads_ends_the_process_quietly() -> None:
         assert process.wait(30) == -13
 
 
-def test_output_that_cannot_be_written_is_an_error() -> None:
+def test_unwritable_output_is_an_error() -> None:
     with open("/dev/full", "wb") as full:
         result = subprocess.run(
             [sys.executable, "-m", "kvorum.cli.etcdctl", "version"],
@@ -107,7 +107,7 @@ def test_output_that_cannot_be_written_is_an_error() -> None:
     assert result.stderr == b"Error: write /dev/stdout: no space left on device\n"
 
 
-def test_streams_that_are_closed_are_no_trouble() -> None:
+def test_closed_standard_streams_are_tolerated() -> None:
     command = f"{sys.executable} -m kvorum.cli.etcdctl"
     for line, code in (("version >&-", 0), ("put k <&-", 128), ("txn --nosuch 2>&-", 1)):
         result = subprocess.run(
@@ -120,7 +120,7 @@ def test_streams_that_are_closed_are_no_trouble() -> None:
         assert (result.returncode, b"Traceback" in result.stderr) == (code, False), line
 
 
-def test_help_and_version_do_not_wait_for_grpc() -> None:
+def test_help_and_version_do_not_import_grpc() -> None:
     program = (
         "import sys\n"
         "from kvorum.cli.etcdctl.program import run\n"
@@ -138,7 +138,7 @@ def test_help_and_version_do_not_wait_for_grpc() -> None:
         assert result.returncode == 0
 
 
-def test_the_settings_can_be_printed() -> None:
+def test_debug_prints_settings() -> None:
     result = etcdctl("--endpoints=127.0.0.1:1", "--command-timeout=1ms", "get", "k", "--debug")
     lines = result.stderr.splitlines()[:18]
     assert lines == sorted(lines)
@@ -147,7 +147,7 @@ def test_the_settings_can_be_printed() -> None:
     assert "ETCDCTL_HEX=false" in lines
 
 
-def test_an_unusual_locale_keeps_arguments_whole() -> None:
+def test_unusual_locale_preserves_arguments() -> None:
     result = subprocess.run(
         [sys.executable, "-m", "kvorum.cli.etcdctl", os.fsdecode(b"caf\xc3\xa9\xff")],
         capture_output=True,

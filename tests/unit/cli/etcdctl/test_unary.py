@@ -109,7 +109,7 @@ def answering(data: bytes, requests: list[bytes] | None = None) -> Callable[[soc
     ],
     ids=["closed", "no HTTP/2", "reset", "half an answer", "silent"],
 )
-def test_what_goes_wrong_is_asked_again(
+def test_failed_read_is_retried_by_the_library(
     server: Server, first: Callable[[socket.socket], None]
 ) -> None:
     with spoiled(server, first) as (address, seen):
@@ -118,13 +118,13 @@ def test_what_goes_wrong_is_asked_again(
 
 
 @pytest.mark.parametrize("first", [SETTINGS + RESET, b""], ids=["refused", "closed"])
-def test_a_write_that_was_not_taken_is_sent_again(server: Server, first: bytes) -> None:
+def test_unprocessed_write_is_retried(server: Server, first: bytes) -> None:
     with spoiled(server, answering(first)) as (address, seen):
         assert output_of(f"--endpoints={address}", "put", "z", "1") == "OK\n"
         assert len(seen) == 2
 
 
-def test_a_write_with_an_unknown_outcome_is_not_sent_again(server: Server) -> None:
+def test_write_with_unknown_outcome_is_not_retried(server: Server) -> None:
     requests: list[bytes] = []
     program = f"{NO_FALLBACK}; from kvorum.cli.etcdctl import main; main()"
     client = [sys.executable, "-c", program, *LONG_TIMEOUTS]
@@ -136,7 +136,7 @@ def test_a_write_with_an_unknown_outcome_is_not_sent_again(server: Server) -> No
 
 
 @pytest.mark.parametrize("line", ["get a", "put z 1", "member list", "endpoint health"])
-def test_a_good_answer_needs_no_slow_import(server: Server, line: str) -> None:
+def test_successful_call_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
     slow |= {"contextlib", "csv", "selectors", "socket", "typing"}
     words = f"--endpoints={server.target}", *line.split()
@@ -160,14 +160,14 @@ def test_a_good_answer_needs_no_slow_import(server: Server, line: str) -> None:
     ],
     ids=" ".join,
 )
-def test_the_answer_is_that_of_the_client_library(server: Server, words: tuple[str, ...]) -> None:
+def test_output_matches_the_client_library(server: Server, words: tuple[str, ...]) -> None:
     at = f"--endpoints={server.target}"
     direct, library = (etcdctl(at, *flags, "get", *words) for flags in ((), (LIBRARY,)))
     assert (direct.returncode, direct.stdout) == (library.returncode, library.stdout)
     assert direct.stderr.splitlines()[-1:] == library.stderr.splitlines()[-1:]
 
 
-def test_time_that_was_spent_on_a_silent_member_counts(server: Server) -> None:
+def test_silent_member_uses_up_command_timeout(server: Server) -> None:
     def only_settings(connection: socket.socket) -> None:
         connection.sendall(SETTINGS)
 
@@ -216,7 +216,7 @@ def printed(message: Any, schema: wire.Schema) -> list[object]:
 @pytest.mark.parametrize(
     "rpc", [wire.RANGE, wire.PUT, wire.MEMBER_LIST, wire.ALARM_GET], ids=lambda rpc: rpc.name
 )
-def test_requests_and_responses_are_those_of_the_message_classes(rpc: wire.Rpc) -> None:
+def test_hand_written_codec_matches_protobuf(rpc: wire.Rpc) -> None:
     rng, method = random.Random(rpc.name), getattr(methods, rpc.name)
     assert (rpc.path, rpc.is_read) == (method.path, method.is_read)
     for _ in range(200):

@@ -17,7 +17,7 @@ from tests.unit.cli.etcdutl.runs import COMMAND, DEADLINE_S, etcdutl, output_of
 from tests.unit.datadir.files import make_database, make_snapshot, names_below
 
 
-def test_status_is_that_of_ops_in_every_form(snapshot: Path) -> None:
+def test_snapshot_status_matches_datadir_in_every_format(snapshot: Path) -> None:
     found = snapshot_status(snapshot)
     numbers = [found.hash, found.revision, found.total_keys, found.total_size_bytes]
     simple = output_of("snapshot", "status", snapshot).rstrip("\n").split(", ")
@@ -31,7 +31,7 @@ def test_status_is_that_of_ops_in_every_form(snapshot: Path) -> None:
     assert "|   HASH   | REVISION | TOTAL KEYS | TOTAL SIZE |" in table
 
 
-def test_hashkv_is_that_of_ops_in_every_form(snapshot: Path) -> None:
+def test_hashkv_matches_datadir_in_every_format(snapshot: Path) -> None:
     found = file_hash_kv(snapshot, 60)
     numbers = [found.hash, found.hash_revision, found.compact_revision]
     rev = "--rev=60"
@@ -54,14 +54,12 @@ def test_hashkv_is_that_of_ops_in_every_form(snapshot: Path) -> None:
         (1, "mvcc: required revision has been compacted"),
     ],
 )
-def test_hashkv_refuses_revisions_that_are_not_there(
-    snapshot: Path, revision: int, reason: str
-) -> None:
+def test_hashkv_rejects_missing_revisions(snapshot: Path, revision: int, reason: str) -> None:
     done = etcdutl("hashkv", snapshot, f"--rev={revision}")
     assert (done.returncode, done.stdout, done.stderr) == (1, "", f"Error: {reason}\n")
 
 
-def test_what_a_restore_made_is_whole_and_has_the_same_hash(snapshot: Path, data_dir: Path) -> None:
+def test_restored_directory_verifies_and_has_same_hash(snapshot: Path, data_dir: Path) -> None:
     assert output_of("verify", "--data-dir", data_dir) == f"{data_dir}: no problems found\n"
     database = data_dir / "member" / "snap" / "db"
     assert output_of("hashkv", database) == output_of("hashkv", snapshot)
@@ -84,7 +82,7 @@ def test_restore_logs_each_step_and_prints_nothing(snapshot: Path, tmp_path: Pat
     ]
 
 
-def test_bumping_needs_marking(snapshot: Path, tmp_path: Path) -> None:
+def test_bump_revision_requires_mark_compacted(snapshot: Path, tmp_path: Path) -> None:
     done = etcdutl(
         "snapshot", "restore", snapshot, "--data-dir", tmp_path / "d", "--bump-revision=9"
     )
@@ -92,7 +90,7 @@ def test_bumping_needs_marking(snapshot: Path, tmp_path: Path) -> None:
     assert done.stderr.startswith("Error: --mark-compacted required if --revision-bump > 0")
 
 
-def test_verify_names_what_is_damaged(data_dir: Path) -> None:
+def test_verify_names_corrupt_file(data_dir: Path) -> None:
     (log,) = (data_dir / "member" / "wal").glob("*.wal")
     with log.open("r+b") as file:
         file.seek(60)
@@ -114,7 +112,7 @@ def test_defrag_keeps_every_row(snapshot: Path, data_dir: Path) -> None:
     assert output_of("snapshot", "status", database).split(", ")[:3] == before
 
 
-def test_defrag_of_what_is_no_data_directory_says_so(tmp_path: Path) -> None:
+def test_defrag_rejects_non_data_directory(tmp_path: Path) -> None:
     done = etcdutl("defrag", "--data-dir", tmp_path)
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1].startswith(
@@ -123,7 +121,7 @@ def test_defrag_of_what_is_no_data_directory_says_so(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("command", ["defrag", "verify"])
-def test_a_directory_in_use_is_left_alone(command: str, data_dir: Path) -> None:
+def test_directory_in_use_is_rejected(command: str, data_dir: Path) -> None:
     with (data_dir / "member" / "snap" / "db").open("r+b") as database:
         fcntl.flock(database, fcntl.LOCK_EX)
         done = etcdutl(command, "--data-dir", data_dir)
@@ -132,7 +130,7 @@ def test_a_directory_in_use_is_left_alone(command: str, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("limit", ["0", "30s"])
-def test_a_member_that_stops_is_waited_for(limit: str, data_dir: Path) -> None:
+def test_defrag_timeout_waits_for_lock(limit: str, data_dir: Path) -> None:
     with (data_dir / "member" / "snap" / "db").open("r+b") as database:
         fcntl.flock(database, fcntl.LOCK_EX)
         command = [*COMMAND, "defrag", f"--timeout={limit}", "--data-dir", str(data_dir)]
@@ -146,7 +144,7 @@ def test_a_member_that_stops_is_waited_for(limit: str, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("size_bytes", [1, 2**27, 2**40])
-def test_a_snapshot_is_restored_with_any_map_size(
+def test_snapshot_is_restored_with_any_map_size(
     size_bytes: int, snapshot: Path, tmp_path: Path
 ) -> None:
     target = tmp_path / "restored"
@@ -156,7 +154,7 @@ def test_a_snapshot_is_restored_with_any_map_size(
     assert output_of("hashkv", target / "member" / "snap" / "db") == output_of("hashkv", snapshot)
 
 
-def test_a_map_that_no_machine_has_is_refused(snapshot: Path, tmp_path: Path) -> None:
+def test_oversized_map_is_rejected(snapshot: Path, tmp_path: Path) -> None:
     flags = ("--data-dir", tmp_path / "restored", "--initial-memory-map-size", str(2**64 - 1))
     done = etcdutl("snapshot", "restore", snapshot, *flags)
     assert done.returncode == 1
@@ -165,7 +163,7 @@ def test_a_map_that_no_machine_has_is_refused(snapshot: Path, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("stock", ["etcd", "stock"])
-def test_a_directory_goes_to_stock_and_back(snapshot: Path, data_dir: Path, stock: str) -> None:
+def test_migrate_to_stock_and_back_round_trips(snapshot: Path, data_dir: Path, stock: str) -> None:
     """What is in it stays; the kind of the file changes."""
     database = data_dir / "member" / "snap" / "db"
     for form in (stock, "kvorum"):
@@ -189,7 +187,7 @@ def test_a_directory_goes_to_stock_and_back(snapshot: Path, data_dir: Path, stoc
         ([], 1, 'required flag(s) "target-version" not set'),
     ],
 )
-def test_a_migration_that_cannot_be_is_refused(
+def test_impossible_migration_is_rejected(
     flags: list[str], code: int, reason: str, data_dir: Path
 ) -> None:
     done = etcdutl("migrate", "--data-dir", data_dir, *flags)
@@ -206,7 +204,7 @@ def test_a_migration_that_cannot_be_is_refused(
         (["inspect", "bucket", "f", "key"], "protobuf"),
     ],
 )
-def test_a_form_that_a_command_does_not_have_is_refused(words: list[str], form: str) -> None:
+def test_unsupported_output_format_is_rejected(words: list[str], form: str) -> None:
     done = etcdutl(*words, "-w", form)
     assert done.returncode == 4
     assert "output format" in done.stderr
@@ -228,7 +226,7 @@ def test_a_form_that_a_command_does_not_have_is_refused(words: list[str], form: 
     ids=" ".join,
 )
 @pytest.mark.parametrize("content", [None, b"", b"\x1f\x8bzip", b"x" * 20_000, "folder", "secret"])
-def test_no_file_is_answered_with_a_traceback(
+def test_invalid_file_prints_no_traceback(
     words: list[str], content: bytes | str | None, tmp_path: Path
 ) -> None:
     path = tmp_path / "FILE"
@@ -245,7 +243,7 @@ def test_no_file_is_answered_with_a_traceback(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP])
-def test_an_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
+def test_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
     number: signal.Signals, tmp_path: Path
 ) -> None:
     database = make_database(tmp_path / "db", keys=10_000)
@@ -271,7 +269,7 @@ def test_an_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
     assert names_below(tmp_path) == before
 
 
-def test_a_signal_that_is_ignored_stays_ignored(snapshot: Path, tmp_path: Path) -> None:
+def test_ignored_signal_stays_ignored(snapshot: Path, tmp_path: Path) -> None:
     """`nohup etcdutl …` goes on when its terminal goes."""
     process = subprocess.Popen(
         ["sh", "-c", 'trap "" HUP; exec "$@"', "sh", *COMMAND, "snapshot", "restore",
@@ -290,7 +288,7 @@ def test_a_signal_that_is_ignored_stays_ignored(snapshot: Path, tmp_path: Path) 
         process.communicate()
 
 
-def test_a_full_disk_is_told_without_a_traceback(snapshot: Path) -> None:
+def test_full_disk_is_reported_without_traceback(snapshot: Path) -> None:
     """`/dev/full` stands for it: what is printed cannot be written."""
     with open("/dev/full", "wb") as full:
         done = subprocess.run(
@@ -307,7 +305,7 @@ def test_a_full_disk_is_told_without_a_traceback(snapshot: Path) -> None:
     )
 
 
-def test_a_directory_that_cannot_be_written_is_told(snapshot: Path) -> None:
+def test_unwritable_directory_is_reported(snapshot: Path) -> None:
     done = etcdutl("snapshot", "restore", snapshot, "--data-dir", "/proc/nosuch/data")
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1].startswith("Error: ")

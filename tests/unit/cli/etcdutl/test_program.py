@@ -14,7 +14,7 @@ from tests.servers import server_environment
 from tests.unit.cli.etcdutl.runs import etcdutl, output_of
 
 
-def test_version_tells_what_kvorum_presents_itself_as() -> None:
+def test_version_prints_emulated_version() -> None:
     shown = f"etcdutl version: {DEFAULT_SERVER_VERSION}\n"
     assert output_of("version") == f"{shown}API version: {DEFAULT_SERVER_VERSION.short}\n"
 
@@ -23,14 +23,14 @@ def test_version_tells_what_kvorum_presents_itself_as() -> None:
     "words",
     [[], ["--help"], ["help"], ["help", "snapshot", "restore"], ["snapshot"], ["defrag", "-h"]],
 )
-def test_help_is_printed_and_is_no_error(words: list[str]) -> None:
+def test_help_exits_0(words: list[str]) -> None:
     done = etcdutl(*words)
     assert (done.returncode, done.stderr) == (0, "")
     assert done.stdout.startswith("Usage: etcdutl")
     assert "-w, --write-out" in done.stdout
 
 
-def test_the_help_of_etcdutl_lists_every_command() -> None:
+def test_help_of_etcdutl_lists_every_command() -> None:
     text = output_of()
     for name in (
         "completion",
@@ -50,7 +50,7 @@ def test_the_help_of_etcdutl_lists_every_command() -> None:
     assert "snapshot save" not in text  # it only says where it has gone
 
 
-def test_the_help_of_a_command_names_its_own_flags_first() -> None:
+def test_help_of_a_command_names_its_own_flags_first() -> None:
     text = output_of("snapshot", "restore", "--help")
     assert text.startswith("Usage: etcdutl snapshot restore [flags] FILE\n")
     assert text.index("--skip-hash-check") < text.index("Global options:") < text.index("-w,")
@@ -72,7 +72,7 @@ def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
 
 
 @pytest.mark.parametrize("command", ["backup", "check", "bogus"])
-def test_what_is_no_command_is_unknown(command: str) -> None:
+def test_unknown_command_is_rejected(command: str) -> None:
     done = etcdutl(command)
     assert done.returncode == 1
     assert done.stderr.startswith(f'Error: unknown command "{command}" for "etcdutl"\n')
@@ -98,7 +98,7 @@ def test_wrong_flags_and_arguments_show_the_usage(words: list[str], reason: str)
     assert done.stderr.endswith(f"\nError: {reason}\n")
 
 
-def test_help_and_version_start_without_what_they_do_not_need() -> None:
+def test_help_and_version_import_no_heavy_module() -> None:
     """A completion at a shell's prompt waits for it, too."""
     program = (
         "import sys\n"

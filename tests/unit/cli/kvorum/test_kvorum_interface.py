@@ -114,7 +114,7 @@ def test_proxy_certificate_has_no_blank_subject(
     assert "  subject    no common name (client)\n" in text
 
 
-def test_only_a_count_of_one_is_singular() -> None:
+def test_only_count_of_one_is_singular() -> None:
     assert [pluralize(n, "segment") for n in range(3)] == ["0 segments", "1 segment", "2 segments"]
     assert [pluralize(n, "prefix", "prefixes") for n in (1, 2)] == ["1 prefix", "2 prefixes"]
 

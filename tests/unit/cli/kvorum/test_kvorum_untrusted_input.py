@@ -33,7 +33,7 @@ def commands(group: Group, path: tuple[str, ...] = ()) -> Iterator[tuple[tuple[s
             yield (*path, name), child
 
 
-def test_empty_value_is_wrong_use_for_every_flag(capfd: pytest.CaptureFixture[str]) -> None:
+def test_empty_value_is_a_usage_error_for_every_flag(capfd: pytest.CaptureFixture[str]) -> None:
     for path, command in commands(ROOT):
         for flag in command.flags:
             # --help keeps a command that takes the value from running.
@@ -62,7 +62,7 @@ def test_escaped_text_is_printable_and_json_keeps_its_meaning() -> None:
         assert json.loads(escape(json.dumps(text, ensure_ascii=False))) == text
 
 
-def test_tree_has_each_key_at_the_path_of_its_folder() -> None:
+def test_tree_puts_each_key_under_its_prefix() -> None:
     for seed in seeds(500):
         rng = random.Random(seed)
         separator = rng.choice([b"/", b"//", b":"])

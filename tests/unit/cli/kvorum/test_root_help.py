@@ -20,7 +20,9 @@ def told(capfd: pytest.CaptureFixture[str], *words: str) -> str:
     return capfd.readouterr().out
 
 
-def test_the_first_help_fits_on_a_screen_and_leads_on(capfd: pytest.CaptureFixture[str]) -> None:
+def test_root_help_fits_on_a_screen_and_points_to_subcommands(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     text = told(capfd)
     assert len(text.splitlines()) <= 50
     assert not [name for name in ROOT.names if f"\n  {name} " not in text]
@@ -28,7 +30,7 @@ def test_the_first_help_fits_on_a_screen_and_leads_on(capfd: pytest.CaptureFixtu
     assert "Run 'kvorum COMMAND --help' for more." in text
 
 
-def test_the_help_of_a_group_shows_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
+def test_help_of_a_group_shows_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
     text = told(capfd, "keys")
     assert "\n  rollback  Roll back all keys" in text
     assert "Run 'kvorum keys COMMAND --help' for more." in text

@@ -30,7 +30,7 @@ from kvorum.cli.shared.cobra import Group, distance, find, flags_of
         ("-- get k", (), "-- get k"),
     ],
 )
-def test_a_command_is_found_among_flags(line: str, path: tuple[str, ...], rest: str) -> None:
+def test_command_is_found_among_flags(line: str, path: tuple[str, ...], rest: str) -> None:
     found = find(ROOT, line.split())
     assert (found.path, found.line, found.unknown) == (path, rest.split(), None)
 
@@ -45,18 +45,18 @@ def test_a_command_is_found_among_flags(line: str, path: tuple[str, ...], rest: 
         ("member2 list", "member2"),
     ],
 )
-def test_a_word_that_names_no_command_is_told(line: str, word: str) -> None:
+def test_unknown_command_is_reported(line: str, word: str) -> None:
     assert find(ROOT, line.split()).unknown == word
 
 
-def test_a_beginning_that_fits_two_commands_names_none() -> None:
+def test_ambiguous_prefix_matches_no_command() -> None:
     group = Group("g", "Group", {"alpha": "", "alps": ""})
     assert group.named("alp") is None
     assert group.named("alpha") == "alpha"
     assert group.named("alph") == "alpha"
 
 
-def test_names_that_may_have_been_meant_are_those_near_and_those_that_begin_so() -> None:
+def test_suggestions_include_near_and_prefix_matches() -> None:
     assert ROOT.suggestions("gett") == ["get"]
     assert ROOT.suggestions("pput") == ["put"]
     assert "watch" in ROOT.suggestions("wtch")
@@ -83,5 +83,5 @@ def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
     ("one", "other", "expected"),
     [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("get", "gte", 2), ("get", "get", 0)],
 )
-def test_distance_counts_letters_to_change(one: str, other: str, expected: int) -> None:
+def test_levenshtein_distance_counts_edits(one: str, other: str, expected: int) -> None:
     assert distance(one, other) == distance(other, one) == expected

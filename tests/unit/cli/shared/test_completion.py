@@ -69,7 +69,7 @@ def test_commands_flags_and_values_are_offered(line: str, expected: list[str]) -
         ("etcdutl snapshot ", False),
     ],
 )
-def test_files_are_offered_where_they_may_stand(line: str, expected: bool) -> None:
+def test_files_are_offered_for_path_arguments(line: str, expected: bool) -> None:
     assert candidates(ETCDUTL, line).files is expected
 
 
@@ -80,13 +80,13 @@ def test_etcdctl_completes_too() -> None:
     assert candidates(ETCDCTL, "etcdctl --cacert ").files
 
 
-def test_an_argument_that_may_be_repeated_is_offered_again() -> None:
+def test_repeatable_argument_is_offered_again() -> None:
     assert words(KVORUM, "kvorum pki rotate-ca r") == ["renew"]
     for line in ("pki rotate-ca renew a.crt ", "pki show ", "pki show a.crt b.crt "):
         assert candidates(KVORUM, f"kvorum {line}").files
 
 
-def test_what_is_offered_says_what_it_means() -> None:
+def test_completions_have_descriptions() -> None:
     offer = dict(candidates(ETCDUTL, "etcdutl ").rows)
     assert (
         offer["verify"]
@@ -110,7 +110,7 @@ def run(program: str, *line: str) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_the_program_answers_a_script() -> None:
+def test_complete_command_prints_candidates() -> None:
     done = run("etcdutl", "__complete", "etcdutl snapshot st")
     assert done.stdout.splitlines() == [
         "status\tShow the hash, revision, key count and size of a snapshot file",
@@ -120,7 +120,7 @@ def test_the_program_answers_a_script() -> None:
 
 @pytest.mark.parametrize("program", ["etcdutl", "etcdctl"])
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
-def test_a_script_names_its_program(program: str, shell: str) -> None:
+def test_script_names_its_program(program: str, shell: str) -> None:
     script = run(program, "completion", shell).stdout
     assert f"# Completion of {program} for" in script
     assert "__complete" in script
@@ -129,7 +129,7 @@ def test_a_script_names_its_program(program: str, shell: str) -> None:
 
 @pytest.mark.parametrize("shell", ["bash", "zsh", "fish"])
 @pytest.mark.integration
-def test_a_script_is_sound(shell: str) -> None:
+def test_script_has_valid_syntax(shell: str) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"no {shell} here")
     done = subprocess.run(
@@ -143,7 +143,7 @@ def test_a_script_is_sound(shell: str) -> None:
     assert (done.returncode, done.stderr) == (0, "")
 
 
-def test_an_unknown_shell_is_refused() -> None:
+def test_unknown_shell_is_rejected() -> None:
     done = run("etcdutl", "completion", "tcsh")
     assert done.returncode == 1
     assert done.stderr == (

@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvorum.cli.shared.grid import render, width, wrap
 
 
-def test_a_grid_is_drawn_as_stock_draws_it() -> None:
+def test_grid_matches_stock() -> None:
     rows = [
         ["127.0.0.1:58541", "true", "2.164398ms", ""],
         ["127.0.0.1:1", "false", "5.000906583s", "context deadline exceeded"],
@@ -20,7 +20,7 @@ def test_a_grid_is_drawn_as_stock_draws_it() -> None:
     )
 
 
-def test_a_long_cell_is_broken_as_stock_breaks_it() -> None:
+def test_long_cell_wraps_as_in_stock() -> None:
     error = "etcdserver: authentication failed, invalid user ID or password"
     assert render(("endpoint", "took", "error"), [["127.0.0.1:36179", "", error]]) == (
         "+-----------------+------+--------------------------------+\n"
@@ -33,7 +33,7 @@ def test_a_long_cell_is_broken_as_stock_breaks_it() -> None:
     )
 
 
-def test_a_word_that_is_too_long_stays_whole() -> None:
+def test_long_word_is_not_split() -> None:
     url = "http://127.0.0.1:9998,http://127.0.0.1:9999"
     assert wrap(url) == [url]
 

@@ -20,9 +20,7 @@ COMMANDS = {
 
 
 @pytest.mark.parametrize("program", COMMANDS)
-def test_an_interrupt_while_a_command_starts_leaves_no_traceback(
-    program: str, tmp_path: Path
-) -> None:
+def test_interrupt_during_startup_leaves_no_traceback(program: str, tmp_path: Path) -> None:
     words = [
         word.format(tmp_path / "data" if "dir" in word else free_port())
         for word in COMMANDS[program]
@@ -49,7 +47,7 @@ def test_an_interrupt_while_a_command_starts_leaves_no_traceback(
     ("name", "is_lost"),
     [("/usr/bin/etcdctl", "True"), ("/usr/bin/pytest", "False")],
 )
-def test_only_our_commands_lose_pythons_handler(name: str, is_lost: str) -> None:
+def test_sigint_handler_is_reset_only_in_our_commands(name: str, is_lost: str) -> None:
     code = (
         f"import signal, sys; sys.argv[0] = {name!r}; import kvorum.cli;"
         " print(signal.getsignal(signal.SIGINT) is signal.SIG_DFL)"
@@ -81,7 +79,7 @@ with cleanup_on_signal():
 """
 
 
-def test_an_interrupt_in_a_callback_of_the_loop_ends_the_work_too() -> None:
+def test_interrupt_in_loop_callback_cancels_the_work() -> None:
     """Of most errors in a callback asyncio only tells its log, and goes on."""
     done = subprocess.run(
         [sys.executable, "-c", IN_A_CALLBACK],

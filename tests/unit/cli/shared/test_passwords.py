@@ -59,7 +59,7 @@ def terminal() -> Iterator[Terminal]:
     terminal.close()
 
 
-def test_a_password_is_typed_twice_and_not_shown(terminal: Terminal) -> None:
+def test_password_is_prompted_twice_without_echo(terminal: Terminal) -> None:
     terminal.read_until(b"Password of ann: ")
     terminal.type(b"s3cret\n")
     terminal.read_until(b"Type password of ann again for confirmation: ")
@@ -71,7 +71,7 @@ def test_a_password_is_typed_twice_and_not_shown(terminal: Terminal) -> None:
     assert terminal.echoes
 
 
-def test_ctrl_c_leaves_the_terminal_as_it_was(terminal: Terminal) -> None:
+def test_ctrl_c_restores_terminal_mode(terminal: Terminal) -> None:
     terminal.read_until(b"Password of ann: ")
     assert not terminal.echoes
     terminal.process.send_signal(signal.SIGINT)
@@ -79,7 +79,7 @@ def test_ctrl_c_leaves_the_terminal_as_it_was(terminal: Terminal) -> None:
     assert terminal.echoes
 
 
-def test_an_empty_pipe_is_no_password() -> None:
+def test_empty_stdin_password_is_rejected() -> None:
     for command in ("add", "passwd"):
         done = subprocess.run(
             [sys.executable, "-m", "kvorum.cli.etcdctl", "user", command, "a", "--interactive=0"],

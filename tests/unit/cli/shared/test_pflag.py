@@ -59,7 +59,7 @@ def parse(*line: str) -> FlagSet:
         ([], "endpoints", ["d"]),
     ],
 )
-def test_a_flag_has_the_value_it_was_given(line: list[str], name: str, value: Any) -> None:
+def test_flag_values_are_parsed(line: list[str], name: str, value: Any) -> None:
     assert parse(*line).values[name] == value
 
 
@@ -102,24 +102,24 @@ def test_flags_and_arguments_may_be_mixed_until_two_dashes() -> None:
         ),
     ],
 )
-def test_errors_are_pflags(line: list[str], error: str) -> None:
+def test_error_texts_match_pflag(line: list[str], error: str) -> None:
     with pytest.raises(FlagError) as caught:
         parse(*line)
     assert str(caught.value) == error
 
 
-def test_a_list_of_strings_that_is_no_csv_is_refused() -> None:
+def test_string_list_rejects_invalid_csv() -> None:
     with pytest.raises(FlagError, match="invalid argument"):
         parse('--endpoints=a,"b')
 
 
-def test_values_are_shown_as_go_shows_them() -> None:
+def test_values_are_formatted_as_in_go() -> None:
     assert BOOL.show(True) == "true"
     assert DURATION.show(5_000_000_000) == "5s"
     assert STRINGS.show(["a", "b"]) == "[a,b]"
 
 
-def test_flags_that_must_be_given_are_named_when_they_are_not() -> None:
+def test_missing_required_flags_are_named() -> None:
     required = [
         Flag(name=name, kind=STRING, default="", required=True) for name in ("to", "from", "via")
     ]

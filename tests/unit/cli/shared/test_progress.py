@@ -53,7 +53,7 @@ def on_terminal(pause_s: float) -> bytes:
     return seen
 
 
-def test_long_work_has_a_bar_on_a_terminal_that_is_gone_in_the_end() -> None:
+def test_progress_bar_is_drawn_on_terminal_and_erased() -> None:
     seen = on_terminal(LONG_S)
     assert b"Copying" in seen
     assert b"MB" in seen
@@ -62,19 +62,19 @@ def test_long_work_has_a_bar_on_a_terminal_that_is_gone_in_the_end() -> None:
     assert tail.endswith(b"True\r\n")
 
 
-def test_a_log_line_stands_on_a_line_of_its_own() -> None:
+def test_log_line_does_not_share_the_bars_line() -> None:
     (line,) = [part for part in on_terminal(LONG_S).split(b"\n") if b"\thalf\t" in part]
     assert b"Copying" not in line
 
 
-def test_short_work_has_no_bar() -> None:
+def test_progress_bar_is_omitted_for_short_work() -> None:
     seen = on_terminal(SHORT_S)
     assert b"Copying" not in seen
     assert seen.endswith(b"False\r\n")
 
 
 @pytest.mark.parametrize("closed", [False, True])
-def test_in_a_pipe_there_is_no_bar(closed: bool) -> None:
+def test_progress_bar_is_omitted_in_a_pipe(closed: bool) -> None:
     redirect = "2>&-" if closed else ""
     done = subprocess.run(
         ["sh", "-c", f'exec "$@" {redirect}', "sh", sys.executable, "-c",

@@ -111,7 +111,7 @@ async def respond_400(reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     writer.close()
 
 
-async def test_a_server_without_http2_was_sent_no_request(
+async def test_non_http2_server_fails_as_connect_deadline(
     monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
     monkeypatch.setattr(Backoff, "next_delay_s", lambda _: clock.advance(3600) or 1.0)
@@ -145,7 +145,7 @@ async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch)
 
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
 @pytest.mark.parametrize("is_secured", [False, True])
-async def test_a_write_avoids_a_connection_that_ended_while_the_loop_was_stopped(
+async def test_write_avoids_a_connection_that_ended_while_the_loop_was_stopped(
     tmp_path: Path, new_loop: Any, is_secured: bool
 ) -> None:
     context, tls = secured(tmp_path, issued(member())) if is_secured else (None, None)
@@ -165,7 +165,7 @@ async def test_a_write_avoids_a_connection_that_ended_while_the_loop_was_stopped
     loop.close()
 
 
-async def test_the_first_ready_endpoint_is_preferred() -> None:
+async def test_first_ready_endpoint_is_preferred() -> None:
     with socket.create_server(("127.0.0.1", 0)) as hung:
         async with EchoServer().serving() as one, EchoServer().serving() as two:
             endpoints = [f"127.0.0.1:{hung.getsockname()[1]}", "127.0.0.1:1"]
@@ -224,7 +224,7 @@ async def test_https_proxy_tunnels_the_connection(monkeypatch: pytest.MonkeyPatc
         ("a.test:2379,b.test:1,[fd00::1]:2379,fd00::2", "a.test fd00::1 fd00::2", "b.test fd00::3"),
     ],
 )
-def test_no_proxy(no_proxy: str, direct: str, proxied: str) -> None:
+def test_no_proxy_matches_as_in_go(no_proxy: str, direct: str, proxied: str) -> None:
     environ = {"https_proxy": "proxy.test:3128", "no_proxy": no_proxy}
     assert not any(proxy_for(host, 2379, environ) for host in direct.split())
     for host in proxied.split():

@@ -29,7 +29,7 @@ from tests.seeds import seeds
         ("unixs:///run/etcd.sock", "unix:/run/etcd.sock", TlsUse.ALWAYS),
     ],
 )
-def test_an_endpoint_is_read_as_etcd_reads_it(text: str, target: str, tls: TlsUse) -> None:
+def test_endpoint_is_parsed_as_in_etcd(text: str, target: str, tls: TlsUse) -> None:
     endpoint = parse_endpoint(text)
     assert (endpoint.target, endpoint.tls, endpoint.problem) == (target, tls, "")
     assert endpoint.text == text
@@ -48,16 +48,16 @@ def test_an_endpoint_is_read_as_etcd_reads_it(text: str, target: str, tls: TlsUs
         ("127.0.0.1:99999", "address tcp/99999: unknown port"),
     ],
 )
-def test_an_address_that_cannot_be_dialled_has_gos_reason(text: str, problem: str) -> None:
+def test_undialable_address_has_gos_error(text: str, problem: str) -> None:
     assert parse_endpoint(text).problem == problem
 
 
-def test_a_ring_needs_an_endpoint() -> None:
+def test_ring_rejects_empty_endpoints() -> None:
     with pytest.raises(ConfigError, match="no available endpoints"):
         EndpointRing([])
 
 
-def test_one_string_names_endpoints_as_a_sequence_does() -> None:
+def test_comma_separated_string_equals_sequence() -> None:
     for texts in ("http://a:1,b:1", ["http://a:1", "b:1"]):
         ring = EndpointRing(texts)
         assert [endpoint.text for endpoint in ring.endpoints] == ["http://a:1", "b:1"]
@@ -67,7 +67,7 @@ def test_one_string_names_endpoints_as_a_sequence_does() -> None:
         ring.replace("")
 
 
-def test_a_failure_moves_the_ring_on_and_around() -> None:
+def test_ring_failure_advances_and_wraps() -> None:
     ring = EndpointRing(["a:1", "b:1"])
     seen = []
     for _ in range(3):
@@ -76,7 +76,7 @@ def test_a_failure_moves_the_ring_on_and_around() -> None:
     assert seen == ["a:1", "b:1", "a:1"]
 
 
-def test_a_hundred_failures_of_one_endpoint_move_the_ring_once() -> None:
+def test_repeated_failures_of_one_endpoint_advance_ring_once() -> None:
     ring = EndpointRing(["a:1", "b:1", "c:1"])
     first = ring.current
     for _ in range(100):
@@ -84,7 +84,7 @@ def test_a_hundred_failures_of_one_endpoint_move_the_ring_once() -> None:
     assert ring.current.text == "b:1"
 
 
-def test_no_spelling_gives_a_traceback() -> None:
+def test_arbitrary_endpoint_text_raises_no_traceback() -> None:
     pieces = (
         *(
             "http://",

@@ -14,7 +14,7 @@ DEAD = "127.0.0.1:1"
 
 
 @pytest.mark.parametrize("reasons", [["refused", DeadlineExceededError.text], ["refused"]])
-async def test_an_attempt_cut_off_by_the_deadline_does_not_hide_the_reason(
+async def test_deadline_error_keeps_previous_connection_error(
     reasons: list[str],
 ) -> None:
     ring = EndpointRing([DEAD])

@@ -15,7 +15,7 @@ from kvorum.client.calls.srv import (
 from tests.dns import name_server
 
 
-def test_records_come_by_priority_and_then_by_weight(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_srv_records_are_sorted_by_priority_then_weight(monkeypatch: pytest.MonkeyPatch) -> None:
     records = [
         (2, 9, 1, "last.example.com"),
         (1, 1, 2, "b.example.com"),
@@ -31,7 +31,7 @@ def test_records_come_by_priority_and_then_by_weight(monkeypatch: pytest.MonkeyP
     ]
 
 
-def test_endpoints_with_tls_come_first(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tls_endpoints_come_first(monkeypatch: pytest.MonkeyPatch) -> None:
     records = {
         "_etcd-client._tcp.example.com": [(0, 0, 2379, "plain.example.com")],
         "_etcd-client-ssl._tcp.example.com": [(0, 0, 2379, "secure.example.com")],
@@ -44,7 +44,7 @@ def test_endpoints_with_tls_come_first(monkeypatch: pytest.MonkeyPatch) -> None:
         ]
 
 
-def test_a_suffix_goes_behind_the_service(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_suffix_is_appended(monkeypatch: pytest.MonkeyPatch) -> None:
     records = {"_etcd-client-prod._tcp.example.com": [(0, 0, 2379, "one.example.com")]}
     with name_server(records) as server:
         monkeypatch.setenv(SERVER_VARIABLE, server)
@@ -52,7 +52,7 @@ def test_a_suffix_goes_behind_the_service(monkeypatch: pytest.MonkeyPatch) -> No
     assert service_name("etcd-client", "") == "etcd-client"
 
 
-def test_a_name_without_records_is_told_as_go_tells_it(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_records_have_gos_error(monkeypatch: pytest.MonkeyPatch) -> None:
     with name_server({}) as server:
         monkeypatch.setenv(SERVER_VARIABLE, server)
         with pytest.raises(LookupFailedError) as caught:
@@ -64,7 +64,7 @@ def test_a_name_without_records_is_told_as_go_tells_it(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("given", ["nonsense", "127.0.0.1:x", ":"])
-def test_a_name_server_that_is_none_is_refused(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
+def test_invalid_name_server_is_rejected(monkeypatch: pytest.MonkeyPatch, given: str) -> None:
     monkeypatch.setenv(SERVER_VARIABLE, given)
     with pytest.raises(LookupFailedError, match="must be address:port"):
         lookup("etcd-client", "example.com")

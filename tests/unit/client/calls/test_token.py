@@ -58,14 +58,14 @@ class GuardedMember(FakeMember):
         return RangeResponse()
 
 
-async def test_calls_that_begin_together_share_one_token() -> None:
+async def test_concurrent_calls_share_one_login() -> None:
     member = GuardedMember()
     async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert member.calls.count(AUTHENTICATE.path) == 1
 
 
-async def test_a_login_has_the_timeout_of_each_call() -> None:
+async def test_login_uses_timeout_of_each_call() -> None:
     async def authenticate(request: AuthenticateRequest, context: Any) -> AuthenticateResponse:
         limits_s.append(context.time_remaining())
         await released.wait()
@@ -87,7 +87,7 @@ async def test_a_login_has_the_timeout_of_each_call() -> None:
 
 
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)
-async def test_a_token_that_has_expired_is_replaced(error: WireError) -> None:
+async def test_expired_token_is_refreshed(error: WireError) -> None:
     member = GuardedMember()
     member.stale = error
     async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
@@ -97,7 +97,7 @@ async def test_a_token_that_has_expired_is_replaced(error: WireError) -> None:
         assert member.tokens_count == 2
 
 
-async def test_calls_that_are_refused_together_share_one_new_token() -> None:
+async def test_concurrently_rejected_calls_share_one_refresh() -> None:
     member = GuardedMember()
     refused_count = 0
     renewed, all_arrived = asyncio.Event(), asyncio.Barrier(10)
@@ -120,7 +120,7 @@ async def test_calls_that_are_refused_together_share_one_new_token() -> None:
 
 
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)
-async def test_leases_are_kept_alive_with_a_new_token(error: WireError) -> None:
+async def test_keep_alive_refreshes_token(error: WireError) -> None:
     member = GuardedMember()
 
     async def keep_alive(
@@ -142,7 +142,7 @@ async def test_leases_are_kept_alive_with_a_new_token(error: WireError) -> None:
         assert member.tokens_count == 3
 
 
-async def test_a_password_is_in_no_text_about_the_client_or_its_errors() -> None:
+async def test_password_is_absent_from_reprs_and_errors() -> None:
     member = GuardedMember()
     failures: list[Failure] = []
     async with serving(member):
@@ -161,7 +161,7 @@ async def test_a_password_is_in_no_text_about_the_client_or_its_errors() -> None
     assert not any("s3cret" in text for text in told)
 
 
-async def test_a_new_token_that_is_refused_too_is_an_error() -> None:
+async def test_rejected_fresh_token_raises() -> None:
     member = GuardedMember()
 
     async def refuse(request: object, context: object) -> RangeResponse:
@@ -174,7 +174,7 @@ async def test_a_new_token_that_is_refused_too_is_an_error() -> None:
         assert member.calls.count(RANGE.path) == 2
 
 
-async def test_a_wrong_password_is_an_error_of_every_call() -> None:
+async def test_wrong_password_is_an_error_of_every_call() -> None:
     member = GuardedMember()
     async with serving(member), Client([member.endpoint], user="u", password="no") as client:
         for _ in range(2):
@@ -183,7 +183,7 @@ async def test_a_wrong_password_is_an_error_of_every_call() -> None:
         assert RANGE.path not in member.calls
 
 
-async def test_without_authentication_in_the_cluster_no_token_is_sent() -> None:
+async def test_no_token_is_sent_when_auth_is_disabled() -> None:
     member = FakeMember()
 
     async def not_enabled(request: object, context: object) -> AuthenticateResponse:
@@ -201,7 +201,7 @@ async def test_without_authentication_in_the_cluster_no_token_is_sent() -> None:
         assert "token" not in member.metadata[-1]
 
 
-async def test_a_token_from_elsewhere_is_sent_as_it_is() -> None:
+async def test_explicit_token_is_sent_unchanged() -> None:
     member = GuardedMember()
     member.good.add("jwt")
     async with serving(member), Client([member.endpoint], token="jwt") as client:
@@ -214,7 +214,7 @@ async def test_a_token_from_elsewhere_is_sent_as_it_is() -> None:
         Client(user="u", password="pw", token="jwt")
 
 
-async def test_a_user_without_a_password_is_refused() -> None:
+async def test_user_without_a_password_is_rejected() -> None:
     with pytest.raises(ConfigError):
         Client(user="u")
 

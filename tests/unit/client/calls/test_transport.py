@@ -74,12 +74,12 @@ async def test_random_calls_obey_random_settings() -> None:
             assert len(server.peers) == 1
 
 
-async def test_a_response_larger_than_both_windows_arrives() -> None:
+async def test_response_larger_than_both_windows_arrives() -> None:
     async with connected(EchoServer(), send_bytes_max=32 * MIB) as transport:
         await echo(transport, bytes(frames.CONNECTION_WINDOW + MIB))
 
 
-async def test_a_stream_that_is_not_read_stalls_only_itself() -> None:
+async def test_unread_stream_stalls_only_itself() -> None:
     server, window = EchoServer(), connection.LIMITS.stream_window
     async with connected(server) as transport:
         stream = await transport.open_stream(ECHO)
@@ -98,7 +98,7 @@ def go_away(peer: Peer, last_id: int) -> None:
 
 
 @pytest.mark.parametrize("how", ["GOAWAY", "REFUSED_STREAM"])
-async def test_a_write_that_was_not_processed_is_retried(how: str) -> None:
+async def test_unprocessed_write_is_retried(how: str) -> None:
     def refuse_second(peer: Peer, stream_id: int) -> bool:
         if len(server.requests) != 2:
             return False
@@ -118,7 +118,7 @@ async def test_a_write_that_was_not_processed_is_retried(how: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["reset", "disconnect", "GOAWAY after it", "no status"])
-async def test_a_write_that_may_have_been_processed_is_not_retried(how: str) -> None:
+async def test_possibly_processed_write_is_not_retried(how: str) -> None:
     def fail(peer: Peer, stream_id: int) -> bool:
         if how == "reset":
             peer.h2.reset_stream(stream_id, 2)
@@ -147,7 +147,9 @@ async def test_a_write_that_may_have_been_processed_is_not_retried(how: str) -> 
         ([(":status", "200"), ("content-type", "text/html")], Code.UNKNOWN, "text/html"),
     ],
 )
-async def test_status(headers: list[tuple[str, str]], code: int, text: str) -> None:
+async def test_response_headers_map_to_status(
+    headers: list[tuple[str, str]], code: int, text: str
+) -> None:
     def respond(peer: Peer, stream_id: int) -> bool:
         peer.h2.send_headers(stream_id, headers, end_stream=True)
         return True
@@ -158,7 +160,7 @@ async def test_status(headers: list[tuple[str, str]], code: int, text: str) -> N
         assert raised.value.status == code
 
 
-async def test_a_deadline_is_sent_and_resets_the_stream(clock: Clock) -> None:
+async def test_deadline_is_sent_and_resets_the_stream(clock: Clock) -> None:
     server = EchoServer()
     async with connected(server) as transport:
         await echo(transport, timeout_s=None)
@@ -186,7 +188,7 @@ async def test_pings_are_answered(payload: bytes) -> None:
             await async_wait_until(lambda count=count: peer.acks == [payload] * count)
 
 
-async def test_a_silent_server_fails_the_keepalive(
+async def test_silent_server_fails_the_keepalive(
     monkeypatch: pytest.MonkeyPatch, clock: Clock
 ) -> None:
     monkeypatch.setattr(connection, "monotonic", clock)
@@ -231,7 +233,7 @@ async def test_close_ends_calls_and_waiters_and_leaves_no_task() -> None:
         assert asyncio.all_tasks() == tasks
 
 
-async def test_a_client_works_in_further_event_loops_and_disconnects_when_dropped() -> None:
+async def test_client_works_in_further_event_loops_and_disconnects_when_dropped() -> None:
     async with EchoServer().serving() as server:
         transport = Client(server.endpoint).transport
         for _ in range(2):

@@ -76,14 +76,14 @@ def refusing(*errors: WireError) -> FakeMember:
     return member
 
 
-async def test_a_request_goes_to_the_next_endpoint_when_the_first_refuses_connections() -> None:
+async def test_failover_on_refused_connection() -> None:
     async with serving(answering()) as member, Client([DEAD, member.endpoint]) as client:
         assert await client.kv.get(b"k") == ANSWER
         await client.kv.put(b"k", b"v")
         assert member.calls == [RANGE.path, PUT.path]
 
 
-async def test_a_request_goes_to_the_next_endpoint_when_the_first_never_answers(
+async def test_failover_on_dial_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """A host that takes connections and then says nothing, as a frozen one does."""
@@ -100,12 +100,12 @@ async def test_a_request_goes_to_the_next_endpoint_when_the_first_never_answers(
             await client.kv.put(b"k", b"v", timeout_s=HOUR_S)
 
 
-async def test_an_address_that_cannot_be_dialled_does_not_spoil_the_others() -> None:
+async def test_undialable_endpoint_is_skipped() -> None:
     async with serving(answering()) as member, Client(["nonsense", member.endpoint]) as client:
         assert await client.kv.get(b"k") == ANSWER
 
 
-async def test_requests_take_turns_over_the_endpoints() -> None:
+async def test_round_robin_alternates_endpoints() -> None:
     async with (
         serving(answering()) as one,
         serving(answering()) as other,
@@ -116,7 +116,7 @@ async def test_requests_take_turns_over_the_endpoints() -> None:
         assert (len(one.calls), len(other.calls)) == (3, 3)
 
 
-async def test_requests_stay_with_the_endpoint_that_works_when_they_are_not_spread() -> None:
+async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
     async with (
         serving(answering()) as one,
         serving(answering()) as other,
@@ -127,7 +127,7 @@ async def test_requests_stay_with_the_endpoint_that_works_when_they_are_not_spre
         assert (len(one.calls), len(other.calls)) == (5, 0)
 
 
-async def test_an_endpoint_that_failed_gets_no_turn_while_others_work(clock: Clock) -> None:
+async def test_round_robin_skips_failed_endpoint(clock: Clock) -> None:
     """Else every other request would begin with a wait for the dead one."""
     told: list[Failure] = []
     member = answering()
@@ -150,7 +150,7 @@ async def test_an_endpoint_that_failed_gets_no_turn_while_others_work(clock: Clo
         goes_on.set()
 
 
-async def test_a_write_without_an_answer_is_not_made_again_and_the_next_goes_elsewhere(
+async def test_timed_out_write_is_not_retried_and_next_write_fails_over(
     clock: Clock,
 ) -> None:
     member, silent = answering(), FakeMember()
@@ -173,14 +173,14 @@ async def test_a_write_without_an_answer_is_not_made_again_and_the_next_goes_els
         assert (len(silent.calls), len(member.calls)) == (1, 2)
 
 
-async def test_every_request_asks_for_a_leader_when_told_so() -> None:
+async def test_require_leader_is_sent_with_every_request() -> None:
     options = ClientOptions(require_leader=True)
     async with serving(answering()) as member, Client([member.endpoint], options=options) as client:
         await client.kv.put(b"k", b"v")
         assert member.metadata[0]["hasleader"] == "true"
 
 
-async def test_a_read_survives_a_connection_that_breaks_while_it_waits() -> None:
+async def test_read_is_retried_after_connection_loss() -> None:
     member = answering()
     arrived, goes_on = asyncio.Event(), asyncio.Event()
 
@@ -203,7 +203,7 @@ async def test_a_read_survives_a_connection_that_breaks_while_it_waits() -> None
         goes_on.set()
 
 
-async def test_a_write_whose_connection_breaks_is_not_sent_twice() -> None:
+async def test_write_is_not_retried_after_connection_loss() -> None:
     member = answering()
     arrived, goes_on = asyncio.Event(), asyncio.Event()
 
@@ -229,7 +229,7 @@ async def test_a_write_whose_connection_breaks_is_not_sent_twice() -> None:
         assert member.calls.count(PUT.path) == 1
 
 
-async def test_a_write_that_was_surely_not_done_is_tried_on_the_next_endpoint() -> None:
+async def test_unapplied_write_is_retried_on_next_endpoint() -> None:
     async with (
         serving(refusing(NoLeaderError())) as one,
         serving(answering()) as other,
@@ -239,7 +239,7 @@ async def test_a_write_that_was_surely_not_done_is_tried_on_the_next_endpoint() 
         assert (len(one.calls), len(other.calls)) == (1, 1)
 
 
-async def test_a_write_that_may_have_been_done_is_left_to_the_caller() -> None:
+async def test_write_with_unknown_outcome_is_not_retried() -> None:
     async with (
         serving(refusing(LeaderChangedError())) as one,
         serving(answering()) as other,
@@ -250,13 +250,13 @@ async def test_a_write_that_may_have_been_done_is_left_to_the_caller() -> None:
         assert len(other.calls) == 0
 
 
-async def test_a_read_is_tried_again_whatever_may_have_been_done() -> None:
+async def test_read_with_unknown_outcome_is_retried() -> None:
     async with serving(refusing(LeaderChangedError())) as member, Client([member.endpoint]) as c:
         assert await c.kv.get(b"k") == ANSWER
 
 
 @pytest.mark.parametrize("refusal", [NotSupportedForLearnerError, OldLearnerError])
-async def test_what_a_learner_does_not_do_is_asked_of_the_next_endpoint(
+async def test_request_rejected_by_learner_fails_over(
     refusal: type[WireError],
 ) -> None:
     async with (
@@ -271,7 +271,7 @@ async def test_what_a_learner_does_not_do_is_asked_of_the_next_endpoint(
 
 
 @pytest.mark.parametrize("refusal", [NotSupportedForLearnerError, OldLearnerError])
-async def test_a_learner_alone_is_believed_though_there_is_no_deadline(
+async def test_lone_learner_error_is_raised_without_deadline(
     refusal: type[WireError],
 ) -> None:
     member = refusing(*(refusal() for _ in range(10)))
@@ -281,7 +281,7 @@ async def test_a_learner_alone_is_believed_though_there_is_no_deadline(
         assert len(member.calls) == 3
 
 
-async def test_a_cluster_that_is_not_well_is_not_asked_again_for_a_change() -> None:
+async def test_unhealthy_cluster_error_is_not_retried() -> None:
     """Every member would say the same."""
     async with (
         serving(refusing(UnhealthyClusterError())) as one,
@@ -293,7 +293,7 @@ async def test_a_cluster_that_is_not_well_is_not_asked_again_for_a_change() -> N
         assert (len(one.calls), len(other.calls)) == (1, 0)
 
 
-async def test_a_deadline_of_the_member_itself_does_not_repeat_a_write() -> None:
+async def test_server_side_deadline_does_not_retry_write() -> None:
     """Stock members of 3.6 say so after seven seconds, whatever time the client had."""
     early = StatusError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
     async with (
@@ -308,7 +308,7 @@ async def test_a_deadline_of_the_member_itself_does_not_repeat_a_write() -> None
         assert (len(one.calls), len(other.calls)) == (1, 0)
 
 
-async def test_an_answer_that_takes_long_everywhere_is_given_more_time(clock: Clock) -> None:
+async def test_read_attempt_timeout_doubles(clock: Clock) -> None:
     """A large one: to cut every attempt short at the same moment would never get it."""
 
     async def slow(request: object, context: Any) -> RangeResponse:
@@ -330,7 +330,7 @@ async def test_an_answer_that_takes_long_everywhere_is_given_more_time(clock: Cl
         assert limits_s == pytest.approx([50, 100, 200, 400], rel=0.4)
 
 
-async def test_connections_that_always_break_end_a_read_that_has_no_deadline() -> None:
+async def test_lost_attempts_limit_ends_read_without_deadline() -> None:
     member = answering()
 
     async def never(request: object, context: object) -> RangeResponse:
@@ -351,7 +351,7 @@ async def test_connections_that_always_break_end_a_read_that_has_no_deadline() -
         assert len(member.calls) == 3
 
 
-async def test_a_member_that_keeps_refusing_is_believed_in_the_end() -> None:
+async def test_refused_attempts_limit_raises_last_error() -> None:
     options = ClientOptions(refused_attempts_max=3)
     member = refusing(*(NoLeaderError() for _ in range(10)))
     async with serving(member), Client([member.endpoint], options=options) as client:
@@ -360,14 +360,14 @@ async def test_a_member_that_keeps_refusing_is_believed_in_the_end() -> None:
         assert len(member.calls) == 3
 
 
-async def test_a_refusal_of_the_request_itself_is_never_repeated() -> None:
+async def test_invalid_request_is_not_retried() -> None:
     async with serving(refusing(EmptyKeyError())) as member, Client([member.endpoint]) as client:
         with pytest.raises(EmptyKeyError):
             await client.kv.get(b"")
         assert len(member.calls) == 1
 
 
-async def test_without_any_connection_the_deadline_ends_it_and_says_why() -> None:
+async def test_connect_deadline_error_names_the_cause() -> None:
     async with Client([DEAD, "nonsense"]) as client:
         with pytest.raises(ConnectDeadlineError) as caught:
             await client.kv.put(b"k", b"v", timeout_s=0.2)
@@ -394,7 +394,7 @@ async def test_peer_urls_may_be_one_string() -> None:
     assert asked == [MemberAddRequest(peerURLs=["http://a:1", "http://b:1"])]
 
 
-async def test_a_member_that_comes_up_late_is_waited_for() -> None:
+async def test_request_without_deadline_waits_for_member_to_start() -> None:
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port = probe.getsockname()[1]
@@ -412,7 +412,7 @@ def _forwarding(port: int, target: str) -> Proxy:
     return proxy
 
 
-async def test_an_answer_that_does_not_come_ends_with_the_deadline(clock: Clock) -> None:
+async def test_unanswered_write_ends_at_deadline(clock: Clock) -> None:
     member = answering()
     goes_on = asyncio.Event()
 
@@ -430,7 +430,7 @@ async def test_an_answer_that_does_not_come_ends_with_the_deadline(clock: Clock)
     assert not isinstance(caught.value, ConnectDeadlineError)
 
 
-async def test_a_request_above_the_send_limit_is_not_sent() -> None:
+async def test_request_above_the_send_limit_is_not_sent() -> None:
     async with serving(answering()) as member, Client([member.endpoint]) as client:
         with pytest.raises(StatusError) as caught:
             await client.kv.put(b"k", b"x" * 2_097_200)
@@ -439,7 +439,7 @@ async def test_a_request_above_the_send_limit_is_not_sent() -> None:
     assert caught.value.message.startswith("trying to send message larger than max (")
 
 
-async def test_a_closed_client_says_so() -> None:
+async def test_closed_client_raises() -> None:
     async with serving(answering()) as member:
         client = Client([member.endpoint])
         await client.kv.get(b"k")
@@ -448,7 +448,7 @@ async def test_a_closed_client_says_so() -> None:
             await client.kv.get(b"k")
 
 
-async def test_closing_ends_calls_under_way() -> None:
+async def test_close_ends_calls_in_flight() -> None:
     member = answering()
     arrived, goes_on = asyncio.Event(), asyncio.Event()
 
@@ -468,7 +468,7 @@ async def test_closing_ends_calls_under_way() -> None:
         goes_on.set()
 
 
-async def test_failures_are_told_but_not_the_search_for_an_endpoint() -> None:
+async def test_on_failure_gets_rejections_but_not_dial_failures() -> None:
     told: list[Failure] = []
     async with (
         serving(refusing(NoLeaderError())) as member,
@@ -480,7 +480,7 @@ async def test_failures_are_told_but_not_the_search_for_an_endpoint() -> None:
     ]
 
 
-async def test_a_call_can_be_made_to_one_endpoint_alone() -> None:
+async def test_call_with_explicit_endpoint_uses_only_it() -> None:
     async with (
         serving(answering()) as one,
         serving(answering()) as other,

@@ -20,7 +20,7 @@ pytestmark = pytest.mark.parametrize(
 
 
 @pytest.mark.filterwarnings("ignore:.*asyncio.iscoroutinefunction:DeprecationWarning")
-async def test_method_is_a_coroutine_function_as_retry_decorators_ask(kind, name, arguments):
+async def test_method_is_detected_as_coroutine_function(kind, name, arguments):
     async with Client(["127.0.0.1:1"]) as client:  # it connects on first use
         bound = getattr(kind(client, 1, b"name"), name)
         for method in (getattr(kind, name), bound):

@@ -40,7 +40,7 @@ async def wait_for_keys(client: Client, prefix: bytes, count: int) -> None:
     await async_wait_until(has_count)
 
 
-async def test_one_session_after_the_other_holds_a_lock(member: Server) -> None:
+async def test_lock_is_held_by_one_session_at_a_time(member: Server) -> None:
     held: list[int] = []
 
     async def work(number: int) -> None:
@@ -61,7 +61,7 @@ async def test_one_session_after_the_other_holds_a_lock(member: Server) -> None:
     assert sorted(held) == [-5, -4, -3, -2, -1, 1, 2, 3, 4, 5]
 
 
-async def test_who_gives_up_leaves_the_queue(member: Server) -> None:
+async def test_cancelled_lock_waiter_leaves_queue(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as first,
@@ -81,7 +81,7 @@ async def test_who_gives_up_leaves_the_queue(member: Server) -> None:
         await after
 
 
-async def test_a_lock_is_lost_with_its_session(member: Server, clock: Clock) -> None:
+async def test_lock_is_lost_with_its_session(member: Server, clock: Clock) -> None:
     async with Client([member.target]) as client:
         async with client.session() as holder, client.session(ttl_s=3000) as waiter:
             await holder.lock(b"lost").acquire()
@@ -97,7 +97,7 @@ async def test_a_lock_is_lost_with_its_session(member: Server, clock: Clock) -> 
         assert await keys_of(client, b"lost/") == []
 
 
-async def test_a_lock_that_is_held_is_acquired_again_at_once(member: Server) -> None:
+async def test_held_lock_is_reacquired_immediately(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as session,
@@ -111,7 +111,7 @@ async def test_a_lock_that_is_held_is_acquired_again_at_once(member: Server) -> 
         await again.release()
 
 
-async def test_an_election_has_one_leader_and_tells_every_change(member: Server) -> None:
+async def test_election_has_one_leader_and_observe_sees_every_change(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as one,
@@ -143,7 +143,7 @@ async def test_an_election_has_one_leader_and_tells_every_change(member: Server)
         assert await second.leader() is None
 
 
-async def test_who_stops_campaigning_stands_no_longer(member: Server) -> None:
+async def test_cancelled_campaign_removes_candidate(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as one,
@@ -157,7 +157,7 @@ async def test_who_stops_campaigning_stands_no_longer(member: Server) -> None:
         await wait_for_keys(client, b"stop/", 1)
 
 
-async def test_a_mirror_has_every_key_and_every_change(member: Server) -> None:
+async def test_mirror_has_every_key_and_every_change(member: Server) -> None:
     async with Client([member.target]) as client, asyncio.timeout(DEADLINE_S):
         wanted = [b"mirror/%04d" % number for number in range(1500)]
         for start in range(0, 1500, 100):
@@ -171,7 +171,7 @@ async def test_a_mirror_has_every_key_and_every_change(member: Server) -> None:
         assert response.events[0].kv.key == wanted[0]
 
 
-async def test_all_alarms_are_disarmed_at_once(member: Server) -> None:
+async def test_disarm_clears_all_alarms(member: Server) -> None:
     from kvorum.client.calls.methods import ALARM  # noqa: PLC0415 - nobody but a test raises alarms
     from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest  # noqa: PLC0415
 

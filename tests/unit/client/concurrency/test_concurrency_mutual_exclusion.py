@@ -185,7 +185,7 @@ async def test_leaving_a_nested_block_keeps_the_lock(member: Server) -> None:
         assert await keys_of(client, b"nested/") == []
 
 
-async def test_a_repeated_release_does_not_end_the_hold_of_another_task(member: Server) -> None:
+async def test_repeated_release_does_not_end_the_hold_of_another_task(member: Server) -> None:
     async with Client([member.target]) as client, client.session() as session:
         async with session.lock(b"twice") as first:
             pass
@@ -194,7 +194,7 @@ async def test_a_repeated_release_does_not_end_the_hold_of_another_task(member: 
         assert await keys_of(client, b"twice/") == [first.key]
 
 
-async def test_a_candidate_whose_lease_ended_does_not_win(member: Server) -> None:
+async def test_candidate_whose_lease_ended_does_not_win(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as leader,
@@ -210,7 +210,7 @@ async def test_a_candidate_whose_lease_ended_does_not_win(member: Server) -> Non
             await waiting
 
 
-async def test_a_session_that_paused_for_its_ttl_gets_no_lock(
+async def test_session_paused_past_its_ttl_gets_no_lock(
     member: Server, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with Client([member.target]) as client, client.session(ttl_s=60) as session:
@@ -223,7 +223,7 @@ async def test_a_session_that_paused_for_its_ttl_gets_no_lock(
             await session.lock(b"paused").acquire()
 
 
-async def test_a_waiter_fails_as_soon_as_its_session_ends(member: Server) -> None:
+async def test_waiter_fails_as_soon_as_its_session_ends(member: Server) -> None:
     async with (
         Client([member.target]) as client,
         client.session() as holder,
@@ -240,7 +240,7 @@ async def test_a_waiter_fails_as_soon_as_its_session_ends(member: Server) -> Non
 
 
 @pytest.mark.parametrize("fate", ["response lost", "delayed"])
-async def test_a_put_with_an_unknown_outcome_leaves_no_key(
+async def test_put_with_an_unknown_outcome_leaves_no_key(
     member: Server, network: Network, fate: str
 ) -> None:
     async with Client([member.target]) as client, client.session() as session:
@@ -251,9 +251,7 @@ async def test_a_put_with_an_unknown_outcome_leaves_no_key(
         await wait_for_keys(client, b"unknown/", 0)
 
 
-async def test_a_delete_that_arrives_late_spares_the_next_holder(
-    member: Server, network: Network
-) -> None:
+async def test_late_delete_spares_next_holder(member: Server, network: Network) -> None:
     async with Client([member.target]) as client, client.session() as session:
         async with session.lock(b"late"):
             network.next_fate = once("delayed")

@@ -75,7 +75,7 @@ async def test_leaving_a_released_block_spares_the_next_holder(
 
 
 @both_kinds
-async def test_a_hold_can_be_handed_to_another_task(
+async def test_hold_can_be_handed_to_another_task(
     client: Client, session: Session, kind: str
 ) -> None:
     acquire, release = methods(session, kind)
@@ -94,7 +94,7 @@ async def test_a_hold_can_be_handed_to_another_task(
 
 @both_kinds
 @pytest.mark.parametrize("waits_already", [False, True])
-async def test_a_finished_task_whose_key_is_deleted_blocks_nobody(
+async def test_finished_task_whose_key_is_deleted_blocks_nobody(
     client: Client, session: Session, kind: str, waits_already: bool
 ) -> None:
     async with asyncio.timeout(DEADLINE_S):
@@ -111,7 +111,7 @@ async def test_a_finished_task_whose_key_is_deleted_blocks_nobody(
         assert await keys_of(client, b"x/") == [key]
 
 
-async def test_the_leader_campaigns_again_through_another_task(session: Session) -> None:
+async def test_leader_campaigns_again_through_another_task(session: Session) -> None:
     election = session.election(b"x")
     async with asyncio.timeout(DEADLINE_S):
         await asyncio.create_task(election.campaign(b"1"))

@@ -29,7 +29,7 @@ def unpacked(packed: bytes, name: str, *identities: Path) -> bytes:
     return target.getvalue()
 
 
-def test_what_was_packed_comes_back(key: tuple[str, Path]) -> None:
+def test_pack_round_trips(key: tuple[str, Path]) -> None:
     recipient, path = key
     for packer in (Packer(), Packer([recipient])):
         packed = packer.pack_bytes(CONTENT)
@@ -39,7 +39,7 @@ def test_what_was_packed_comes_back(key: tuple[str, Path]) -> None:
 
 @pytest.mark.skipif(which("zstd") is None, reason="no zstd")
 @pytest.mark.integration
-def test_the_zstd_tool_reads_it() -> None:
+def test_zstd_tool_reads_packed_file() -> None:
     words = ["zstd", "--decompress", "--stdout"]
     done = subprocess.run(
         words, input=Packer().pack_bytes(CONTENT), capture_output=True, check=True, timeout=30
@@ -49,7 +49,7 @@ def test_the_zstd_tool_reads_it() -> None:
 
 @pytest.mark.skipif(which("age") is None, reason="no age")
 @pytest.mark.integration
-def test_the_age_tool_reads_it(key: tuple[str, Path]) -> None:
+def test_age_tool_reads_encrypted_file(key: tuple[str, Path]) -> None:
     recipient, path = key
     packed = Packer([recipient]).pack_bytes(CONTENT)
     words = ["age", "--decrypt", "--identity", str(path)]
@@ -57,7 +57,7 @@ def test_the_age_tool_reads_it(key: tuple[str, Path]) -> None:
     assert unpacked(done.stdout, "x.zst") == CONTENT
 
 
-def test_another_key_does_not_open_it(key: tuple[str, Path], tmp_path: Path) -> None:
+def test_wrong_key_is_rejected(key: tuple[str, Path], tmp_path: Path) -> None:
     packed = Packer([key[0]]).pack_bytes(CONTENT)
     other = tmp_path / "other.txt"
     other.write_text(str(pyrage.x25519.Identity.generate()))
@@ -67,7 +67,7 @@ def test_another_key_does_not_open_it(key: tuple[str, Path], tmp_path: Path) -> 
         unpacked(packed, "x.zst.age")
 
 
-def test_a_damaged_file_is_refused(key: tuple[str, Path]) -> None:
+def test_damaged_file_is_rejected(key: tuple[str, Path]) -> None:
     for packer in (Packer(), Packer([key[0]])):
         packed = bytearray(packer.pack_bytes(CONTENT))
         packed[-20] ^= 1
@@ -75,7 +75,7 @@ def test_a_damaged_file_is_refused(key: tuple[str, Path]) -> None:
             unpacked(bytes(packed), f"x{packer.suffix}", key[1])
 
 
-def test_keys_that_are_none_are_refused(key: tuple[str, Path], tmp_path: Path) -> None:
+def test_invalid_keys_are_rejected(key: tuple[str, Path], tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="not an age public key"):
         Packer(["age1nonsense"])
     (tmp_path / "empty").touch()

@@ -17,7 +17,7 @@ def stores(tmp_path: Path) -> list[Store]:
     return [DirectoryStore(tmp_path / "one"), DirectoryStore(tmp_path / "other")]
 
 
-def test_a_store_that_hangs_does_not_hold_up_the_other(stores: list[Store]) -> None:
+def test_hung_store_does_not_block_others(stores: list[Store]) -> None:
     released, ended, told = Event(), Event(), list[str]()
     reached: list[Store] = []
 
@@ -36,7 +36,7 @@ def test_a_store_that_hangs_does_not_hold_up_the_other(stores: list[Store]) -> N
     assert ended.wait(60)
 
 
-def test_an_error_is_raised_only_when_no_store_has_done_it(stores: list[Store]) -> None:
+def test_error_is_raised_only_if_all_stores_fail(stores: list[Store]) -> None:
     told: list[str] = []
 
     def fail(store: Store) -> None:

@@ -31,7 +31,7 @@ def test_azure_cli_variables_count_unless_adlfs_has_an_account(
         ("paramiko", "sftp://localhost/a", "backup-sftp"),
     ],
 )
-def test_missing_package_hint_installs_from_the_source_folder(
+def test_missing_package_hint_installs_from_source_directory(
     module: str, url: str, extra: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setitem(sys.modules, module, None)
@@ -39,7 +39,7 @@ def test_missing_package_hint_installs_from_the_source_folder(
         open_store(url, may_be_down=True)
 
 
-def test_rejected_settings_are_wrong_use_unless_the_store_may_be_down(
+def test_rejected_settings_are_usage_error_unless_store_may_be_down(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def reject(*_: object, **__: object) -> None:

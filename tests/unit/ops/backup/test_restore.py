@@ -64,7 +64,7 @@ SECOND = backup("second", 200, 2000, 300, 3000)
         (RestoreTarget(time_ms=3000), "second"),
     ],
 )
-def test_the_backup_that_has_the_goal_is_chosen(goal: RestoreTarget, expected: str) -> None:
+def test_restore_selects_backup_containing_target(goal: RestoreTarget, expected: str) -> None:
     assert chosen(goal, FIRST, SECOND) == expected
 
 
@@ -82,7 +82,7 @@ def test_the_backup_that_has_the_goal_is_chosen(goal: RestoreTarget, expected: s
         (RestoreTarget(time_ms=9999), f"--to-time={format_time(5000)}"),
     ],
 )
-def test_what_no_backup_has_is_refused_with_the_nearest_points(
+def test_unreachable_target_is_rejected_with_nearest_points(
     goal: RestoreTarget, nearest: str
 ) -> None:
     with pytest.raises(ConfigError, match=f"Nearest: {nearest}$"):
@@ -96,7 +96,7 @@ def test_time_between_two_backups_of_one_revision_is_restored() -> None:
     )
 
 
-def test_a_single_backup_beside_the_service_does_not_hide_later_changes() -> None:
+def test_single_backup_beside_the_service_does_not_hide_later_changes() -> None:
     assert chosen(RestoreTarget(), FIRST, SECOND, backup("once", 250, 2500, 250, 2500)) == "second"
 
 
@@ -105,7 +105,7 @@ def test_single_backup_in_a_lineage_of_its_own_does_not_hide_the_service() -> No
     assert chosen(RestoreTarget(), FIRST, SECOND, once) == "second"
 
 
-def test_a_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
+def test_restored_cluster_is_not_mistaken_for_the_one_before() -> None:
     restored = backup("restored", 120, 4000, 130, 4100, lineage="two")
     assert chosen(RestoreTarget(), FIRST, SECOND, restored) == "restored"
     assert chosen(RestoreTarget(time_ms=2500), FIRST, SECOND, restored) == "second"
@@ -125,7 +125,7 @@ def test_nearest_points_include_those_of_earlier_lineages() -> None:
         chosen(RestoreTarget(revision=250), FIRST, SECOND, later)
 
 
-def test_older_state_is_not_passed_off_as_the_newest() -> None:
+def test_older_state_is_not_reported_as_newest() -> None:
     behind_gap = replace(SECOND.segments[0], first=310, last=320)
     with pytest.raises(OperationError, match=r"gap after revision 300.*--to-revision=300"):
         chosen(RestoreTarget(), replace(SECOND, stranded=(behind_gap,)))

@@ -25,13 +25,13 @@ def every_half_hour(days: int) -> list[str]:
     return [folder(number, HOUR / 2 * (count - number)) for number in range(1, count + 1)]
 
 
-def test_the_newest_are_kept() -> None:
+def test_keep_retains_newest_backups() -> None:
     folders = every_half_hour(1)
     assert expired_backups(folders, 5, tiered=False, now=NOW) == folders[:-5]
     assert expired_backups(folders, 0, tiered=False, now=NOW) == []
 
 
-def test_the_older_the_fewer() -> None:
+def test_thin_keeps_fewer_older_backups() -> None:
     folders = every_half_hour(60)
     gone = set(expired_backups(folders, 0, tiered=True, now=NOW))
     ages = [
@@ -56,7 +56,7 @@ def test_the_older_the_fewer() -> None:
     assert counts[4] == 0
 
 
-def test_thinning_again_and_again_leaves_old_ones() -> None:
+def test_repeated_thinning_keeps_old_backups() -> None:
     """What is kept today must not be what the next run takes for surplus: then none grew old."""
     folders: list[str] = []
     for number in range(1, 24 * 40):
@@ -67,13 +67,13 @@ def test_thinning_again_and_again_leaves_old_ones() -> None:
     assert 30 < len(folders) < 40
 
 
-def test_a_clock_that_leaps_ahead_does_not_empty_the_store() -> None:
+def test_clock_jump_does_not_empty_store() -> None:
     folders = every_half_hour(1)
     gone = expired_backups(folders, 0, tiered=True, now=NOW + timedelta(days=3650))
     assert gone == folders[:-ALWAYS_KEPT]
 
 
-def test_keep_and_thin_together_keep_what_either_keeps() -> None:
+def test_keep_and_thin_retain_their_union() -> None:
     folders = every_half_hour(40)
     by_count, by_age = (
         expired_backups(folders, 28, tiered=False, now=NOW),
@@ -138,7 +138,7 @@ def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: 
     assert (tmp_path / good.directory / MANIFEST).exists()
 
 
-def test_retention_removes_a_link_and_not_what_it_leads_to(tmp_path: Path) -> None:
+def test_retention_removes_link_but_not_target(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
     old, newest = stored(tmp_path, folder(1, HOUR)), stored(store, folder(2, HOUR))
@@ -150,7 +150,7 @@ def test_retention_removes_a_link_and_not_what_it_leads_to(tmp_path: Path) -> No
     assert len(list((tmp_path / old.directory).iterdir())) == 2
 
 
-def test_what_was_left_half_written_goes_when_it_is_old(tmp_path: Path) -> None:
+def test_stale_partial_files_are_removed(tmp_path: Path) -> None:
     names = {
         "old and half": folder(1, timedelta(days=3)),
         "whole": folder(2, timedelta(days=2)),

@@ -96,7 +96,7 @@ def promtool(*words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.integration
-def test_each_alert_fires_for_its_cause_and_for_no_other(tmp_path: Path) -> None:
+def test_each_alert_fires_only_for_its_cause(tmp_path: Path) -> None:
     """Each cause has a cluster of its own, which is well but for that; one is quite well."""
     assert {name for names in GOES_WRONG for name in names.split()} == set(ALERTS)
     series, fired = [], []
@@ -152,7 +152,7 @@ def test_backup_alerts_follow_services_that_die_move_or_start(tmp_path: Path) ->
 
 
 @pytest.mark.integration
-def test_an_alert_tells_what_is_wrong_and_what_helps(tmp_path: Path) -> None:
+def test_alert_annotations_give_cause_and_remediation(tmp_path: Path) -> None:
     (tmp_path / "alerts.yaml").write_text(alerts_text("db-[a-z]+"))
     alert: dict[str, Any] = {
         "eval_time": "1h",
@@ -183,7 +183,7 @@ def test_an_alert_tells_what_is_wrong_and_what_helps(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-def test_prometheus_reads_every_query_of_the_dashboard(tmp_path: Path) -> None:
+def test_dashboard_queries_pass_promtool(tmp_path: Path) -> None:
     dashboard = json.loads(dashboard_text("etcd", "db-\\d+"))
     variable = dashboard["templating"]["list"][1]["query"]
     assert variable == r'label_values(etcd_server_has_leader{job=~"db-\\d+"}, job)'
@@ -202,7 +202,7 @@ def test_prometheus_reads_every_query_of_the_dashboard(tmp_path: Path) -> None:
 
 
 @pytest.mark.integration
-def test_grafana_knows_every_field_of_the_dashboard() -> None:
+def test_dashboard_matches_grafana_schema() -> None:
     """Its own classes read the dashboard, and lose nothing when they write it again."""
     pytest.importorskip("grafana_foundation_sdk", reason="no grafana-foundation-sdk")
     from grafana_foundation_sdk.cog import encoder, plugins  # noqa: PLC0415
@@ -233,7 +233,7 @@ def lost(given: Any, kept: Any, place: str) -> Iterator[str]:
         yield place
 
 
-def test_no_picture_of_the_dashboard_lies_on_another() -> None:
+def test_dashboard_panels_do_not_overlap() -> None:
     taken: set[tuple[int, int]] = set()
     for panel in json.loads(dashboard_text("etcd", ".*"))["panels"]:
         place = panel["gridPos"]

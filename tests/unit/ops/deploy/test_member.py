@@ -23,7 +23,7 @@ START = MemberSpec(
 )
 
 
-def test_who_forgets_the_certificates_is_told() -> None:
+def test_missing_certificates_are_detected() -> None:
     assert START.lacks_certificates("command")
     assert START.lacks_certificates("systemd")
     assert not START.lacks_certificates("pod")
@@ -32,7 +32,7 @@ def test_who_forgets_the_certificates_is_told() -> None:
     assert not plain.lacks_certificates("command")
 
 
-def test_a_shell_reads_the_command_line() -> None:
+def test_command_text_is_valid_shell() -> None:
     assert shlex.split(START.text("command").replace("\\\n", "")) == START.args()
 
 
@@ -51,7 +51,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     assert "100%% $$HOME" in unit.read_text()
 
 
-def test_the_pod_is_as_kubeadm_has_it() -> None:
+def test_pod_matches_kubeadm() -> None:
     pod = yaml.safe_load(START.text("pod"))
     (container,) = pod["spec"]["containers"]
     command = container["command"]
@@ -67,7 +67,7 @@ def test_the_pod_is_as_kubeadm_has_it() -> None:
     assert names == [one["name"] for one in pod["spec"]["volumes"]] == ["etcd-data", "etcd-certs"]
 
 
-def test_a_pod_asks_an_old_image_for_nothing_new() -> None:
+def test_pod_passes_no_new_flags_to_old_image() -> None:
     new = replace(START, is_36=True).text("pod")
     assert "--feature-gates=InitialCorruptCheck=true" in new
     assert "path: /readyz" in new
@@ -75,13 +75,13 @@ def test_a_pod_asks_an_old_image_for_nothing_new() -> None:
     assert "/readyz" not in START.text("pod")
 
 
-def test_what_the_operator_says_goes_before_what_kubeadm_has() -> None:
+def test_operator_flags_override_kubeadm_defaults() -> None:
     own = replace(START, extra_flags=("--cert-file=/own.crt",)).text("pod")
     assert own.count("- --cert-file=") == 1
     assert "--cert-file=/own.crt" in own
 
 
-def test_members_listen_on_addresses_and_are_reached_by_name() -> None:
+def test_members_listen_on_addresses_and_advertise_names() -> None:
     words = replace(START, peer_urls=("http://m4.example:2380",)).args()
     assert "--listen-peer-urls=http://0.0.0.0:2380" in words
     assert "--initial-advertise-peer-urls=http://m4.example:2380" in words

@@ -57,14 +57,14 @@ def test_files_of_every_page_size_are_read(tmp_path: Path, page_size: int) -> No
         assert file.check() == []
 
 
-def test_a_bucket_that_is_not_there_has_no_rows(tmp_path: Path) -> None:
+def test_missing_bucket_has_no_rows(tmp_path: Path) -> None:
     with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
         assert list(file.rows(b"nothing")) == []
         assert file.get(b"nothing", b"k") is None
         assert file.last(b"nothing") is None
 
 
-def test_rows_begin_at_the_key_asked_for(tmp_path: Path) -> None:
+def test_rows_start_at_given_key(tmp_path: Path) -> None:
     rows = BUCKETS[b"key"]
     with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
         for place in (0, 1, 7, 250, 499):
@@ -87,14 +87,14 @@ def test_single_rows_are_found(tmp_path: Path) -> None:
         assert file.get(b"auth", b"authEnabled") is None
 
 
-def test_the_last_row_is_found(tmp_path: Path) -> None:
+def test_last_row_is_found(tmp_path: Path) -> None:
     with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
         assert file.last(b"key") == BUCKETS[b"key"][-1]
         assert file.last(b"auth") == BUCKETS[b"auth"][-1]
         assert file.last(b"alarm") is None
 
 
-def test_lists_of_rows_stay_small(tmp_path: Path) -> None:
+def test_row_chunks_are_bounded(tmp_path: Path) -> None:
     rows = rows_of(40_000, 200)
     with BoltFile.open(write(tmp_path, build({b"key": rows}, 4096))) as file:
         sizes = [sum(len(key) + len(value) for key, value in batch) for batch in file.rows(b"key")]
@@ -111,7 +111,7 @@ def test_several_readers_of_one_file_do_not_disturb_each_other(tmp_path: Path) -
     assert all(one == other for one, other in pairs)
 
 
-def test_the_sha256_behind_a_snapshot_is_ignored(tmp_path: Path) -> None:
+def test_trailing_sha256_is_ignored(tmp_path: Path) -> None:
     data = bytes(build(BUCKETS, 4096))
     with open_database(write(tmp_path, data + sha256(data).digest())) as file:
         assert file.kind == "bbolt"
@@ -119,7 +119,7 @@ def test_the_sha256_behind_a_snapshot_is_ignored(tmp_path: Path) -> None:
         assert all_rows(file, b"key") == BUCKETS[b"key"]
 
 
-def test_room_behind_the_pages_is_ignored(tmp_path: Path) -> None:
+def test_trailing_space_is_ignored(tmp_path: Path) -> None:
     data = build(BUCKETS, 4096)
     with BoltFile.open(write(tmp_path, data + bytes(100_000))) as file:
         assert all_rows(file, b"key") == BUCKETS[b"key"]
@@ -127,7 +127,7 @@ def test_room_behind_the_pages_is_ignored(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("page_size", [1024, 4096, 65536])
 @pytest.mark.parametrize("damaged", [0, 1])
-def test_one_damaged_meta_does_not_matter(tmp_path: Path, page_size: int, damaged: int) -> None:
+def test_one_corrupt_meta_is_tolerated(tmp_path: Path, page_size: int, damaged: int) -> None:
     data = build(BUCKETS, page_size)
     data[damaged * page_size + 30] ^= 0x10
     path = write(tmp_path, data)
@@ -137,7 +137,7 @@ def test_one_damaged_meta_does_not_matter(tmp_path: Path, page_size: int, damage
         assert file.check() == []
 
 
-def test_the_meta_with_the_higher_transaction_counts(tmp_path: Path) -> None:
+def test_meta_with_higher_txid_wins(tmp_path: Path) -> None:
     data = build(BUCKETS)
     empty = build({b"key": []})
     page = bytearray(empty[2 * 1024 :])
@@ -159,7 +159,7 @@ def test_the_meta_with_the_higher_transaction_counts(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("many", [False, True])
-def test_a_list_of_free_pages_of_either_form_is_read(tmp_path: Path, many: bool) -> None:
+def test_both_freelist_formats_are_read(tmp_path: Path, many: bool) -> None:
     data = build(BUCKETS)
     free = add_pages(data, 200)
     add_freelist(data, range(free, free + 200), many=many)
@@ -168,7 +168,7 @@ def test_a_list_of_free_pages_of_either_form_is_read(tmp_path: Path, many: bool)
         assert all_rows(file, b"key") == BUCKETS[b"key"]
 
 
-def test_buckets_that_share_pages_are_refused(tmp_path: Path) -> None:
+def test_buckets_that_share_pages_are_rejected(tmp_path: Path) -> None:
     data = build(BUCKETS)
     key, lease = bucket_root(data, b"key"), bucket_root(data, b"lease")
     place = data.find(struct.pack("<QQ", lease, 0), meta_of(data).root * 1024)
@@ -179,7 +179,7 @@ def test_buckets_that_share_pages_are_refused(tmp_path: Path) -> None:
             all_rows(file, b"lease")
 
 
-def test_a_file_that_a_member_has_open_is_refused(tmp_path: Path) -> None:
+def test_file_locked_by_member_is_rejected(tmp_path: Path) -> None:
     path = write(tmp_path, build(BUCKETS))
     holder = os.open(path, os.O_RDWR)
     try:
@@ -192,7 +192,7 @@ def test_a_file_that_a_member_has_open_is_refused(tmp_path: Path) -> None:
     BoltFile.open(path).close()
 
 
-def test_a_member_cannot_open_the_file_while_it_is_read(tmp_path: Path) -> None:
+def test_member_cannot_open_the_file_while_it_is_read(tmp_path: Path) -> None:
     path = write(tmp_path, build(BUCKETS))
     member = os.open(path, os.O_RDWR)
     try:
@@ -203,7 +203,7 @@ def test_a_member_cannot_open_the_file_while_it_is_read(tmp_path: Path) -> None:
         os.close(member)
 
 
-def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
+def test_non_file_is_rejected(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     for path in (tmp_path, tmp_path / "pipe"):
         with pytest.raises(ConfigError, match=f"{path} is not a regular file"):
@@ -214,7 +214,7 @@ def test_what_is_no_file_is_refused(tmp_path: Path) -> None:
     assert not is_bolt(tmp_path)
 
 
-def test_a_file_of_another_kind_is_no_bbolt_file(tmp_path: Path) -> None:
+def test_foreign_file_is_rejected(tmp_path: Path) -> None:
     for content in (b"", b"x", bytes(100_000), b"hello " * 30_000):
         assert not is_bolt(write(tmp_path, content))
 
@@ -232,14 +232,14 @@ def test_reading_leaves_the_file_alone_and_closes_it(tmp_path: Path) -> None:
     assert path.read_bytes() == data
 
 
-def test_the_checksum_is_fnv_1a() -> None:
+def test_checksum_is_fnv_1a() -> None:
     """Source: the test vectors of draft-eastlake-fnv."""
     assert fnv1a_64(b"") == 0xCBF29CE484222325
     assert fnv1a_64(b"a") == 0xAF63DC4C8601EC8C
     assert fnv1a_64(b"foobar") == 0x85944171F73967E8
 
 
-def test_a_meta_is_read_as_it_was_written() -> None:
+def test_meta_round_trips() -> None:
     meta = Meta(page_size=4096, root=7, freelist=3, high_water=99, txid=12, sequence=5)
     assert unpack_meta(meta.pack()) == meta
 
@@ -254,9 +254,7 @@ def test_a_meta_is_read_as_it_was_written() -> None:
         ((b"k", VALUE_BYTES_MAX + 1), "bucket auth: a value of 2147483647 bytes; bbolt allows"),
     ],
 )
-def test_what_bbolt_does_not_allow_is_not_written(
-    row: tuple[bytes, bytes | int], said: str
-) -> None:
+def test_writer_rejects_what_bbolt_forbids(row: tuple[bytes, bytes | int], said: str) -> None:
     key, value = row
     made = bytes(value)  # untouched zero pages take no memory
     with pytest.raises(ConfigError, match=said):
@@ -270,7 +268,7 @@ def test_rows_that_differ_between_the_passes_are_noticed() -> None:
         list(layout.chunks())
 
 
-def test_a_root_page_id_of_nothing_is_refused(tmp_path: Path) -> None:
+def test_zero_root_page_id_is_rejected(tmp_path: Path) -> None:
     data = build(BUCKETS)
     change_metas(data, root=0)
     with pytest.raises(CorruptionError, match="the root bucket is at page 0"):

@@ -166,7 +166,7 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
 
 
 @pytest.mark.parametrize("name", DAMAGES)
-def test_damage_is_refused_and_named(tmp_path: Path, name: str) -> None:
+def test_corruption_is_rejected_and_located(tmp_path: Path, name: str) -> None:
     damage, said = DAMAGES[name]
     data = sound()
     path = tmp_path / "db"
@@ -181,7 +181,7 @@ def test_damage_is_refused_and_named(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", DAMAGES)
-def test_the_check_finds_what_reading_would_meet(tmp_path: Path, name: str) -> None:
+def test_check_finds_what_reading_would(tmp_path: Path, name: str) -> None:
     data = sound()
     DAMAGES[name][0](data)
     path = tmp_path / "db"
@@ -194,7 +194,7 @@ def test_the_check_finds_what_reading_would_meet(tmp_path: Path, name: str) -> N
         assert file.check()
 
 
-def test_metas_with_different_page_sizes_are_refused(tmp_path: Path) -> None:
+def test_metas_with_different_page_sizes_are_rejected(tmp_path: Path) -> None:
     data = sound()
     meta = replace(meta_of(data, 1), page_size=4096)
     data[SMALL_PAGE + 16 : SMALL_PAGE + 16 + META_BYTES] = meta.pack()
@@ -204,7 +204,7 @@ def test_metas_with_different_page_sizes_are_refused(tmp_path: Path) -> None:
         BoltFile.open(path)
 
 
-def test_branch_keys_out_of_order_are_refused(tmp_path: Path) -> None:
+def test_branch_keys_out_of_order_are_rejected(tmp_path: Path) -> None:
     data = sound()
     swap_keys(data, BRANCH_ID)
     path = tmp_path / "db"
@@ -213,7 +213,7 @@ def test_branch_keys_out_of_order_are_refused(tmp_path: Path) -> None:
         read_everything(path)
 
 
-def test_the_last_row_of_a_damaged_tree_is_an_error(tmp_path: Path) -> None:
+def test_last_row_of_corrupt_tree_raises(tmp_path: Path) -> None:
     data = sound()
     last_leaf = max(page for page in pages_of_type(data, LEAF) if page < KEY_ROOT)
     set_header(data, last_leaf, "flags", 0)
@@ -223,7 +223,7 @@ def test_the_last_row_of_a_damaged_tree_is_an_error(tmp_path: Path) -> None:
         file.last(b"key")
 
 
-def test_an_empty_leaf_is_passed_over_as_bbolt_does(tmp_path: Path) -> None:
+def test_empty_leaf_is_skipped_as_in_bbolt(tmp_path: Path) -> None:
     data = sound()
     last_leaf = max(page for page in pages_of_type(data, LEAF) if page < KEY_ROOT)
     for page_id in (LEAF_ID, last_leaf):
@@ -247,7 +247,7 @@ def swap_keys(data: bytearray, page_id: int) -> None:
     )
 
 
-def test_keys_out_of_order_are_refused(tmp_path: Path) -> None:
+def test_keys_out_of_order_are_rejected(tmp_path: Path) -> None:
     data = sound()
     swap_keys(data, 2)
     path = tmp_path / "db"
@@ -260,7 +260,7 @@ def test_keys_out_of_order_are_refused(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("pair", "said"), [((1, 2), "needs to be >="), ((0, 1), "needs to be <")])
-def test_keys_outside_of_what_their_branch_says_are_refused(
+def test_keys_outside_branch_range_are_rejected(
     tmp_path: Path, pair: tuple[int, int], said: str
 ) -> None:
     """Two children of one branch in each other's place: each is sound in itself."""
@@ -277,7 +277,7 @@ def test_keys_outside_of_what_their_branch_says_are_refused(
         assert any(said in line for line in file.check())
 
 
-def test_a_long_chain_of_branches_is_refused(tmp_path: Path) -> None:
+def test_long_chain_of_branches_is_rejected(tmp_path: Path) -> None:
     data = build({b"key": rows_of(700, 60)})
     branch = bucket_root(data, b"key")
     page = bytes(data[branch * SMALL_PAGE : (branch + 1) * SMALL_PAGE])
@@ -298,7 +298,7 @@ def test_a_long_chain_of_branches_is_refused(tmp_path: Path) -> None:
         assert any("levels of branches" in line for line in file.check())
 
 
-def test_a_circle_of_branches_does_not_hang(tmp_path: Path) -> None:
+def test_branch_cycle_does_not_hang(tmp_path: Path) -> None:
     data = build({b"key": rows_of(700, 60)})
     branch = bucket_root(data, b"key")
     for index in range(2):
@@ -316,7 +316,7 @@ def test_a_circle_of_branches_does_not_hang(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("length", [0, 10, 79, 80, 1024, 1100, 2048, 5000])
-def test_a_truncated_file_is_refused(tmp_path: Path, length: int) -> None:
+def test_truncated_file_is_rejected(tmp_path: Path, length: int) -> None:
     path = tmp_path / "db"
     path.write_bytes(sound()[:length])
     with pytest.raises(
@@ -325,7 +325,7 @@ def test_a_truncated_file_is_refused(tmp_path: Path, length: int) -> None:
         BoltFile.open(path)
 
 
-def test_a_file_that_becomes_shorter_while_it_is_read_is_an_error(tmp_path: Path) -> None:
+def test_file_truncated_during_read_raises(tmp_path: Path) -> None:
     """Not a SIGBUS, as it would be if the file were mapped."""
     path = tmp_path / "db"
     path.write_bytes(build({b"key": rows_of(50_000, 100)}, 4096))
@@ -338,7 +338,7 @@ def test_a_file_that_becomes_shorter_while_it_is_read_is_an_error(tmp_path: Path
         assert any("become shorter" in line for line in file.check())
 
 
-def test_two_damaged_metas_are_told_apart(tmp_path: Path) -> None:
+def test_two_corrupt_metas_are_reported_separately(tmp_path: Path) -> None:
     data = sound()
     data[16 + 40] ^= 1
     set_number(data, SMALL_PAGE + 16 + 4, 3, 4)
@@ -379,7 +379,7 @@ def test_two_damaged_metas_are_told_apart(tmp_path: Path) -> None:
         (lambda data, free: change_metas(data, freelist=10**6), "page 1000000: out of bounds"),
     ],
 )
-def test_a_damaged_list_of_free_pages_is_found_and_does_not_matter_for_reading(
+def test_corrupt_freelist_is_reported_but_file_is_readable(
     tmp_path: Path, damage: Callable[[bytearray, int], None], line: str
 ) -> None:
     data = sound()

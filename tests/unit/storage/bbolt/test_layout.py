@@ -57,15 +57,13 @@ def read(data: bytes) -> dict[bytes, list[Row]]:
 
 @settings(max_examples=120)
 @given(content=buckets(), page_size=st.sampled_from([1024, 4096, 16384]), dense=st.booleans())
-def test_what_is_written_is_read(
-    content: dict[bytes, list[Row]], page_size: int, dense: bool
-) -> None:
+def test_layout_round_trips(content: dict[bytes, list[Row]], page_size: int, dense: bool) -> None:
     assert read(build(content, page_size, dense=dense)) == content
 
 
 @settings(max_examples=30)
 @given(size=st.integers(2040, 20_000))
-def test_a_dense_file_fills_its_overflow_pages(size: int) -> None:
+def test_dense_file_fills_its_overflow_pages(size: int) -> None:
     rows = rows_of(300, size)
     assert len(build({b"b": rows}, 4096, dense=True)) < 1.2 * size * len(rows)
 
@@ -75,7 +73,7 @@ def test_a_dense_file_fills_its_overflow_pages(size: int) -> None:
     count=st.integers(1, 6000), size=st.integers(0, 300), piece=st.integers(1, 700),
     page_size=st.sampled_from([1024, 4096]),
 )  # fmt: skip
-def test_how_rows_are_handed_in_does_not_matter(
+def test_layout_is_independent_of_row_chunking(
     count: int, size: int, piece: int, page_size: int
 ) -> None:
     rows = rows_of(count, size)
@@ -101,11 +99,11 @@ def test_no_branch_has_a_single_child(count: int) -> None:
     assert read(data) == {b"key": rows}
 
 
-def test_no_bucket_at_all_is_a_sound_file() -> None:
+def test_file_without_buckets_is_valid() -> None:
     assert read(build({}, 4096)) == {}
 
 
-def test_small_buckets_are_kept_inside_the_root_bucket() -> None:
+def test_small_buckets_are_inlined() -> None:
     # 16 of page header, 16 of element, 1 of key: 223 bytes of value make a quarter of a page.
     for value_size, pages in ((223, 3), (224, 4)):
         assert len(build({b"b": [(b"k", bytes(value_size))]})) == pages * 1024
@@ -119,7 +117,7 @@ def test_pages_are_nine_tenths_full() -> None:
     assert per_page == {(4096 * 9 // 10 - 16) // element_bytes}
 
 
-def test_the_metas_are_as_in_a_stream_of_bbolt() -> None:
+def test_metas_match_bbolt_stream() -> None:
     data = build({b"key": rows_of(100)}, 4096)
     first, second = meta_of(data, 0), meta_of(data, 1)
     assert first.txid == second.txid + 1
@@ -128,7 +126,7 @@ def test_the_metas_are_as_in_a_stream_of_bbolt() -> None:
     assert first.freelist == NO_FREELIST
 
 
-def test_the_size_is_known_before_the_bytes() -> None:
+def test_size_is_known_before_writing() -> None:
     layout = BoltLayout([(b"key", lambda: iter([rows_of(5000)]))])
     chunks = list(layout.chunks())
     assert layout.size_bytes == sum(map(len, chunks))
@@ -136,9 +134,7 @@ def test_the_size_is_known_before_the_bytes() -> None:
 
 
 @pytest.mark.parametrize("count", [0, 1, 5000])
-def test_a_file_on_the_disk_is_the_same_bytes_and_takes_one_pass(
-    count: int, tmp_path: Path
-) -> None:
+def test_file_output_equals_stream_in_one_pass(count: int, tmp_path: Path) -> None:
     path = tmp_path / "db"
     passes = []
 
@@ -153,7 +149,7 @@ def test_a_file_on_the_disk_is_the_same_bytes_and_takes_one_pass(
     assert path.read_bytes() == build({b"key": rows_of(count, 500), b"lease": []}, 4096)
 
 
-def test_the_same_layout_can_be_written_again() -> None:
+def test_layout_can_be_written_twice() -> None:
     layout = BoltLayout([(b"key", lambda: iter([rows_of(5000)]))])
     assert list(layout.chunks()) == list(layout.chunks())
 
@@ -181,7 +177,7 @@ def test_memory_does_not_grow_with_the_file() -> None:
     assert peak < 8 * CHUNK_BYTES
 
 
-def test_large_values_have_pages_of_their_own() -> None:
+def test_large_values_use_overflow_pages() -> None:
     rows = [(b"%d" % n, bytes([n]) * (3 << 20)) for n in range(5)]
     data = build({b"key": rows}, 4096)
     assert read(data) == {b"key": rows}

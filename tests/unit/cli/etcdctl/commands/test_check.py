@@ -23,7 +23,7 @@ def judged(capfd: pytest.CaptureFixture[str], results: Results) -> tuple[bool, s
     return passed, capfd.readouterr().out
 
 
-def test_a_quick_cluster_passes(capfd: pytest.CaptureFixture[str]) -> None:
+def test_check_perf_passes_fast_cluster(capfd: pytest.CaptureFixture[str]) -> None:
     results = Results(seconds=10.0, latencies_s=[0.002] * 990 + [0.004])
     assert judged(capfd, results) == (
         True,
@@ -34,7 +34,7 @@ def test_a_quick_cluster_passes(capfd: pytest.CaptureFixture[str]) -> None:
     )
 
 
-def test_a_slow_cluster_fails(capfd: pytest.CaptureFixture[str]) -> None:
+def test_check_perf_fails_slow_cluster(capfd: pytest.CaptureFixture[str]) -> None:
     results = Results(seconds=10.0, latencies_s=[0.1, 0.9])
     assert judged(capfd, results) == (
         False,
@@ -53,7 +53,7 @@ def test_errors_are_counted(capfd: pytest.CaptureFixture[str]) -> None:
     assert told.endswith("\nFAIL\n")
 
 
-def test_turns_are_even(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rate_limiter_spaces_requests_evenly(monkeypatch: pytest.MonkeyPatch) -> None:
     turns = [next(check._paced(50)) for _ in range(1)]
     assert len(turns) == 1
     paced = check._paced(1000)
@@ -61,7 +61,7 @@ def test_turns_are_even(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(abs(after - before - 0.001) < 1e-6 for before, after in pairwise(moments))
 
 
-def test_the_bar_is_drawn_as_stocks(capfd: pytest.CaptureFixture[str]) -> None:
+def test_progress_bar_matches_stock(capfd: pytest.CaptureFixture[str]) -> None:
     bar = Bar(60)
     bar.finish()
     drawn = capfd.readouterr().out
@@ -70,7 +70,7 @@ def test_the_bar_is_drawn_as_stocks(capfd: pytest.CaptureFixture[str]) -> None:
 
 
 @pytest.mark.integration
-def test_datascale_tells_the_memory_and_leaves_nothing() -> None:
+def test_datascale_reports_memory_and_deletes_its_keys() -> None:
     with start_server() as server:
         ctl = [sys.executable, "-m", "kvorum.cli.etcdctl", f"--endpoints={server.target}"]
 

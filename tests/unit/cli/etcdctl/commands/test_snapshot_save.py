@@ -36,7 +36,7 @@ def pieces_of(data: bytes, size: int) -> list[bytes]:
 
 
 @pytest.mark.parametrize("size", [1, 31, 33, 4096, 16_000, 100_000])
-def test_the_file_is_whole_however_it_comes(tmp_path: Path, size: int) -> None:
+def test_save_writes_complete_file_for_any_chunking(tmp_path: Path, size: int) -> None:
     path = tmp_path / "s.db"
     with SnapshotFile(str(path)) as file:
         for piece in pieces_of(DATABASE + TRAILER, size):
@@ -59,7 +59,7 @@ def test_the_file_is_whole_however_it_comes(tmp_path: Path, size: int) -> None:
         (b"", "checksum not found"),
     ],
 )
-def test_what_is_not_whole_gets_no_name(tmp_path: Path, data: bytes, words: str) -> None:
+def test_incomplete_snapshot_is_not_renamed(tmp_path: Path, data: bytes, words: str) -> None:
     path = tmp_path / "s.db"
     path.write_bytes(b"the one of yesterday")
     with SnapshotFile(str(path)) as file:
@@ -71,7 +71,7 @@ def test_what_is_not_whole_gets_no_name(tmp_path: Path, data: bytes, words: str)
     assert path.read_bytes() == b"the one of yesterday"
 
 
-def test_an_older_file_is_replaced(tmp_path: Path) -> None:
+def test_older_file_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "s.db"
     path.write_bytes(b"the one of yesterday")
     (tmp_path / "s.db.part").write_bytes(b"left by somebody" * 10_000)
@@ -82,7 +82,7 @@ def test_an_older_file_is_replaced(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["s.db"]
 
 
-def test_a_full_disk_is_told_and_leaves_nothing(tmp_path: Path) -> None:
+def test_full_disk_is_reported_and_leaves_no_file(tmp_path: Path) -> None:
     (tmp_path / "s.db.part").symlink_to("/dev/full")
     told = pytest.raises(CommandError, match="no space left on device")
     with SnapshotFile(str(tmp_path / "s.db")) as file, told:
@@ -97,7 +97,7 @@ def test_a_full_disk_is_told_and_leaves_nothing(tmp_path: Path) -> None:
         ("", "it is a directory"),
     ],
 )
-def test_a_place_that_cannot_be_written_is_told(tmp_path: Path, name: str, words: str) -> None:
+def test_unwritable_path_is_reported(tmp_path: Path, name: str, words: str) -> None:
     with pytest.raises(CommandError, match=words):
         SnapshotFile(str(tmp_path / name))
     assert os.listdir(tmp_path) == []
@@ -114,7 +114,7 @@ def test_a_place_that_cannot_be_written_is_told(tmp_path: Path, name: str, words
         (7300, "2 hours ago"),
     ],
 )
-def test_times_are_told_as_stock_does(seconds: float, words: str) -> None:
+def test_durations_are_formatted_as_in_stock(seconds: float, words: str) -> None:
     assert _how_long(seconds) == words
 
 
@@ -154,7 +154,7 @@ async def save(endpoint: str, path: Path) -> tuple[int | None, str, str]:
     return process.returncode, out.decode(), err.decode()
 
 
-async def test_a_snapshot_is_saved(tmp_path: Path) -> None:
+async def test_save_writes_snapshot_and_logs_steps(tmp_path: Path) -> None:
     path = tmp_path / "s.db"
     async with serving(member_with([*pieces_of(DATABASE, 5000), TRAILER])) as member:
         code, out, err = await save(member.endpoint, path)
@@ -175,7 +175,7 @@ async def test_a_snapshot_is_saved(tmp_path: Path) -> None:
         ([], "checksum not found"),
     ],
 )
-async def test_a_member_that_sends_less_or_wrong_saves_nothing(
+async def test_truncated_or_corrupt_stream_saves_nothing(
     tmp_path: Path, blobs: list[bytes], words: str
 ) -> None:
     async with serving(member_with(blobs)) as member:
@@ -186,7 +186,7 @@ async def test_a_member_that_sends_less_or_wrong_saves_nothing(
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-async def test_an_interrupt_leaves_no_part(tmp_path: Path, number: signal.Signals) -> None:
+async def test_interrupt_removes_part_file(tmp_path: Path, number: signal.Signals) -> None:
     part = tmp_path / "s.db.part"
     async with serving(member_with([DATABASE[:5000]], hang=True)) as member:
         process = await start_save(member.endpoint, tmp_path / "s.db", asyncio.subprocess.PIPE)
@@ -198,7 +198,7 @@ async def test_an_interrupt_leaves_no_part(tmp_path: Path, number: signal.Signal
     assert b"Traceback" not in err
 
 
-async def test_a_terminal_sees_how_far_it_is(tmp_path: Path) -> None:
+async def test_save_shows_progress_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
     blobs = [*pieces_of(DATABASE, 2000), TRAILER]
     async with serving(member_with(blobs, pause_s=0.2)) as member:

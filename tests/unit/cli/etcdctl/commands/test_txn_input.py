@@ -28,11 +28,11 @@ from kvorum.proto.rpc_pb2 import Compare
         (b"", []),
     ],
 )
-def test_a_line_is_split_into_words(line: bytes, words: list[str]) -> None:
+def test_line_is_split_into_words(line: bytes, words: list[str]) -> None:
     assert split_args(line) == words
 
 
-def test_a_word_that_is_no_literal_is_an_error_of_input() -> None:
+def test_invalid_literal_is_an_input_error() -> None:
     with pytest.raises(CommandError, match="invalid syntax") as caught:
         split_args(b'put k "\\q"')
     assert caught.value.code is Exit.INVALID_INPUT
@@ -50,7 +50,7 @@ def test_a_word_that_is_no_literal_is_an_error_of_input() -> None:
         ("mod(`a\\b`) = `7`", Compare(target=2, result=0, key=b"a\\b", mod_revision=7)),
     ],
 )
-def test_a_comparison_is_read(line: str, comparison: Compare) -> None:
+def test_comparison_is_parsed(line: str, comparison: Compare) -> None:
     assert parse_comparison(line.encode()) == comparison
 
 
@@ -65,7 +65,7 @@ def test_a_comparison_is_read(line: str, comparison: Compare) -> None:
         ('mod("k")="0"', 'malformed comparison: mod("k")="0"; got mod("k")  ""'),
     ],
 )
-def test_what_is_no_comparison_is_an_error_of_input(line: str, text: str) -> None:
+def test_invalid_comparison_is_an_input_error(line: str, text: str) -> None:
     with pytest.raises(CommandError) as caught:
         parse_comparison(line.encode())
     assert (caught.value.code, caught.value.text) == (Exit.INVALID_INPUT, text)

@@ -33,7 +33,7 @@ def test_buckets_are_counted(snapshot: Path) -> None:
     )
 
 
-def test_rows_are_those_of_the_file(snapshot: Path) -> None:
+def test_rows_match_the_file(snapshot: Path) -> None:
     with open_database(snapshot) as database:
         rows = [row for part in database.rows(b"key") for row in part]
     shown = json_lines("inspect", "bucket", snapshot, "key")
@@ -41,7 +41,7 @@ def test_rows_are_those_of_the_file(snapshot: Path) -> None:
     assert len(json_lines("inspect", "bucket", snapshot, "key", "--limit=3")) == 3
 
 
-def test_rows_are_quoted_for_people(snapshot: Path) -> None:
+def test_rows_are_quoted_in_text_output(snapshot: Path) -> None:
     lines = output_of("inspect", "bucket", snapshot, "cluster").splitlines()
     assert lines == ['key="clusterVersion", value="3.5.0"']
     first = output_of("inspect", "bucket", snapshot, "key", "--limit=1")
@@ -54,21 +54,21 @@ def test_rows_are_decoded(snapshot: Path) -> None:
     assert "born again" in text
 
 
-def test_rows_may_begin_later(snapshot: Path) -> None:
+def test_rows_start_at_given_key(snapshot: Path) -> None:
     everything = output_of("inspect", "bucket", snapshot, "meta").splitlines()
     later = output_of("inspect", "bucket", snapshot, "meta", "--start=t").splitlines()
     assert later == [line for line in everything if line >= 'key="t']
     assert 0 < len(later) < len(everything)
 
 
-def test_no_form_shows_a_password(snapshot: Path) -> None:
+def test_no_format_shows_a_password(snapshot: Path) -> None:
     for flags in ([], ["--decode"], ["-w", "json"], ["-w", "json", "--decode"]):
         text = output_of("inspect", "bucket", snapshot, "authUsers", *flags)
         assert "ann" in text or "-w" in flags
         assert PASSWORD.decode() not in text
 
 
-def test_a_bucket_that_is_not_there_is_told_with_those_that_are(snapshot: Path) -> None:
+def test_unknown_bucket_error_lists_buckets(snapshot: Path) -> None:
     done = etcdutl("inspect", "bucket", snapshot, "keys")
     assert done.returncode == 1
     assert "has no bucket 'keys'; it has alarm, auth," in done.stderr
@@ -78,7 +78,7 @@ def test_inspect_log_is_an_alias_of_inspect_wal(data_dir: Path) -> None:
     assert output_of("inspect", "log", data_dir) == output_of("inspect", "wal", data_dir) != ""
 
 
-def test_records_of_a_log_are_shown_in_order(data_dir: Path) -> None:
+def test_wal_records_are_shown_in_order(data_dir: Path) -> None:
     lines = [line.split() for line in output_of("inspect", "log", data_dir).splitlines()]
     kinds = [line[2] for line in lines]
     assert kinds[0] == "metadata"
@@ -86,7 +86,7 @@ def test_records_of_a_log_are_shown_in_order(data_dir: Path) -> None:
     assert [int(line[1]) for line in lines] == sorted(int(line[1]) for line in lines)
 
 
-def test_records_are_chosen_by_type_and_index(data_dir: Path) -> None:
+def test_wal_records_are_filtered_by_type_and_index(data_dir: Path) -> None:
     entries = json_lines("inspect", "log", data_dir, "--record-type=entry")
     assert [one["index"] for one in entries] == [1]
     assert entries[0]["type"] == "conf_change"
@@ -101,13 +101,13 @@ def test_records_are_chosen_by_type_and_index(data_dir: Path) -> None:
     assert len(earlier) == 1
 
 
-def test_a_record_type_that_is_none_is_refused(data_dir: Path) -> None:
+def test_unknown_record_type_is_rejected(data_dir: Path) -> None:
     done = etcdutl("inspect", "log", data_dir, "--record-type=put")
     assert done.returncode == 1
     assert done.stderr.startswith('Error: unknown record type "put", expected one of: metadata,')
 
 
-def test_what_stands_before_the_damage_is_shown(data_dir: Path) -> None:
+def test_records_before_corruption_are_shown(data_dir: Path) -> None:
     (log,) = (data_dir / "member" / "wal").glob("*.wal")
     entry = json_lines("inspect", "log", data_dir, "--record-type=entry")[0]
     whole = output_of("inspect", "log", data_dir).splitlines()
@@ -122,7 +122,7 @@ def test_what_stands_before_the_damage_is_shown(data_dir: Path) -> None:
     assert f"Error: {log} at offset {entry['offset']}: " in done.stderr
 
 
-def test_a_reader_may_go_away(snapshot: Path) -> None:
+def test_closed_pipe_exits_quietly(snapshot: Path) -> None:
     reader, writer = os.pipe()
     os.close(reader)  # before the program starts: all its output fits into a pipe
     with subprocess.Popen(

@@ -37,13 +37,13 @@ def refused(capfd: pytest.CaptureFixture[str], code: int, *words: str) -> str:
     return capfd.readouterr().err
 
 
-def test_the_folder_has_what_the_commands_print(capfd: pytest.CaptureFixture[str]) -> None:
+def test_deploy_directory_matches_generated_files(capfd: pytest.CaptureFixture[str]) -> None:
     assert {path.name for path in FOLDER.iterdir()} == {"README.md", *DEPLOY.names}
     for name in DEPLOY.names:
         assert printed(capfd, name) == (FOLDER / name).read_text(), "deploy/README.md tells how"
 
 
-def test_who_names_no_members_is_told_that_it_is_an_example(
+def test_output_without_members_is_marked_as_example(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     for name, missing in (
@@ -88,7 +88,7 @@ def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[
     ids=" ".join,
 )
 @pytest.mark.integration
-def test_kubernetes_knows_every_field(
+def test_manifests_match_kubernetes_schema(
     words: tuple[str, ...], capfd: pytest.CaptureFixture[str]
 ) -> None:
     schema = pytest.importorskip("kubernetes_validate", reason="no kubernetes-validate")
@@ -101,7 +101,7 @@ def test_kubernetes_knows_every_field(
 
 
 @pytest.mark.integration
-def test_the_containerfile_follows_the_rules_for_such_files(
+def test_containerfile_passes_hadolint(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
     hadolint = which("hadolint", path=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
@@ -119,7 +119,7 @@ def test_the_containerfile_follows_the_rules_for_such_files(
 
 
 @pytest.mark.extended
-def test_what_the_containerfile_copies_can_be_installed(tmp_path: Path) -> None:
+def test_containerfile_sources_build_a_wheel(tmp_path: Path) -> None:
     """Its steps but for the image: a build would have to fetch one."""
     text = (FOLDER / "Containerfile").read_text()
     source = tmp_path / "kvorum"
@@ -148,7 +148,7 @@ def test_what_the_containerfile_copies_can_be_installed(tmp_path: Path) -> None:
     assert "kvorum/ops/deploy/alerts.py" in names
 
 
-def test_a_cron_job_has_only_the_files_that_it_needs(capfd: pytest.CaptureFixture[str]) -> None:
+def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) -> None:
     def paths(*words: str) -> list[str]:
         job = yaml.safe_load(printed(capfd, "kvorum-backup.yaml", *words))
         pod = job["spec"]["jobTemplate"]["spec"]["template"]["spec"]
@@ -162,7 +162,7 @@ def test_a_cron_job_has_only_the_files_that_it_needs(capfd: pytest.CaptureFixtur
     assert paths("--store=/backups", "--endpoints=http://127.0.0.1:2379") == ["/backups"]
 
 
-def test_a_file_is_written_once_and_replaced_only_if_asked_for(
+def test_output_file_is_overwritten_only_on_request(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     words = ["etcd.service", "m1=10.0.0.1", f"--file={tmp_path}"]
@@ -205,7 +205,7 @@ def test_a_file_is_written_once_and_replaced_only_if_asked_for(
     ],
     ids=str,
 )
-def test_wrong_use_is_told(
+def test_invalid_usage_is_reported(
     words: list[str], reason: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     assert reason in refused(capfd, 2, *words)

@@ -17,6 +17,6 @@ from kvorum.ops.doctor.findings import Check, Finding, Severity
         (14, Severity.OK, "healthy (14 checks passed)"),
     ],
 )
-def test_findings_are_counted_as_people_do(count: int, severity: Severity, verdict: str) -> None:
+def test_summary_line_pluralizes_counts(count: int, severity: Severity, verdict: str) -> None:
     findings = [Finding(severity, Check.QUOTA, "m1", "1%", "text")] * count
     assert format_report(findings).splitlines()[-1] == f"Verdict: {verdict}"

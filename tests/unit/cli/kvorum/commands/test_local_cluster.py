@@ -32,36 +32,34 @@ def ports(count: int) -> list[int]:
     return [free_port() for _ in range(count)]
 
 
-def test_help_tells_the_actions(capfd: pytest.CaptureFixture[str]) -> None:
+def test_help_lists_actions(capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["local-cluster", "--help"]) == 0
     told = capfd.readouterr().out
     assert all(action in told for action in ("kill N", "restart N", "replace N", "status"))
 
 
-def test_the_program_tells_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
+def test_root_help_lists_commands(capfd: pytest.CaptureFixture[str]) -> None:
     assert run([]) == 0
     assert "local-cluster" in capfd.readouterr().out
 
 
-def test_the_program_tells_its_own_version(capfd: pytest.CaptureFixture[str]) -> None:
+def test_version_prints_kvorum_version(capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["version"]) == 0
     told = f"kvorum version: {kvorum.__version__}\nAPI version: {DEFAULT_SERVER_VERSION.short}\n"
     assert capfd.readouterr().out == told
 
 
-def test_an_unknown_action_is_refused(capfd: pytest.CaptureFixture[str]) -> None:
+def test_unknown_action_is_rejected(capfd: pytest.CaptureFixture[str]) -> None:
     assert "one of start, status, kill, stop, restart, replace, logs" in refused(capfd, "explode")
 
 
-def test_a_folder_without_a_cluster_is_told(
+def test_directory_without_cluster_is_reported(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     assert "holds no cluster; start one first" in refused(capfd, "status", f"--dir={tmp_path}")
 
 
-def test_a_member_that_is_none_is_refused(
-    capfd: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
+def test_unknown_member_is_rejected(capfd: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     three(tmp_path)
     at = f"--dir={tmp_path}"
     assert "there is no member 4: they are 1 to 3" in refused(capfd, "kill", "4", at)
@@ -70,7 +68,7 @@ def test_a_member_that_is_none_is_refused(
 
 
 @pytest.mark.parametrize("size", [0, 2, 4, 9])
-def test_a_size_that_gains_nothing_is_refused(tmp_path: Path, size: int) -> None:
+def test_useless_cluster_size_is_rejected(tmp_path: Path, size: int) -> None:
     with pytest.raises(LocalClusterError, match="the size must be one of 1, 3, 5, 7"):
         LocalCluster(tmp_path, size=size)
 
@@ -85,7 +83,7 @@ def test_ports_must_be_different_and_enough(tmp_path: Path) -> None:
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_cluster_keeps_its_size_and_its_ports(tmp_path: Path) -> None:
+def test_cluster_keeps_its_size_and_its_ports(tmp_path: Path) -> None:
     first = three(tmp_path)
     again = LocalCluster(tmp_path, size=3)
     assert again.endpoints == first.endpoints
@@ -98,12 +96,12 @@ def test_a_cluster_keeps_its_size_and_its_ports(tmp_path: Path) -> None:
         LocalCluster(tmp_path, peer_ports=ports(3))
 
 
-def test_client_ports_that_leave_no_room_for_peer_ports_are_told(tmp_path: Path) -> None:
+def test_client_ports_overlapping_peer_ports_are_reported(tmp_path: Path) -> None:
     with pytest.raises(LocalClusterError, match=r"port 14380 is needed twice: .* --peer-ports"):
         LocalCluster(tmp_path, client_ports=[14379, 14380, 14381])
 
 
-def test_the_error_of_a_wrong_flag_is_told_without_the_usage(
+def test_invalid_flag_is_reported_without_usage(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     client, peer = ports(2)
@@ -112,30 +110,28 @@ def test_the_error_of_a_wrong_flag_is_told_without_the_usage(
     assert told.endswith("m1.log:\n  flag provided but not defined: -nix\n")
 
 
-def test_a_member_that_is_stopped_while_it_starts_names_the_signal(tmp_path: Path) -> None:
+def test_member_killed_during_start_names_the_signal(tmp_path: Path) -> None:
     starting = three(tmp_path).member(1).start()
     starting.member.signal(signal.SIGKILL)
     with pytest.raises(LocalClusterError, match=r"m1 did not start: it got signal 9 \(Killed\)"):
         local_member.wait_ready([starting], 60)
 
 
-def test_a_damaged_file_is_told(tmp_path: Path) -> None:
+def test_corrupt_state_file_is_reported(tmp_path: Path) -> None:
     three(tmp_path)
     (tmp_path / "cluster.json").write_text(json.dumps({"members": [{"name": "m1"}]}))
     with pytest.raises(LocalClusterError, match="cannot be read"):
         LocalCluster.opened(tmp_path)
 
 
-def test_a_process_id_that_is_somebody_elses_by_now_is_not_ours(tmp_path: Path) -> None:
+def test_reused_pid_is_not_taken_for_a_member(tmp_path: Path) -> None:
     cluster = three(tmp_path)
     (tmp_path / "m1.pid").write_text("1")
     assert cluster.member(1).pid() is None
     cluster.stop()
 
 
-def test_a_member_that_hangs_is_killed_in_the_end(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hung_member_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_member, "STOP_S_MAX", 0.5)
     client, peer = ports(2)
     with LocalCluster(tmp_path, size=1, client_ports=[client], peer_ports=[peer]) as cluster:
@@ -144,13 +140,13 @@ def test_a_member_that_hangs_is_killed_in_the_end(
         assert cluster.running() == []
 
 
-def test_actions_are_given_the_flags_of_the_members(tmp_path: Path) -> None:
+def test_actions_receive_member_flags(tmp_path: Path) -> None:
     flags = ["--snapshot-count=100"]
     LocalCluster(tmp_path, client_ports=ports(3), peer_ports=ports(3), extra_flags=flags)
     assert LocalCluster.opened(tmp_path).member(2).command()[-1] == "--snapshot-count=100"
 
 
-def test_start_with_a_number_says_what_does_that(
+def test_start_with_a_number_suggests_the_right_command(
     capfd: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
     assert "`restart N` starts one" in refused(capfd, "start", "2", f"--dir={tmp_path}")

@@ -29,7 +29,9 @@ URL = "--peer-url=http://127.0.0.1:2380"
         (["lst"], 'unknown command "lst" for "kvorum member"'),
     ],
 )
-def test_wrong_use_is_told(capfd: pytest.CaptureFixture[str], line: list[str], reason: str) -> None:
+def test_invalid_usage_exits_2(
+    capfd: pytest.CaptureFixture[str], line: list[str], reason: str
+) -> None:
     assert run(["member", *line]) == Outcome.WRONG_USE
     told = capfd.readouterr()
     assert reason in told.err

@@ -59,7 +59,7 @@ def pki(capfd: pytest.CaptureFixture[str]) -> Commands:
     return Commands(capfd)
 
 
-def test_two_commands_make_what_a_cluster_needs(pki: Commands, folder: Path) -> None:
+def test_init_and_issue_create_cluster_certificates(pki: Commands, folder: Path) -> None:
     assert "Next: kvorum pki issue server" in pki("init")
     pki("issue", "server", "m1=10.0.0.1", "m2=10.0.0.2,m2.example.com")
     pki("issue", "client", "root")
@@ -77,7 +77,7 @@ def test_two_commands_make_what_a_cluster_needs(pki: Commands, folder: Path) -> 
     assert handshake(*pairs, server_ca=ca, client_ca=ca, host="10.0.0.1") == "root"
 
 
-def test_only_the_owner_reads_keys(pki: Commands, folder: Path) -> None:
+def test_keys_are_readable_only_by_owner(pki: Commands, folder: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
     pki("renew", "--new-key")
@@ -86,7 +86,7 @@ def test_only_the_owner_reads_keys(pki: Commands, folder: Path) -> None:
     assert modes == dict.fromkeys(("ca.key", "ca-next.key", "m1.key"), 0o600)
 
 
-def test_the_pairs_of_a_kubeadm_node_have_its_names(pki: Commands, tmp_path: Path) -> None:
+def test_kubeadm_node_pairs_use_kubeadm_names(pki: Commands, tmp_path: Path) -> None:
     folder = tmp_path / "kubernetes" / "pki" / "etcd"
     pki("init", f"--dir={folder}")
     pki("issue", "kubeadm", "node1=10.0.0.1", f"--dir={folder}")
@@ -97,13 +97,13 @@ def test_the_pairs_of_a_kubeadm_node_have_its_names(pki: Commands, tmp_path: Pat
     assert len(pki.certs("renew", f"--dir={folder}")) == 4  # the one above as well
 
 
-def test_the_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
+def test_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
     pki("init")
     (cert,) = pki.certs("issue", "apiserver")
     assert cert["source"] == "pki/apiserver-etcd-client.crt"
 
 
-def test_nothing_is_replaced_unless_that_is_asked_for(pki: Commands, folder: Path) -> None:
+def test_existing_files_are_replaced_only_on_request(pki: Commands, folder: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
     before = {path: path.read_bytes() for path in folder.iterdir()}
@@ -114,7 +114,7 @@ def test_nothing_is_replaced_unless_that_is_asked_for(pki: Commands, folder: Pat
     assert (folder / "m1.key").read_bytes() != before[folder / "m1.key"]
 
 
-def test_a_renewed_certificate_says_the_same(pki: Commands, folder: Path) -> None:
+def test_renew_preserves_certificate_fields(pki: Commands, folder: Path) -> None:
     pki("init")
     (old,) = pki.certs("issue", "server", "m1=10.0.0.1", "--days=20")
     key = (folder / "m1.key").read_bytes()
@@ -128,7 +128,7 @@ def test_a_renewed_certificate_says_the_same(pki: Commands, folder: Path) -> Non
     assert (folder / "m1.key").read_bytes() != key
 
 
-def test_a_daily_job_renews_only_what_ends_soon(pki: Commands) -> None:
+def test_renew_skips_certificates_that_are_not_due(pki: Commands) -> None:
     pki("init")
     pki("issue", "server", "soon", "--days=20")
     pki("issue", "server", "late")
@@ -138,7 +138,7 @@ def test_a_daily_job_renews_only_what_ends_soon(pki: Commands) -> None:
     assert pki.certs("renew", "--days-left=30") == []
 
 
-def test_a_wrong_file_among_others_leaves_all_as_they_were(pki: Commands, folder: Path) -> None:
+def test_renew_with_one_invalid_file_changes_none(pki: Commands, folder: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
     before = (folder / "m1.crt").read_bytes()
@@ -146,9 +146,7 @@ def test_a_wrong_file_among_others_leaves_all_as_they_were(pki: Commands, folder
     assert (folder / "m1.crt").read_bytes() == before
 
 
-def test_a_revoked_certificate_is_shown_as_such_and_not_renewed(
-    pki: Commands, folder: Path
-) -> None:
+def test_revoked_certificate_is_shown_as_such_and_not_renewed(pki: Commands, folder: Path) -> None:
     pki("init")
     pki("issue", "client", "laptop", "phone")
     assert "Next: copy pki/ca.crl to every member" in pki("revoke", "pki/laptop.crt")
@@ -170,7 +168,7 @@ def test_only_certificates_of_the_ca_can_be_revoked(pki: Commands, tmp_path: Pat
     assert "was not signed by pki/ca.crt" in pki("revoke", str(foreign), code=1)
 
 
-def test_each_step_of_a_rotation_says_the_next(pki: Commands) -> None:
+def test_rotation_step_prints_next_step(pki: Commands) -> None:
     pki("init")
     pki("issue", "server", "m1")
     for step, following in (("trust", "renew"), ("renew", "finish"), ("finish", "every member")):
@@ -178,7 +176,7 @@ def test_each_step_of_a_rotation_says_the_next(pki: Commands) -> None:
     assert pki.certs("show", "pki/m1.crt")[0]["problems"] == []
 
 
-def test_what_is_wrong_with_a_certificate_is_told(pki: Commands, tmp_path: Path) -> None:
+def test_show_reports_certificate_problems(pki: Commands, tmp_path: Path) -> None:
     made = Certificates(tmp_path / "made")
     ca = f"--cacert={made.ca}"
     os.chmod(made.client.key, 0o644)
@@ -227,7 +225,7 @@ def served(pair: Pair) -> Iterator[str]:
             thread.join()
 
 
-def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) -> None:
+def test_show_fetches_server_certificate(pki: Commands, tmp_path: Path) -> None:
     made = Certificates(tmp_path / "made")
     with served(made.server) as url:
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}")
@@ -264,27 +262,23 @@ def test_a_server_is_asked_for_its_certificate(pki: Commands, tmp_path: Path) ->
         ("show pki/ca.crt --output=xml", "--output must be one of text, json"),
     ],
 )
-def test_a_wrong_command_line_is_told_what_is_missing(
-    pki: Commands, words: str, reason: str
-) -> None:
+def test_usage_error_names_missing_argument(pki: Commands, words: str, reason: str) -> None:
     pki("init")
     assert reason in pki(*words.split(), code=2)
 
 
-def test_a_wrong_form_of_output_is_refused_before_anything_is_made(
-    pki: Commands, folder: Path
-) -> None:
+def test_invalid_output_format_is_rejected_before_writing(pki: Commands, folder: Path) -> None:
     pki("init", "--output=xml", code=2)
     assert not folder.exists()
 
 
-def test_a_certificate_does_not_command_the_terminal(pki: Commands, tmp_path: Path) -> None:
+def test_show_escapes_terminal_control_characters(pki: Commands, tmp_path: Path) -> None:
     made = Certificates(tmp_path / "made")
     evil = made.pair("evil", common_name="a\x1b[2J\nb")
     assert "subject    a\ufffd[2J\ufffdb (" in pki("show", str(evil.cert), f"--cacert={made.ca}")
 
 
-def test_a_missing_file_is_named(pki: Commands) -> None:
+def test_missing_file_is_named(pki: Commands) -> None:
     for flag in ("cacert", "cert"):
         told = pki("show", "https://127.0.0.1:1", f"--{flag}=nix.crt", code=1)
         assert "nix." in told
@@ -292,7 +286,7 @@ def test_a_missing_file_is_named(pki: Commands) -> None:
     assert pki("show", "pki/a.crt", code=1) == "Error: pki/a.crt: no such file or directory\n"
 
 
-def test_the_content_of_a_key_is_never_told(pki: Commands, folder: Path) -> None:
+def test_key_content_is_never_printed(pki: Commands, folder: Path) -> None:
     pki("init")
     secret = (folder / "ca.key").read_text().replace("BEGIN PRIVATE", "BEGIN")
     (folder / "ca.key").write_text(secret)
@@ -300,5 +294,5 @@ def test_the_content_of_a_key_is_never_told(pki: Commands, folder: Path) -> None
     assert told == "Error: pki/ca.key: no PEM private key found\n"
 
 
-def test_help_has_examples_that_can_be_copied(pki: Commands) -> None:
+def test_help_examples_are_runnable(pki: Commands) -> None:
     assert "\n    kvorum pki issue client root backup\n" in pki("issue", "--help")

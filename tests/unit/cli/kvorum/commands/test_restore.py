@@ -12,7 +12,7 @@ from kvorum.cli.kvorum.program import run
 @pytest.mark.parametrize(
     ("flag_name", "told"), [("data-dir", "not empty"), ("save-snapshot", "exists; choose another")]
 )
-def test_a_place_that_is_taken_is_told_first(
+def test_restore_checks_target_before_backups(
     capfd: pytest.CaptureFixture[str], tmp_path: Path, flag_name: str, told: str
 ) -> None:
     (tmp_path / "store").mkdir()
