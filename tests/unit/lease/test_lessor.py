@@ -17,7 +17,7 @@ from kvorum.proto.lease_pb2 import Lease as StoredLease
 from kvorum.storage import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 
-from .leasing import MIN_TTL_S, Bench, Clock, bench
+from .lessors import MIN_TTL_S, Bench, Clock, bench
 
 HOUR_S = 3_600
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import LeaseExistsError, LeaseNotFoundError, NotLeaderError
 
-from .leasing import MIN_TTL_S, Bench, bench
+from .lessors import MIN_TTL_S, Bench, bench
 
 RETRY_S = 3.0
 INTERVAL_S = 50.0
