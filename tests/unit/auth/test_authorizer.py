@@ -40,6 +40,7 @@ from kvorum.storage import Backend
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.proto.test_fast_path import kube_txn
+from tests.unit.rounds import rounds
 
 LEASED = {1: [b"a1"], 2: [b"a1", b"z"]}
 KEYS = [b"a", b"a\0", b"b", b"c", b"d"]
@@ -240,9 +241,10 @@ def test_degenerate_range_is_permitted_as_in_stock(
     assert rights.reads.covers(*asked) == is_permitted
 
 
-def test_lease_keys_under_inverted_permissions_are_decided_by_bisection() -> None:
+@rounds(30, 100)
+def test_lease_keys_under_inverted_permissions_are_decided_by_bisection(count: int) -> None:
     keys, outcomes = [b"%04d" % number for number in range(5000)], set()
-    for seed in seeds(100):
+    for seed in seeds(count):
         random = Random(seed)
         given = [(b"9", b"8"), *(random.sample(keys[::50], 2) for _ in range(random.randrange(8)))]
         random.shuffle(given)

@@ -26,6 +26,7 @@ KEYS = {
     "secp521r1": ec.generate_private_key(ec.SECP521R1()),
     "Ed25519": ed25519.Ed25519PrivateKey.generate(),
 }
+OTHER_KEY = rsa.generate_private_key(65537, 2048).public_key()
 SECRET = b"of a length that nobody guesses, and which is not written anywhere else"
 
 
@@ -118,8 +119,7 @@ REFUSED: dict[str, Callable[[Path], str]] = {
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_jwt_invalid_keys_and_options_are_reported(reason: str, folder: Path) -> None:
-    other = rsa.generate_private_key(65537, 2048).public_key()
-    public = other.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
+    public = OTHER_KEY.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     (folder / "other.pub").write_bytes(public)
     with pytest.raises(ConfigError, match=reason) as told:
         load_jwt_tokens(REFUSED[reason](folder), Clock())

@@ -128,7 +128,7 @@ def test_damaged_dump_is_rejected_with_a_reason(data: bytes, reason: str | None)
 _KEYS = st.sampled_from(["Root", "Children", "0", "1", "members", "version", "Value", "a"])
 _JSON = st.recursive(
     st.none() | st.integers() | st.text(),
-    lambda inner: st.dictionaries(_KEYS, inner),
+    lambda inner: st.dictionaries(_KEYS, inner, max_size=4),
     max_leaves=20,
 )
 

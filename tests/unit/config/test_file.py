@@ -17,6 +17,7 @@ from kvorum.config.file import UrlsError, read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
 from tests.seeds import seeds
+from tests.unit.rounds import rounds
 
 _DECODING = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal"
 
@@ -238,9 +239,10 @@ _PIECES = (
 )
 
 
-def test_arbitrary_file_raises_no_traceback(tmp_path: Path) -> None:
+@rounds(300, 2000)
+def test_arbitrary_file_raises_no_traceback(tmp_path: Path, count: int) -> None:
     path, counts = tmp_path / "etcd.yml", Counter[str]()
-    for seed in seeds(2000):
+    for seed in seeds(count):
         random = Random(seed)
         key = random.choice([*FLAGS, "", "", ""]).encode()
         pieces = random.choices(_PIECES, k=random.randrange(1, 7))

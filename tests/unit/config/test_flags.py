@@ -181,12 +181,6 @@ def test_every_config_field_is_used() -> None:
     """An option that nobody reads has no effect: declare it with `refused` instead."""
     source = Path(kvorum.__file__).parent
     definitions = {"config.py", "check.py", "assemble.py", "flags.py", "gates.py"}
-    read: set[str] = set()
-    for path in source.rglob("*.py"):
-        in_config = path.parent.name == "config" and path.name in definitions
-        if in_config or path.name == "options.py":
-            continue
-        read |= {node.attr for node in ast.walk(tree_of(path)) if isinstance(node, ast.Attribute)}
     by_property = {
         "auto_compaction_retention": "retention",
         "data_dir": "data_path",
@@ -201,4 +195,13 @@ def test_every_config_field_is_used() -> None:
     }
     # How long made certificates are valid: without TLS it has no effect in etcd either.
     names = [field.name for field in fields(Config) if field.name != "self_signed_cert_validity"]
-    assert [name for name in names if not {name, by_property.get(name)} & read] == []
+    for path in source.rglob("*.py"):
+        in_config = path.parent.name == "config" and path.name in definitions
+        if in_config or path.name == "options.py":
+            continue
+        words = set(re.findall(r"\.(\w+)", path.read_text()))
+        if any({name, by_property.get(name)} & words for name in names):  # parsing is slow
+            nodes = ast.walk(tree_of(path))
+            read = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+            names = [name for name in names if not {name, by_property.get(name)} & read]
+    assert names == []

@@ -9,6 +9,7 @@ import pytest
 
 from kvorum import Etcd
 from tests.servers import server_environment
+from tests.unit.rounds import integration
 
 START = """
 import asyncio, os, signal, sys, threading, time
@@ -118,7 +119,7 @@ PROGRAMS = {
 
 
 @pytest.mark.usefixtures("etcd")
-@pytest.mark.parametrize("name", PROGRAMS)
+@pytest.mark.parametrize("name", [*list(PROGRAMS)[:3], *integration(*list(PROGRAMS)[3:])])
 def test_module_level_client_survives_interrupt_fork_and_gevent(name: str, endpoint: str) -> None:
     done = subprocess.run(
         [sys.executable, "-W", "ignore", "-c", PROGRAMS[name]],

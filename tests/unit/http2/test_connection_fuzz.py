@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Iterator
 
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from kvorum.http2.frames import PREFACE, Limits
@@ -123,7 +123,8 @@ def traffic(draw: st.DrawFn) -> tuple[RawClient, bytes]:
     return client, data
 
 
-@settings(max_examples=300, suppress_health_check=[HealthCheck.too_slow])
+@pytest.mark.integration
+@settings(max_examples=300)
 @given(traffic(), st.integers(1, 300))
 def test_mutated_traffic_raises_nothing(made: tuple[RawClient, bytes], cut: int) -> None:
     client, data = made

@@ -96,6 +96,7 @@ async def test_copies_of_one_data_directory_are_separate_clusters(
         assert "are separate copies of member" in sentence
 
 
+@pytest.mark.integration
 async def test_member_started_with_force_new_cluster_is_a_separate_cluster() -> None:
     with start_cluster() as cluster:
         assert await foreign_among(*cluster.endpoints) == ()
@@ -110,6 +111,7 @@ async def test_member_started_with_force_new_cluster_is_a_separate_cluster() -> 
             assert all("a separate cluster with the same id" in one for one in sentences)
 
 
+@pytest.mark.integration
 def test_endpoints_of_two_clusters_are_reported_and_refuse_every_change() -> None:
     with start_server() as first, start_server() as second:
         at = f"--endpoints={first.client_url},{second.client_url}"

@@ -23,6 +23,7 @@ from tests.unit.embed.clusters import NAMES, member_of, new_url
 from tests.waiting import async_wait_until
 
 
+@pytest.mark.integration
 async def test_abandoned_recovery_copy_is_not_reused(
     tmp_path: Path,
 ) -> None:
@@ -47,11 +48,18 @@ async def test_abandoned_recovery_copy_is_not_reused(
     assert Survivor.read(tmp_path / "m1").others == ()
 
 
-def files_of(folder: Path) -> dict[str, bytes]:
-    return {path.name: path.read_bytes().rstrip(b"\0") for path in folder.glob("*.wal")}
+def files_of(directory: Path) -> dict[str, bytes]:
+    """Return the records of each segment, without reading its preallocated rest."""
+    records = {}
+    for path in directory.glob("*.wal"):
+        with path.open("rb") as file:
+            records[path.name] = file.read(1 << 17).rstrip(b"\0")
+        assert len(records[path.name]) < 1 << 16
+    return records
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
+@pytest.mark.integration
 def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path: Path) -> None:
     wal_dir = tmp_path / "wal"
     with start_member(kind, f"--wal-dir={wal_dir}") as member:

@@ -26,6 +26,7 @@ from kvorum.tls.pem import read_certs, read_crl, read_key
 from kvorum.tls.reload import Reloaded
 from tests.certificates import Certificates, Pair
 from tests.seeds import seeds
+from tests.unit.rounds import rounds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_contexts import info
 from tests.unit.tls.test_contexts_chains import (
@@ -59,8 +60,9 @@ def test_rollback_of_a_link_is_seen_while_the_new_file_has_not_settled(
         assert value.now() == target.name
 
 
+@rounds(1, 4)
 def test_verdicts_follow_the_files_through_random_changes(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, count: int
 ) -> None:
     """The model: a peer gets in if the CA file has its CA, and the CRL is whole and lacks it."""
     first = Certificates(tmp_path)
@@ -81,7 +83,7 @@ def test_verdicts_follow_the_files_through_random_changes(
         name: ([read_certs(ca.peer.cert)[0].public_bytes(Encoding.DER)], read_key(ca.peer.key))
         for name, ca in authorities.items()
     }
-    for seed in seeds(4):
+    for seed in seeds(count):
         rng, state = Random(seed), {"ca": "ab", "crl": "ab", "key": "own"}
         for file, variant in state.items():
             point(links[file], tmp_path / f"{file}-{variant}")

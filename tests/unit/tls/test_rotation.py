@@ -93,6 +93,7 @@ class Changes:
         monkeypatch.setattr(name, counted)
 
 
+@pytest.mark.integration
 def test_interrupted_step_can_be_repeated(
     folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -32,6 +32,7 @@ from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 from tests.chains import Case, authority, key_of, member, name
 from tests.seeds import SEED, seeds
+from tests.unit.rounds import integration, rounds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_verifier import CA, files, issued, named
 
@@ -133,10 +134,11 @@ def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
 
 @pytest.mark.parametrize("generate", hostile.CHAINS)
 @pytest.mark.usefixtures("measure")
+@rounds(2, 12)
 def test_hostile_chain_is_rejected_with_bounded_work_and_log(
-    tmp_path: Path, generate: Callable[..., list[bytes]]
+    tmp_path: Path, generate: Callable[..., list[bytes]], count: int
 ) -> None:
-    for seed in seeds(12):
+    for seed in seeds(count):
         rng = Random(seed)
         ca = authority("ca", rng.choice(hostile.KINDS))
         info = files(tmp_path, issued(member(), ca))
@@ -148,9 +150,10 @@ def test_hostile_chain_is_rejected_with_bounded_work_and_log(
 
 
 @pytest.mark.usefixtures("measure")
-def test_replayed_chain_with_hostile_extras_takes_bounded_work(tmp_path: Path) -> None:
+@rounds(5, 30)
+def test_replayed_chain_with_hostile_extras_takes_bounded_work(tmp_path: Path, count: int) -> None:
     """Anybody can replay a certificate. The handshake ends only where the key is needed."""
-    for seed in seeds(30):
+    for seed in seeds(count):
         rng = Random(seed)
         ca = authority("ca", rng.choice(hostile.KINDS))
         case = issued(member(), authority("x"), ca)
@@ -160,10 +163,11 @@ def test_replayed_chain_with_hostile_extras_takes_bounded_work(tmp_path: Path) -
 
 
 @pytest.mark.usefixtures("measure")
-def test_hostile_client_hello_takes_bounded_work_and_log(tmp_path: Path) -> None:
+@rounds(15, 80)
+def test_hostile_client_hello_takes_bounded_work_and_log(tmp_path: Path, count: int) -> None:
     info = files(tmp_path, issued(member()))
     servers = [TlsServer(info, NO_LOG), TlsServer(replace(info, trusted_ca_file=""), NO_LOG)]
-    for seed in seeds(80):
+    for seed in seeds(count):
         rng = Random(seed)
         assert_cheap(partial(greet, rng.choice(servers), hostile.client_hello(rng)))
 
@@ -175,7 +179,7 @@ def test_endless_ignored_messages_end_the_handshake(tmp_path: Path) -> None:
     assert isinstance(client.error, RejectedError)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", ["TLS1.3", *integration("TLS1.2")])
 def test_large_valid_chains_are_accepted(tmp_path: Path, version: str) -> None:
     deep = issued(member(), *(replace(CA, subject=name(f"ca {n}")) for n in range(100)))
     namesakes = tuple(replace(CA, key=key_of("p384", n)) for n in range(40))

@@ -42,6 +42,7 @@ from kvorum.tls.verifier import Verifier
 from tests import chains
 from tests.chains import Case, Template, authority, encode, member, sequence
 from tests.seeds import seeds
+from tests.unit.rounds import integration, rounds
 from tests.unit.tls.test_connection import BIG, WAIT_S, Echo
 from tests.waiting import async_wait_until
 
@@ -162,8 +163,9 @@ def test_remembered_verdict_needs_the_same_chain() -> None:
         verifier.verify(case.chain[:1], is_resumed=False)
 
 
-def test_damaged_certificate_is_rejected_and_never_crashes() -> None:
-    for seed in seeds(600):
+@rounds(100, 600)
+def test_damaged_certificate_is_rejected_and_never_crashes(count: int) -> None:
+    for seed in seeds(count):
         rng = Random(seed)
         case = issued(named("a.store"), EXCLUDES_POD, authority("top"))
         verifier = Verifier(Trust(map(Cert, case.trusted)), CLIENT_AUTH)
@@ -313,8 +315,9 @@ async def test_discovery_over_https_uses_the_system_cas(
             server.shutdown()
 
 
-def test_pem_forms_are_read_from_pipes_by_members_and_clients() -> None:
-    for seed in seeds(15):
+@rounds(3, 15)
+def test_pem_forms_are_read_from_pipes_by_members_and_clients(count: int) -> None:
+    for seed in seeds(count):
         rng = Random(seed)
         case = issued(member(rng.choice(("p256", "rsa2048", "ed25519"))))
         texts = [chains.certs_pem(certs, rng) for certs in (case.trusted, case.chain)]
@@ -349,7 +352,7 @@ def test_preflight_reports_tls_errors(tmp_path: Path) -> None:
     assert "lacks digitalSignature" in refusal(ENCIPHERS_ONLY(member()), tls_max_version="TLS1.2")
 
 
-@pytest.mark.parametrize("command", ["", "grpc-proxy start", "gateway start"])
+@pytest.mark.parametrize("command", ["", *integration("grpc-proxy start", "gateway start")])
 def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
     """Each program is warned when it binds its port, which is taken, so that it ends."""
     program = (

@@ -52,11 +52,18 @@ class EchoServer:
         assert not self.violations
 
 
+def is_short(fields: list[tuple[bytes, bytes]]) -> bool:
+    """Return whether to use Huffman coding, which takes the library quadratic time."""
+    return all(len(value) < 1000 for _, value in fields)
+
+
 class Peer(asyncio.Protocol):
     def __init__(self, server: EchoServer) -> None:
         self.server = server
         self.h2 = H2Connection(H2Configuration(client_side=False))
         self.h2.local_settings = Settings(client=False, initial_values=server.settings)
+        encode = self.h2.encoder.encode
+        self.h2.encoder.encode = lambda fields: encode(fields := list(fields), is_short(fields))
         self.unsent: dict[int, bytearray] = {}
         self.ended: set[int] = set()
         self.sent_bytes = self.pings = 0

@@ -18,6 +18,7 @@ from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of, wait_for_keys
+from tests.unit.rounds import rounds
 from tests.waiting import in_time
 
 
@@ -140,10 +141,11 @@ class Contest:
                 await self.client.leases.revoke(lease_id)
 
 
+@rounds(1, 3)
 async def test_locks_stay_exclusive_under_cancellation_loss_and_expiry(
-    member: Server, network: Network
+    member: Server, network: Network, count: int
 ) -> None:
-    for seed in seeds(3):
+    for seed in seeds(count):
         rng = random.Random(seed)
         network.next_fate = lambda rng=rng: rng.choice(["response lost", "delayed", *["ok"] * 14])
         async with Client([member.target]) as client, AsyncExitStack() as stack:

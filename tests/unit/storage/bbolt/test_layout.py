@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
 from kvorum.storage.bbolt.format import BRANCH, LEAF, NO_FREELIST, PAGE_HEADER
 from kvorum.storage.bbolt.layout import CHUNK_BYTES
+from tests.unit.rounds import rounds
 from tests.unit.storage.bbolt.forge import Row, build, meta_of, pages_of_type, rows_of
 
 # Sizes around what fills a page, half of one, a quarter (where buckets stop being inline).
@@ -154,12 +155,13 @@ def test_layout_can_be_written_twice() -> None:
     assert list(layout.chunks()) == list(layout.chunks())
 
 
-def test_memory_does_not_grow_with_the_file() -> None:
-    """20 MB pass through while some MB are held."""
+@rounds(8_000, 64_000)
+def test_memory_does_not_grow_with_the_file(count: int) -> None:
+    """At least 40 MB pass through while some MB are held."""
     value = bytes(5120)
 
     def rows() -> Iterator[list[Row]]:
-        for start in range(0, 64_000, 500):
+        for start in range(0, count, 500):
             yield [
                 (struct.pack(">Q", n) + b"_" + bytes(8), value) for n in range(start, start + 500)
             ]
@@ -173,7 +175,7 @@ def test_memory_does_not_grow_with_the_file() -> None:
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
-    assert size > 4_000 * 5120
+    assert size > count * 5120
     assert peak < 8 * CHUNK_BYTES
 
 

@@ -131,6 +131,7 @@ def test_reused_pid_is_not_taken_for_a_member(tmp_path: Path) -> None:
     cluster.stop()
 
 
+@pytest.mark.integration
 def test_hung_member_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_member, "STOP_S_MAX", 0.5)
     client, peer = ports(2)
