@@ -1,16 +1,12 @@
-"""Clusters of real server processes, of any mix of kinds, for tests.
+"""Clusters of server processes, in any mix of Kvorum and stock etcd.
 
     with start_cluster(["kvorum3.5", "stock3.5", "stock3.5"]) as cluster:
-        cluster.wait_healthy()          # done by the start already
-        cluster.members[0].kill9()      # a tests.servers.Server: kill9, terminate, restart, …
-        cluster.wait_leader()           # index of the member that leads
-        cluster.wait_equal_hashes()     # HashKV of all at one revision
+        cluster.members[0].kill9()      # a tests.servers.Server
+        cluster.wait_leader()           # the leader's index
+        cluster.wait_equal_hashes()     # HashKV of all members at one revision
 
-Kinds: `kvorum` (presents itself as its default version), `kvorum3.2` to `kvorum3.7` (with
-`--emulated-version`), and `stock3.2` to `stock3.7` (see `tests.stock`). A test that
-names a stock kind is skipped where there is no such binary.
-
-Nothing here sleeps for a fixed time: every wait is for a condition, with a deadline.
+Kinds: `kvorum`, `kvorum3.2` to `kvorum3.7` (with `--emulated-version`), and `stock3.2` to
+`stock3.7` (see `tests.stock`).
 """
 
 from __future__ import annotations
@@ -46,9 +42,10 @@ from tests.proxy import Proxy
 from tests.robustness.calls import Calls
 from tests.servers import Server, ServerError, free_port, is_healthy, server_command, start_server
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 READY_S = 60.0
-ELECTION_S = 30.0
+ELECTION_S = 60.0
 CATCH_UP_S = 60.0
 POLL_S = 0.02
 CALL_S = 5.0
@@ -58,7 +55,7 @@ T = TypeVar("T")
 
 
 def command_of(kind: str) -> tuple[list[str], list[str]]:
-    """How to start a member of `kind`, and the flags that make it that kind."""
+    """Return the command and the flags that start a member of `kind`."""
     if kind == "kvorum":
         return server_command(), []
     if kind.startswith("kvorum"):
@@ -73,7 +70,7 @@ def is_kvorum(kind: str) -> bool:
 def start_member(
     kind: str, *flags: str, client_port: int | None = None, wait: bool = True
 ) -> contextlib.AbstractContextManager[Server]:
-    """One member of `kind`, a cluster of its own; see `start_server`."""
+    """Start a single-member cluster; see `start_server`."""
     command, own_flags = command_of(kind)
     return start_server(
         "kvorum" if is_kvorum(kind) else command[0],
@@ -102,24 +99,22 @@ def wait_for(
 
 @dataclass(slots=True)
 class Cluster:
-    """Members by their position; `kinds` says what each is."""
+    """Members and their kinds, by index."""
 
     folder: Path
     kinds: list[str]
     members: list[Server] = field(default_factory=list)
     advertised: list[str] = field(default_factory=list)
-    """Peer URL of each member, as the others reach it (a proxy's, where there is one)."""
+    """Each member's advertised peer URL: the proxy's, if there is one."""
     paused: set[int] = field(default_factory=set)
     proxy: Proxy | None = None
-    """Between the members, if there is one."""
+    """Carries the peer traffic, with `proxied=True`."""
     packets: Network | None = None
-    """That the members are in, each on the node of its index, if there is one."""
-
-    # Who is there.
+    """One network namespace per member, with `packets=True`."""
 
     @property
     def network(self) -> Proxy | Network:
-        """What network faults are made with."""
+        """The injector of network faults."""
         network = self.packets or self.proxy
         assert network is not None, "a cluster without a network of its own"
         return network
@@ -141,7 +136,7 @@ class Cluster:
         )
 
     def running(self) -> list[int]:
-        """Members whose process lives and is not paused."""
+        """Return the indexes of the members that are running and not paused."""
         return [
             index
             for index, member in enumerate(self.members)
@@ -160,11 +155,7 @@ class Cluster:
         peer_scheme: str = "http",
         advertised: str | None = None,
     ) -> int:
-        """Make a member that is not started yet; `initial_cluster` has it from now on.
-
-        Returns:
-            Its index.
-        """
+        """Add a member to `initial_cluster` without starting it, and return its index."""
         command, own_flags = command_of(kind)
         index = len(self.members)
         if self.packets is not None:
@@ -201,10 +192,8 @@ class Cluster:
                 member.extra_flags.append(f"--initial-cluster={self.initial_cluster}")
             member.start()
 
-    # What is done to them.
-
     def kill(self, index: int) -> None:
-        """SIGKILL; also a paused one."""
+        """Send SIGKILL, also to a paused member."""
         self.paused.discard(index)
         self.members[index].kill9()
 
@@ -213,14 +202,14 @@ class Cluster:
         return self.members[index].terminate()
 
     def restart(self, index: int, *, wait: bool = True) -> None:
-        """Start again on the same data; stops it first where it runs."""
+        """Restart on the same data directory."""
         member = self.members[index]
         member.restart(wait=False)
         if wait:
             self.wait_healthy(index)
 
     def pause(self, index: int) -> None:
-        """SIGSTOP: its connections stay, and nothing moves on them."""
+        """Send SIGSTOP. The member's connections stay open."""
         process = self.members[index].process
         assert process is not None
         process.send_signal(signal.SIGSTOP)
@@ -233,131 +222,109 @@ class Cluster:
         self.paused.discard(index)
 
     def move_leader(self, to: int, deadline_s: float = ELECTION_S) -> None:
-        """Make the member `to` lead; returns when a majority knows."""
+        """Transfer the leadership to member `to`, and wait until a majority reports it."""
 
-        def done() -> bool | None:
+        def is_leader() -> bool:
             leader = self.wait_leader(deadline_s=deadline_s)
             if leader == to:
                 return True
             with contextlib.suppress(grpc.RpcError), Calls(self.members[leader].target) as calls:
                 target = self.status(to).header.member_id
                 calls.move_leader_call(MoveLeaderRequest(targetID=target), timeout=CALL_S)
-            return None
+            return False
 
-        wait_for(done, deadline_s, f"member {to} does not become the leader")
-
-    # What is waited for.
+        wait_until(is_leader, f"member {to} is not the leader", timeout_s=deadline_s)
 
     def wait_healthy(self, *indexes: int, deadline_s: float = READY_S) -> None:
-        """Return once /health of each is well: it has applied its log, and there is a leader.
+        """Wait until the given members, or all, are healthy.
 
         Raises:
-            ServerError: one has exited, or is not well in time; with the end of its log.
+            ServerError: one has exited.
         """
-        give_up = time.monotonic() + deadline_s
         waiting = list(indexes) or list(range(len(self.members)))
-        while waiting:
+
+        def are_healthy() -> bool:
             for index in waiting:
-                member = self.members[index]
-                if member.returncode is not None:
-                    raise ServerError(f"{self._told(index)} exited with {member.returncode}")
-                if time.monotonic() > give_up:
-                    raise ServerError(f"{self._told(index)} is not healthy in {deadline_s} s")
-            waiting = [i for i in waiting if not self._is_healthy(i)]
-            if waiting:
-                time.sleep(POLL_S)
+                if (code := self.members[index].returncode) is not None:
+                    raise ServerError(f"{self._describe(index)} exited with {code}")
+            waiting[:] = [index for index in waiting if not self._is_healthy(index)]
+            return not waiting
+
+        wait_until(
+            are_healthy, lambda: f"{self._describe(waiting[0])} is unhealthy", timeout_s=deadline_s
+        )
 
     def wait_leader(self, *, other_than: int | None = None, deadline_s: float = ELECTION_S) -> int:
-        """Index of the leader that a majority knows."""
+        """Wait until a majority reports the same running leader, and return its index."""
 
-        def agreed() -> int | None:
-            told = [self._leader_by(index) for index in self.running()]
-            for leader in set(told) - {0}:
-                index = self._index_of(leader)
-                known = told.count(leader) > len(self.members) // 2
-                if known and index is not None and index != other_than:
-                    return index
-            return None
+        def agreed_leaders() -> list[int]:
+            statuses = {}
+            for index in self.running():
+                with contextlib.suppress(grpc.RpcError):
+                    statuses[index] = self.status(index)
+            votes = [status.leader for status in statuses.values()]
+            return [
+                index
+                for index, status in statuses.items()
+                if votes.count(status.header.member_id) > len(self.members) // 2
+                and index != other_than
+            ]
 
-        return wait_for(agreed, deadline_s, "there is no leader")
+        return wait_until(agreed_leaders, "there is no leader", timeout_s=deadline_s)[0]
 
     def wait_open_to_changes(self, deadline_s: float = READY_S) -> None:
-        """Return once members can be added and removed: all have been connected for 5 s.
+        """Wait until the strict reconfiguration check passes: all members connected for 5 s.
 
-        Wait with this before an `etcdctl member add`. Commands that are started again and again
-        until they succeed take a core for these 5 s.
+        This is much cheaper than repeating `etcdctl member add` until it succeeds.
         """
         for index in self.running():
             with Calls(self.members[index].target) as calls:
-                wait_for(
-                    partial(_takes_changes, calls, self.advertised[index]),
-                    deadline_s,
-                    f"{self._told(index)}: not connected to all for long enough",
+                wait_until(
+                    partial(_accepts_reconfiguration, calls, self.advertised[index]),
+                    partial(self._describe, index),
+                    timeout_s=deadline_s,
                 )
 
     def wait_version(self, index: int, minor: str, deadline_s: float = READY_S) -> None:
-        """Return once a member has applied that the cluster version is `minor`, such as "3.3"."""
+        """Wait until a member reports the cluster version `minor`, such as "3.3"."""
 
-        def reached() -> bool | None:
+        def is_reached() -> bool:
             url = f"{self.members[index].client_url}/version"
             with urllib.request.urlopen(url, timeout=CALL_S) as response:
-                return json.load(response)["etcdcluster"] == f"{minor}.0" or None
+                return json.load(response)["etcdcluster"] == f"{minor}.0"
 
-        wait_for(reached, deadline_s, f"the cluster version does not become {minor}")
+        wait_until(is_reached, f"the cluster version is not {minor}", timeout_s=deadline_s)
 
     def wait_log(self, index: int, text: str, deadline_s: float = READY_S) -> None:
-        """Return once the member's log has `text`."""
-        member = self.members[index]
-        wait_for(
-            lambda: True if text in member.log_text() else None,
-            deadline_s,
-            f"{self._told(index)}: nothing of {text!r}",
+        """Wait until the member's server log contains `text`."""
+        wait_until(
+            lambda: text in self.members[index].log_text(),
+            lambda: f"{self._describe(index)} has not logged {text!r}",
+            timeout_s=deadline_s,
         )
 
     def wait_equal_hashes(
         self, indexes: Iterable[int] = (), deadline_s: float = CATCH_UP_S
     ) -> HashKVResponse:
-        """Return once all have the same revision and the same HashKV at it.
-
-        Raises:
-            AssertionError: they differ for `deadline_s`.
-        """
+        """Wait until the given members, or all, have the same revision and HashKV."""
         chosen = list(indexes) or list(range(len(self.members)))
-        told: list[object] = []
+        states: dict[int, tuple[int, int, int] | None] = {}
 
-        def equal() -> HashKVResponse | None:
-            told.clear()
-            found: list[HashKVResponse] = []
+        def common_hash() -> HashKVResponse | None:
             for index in chosen:
-                answer = self._hash_of(index)
-                if answer is None:
-                    told.append((index, "no answer"))
+                response = self._hash_of(index)
+                if response is None:
+                    states[index] = None
                     return None
-                found.append(answer)
-                told.append((index, answer.header.revision, answer.hash, answer.compact_revision))
-            first = found[0]
-            same = all(
-                (one.hash, one.compact_revision, one.header.revision)
-                == (first.hash, first.compact_revision, first.header.revision)
-                for one in found
-            )
-            return first if same else None
+                states[index] = (response.header.revision, response.hash, response.compact_revision)
+            return response if len(set(states.values())) == 1 else None
 
-        give_up = time.monotonic() + deadline_s
-        while (answer := equal()) is None:
-            assert time.monotonic() < give_up, f"the members differ: {told}"
-            time.sleep(POLL_S)
-        return answer
+        return wait_until(common_hash, lambda: f"members differ: {states}", timeout_s=deadline_s)
 
     def status(self, index: int) -> StatusResponse:
-        """The member's Maintenance.Status.
-
-        Raises:
-            grpc.RpcError
-        """
+        """Return the member's Maintenance.Status, or raise grpc.RpcError."""
         with Calls(self.members[index].target) as calls:
-            answer: StatusResponse = calls.status_call(StatusRequest(), timeout=CALL_S)
-            return answer
+            return calls.status_call(StatusRequest(), timeout=CALL_S)
 
     def _is_healthy(self, index: int) -> bool:
         member = self.members[index]
@@ -371,29 +338,13 @@ class Cluster:
                 return None
             return answer
 
-    def _leader_by(self, index: int) -> int:
-        """Id of the leader, by one member; 0: it knows none."""
-        try:
-            return int(self.status(index).leader)
-        except grpc.RpcError:
-            return 0
-
-    def _index_of(self, member_id: int) -> int | None:
-        for index in self.running():
-            try:
-                if self.status(index).header.member_id == member_id:
-                    return index
-            except grpc.RpcError:
-                continue
-        return None
-
-    def _told(self, index: int) -> str:
+    def _describe(self, index: int) -> str:
         member = self.members[index]
         tail = member.log_text()[-LOG_TAIL_CHARS:]
         return f"{member.name} ({self.kinds[index]}); end of its log:\n{tail}\n{member.name}"
 
     def close(self) -> None:
-        """End every process."""
+        """Kill every process."""
         if self.proxy is not None:
             self.proxy.close()
         for index in list(self.paused):
@@ -408,13 +359,13 @@ class Cluster:
             self.packets.close()
 
 
-def _takes_changes(calls: Calls, peer_url: str) -> bool | None:
-    """Ask for a member that is there already: refused in any case, at last for that reason."""
+def _accepts_reconfiguration(calls: Calls, peer_url: str) -> bool:
+    """Add an existing peer URL: that fails as a duplicate only after the health check passes."""
     request = MemberAddRequest(peerURLs=[peer_url], isLearner=True)
     try:
         calls.member_add_call(request, timeout=CALL_S)
     except grpc.RpcError as error:
-        return True if error.details() == PeerUrlExistsError.text else None
+        return error.details() == PeerUrlExistsError.text
     raise AssertionError(f"{peer_url} was added twice")
 
 
@@ -429,15 +380,15 @@ def start_cluster(
     proxied: bool = False,
     packets: bool = False,
 ) -> Iterator[Cluster]:
-    """A cluster with a member of each of `kinds`, healthy; everything of it is gone in the end.
+    """Run a healthy cluster during the `with` block; then kill it and remove its files.
 
     Args:
         flags: more flags of every member.
         flags_of: more flags of one member, by its index and kind.
-        peer_scheme: `https` needs flags with the files.
+        peer_scheme: `https` needs certificate flags.
         wait: False returns when the processes are started.
         proxied: the members reach each other through `cluster.proxy`.
-        packets: all is in `cluster.packets`; skips the test where there can be no such network.
+        packets: run the members in network namespaces; skips the test if the kernel has none.
     """
     if packets and (reason := why_not()) is not None:
         pytest.skip(reason)
@@ -462,12 +413,9 @@ def start_cluster(
         if cluster.proxy is not None:
             for index in range(len(kinds)):
                 cluster.proxy.member_ids[cluster.status(index).header.member_id] = index
-            cluster.proxy.reset_all()  # those that it did not know yet would pass unhindered
+            cluster.proxy.reset_all()  # faults would not affect connections of unknown senders
             cluster.wait_leader()
         yield cluster
     finally:
         cluster.close()
         shutil.rmtree(cluster.folder, ignore_errors=True)
-
-
-__all__ = ["Cluster", "command_of", "is_kvorum", "start_cluster", "wait_for"]

@@ -1,16 +1,14 @@
-"""Starts our programs quickly: as forks of a process that has imported them already.
+"""A fork server that makes Kvorum's commands start quickly in tests.
 
-An `etcdctl put` takes 0.3 s of processor time, and a server 0.75 s until it is ready. Nearly all of
-that is for importing modules, and for taking them apart at the end. Tests start thousands of
-programs. So `install` makes `subprocess` start `python -m kvorum.cli.NAME …` as a fork of the
-template, a process that has imported our programs and done nothing else. This takes 0.03 s for the
-put, and 0.1 s for the server. From `main()` on, the fork is what a new process is: it has its own
-arguments, variables, folder and files, its parent is the test, and signals end it in the same way.
+Importing modules and tearing them down is nearly all of the 0.3 s of CPU that `etcdctl put` takes,
+and of a server's 0.75 s. `install` makes `subprocess` start `python -m kvorum.cli.NAME …` as a fork
+of a template process that has only imported the commands: 0.03 s and 0.1 s. From `main()` on, the
+fork behaves as a new process: it has its own arguments, environment, working directory and file
+descriptors, its parent is the test, and it handles signals alike.
 
-A new process is started as always for all other programs, and where a difference could be seen: at
-a terminal, with other limits, with other variables that count at the start of Python or of a
-library, and with arguments of `Popen` that are not used here. `KVORUM_TEST_FORKS=0` makes all of
-them new processes.
+A new process is started where a difference could show: on a terminal, with other resource limits,
+with other variables that Python or a library reads at startup, and with unusual `Popen` arguments.
+`KVORUM_TEST_FORKS=0` disables the fork server.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ PRELOADED = ("uvloop", "kvorum.embed.member", "kvorum.tls.contexts")
 """Besides all modules of `kvorum.cli`, and what these import."""
 SWITCH = "KVORUM_TEST_FORKS"
 READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "MALLOC_", "GRPC_", "OPENSSL_", "SSLKEYLOGFILE")
-"""Beginnings of the names of variables that count only at the start of a process."""
+"""Prefixes of the environment variables that are read only at startup."""
 Mains = dict[str, Callable[[], None]]
 LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE, resource.RLIMIT_AS)
 _SIZE = struct.Struct("=I")
@@ -47,7 +45,7 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 class Template:
-    """The process that forks. It is started when the first program is."""
+    """The fork server, started on first use."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -56,17 +54,17 @@ class Template:
         self.inherited = _inherited(os.environ)
 
     def fork(self, request: dict[str, Any], files: list[int]) -> int:
-        """Start a program with `files` as its standard ones. Returns its process id."""
+        """Start a command with `files` as its standard streams, and return its pid."""
         data = json.dumps(request).encode()
         with self._lock:
             if self._socket is None:
                 self._socket = self._start()
-            # The template forks twice, so the program is an orphan, and we are who gets those.
+            # The template forks twice, and as a subreaper this process adopts the orphan.
             self._prctl(_PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
             try:
                 socket.send_fds(self._socket, [_SIZE.pack(len(data))], files)
                 self._socket.sendall(data)
-                (pid,) = _SIZE.unpack(_exactly(self._socket, _SIZE.size))
+                (pid,) = _SIZE.unpack(_read_exactly(self._socket, _SIZE.size))
             finally:
                 self._prctl(_PR_SET_CHILD_SUBREAPER, 0, 0, 0, 0)
         return int(pid)
@@ -84,7 +82,7 @@ class Template:
 
 
 class Popen(subprocess.Popen):
-    """Starts what it can by `template`."""
+    """Uses the fork server where possible."""
 
     template: Template
 
@@ -112,8 +110,8 @@ class Popen(subprocess.Popen):
         if not usual:
             super()._execute_child(args, *more)  # type: ignore[misc]
             return
-        words = [os.fsdecode(word) for word in args[2:]]
-        request = {"words": words, "cwd": os.fsdecode(cwd or os.getcwd()), "env": dict(env)}
+        argv = [os.fsdecode(word) for word in args[2:]]
+        request = {"argv": argv, "cwd": os.fsdecode(cwd or os.getcwd()), "env": dict(env)}
         self.pid = self.template.fork(request, files)
         self._child_created = True
         self._close_pipe_fds(  # type: ignore[attr-defined]
@@ -122,31 +120,32 @@ class Popen(subprocess.Popen):
 
 
 def install() -> None:
-    """From now on `subprocess` starts our programs by a template."""
+    """Make `subprocess` use the fork server."""
     if os.environ.get(SWITCH) != "0":
         Popen.template = Template()
         subprocess.Popen = Popen  # type: ignore[misc]
 
 
 def _inherited(variables: Mapping[str, str]) -> object:
-    """What a program has from the start, without folders of PYTHONPATH that are known anyway."""
-    found = {name: text for name, text in variables.items() if name.startswith(READ_AT_START)}
-    folders = found.pop("PYTHONPATH", "").split(os.pathsep)
-    return found, set(folders) - {"", *sys.path}, [resource.getrlimit(one) for one in LIMITS]
+    """Return the startup state that a fork cannot change."""
+    startup = {name: text for name, text in variables.items() if name.startswith(READ_AT_START)}
+    startup.pop("PYTHONHASHSEED", None)  # any value will do
+    paths = startup.pop("PYTHONPATH", "").split(os.pathsep)
+    return startup, set(paths) - {"", *sys.path}, [resource.getrlimit(one) for one in LIMITS]
 
 
-def _exactly(connection: socket.socket, size: int) -> bytes:
+def _read_exactly(connection: socket.socket, size: int) -> bytes:
     data = b""
     while len(data) < size:
-        piece = connection.recv(size - len(data))
-        if not piece:
+        chunk = connection.recv(size - len(data))
+        if not chunk:
             raise EOFError
-        data += piece
+        data += chunk
     return data
 
 
-def _become(mains: Mains, request: dict[str, Any], files: list[int]) -> NoReturn:
-    """Be the program that is asked for."""
+def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoReturn:
+    """Run the requested command in this fork."""
     for standard, given in enumerate(files):
         os.dup2(given, standard)
     os.closerange(3, os.sysconf("SC_OPEN_MAX"))
@@ -154,9 +153,9 @@ def _become(mains: Mains, request: dict[str, Any], files: list[int]) -> NoReturn
     os.chdir(request["cwd"])
     os.environ.clear()
     os.environ.update(request["env"])
-    module, *arguments = request["words"]
-    folder = os.path.dirname(str(sys.modules[module].__file__))
-    sys.argv = [os.path.join(folder, "__main__.py"), *arguments]
+    module, *arguments = request["argv"]
+    directory = os.path.dirname(str(sys.modules[module].__file__))
+    sys.argv = [os.path.join(directory, "__main__.py"), *arguments]
     sys.orig_argv = [sys.executable, "-m", module, *arguments]
     try:
         mains[module]()
@@ -165,34 +164,34 @@ def _become(mains: Mains, request: dict[str, Any], files: list[int]) -> NoReturn
         if not isinstance(leave.code, int):
             raise
         code = leave.code
-    _leave(code)
+    _exit(code)
 
 
-def _leave(code: int) -> NoReturn:
-    """End as Python does, but for taking a thousand modules apart: the costliest part of a put."""
+def _exit(code: int) -> NoReturn:
+    """Exit as Python does, but skip the module teardown, which costs more than a put."""
     threading._shutdown()  # type: ignore[attr-defined]  # waits for threads that are no daemons
     atexit._run_exitfuncs()
     try:
         sys.stdout.flush()
         sys.stderr.flush()
     except OSError:
-        sys.exit(code)  # Python says what is wrong
+        sys.exit(code)  # Python reports the error
     os._exit(code & 0xFF)
 
 
 def _serve(mains: Mains, connection: socket.socket) -> None:
-    """Fork a program for each request; returns in the fork alone."""
+    """Fork a command for each request."""
     while True:
         head, files, _, _ = socket.recv_fds(connection, _SIZE.size, 3)
         if not head:
             os._exit(0)
-        request = json.loads(_exactly(connection, *_SIZE.unpack(head)))
+        request = json.loads(_read_exactly(connection, *_SIZE.unpack(head)))
         ours, theirs = os.pipe()
         between = os.fork()
         if between == 0:
             program = os.fork()
             if program == 0:
-                _become(mains, request, files)
+                _run_command(mains, request, files)
             os.write(theirs, _SIZE.pack(program))
             os._exit(0)
         os.waitpid(between, 0)  # then the program has its new parent
@@ -202,7 +201,7 @@ def _serve(mains: Mains, connection: socket.socket) -> None:
 
 
 def _preload() -> Mains:
-    """Import the programs, and say what to call for each."""
+    """Import the commands, and return their entry points."""
     # First these: `kvorum.cli.etcd.main` is a function until the module of that name is imported.
     mains = {name: importlib.import_module(name).main for name in PROGRAMS}
     inside = (one.name for one in pkgutil.walk_packages(kvorum.cli.__path__, "kvorum.cli."))
@@ -210,7 +209,7 @@ def _preload() -> Mains:
         if not name.endswith(".__main__"):
             importlib.import_module(name)
     signal.signal(signal.SIGINT, signal.SIG_IGN)  # Ctrl-C is for the tests, which end this process
-    gc.freeze()  # what the forks do not touch, they share
+    gc.freeze()  # keeps the forks from copying pages
     threads = os.listdir("/proc/self/task")
     assert len(threads) == 1, "a fork has one thread, whatever the others held"
     return mains

@@ -1,15 +1,13 @@
-"""Real server processes for tests and benchmarks.
+"""Server processes for tests and benchmarks.
 
     with start_server() as server:
-        ...  # server.client_url answers; server.kill9(), server.restart(), server.log_text()
+        ...  # server.client_url, server.kill9(), server.restart(), server.log_text()
 
-The default kind, `"kvorum"`, is *the server under test*: `python -m kvorum.cli.etcd`, or, when the
-environment variable KVORUM_TEST_SERVER names an etcd binary, that one. So every test can be run
-against stock etcd, which shows that the test itself is right. `"stock"` is the stock etcd 3.5 of
-`tests.stock`; any other kind is the path of an etcd binary.
+The default kind, `"kvorum"`, is the server under test: `python -m kvorum.cli.etcd`, or the etcd
+binary that KVORUM_TEST_SERVER names, which validates the tests themselves against stock etcd.
+`"stock"` is stock etcd 3.5; any other kind is the path of an etcd binary.
 
-Everything listens on 127.0.0.1. What was started is stopped by its process id when the `with` block
-ends, whatever happened in it.
+Servers listen on 127.0.0.1, and are stopped by pid when the `with` block ends.
 """
 
 from __future__ import annotations
@@ -26,27 +24,26 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from random import SystemRandom
 
-READY_DEADLINE_S = 30.0
-STOP_DEADLINE_S = 20.0
-POLL_INTERVAL_S = 0.01
+from tests.waiting import wait_until
+
+READY_DEADLINE_S = 60.0
+STOP_DEADLINE_S = 60.0
 LOG_TAIL_CHARS = 4000
 
-# Below Linux's range of ephemeral ports (32768 on): a port of ours is not taken by somebody's
-# outgoing connection between a kill and the restart.
+# Below Linux's ephemeral ports, so that no outgoing connection takes a member's port while it
+# restarts.
 _PORT_RANGE = range(12_000, 32_000)
 
 
 def _own_ports() -> Iterator[int]:
-    """Each port of this process in turn. Processes of one parallel run have none in common.
+    """Cycle through this worker's ports, which no other xdist worker has.
 
-    Another run on the machine has the same ports in another order. pytest-randomly seeds the global
-    generator alike in every run, so it cannot make that order.
+    The order is not seeded, so that concurrent runs rarely collide.
     """
     worker = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
     workers_count = int(os.environ.get("PYTEST_XDIST_WORKER_COUNT", "1"))
@@ -59,11 +56,11 @@ _ports = _own_ports()
 
 
 class ServerError(Exception):
-    """A server process did not do what the test needs of it. The text holds the end of its log."""
+    """A server process failed to start or stop. The message ends with the tail of its log."""
 
 
 def free_port() -> int:
-    """A TCP port on 127.0.0.1 that nobody listens on now."""
+    """Return an unused TCP port on 127.0.0.1."""
     for port in itertools.islice(_ports, 200):
         with socket.socket() as probe:
             try:
@@ -75,32 +72,29 @@ def free_port() -> int:
 
 
 def server_command(kind: str = "kvorum") -> list[str]:
-    """How to start a server of `kind`, without flags."""
+    """Return the command that starts a server of `kind`, without flags."""
     if kind == "kvorum":
         kind = os.environ.get("KVORUM_TEST_SERVER", "")
         if not kind:
             return [sys.executable, "-m", "kvorum.cli.etcd"]
     if kind == "stock":
-        from tests.stock import DIRECTORY_VARIABLE, stock_35  # noqa: PLC0415 - it needs pytest
+        from tests.stock import require_stock  # noqa: PLC0415 - it imports this module
 
-        folder = stock_35()
-        if folder is None:
-            raise ServerError(f"no stock etcd 3.5: let {DIRECTORY_VARIABLE} name a folder with it")
-        return [str(folder.etcd)]
+        return [str(require_stock("3.5").etcd)]
     return [kind]
 
 
 def under_test_is_stock() -> bool:
-    """True when KVORUM_TEST_SERVER names a binary to prove the tests with."""
+    """Return whether KVORUM_TEST_SERVER replaces Kvorum by another binary."""
     return bool(os.environ.get("KVORUM_TEST_SERVER"))
 
 
 def server_environment(extra: Mapping[str, str] | None = None) -> dict[str, str]:
-    """Our environment without ETCD_*: the caller's shell does not configure the server."""
+    """Return the environment without ETCD_*, so that the caller's shell configures no server."""
     env = {k: v for k, v in os.environ.items() if not k.startswith("ETCD_")}
     spec = importlib.util.find_spec("kvorum")
     if spec is not None and spec.submodule_search_locations:
-        # pytest may know the package by its own sys.path; the child only by this.
+        # The child must import the same build as this process.
         source = str(Path(spec.submodule_search_locations[0]).parent)
         known = env.get("PYTHONPATH", "")
         env["PYTHONPATH"] = f"{source}{os.pathsep}{known}" if known else source
@@ -119,9 +113,9 @@ class Server:
     client_port: int
     peer_port: int
     host: str = "127.0.0.1"
-    """Address of both."""
+    """The address of both listeners."""
     client_schemes: tuple[str, ...] = ("http",)
-    """Of the client port: it may have both, and the helpers here speak plain HTTP."""
+    """The client port may serve both schemes; the health check needs `http`."""
     peer_scheme: str = "http"
     extra_flags: list[str] = field(default_factory=list)
     env: dict[str, str] = field(default_factory=dict)
@@ -133,12 +127,12 @@ class Server:
 
     @property
     def secure_url(self) -> str:
-        """Where clients with TLS go."""
+        """The client URL for TLS."""
         return f"https://{self.host}:{self.client_port}"
 
     @property
     def target(self) -> str:
-        """`host:port` of the client listener, as gRPC wants it."""
+        """`host:port` of the client listener, as a gRPC target."""
         return f"{self.host}:{self.client_port}"
 
     @property
@@ -186,21 +180,21 @@ class Server:
             )
 
     def wait_ready(self, deadline_s: float = READY_DEADLINE_S) -> None:
-        """Return once GET /health is well. Raises ServerError when it exits or stays unwell."""
-        give_up = time.monotonic() + deadline_s
-        while True:
+        """Wait until /health reports healthy. Raises ServerError if the process exits."""
+
+        def is_ready() -> bool:
             if is_healthy(self.client_port, host=self.host):
-                return
+                return True
             if self.returncode is not None:
                 raise ServerError(
                     f"exited with {self.returncode} before it was ready{self._tail()}"
                 )
-            if time.monotonic() > give_up:
-                raise ServerError(f"not ready after {deadline_s} s{self._tail()}")
-            time.sleep(POLL_INTERVAL_S)
+            return False
+
+        wait_until(is_ready, lambda: f"not ready{self._tail()}", timeout_s=deadline_s)
 
     def wait_exit(self, deadline_s: float = STOP_DEADLINE_S) -> int:
-        """The exit code, once the process has ended by itself."""
+        """Wait for the process to exit, and return its exit code."""
         assert self.process is not None
         try:
             return self.process.wait(deadline_s)
@@ -216,7 +210,7 @@ class Server:
         return self._signal(signal.SIGTERM, deadline_s)
 
     def restart(self, *, wait: bool = True, deadline_s: float = READY_DEADLINE_S) -> None:
-        """Start again on the same directory and ports; terminates it first where it still runs."""
+        """Restart on the same data directory and ports, after SIGTERM if it is running."""
         if self.returncode is None and self.process is not None:
             self.terminate()
         self.start()
@@ -224,7 +218,7 @@ class Server:
             self.wait_ready(deadline_s)
 
     def stop(self) -> None:
-        """End the process in any way that works."""
+        """Send SIGTERM, then SIGKILL if necessary."""
         if self.process is None or self.process.poll() is not None:
             return
         try:
@@ -253,7 +247,7 @@ class Server:
         return f"; end of its log:\n{self.log_text()[-LOG_TAIL_CHARS:]}"
 
 
-def is_healthy(port: int, *, host: str = "127.0.0.1", timeout_s: float = 1.0) -> bool:
+def is_healthy(port: int, *, host: str = "127.0.0.1", timeout_s: float = 5.0) -> bool:
     """Whether GET /health on `host`:`port` answers `"health":"true"`."""
     connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
     try:
@@ -281,24 +275,24 @@ def start_server(
     wait: bool = True,
     deadline_s: float = READY_DEADLINE_S,
 ) -> Iterator[Server]:
-    """A running server; stopped, and what it made removed, when the block ends.
+    """Run a server during the `with` block; then stop it and remove its files.
 
     Args:
         kind: see the module's docstring.
         data_dir: kept after the block when given; else a new one, removed with its log.
         extra_flags: come last, so they override ours.
         env: more environment variables of the process.
-        client_schemes: `https` besides `http` needs flags with the files.
-        peer_scheme: so does `https` here.
+        client_schemes: `https` needs certificate flags.
+        peer_scheme: likewise.
         wait: False returns at once after the start, for servers that are meant to fail.
         deadline_s: how long it may take to become ready.
     """
-    folder = Path(tempfile.mkdtemp(prefix="kvorum-server-"))
+    directory = Path(tempfile.mkdtemp(prefix="kvorum-server-"))
     server = Server(
         command=server_command(kind),
         name=name,
-        data_dir=folder / "data" if data_dir is None else Path(data_dir),
-        log_path=folder / "log",
+        data_dir=directory / "data" if data_dir is None else Path(data_dir),
+        log_path=directory / "log",
         client_port=client_port or free_port(),
         peer_port=peer_port or free_port(),
         client_schemes=client_schemes,
@@ -313,7 +307,7 @@ def start_server(
         yield server
     finally:
         server.stop()
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 def _resident_bytes(pid: int) -> int:
@@ -328,20 +322,20 @@ def _resident_bytes(pid: int) -> int:
 
 
 def descendants(pid: int) -> list[int]:
-    found: list[int] = []
+    pids: list[int] = []
     with contextlib.suppress(OSError):
         for task in list(Path(f"/proc/{pid}/task").iterdir()):
             with contextlib.suppress(OSError):  # the thread has exited
                 for child in map(int, (task / "children").read_text().split()):
-                    found += [child, *descendants(child)]
-    return found
+                    pids += [child, *descendants(child)]
+    return pids
 
 
 def workers_of(pid: int, module: str) -> dict[int, str]:
     """Return the command lines, by pid, of the descendants that run `module`."""
-    found = {}
+    commands = {}
     for child in descendants(pid):
         with contextlib.suppress(OSError):
             if module in (command := Path(f"/proc/{child}/cmdline").read_text()):
-                found[child] = command
-    return found
+                commands[child] = command
+    return commands

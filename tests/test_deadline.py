@@ -9,6 +9,8 @@ from pathlib import Path
 
 import pytest
 
+pytestmark = pytest.mark.integration
+
 PRELUDE = """
 import asyncio, signal, threading, pytest, tests.deadline
 

@@ -17,6 +17,8 @@ from kvorum.client import Client, prefix_range
 from tests.cluster import start_cluster
 from tests.servers import Server, server_environment, start_server
 
+pytestmark = pytest.mark.integration
+
 EXAMPLES = Path(__file__).parents[1] / "examples"
 DEADLINE_S = 60.0
 
@@ -78,7 +80,7 @@ def server() -> Iterator[Server]:
         yield running
 
 
-async def test_a_watch_goes_on_when_members_fail() -> None:
+async def test_watch_example_survives_member_failures() -> None:
     with (
         start_cluster() as cluster,
         started("watch.py", "jobs/", *cluster.endpoints) as program,
@@ -99,7 +101,7 @@ async def test_a_watch_goes_on_when_members_fail() -> None:
         assert [line for line in printed if line not in notices] == expected
 
 
-async def test_a_copy_is_listed_again_when_changes_are_compacted(tmp_path: Path) -> None:
+async def test_list_and_watch_example_relists_after_compaction(tmp_path: Path) -> None:
     with (
         start_server(data_dir=tmp_path / "data") as member,
         started("list_and_watch.py", "pods/", member.target) as program,
@@ -124,7 +126,7 @@ async def test_a_copy_is_listed_again_when_changes_are_compacted(tmp_path: Path)
             assert program.line() == f"revision {deleted.header.revision}: 2 keys"
 
 
-async def test_a_lock_loses_no_round(server: Server) -> None:
+async def test_lock_example_loses_no_increment(server: Server) -> None:
     with contextlib.ExitStack() as stack:
         programs = [stack.enter_context(started("lock.py", "10", server.target)) for _ in range(3)]
         assert [program.line() for program in programs] == ["done"] * 3
@@ -133,7 +135,7 @@ async def test_a_lock_loses_no_round(server: Server) -> None:
         assert not (await client.kv.get(*prefix_range(b"locks/"))).kvs
 
 
-def test_another_program_leads_when_the_leader_is_killed(server: Server) -> None:
+def test_election_example_fails_over_when_leader_is_killed(server: Server) -> None:
     with started("election.py", "one", server.target) as one:
         assert one.line() == "one leads"
         with started("election.py", "two", server.target) as two:
@@ -141,7 +143,7 @@ def test_another_program_leads_when_the_leader_is_killed(server: Server) -> None
             assert two.line() == "two leads"
 
 
-async def test_a_program_has_a_member_of_its_own(tmp_path: Path) -> None:
+async def test_embedded_example_keeps_data_across_restarts(tmp_path: Path) -> None:
     for count in (1, 2):
         with started("embedded.py", str(tmp_path / "data")) as program:
             start, number, at, url = program.line().split()
@@ -159,7 +161,7 @@ def restore(backup: Path, data_dir: Path) -> None:
     )
 
 
-async def test_a_backup_can_be_restored(server: Server, tmp_path: Path) -> None:
+async def test_backup_example_rotates_and_is_restorable(server: Server, tmp_path: Path) -> None:
     old = [tmp_path / f"etcd-20200101-{number:06}-0.db" for number in range(24)]
     for path in old:
         path.touch()
@@ -196,14 +198,14 @@ def errors_of(commands: dict[str, list[str]], endpoints: str) -> dict[str, str]:
     return errors
 
 
-def test_without_arguments_each_says_how_it_is_used() -> None:
+def test_examples_print_usage_without_arguments() -> None:
     errors = errors_of({path.name: [] for path in EXAMPLES.glob("*.py")}, "")
     for name, told in errors.items():
         assert f"\n    python examples/{name} " in told
         assert "Traceback" not in told
 
 
-def test_each_asks_whom_the_variable_names_and_ends_if_nobody_answers(tmp_path: Path) -> None:
+def test_examples_use_endpoints_variable_and_fail_when_unreachable(tmp_path: Path) -> None:
     names = ("election.py", "list_and_watch.py", "lock.py", "watch.py")
     commands = {name: ["1"] for name in names} | {"backup.py": [str(tmp_path)]}
     for told in errors_of(commands, "127.0.0.1:1").values():
@@ -211,6 +213,6 @@ def test_each_asks_whom_the_variable_names_and_ends_if_nobody_answers(tmp_path: 
     assert not list(tmp_path.iterdir())
 
 
-def test_every_example_is_in_the_list() -> None:
+def test_examples_are_listed_in_readme() -> None:
     listed = (EXAMPLES / "README.md").read_text()
     assert [path.name for path in EXAMPLES.glob("*.py") if f"({path.name})" not in listed] == []

@@ -25,7 +25,7 @@ STREAM = b"GET /raft/stream/message/ab HTTP/1.1\r\nX-Server-From: ab\r\n\r\n"
 
 
 @pytest.mark.parametrize("size", [1, 2, 3, 7, 50, 1000])
-def test_requests_are_found_however_they_are_cut(size: int) -> None:
+def test_requests_are_parsed_in_any_chunk_size(size: int) -> None:
     wire = PROBE + APPEND + SNAPSHOT + PROBE + STREAM
     requests = Requests()
     parts = [
@@ -89,7 +89,7 @@ def exactly(client: socket.socket, size: int) -> bytes:
 @pytest.mark.parametrize(
     ("request_", "link"), [(APPEND, (0, 1)), (SNAPSHOT, (0, 1)), (STREAM, (1, 0))]
 )
-def test_a_cut_holds_on_a_connection_that_a_probe_came_over(
+def test_partition_applies_to_connection_reused_after_probe(
     request_: bytes, link: tuple[int, int]
 ) -> None:
     """Stock uses one for both."""
@@ -106,7 +106,7 @@ def test_a_cut_holds_on_a_connection_that_a_probe_came_over(
         assert exactly(client, len(request_)) == request_
 
 
-def test_the_bodies_of_one_kind_of_request_can_be_changed() -> None:
+def test_request_bodies_can_be_rewritten_by_path() -> None:
     def change(path: str, data: bytes) -> bytes:
         return data.swapcase() if path == "/raft/snapshot" else data
 
@@ -117,7 +117,7 @@ def test_the_bodies_of_one_kind_of_request_can_be_changed() -> None:
         assert exactly(client, len(wanted)) == wanted
 
 
-def test_a_link_carries_no_more_than_it_may() -> None:
+def test_link_bandwidth_is_limited() -> None:
     size, rate = 40_000, 100_000
     head = b"POST /raft HTTP/1.1\r\nX-Server-From: ab\r\nContent-Length: %d\r\n\r\n" % size
     with proxied() as (proxy, client):

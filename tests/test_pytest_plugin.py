@@ -104,7 +104,7 @@ def run(pytester: pytest.Pytester, source: str, *options: str) -> pytest.RunResu
     return pytester.runpytest_subprocess(*common, *own, *options, timeout=300)
 
 
-def test_the_entry_point_is_declared() -> None:
+def test_entry_point_is_declared() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert project["entry-points"]["pytest11"] == {"kvorum.pytest_plugin": "kvorum.pytest_plugin"}
 
@@ -117,13 +117,13 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
     assert not Path("/proc", (pytester.path / "pid").read_text()).exists()
 
 
-def test_the_examples_and_faults_on_stock(pytester: pytest.Pytester) -> None:
+def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:
     binary = f"--etcd-binary={require_stock('3.6').etcd}"
     run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=6)
     assert '"go-version":"go1' in (pytester.path / "runpytest-0/etcd0/m1.log").read_text()
 
 
-@pytest.mark.soak
+@pytest.mark.extended
 def test_each_xdist_worker_has_its_own_member(pytester: pytest.Pytester) -> None:
     source = """
         import pytest
@@ -137,7 +137,7 @@ def test_each_xdist_worker_has_its_own_member(pytester: pytest.Pytester) -> None
     assert len(list(pytester.path.glob("runpytest-0/popen-gw*/etcd[0-9]/m1.log"))) == 2
 
 
-def test_a_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
+def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
     result = pytester.runpytest(
         "-p", "kvorum.pytest_plugin", "-pno:asyncio", "--etcd-binary=./none"
     )
@@ -145,8 +145,8 @@ def test_a_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
     result.stderr.fnmatch_lines(["*./none is not an executable*"])
 
 
-@pytest.mark.soak
+@pytest.mark.extended
 @pytest.mark.parametrize("version", ["kvorum", "3.4", "3.5", "3.6", "3.7"])
-def test_everything_on_each_server(pytester: pytest.Pytester, version: str) -> None:
+def test_plugin_works_on_each_server(pytester: pytest.Pytester, version: str) -> None:
     options = [] if version == "kvorum" else [f"--etcd-binary={require_stock(version).etcd}"]
     run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=7)

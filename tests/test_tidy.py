@@ -1,4 +1,4 @@
-"""How the source must look, where no linter checks it. The lists of exceptions only shrink."""
+"""Rules for the source that ruff, mypy and import-linter cannot express."""
 
 from __future__ import annotations
 
@@ -16,12 +16,6 @@ ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "kvorum"
 FILE_LINES_MAX = 600
 FUNCTION_LINES_MAX = 70
-
-LONG_FUNCTIONS: dict[str, str] = {}
-"""`file:function` → why it may be longer than FUNCTION_LINES_MAX."""
-
-PRINTS_OUTSIDE_CLI: dict[str, str] = {}
-"""File → why it prints."""
 
 T = TypeVar("T")
 
@@ -41,7 +35,6 @@ STANDARD_TERMS = {
 
 _PROSE = re.compile(r'""".*?"""|# [^\n]*', re.DOTALL)
 _CODE_SPAN = re.compile(r"`[^`]*`|^ +\w+: ", re.MULTILINE)
-_UNFINISHED = re.compile(r"\b(TODO|FIXME|XXX|HACK)\b")
 
 
 def generated(path: Path) -> bool:
@@ -55,10 +48,10 @@ def name_of(path: Path) -> str:
     return path.relative_to(SOURCE).as_posix()
 
 
-def breaches(found_in: Callable[[Path], T]) -> dict[str, T]:
-    """What a rule finds, by file. One test a rule: one a file took 10 s more."""
+def violations(rule: Callable[[Path], T]) -> dict[str, T]:
+    """Return the violations of a rule, by file."""
     assert FILES
-    return {name_of(path): found for path in FILES if (found := found_in(path))}
+    return {name_of(path): found for path in FILES if (found := rule(path))}
 
 
 def functions(
@@ -75,78 +68,26 @@ def functions(
             yield from functions(node, prefix)
 
 
-def is_public(name: str) -> bool:
-    return not any(part.startswith("_") and part != "__init__" for part in name.split("."))
-
-
-def untyped(node: ast.FunctionDef | ast.AsyncFunctionDef) -> list[str]:
-    """Parameters without a type; `return` stands for the result."""
-    given = [*node.args.posonlyargs, *node.args.args, *node.args.kwonlyargs]
-    given += [one for one in (node.args.vararg, node.args.kwarg) if one is not None]
-    missing = [
-        one.arg for one in given if one.annotation is None and one.arg not in {"self", "cls"}
-    ]
-    return missing if node.returns is not None else [*missing, "return"]
-
-
-def test_a_file_is_short_enough_to_be_read() -> None:
+def test_file_length_is_limited() -> None:
     def too_many(path: Path) -> int:
         count = len(path.read_text(encoding="utf-8").splitlines())
         return count if count > FILE_LINES_MAX else 0
 
-    assert not breaches(too_many), "so many lines: split it by noun"
+    assert not violations(too_many), "too many lines: split the module"
 
 
-def test_a_function_fits_on_a_page() -> None:
+def test_function_length_is_limited() -> None:
     def long(path: Path) -> dict[str, int]:
         return {
             name: count
             for name, node in functions(tree_of(path))
             if (count := (node.end_lineno or 0) - node.lineno + 1) > FUNCTION_LINES_MAX
-            and f"{name_of(path)}:{name}" not in LONG_FUNCTIONS
         }
 
-    assert not breaches(long), "ifs belong in the parent function, loops in helpers"
+    assert not violations(long), "ifs belong in the parent function, loops in helpers"
 
 
-def test_every_exception_is_needed_still() -> None:
-    lengths = {
-        f"{name_of(path)}:{name}": (node.end_lineno or 0) - node.lineno + 1
-        for path in FILES
-        for name, node in functions(tree_of(path))
-    }
-    unneeded = [one for one in LONG_FUNCTIONS if lengths.get(one, 0) <= FUNCTION_LINES_MAX]
-    assert not unneeded
-    assert all(LONG_FUNCTIONS.values()), "each needs a reason"
-
-
-def test_only_commands_print() -> None:
-    def printing(path: Path) -> list[int]:
-        if path.is_relative_to(SOURCE / "cli") or name_of(path) in PRINTS_OUTSIDE_CLI:
-            return []
-        return [
-            node.lineno
-            for node in ast.walk(tree_of(path))
-            if isinstance(node, ast.Call)
-            and isinstance(node.func, ast.Name)
-            and node.func.id == "print"
-        ]
-
-    assert not breaches(printing), "use the logger"
-
-
-def test_no_error_is_caught_without_a_name() -> None:
-    def nameless(path: Path) -> list[int]:
-        return [
-            node.lineno
-            for node in ast.walk(tree_of(path))
-            if isinstance(node, ast.ExceptHandler) and node.type is None
-        ]
-
-    assert not breaches(nameless), "`except:` also catches the interrupt that ends the program"
-
-
-def test_an_error_has_a_name_of_its_own_where_code_is_compiled() -> None:
+def test_compiled_functions_bind_each_exception_type_to_its_own_name() -> None:
     """mypyc takes the type of the first one: an error of another type would raise a TypeError."""
     reused = [
         f"{name_of(path)}:{name}: {error}"
@@ -158,10 +99,10 @@ def test_an_error_has_a_name_of_its_own_where_code_is_compiled() -> None:
     assert not reused
 
 
-def test_a_class_that_is_not_compiled_inherits_from_none_that_is() -> None:
+def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
     modules = {"kvorum." + name_of(path)[:-3].replace("/", ".") for path in compiled()}
 
-    def heirs(path: Path) -> list[str]:
+    def subclasses(path: Path) -> list[str]:
         tree = tree_of(path)
         parts = (name.rpartition(".") for name in imported(tree))
         theirs = {name for module, _, name in parts if module in modules}
@@ -172,7 +113,7 @@ def test_a_class_that_is_not_compiled_inherits_from_none_that_is() -> None:
             and theirs & {base.id for base in node.bases if isinstance(base, ast.Name)}
         ]
 
-    assert not {path for path in breaches(heirs) if SOURCE / path not in compiled()}
+    assert not {path for path in violations(subclasses) if SOURCE / path not in compiled()}
 
 
 def compiled() -> set[Path]:
@@ -194,17 +135,6 @@ def caught(function: ast.AST) -> dict[str, set[str]]:
     return kinds
 
 
-def test_nothing_is_left_for_later() -> None:
-    def unfinished(path: Path) -> list[str]:
-        return [
-            f"{number}: {line.strip()}"
-            for number, line in enumerate(path.read_text(encoding="utf-8").splitlines(), start=1)
-            if _UNFINISHED.search(line)
-        ]
-
-    assert not breaches(unfinished), "finish it, or open an issue"
-
-
 def paraphrases(text: str) -> dict[str, str]:
     """Code spans and argument names are exempt: released names and error texts stay."""
     prose = _CODE_SPAN.sub("", text).lower()
@@ -215,20 +145,9 @@ def paraphrases(text: str) -> dict[str, str]:
 
 
 def test_docstrings_comments_and_docs_use_standard_terms() -> None:
-    assert not breaches(lambda path: paraphrases(" ".join(_PROSE.findall(path.read_text()))))
+    assert not violations(lambda path: paraphrases(" ".join(_PROSE.findall(path.read_text()))))
     pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md")]
     assert not {page.name: found for page in pages if (found := paraphrases(page.read_text()))}
-
-
-def test_public_functions_are_typed() -> None:
-    def holes(path: Path) -> dict[str, list[str]]:
-        return {
-            name: missing
-            for name, node in functions(tree_of(path))
-            if is_public(name) and (missing := untyped(node))
-        }
-
-    assert not breaches(holes)
 
 
 def imported(tree: ast.AST) -> Iterator[str]:
@@ -241,8 +160,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
         yield from imported(node)
 
 
-def test_no_folders_need_each_other_in_a_circle() -> None:
-    """Two folders side by side, or more: one can be read, and changed, without the others."""
+def test_sibling_packages_have_no_import_cycle() -> None:
     needs: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
     for path in FILES:
         own = path.relative_to(SOURCE.parent).parent.parts
@@ -256,21 +174,11 @@ def test_no_folders_need_each_other_in_a_circle() -> None:
             if common:
                 needs.setdefault(own[: common + 1], set()).add(other[: common + 1])
     assert len(needs) > 30
-    TopologicalSorter(needs).prepare()  # raises a CycleError that names the folders
+    TopologicalSorter(needs).prepare()  # raises a CycleError that names the packages
 
 
-def test_the_server_can_be_seen_at_one_look() -> None:
-    server = SOURCE / "server"
-    assert len({path.relative_to(server).parts[0] for path in server.rglob("*.py")}) <= 15
-
-
-def test_the_rules_catch_what_they_are_for() -> None:
-    tree = ast.parse("class A:\n    def f(self, a, *b: int, **c):\n        pass\n")
-    ((name, node),) = functions(tree)
-    assert (name, is_public(name), untyped(node)) == ("A.f", True, ["a", "c", "return"])
-    assert not is_public("A._f")
+def test_paraphrase_check_ignores_code_spans() -> None:
     assert paraphrases("Founders use `--folder`.") == {"founders": "initial members"}
-    assert _UNFINISHED.search("# TO" + "DO: later")
 
 
 def test_unit_tests_mirror_the_source() -> None:

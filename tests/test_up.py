@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import signal
 import socket
 import subprocess
 import sys
-import time
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -17,6 +17,9 @@ import pytest
 
 from tests.robustness.calls import Calls
 from tests.servers import free_port, is_healthy, server_environment
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.integration
 
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum", "local-cluster")
 END_S_MAX = 60
@@ -109,14 +112,15 @@ def command_line(pid: str) -> str:
 
 def put(port: int, key: bytes) -> None:
     """Write a key; again, if the leader was lost on the way."""
-    give_up = time.monotonic() + END_S_MAX
     with Calls(f"127.0.0.1:{port}") as calls:
-        while True:
-            try:
+
+        def is_written() -> bool:
+            with contextlib.suppress(grpc.RpcError):
                 calls.put(key, b"v")
-                return
-            except grpc.RpcError:
-                assert time.monotonic() < give_up
+                return True
+            return False
+
+        wait_until(is_written)
 
 
 def has(port: int, key: bytes) -> bool:
@@ -124,16 +128,17 @@ def has(port: int, key: bytes) -> bool:
         return bool(calls.get(key).count)
 
 
-def test_the_makefile_runs_what_is_tested_here() -> None:
+def test_make_up_runs_local_cluster() -> None:
     text = (ROOT / "Makefile").read_text()
     assert "kvorum local-cluster --dir=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))\n" in text
     assert 'kvorum = "kvorum.cli.kvorum:main"' in (ROOT / "pyproject.toml").read_text()
 
 
-def test_make_says_what_takes_so_long_the_first_time(tmp_path: Path) -> None:
+def test_make_up_explains_first_install_and_its_failure(tmp_path: Path) -> None:
     done = subprocess.run(
         ["make", f"VENV={tmp_path}/venv", "PYTHON=false", "up"],
         cwd=ROOT,
+        env={"PATH": os.environ["PATH"]},  # without the variables of an outer make
         capture_output=True,
         text=True,
         timeout=END_S_MAX,
@@ -144,7 +149,7 @@ def test_make_says_what_takes_so_long_the_first_time(tmp_path: Path) -> None:
     assert any("Making the virtual environment failed." in line for line in rest)
 
 
-def test_it_tells_how_to_talk_to_it_and_stops_on_ctrl_c(tmp_path: Path) -> None:
+def test_local_cluster_prints_usage_and_stops_on_sigint(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     for _ in range(2):  # the second time on the data of the first
         with run_up(tmp_path, ports) as up:
@@ -166,7 +171,7 @@ def test_it_tells_how_to_talk_to_it_and_stops_on_ctrl_c(tmp_path: Path) -> None:
     assert (tmp_path / "m1" / "member" / "wal").is_dir()
 
 
-def test_a_member_is_killed_and_started_again_and_replaced_from_another_terminal(
+def test_local_cluster_kills_restarts_and_replaces_members(
     tmp_path: Path,
 ) -> None:
     ports = [free_port() for _ in range(6)]
@@ -196,7 +201,7 @@ def test_a_member_is_killed_and_started_again_and_replaced_from_another_terminal
     assert not any(str(tmp_path) in command_line(pid) for pid in pids)
 
 
-def test_a_second_start_in_the_same_folder_is_refused_and_stops_nobody(tmp_path: Path) -> None:
+def test_local_cluster_rejects_second_start_in_same_directory(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
@@ -207,7 +212,7 @@ def test_a_second_start_in_the_same_folder_is_refused_and_stops_nobody(tmp_path:
         assert run_told([errors.split("`")[1]]) == "stopped: m1, m2, m3\n"
 
 
-def test_a_port_in_use_is_told(tmp_path: Path) -> None:
+def test_local_cluster_reports_port_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         port = taken.getsockname()[1]
         ports = [port, *(free_port() for _ in range(5))]
@@ -217,7 +222,7 @@ def test_a_port_in_use_is_told(tmp_path: Path) -> None:
     assert "`make up PORTS=" in errors
 
 
-def test_the_end_of_the_terminal_stops_all(tmp_path: Path) -> None:
+def test_local_cluster_stops_on_sighup(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
@@ -229,7 +234,7 @@ def test_the_end_of_the_terminal_stops_all(tmp_path: Path) -> None:
         assert act(tmp_path, "stop") == "stopped: none, no member was running\n"
 
 
-def test_one_member_is_not_replaced_and_all_are_stopped_from_another_terminal(
+def test_local_cluster_of_one_rejects_replace_and_stops(
     tmp_path: Path,
 ) -> None:
     port, peer_port = free_port(), free_port()
@@ -245,7 +250,7 @@ def test_one_member_is_not_replaced_and_all_are_stopped_from_another_terminal(
         assert not is_healthy(port)
 
 
-def test_a_member_that_needs_the_others_says_so(tmp_path: Path) -> None:
+def test_local_cluster_reports_missing_quorum(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
@@ -260,7 +265,7 @@ def test_a_member_that_needs_the_others_says_so(tmp_path: Path) -> None:
         assert act(tmp_path, "restart", "2").startswith("m2 is serving again on ")
 
 
-def test_a_member_that_does_not_start_is_told_with_the_end_of_its_log(tmp_path: Path) -> None:
+def test_local_cluster_reports_failed_start_with_log_tail(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
@@ -271,7 +276,7 @@ def test_a_member_that_does_not_start_is_told_with_the_end_of_its_log(tmp_path: 
     assert not any(is_healthy(port) for port in ports[:3])
 
 
-def test_a_cluster_starts_without_the_member_that_was_removed(tmp_path: Path) -> None:
+def test_local_cluster_restarts_without_removed_member(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
@@ -289,7 +294,7 @@ def test_a_cluster_starts_without_the_member_that_was_removed(tmp_path: Path) ->
         assert has(ports[2], b"without m3")
 
 
-def test_with_tls_only_who_has_a_certificate_gets_in(tmp_path: Path) -> None:
+def test_local_cluster_with_tls_requires_client_certificate(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
     flags = (f"--dir={tmp_path}", f"--client-ports={clients}", f"--peer-ports={peers}")

@@ -8,7 +8,6 @@ import json
 import shutil
 import subprocess
 import sys
-import time
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -20,8 +19,8 @@ import pytest
 from kvorum.client import Client, from_key_range, op_put, prefix_range
 from kvorum.proto.auth_pb2 import Permission
 from tests.compat.releases import DEADLINE_S, TODAY, Release
-from tests.servers import POLL_INTERVAL_S, free_port, is_healthy, server_environment, start_server
-from tests.waiting import in_time
+from tests.servers import free_port, is_healthy, server_environment, start_server
+from tests.waiting import in_time, wait_until
 
 Contents = dict[str, Any]
 
@@ -119,12 +118,12 @@ def contents_at(endpoint: str, release: Release) -> Contents:
     return asyncio.run(in_time(read_contents(endpoint, release), DEADLINE_S))
 
 
-def wait_until(is_done: Callable[[], object], process: subprocess.Popen[bytes]) -> None:
-    deadline_s = time.monotonic() + DEADLINE_S
-    while not is_done():
+def wait_while_running(is_done: Callable[[], object], process: subprocess.Popen[bytes]) -> None:
+    def condition() -> object:
         assert process.poll() is None, f"{process.args} has exited"
-        assert time.monotonic() < deadline_s, f"{process.args} makes no progress"
-        time.sleep(5 * POLL_INTERVAL_S)
+        return is_done()
+
+    wait_until(condition, f"{process.args} makes no progress", timeout_s=DEADLINE_S, interval_s=0.1)
 
 
 @contextlib.contextmanager
@@ -154,9 +153,9 @@ def write_backup_store(endpoint: str, release: Release, store: Path) -> None:
         return 0
 
     with kvorum_service(release, "backup", *flags) as service:
-        wait_until(covered_revision, service)
+        wait_while_running(covered_revision, service)
         revision = asyncio.run(write_history(endpoint, release, b"incremental"))
-        wait_until(lambda: covered_revision() >= revision, service)
+        wait_while_running(lambda: covered_revision() >= revision, service)
 
 
 @pytest.fixture(scope="module")
@@ -255,7 +254,7 @@ def test_backup_store_keeps_its_lineages(release: Release, tmp_path: Path) -> No
 @contextlib.contextmanager
 def local_cluster(release: Release, ports: list[int], *flags: str) -> Iterator[list[str]]:
     with kvorum_service(release, "local-cluster", *flags) as service:
-        wait_until(lambda: all(map(is_healthy, ports)), service)
+        wait_while_running(lambda: all(map(is_healthy, ports)), service)
         yield [f"127.0.0.1:{port}" for port in ports]
 
 

@@ -8,6 +8,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from random import Random
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -197,7 +198,7 @@ def test_tail_resumes_after_its_size_limit_without_losing_events(site: Site) -> 
     site.etcd.delete_prefix("/tail/")
 
 
-def test_of_concurrent_edits_exactly_one_wins_and_keeps_the_lease(site: Site) -> None:
+def test_concurrent_edits_have_one_winner_and_keep_the_lease(site: Site) -> None:
     lease = site.etcd.call(lambda client: client.leases.grant(600)).ID
     put = site.etcd.call(lambda client: client.kv.put(b"/edited", b"", lease=lease))
 
@@ -226,6 +227,7 @@ def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
     assert len(site.etcd.get_prefix("/doomed/")) == 2
 
 
+@pytest.mark.extended
 def test_prefix_is_not_deleted_where_etcd_would_ignore_the_guard() -> None:
     with (
         start_server(str(require_stock("3.2").etcd)) as server,

@@ -7,15 +7,16 @@ import json
 import os
 import ssl
 import subprocess
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 from tests.certificates import Certificates
-from tests.cluster import wait_for
 from tests.servers import free_port
 from tests.stock import require_kubernetes
+from tests.waiting import wait_until
 
 WAIT_S = 240.0
 """Generous: other tests share the cores."""
@@ -24,9 +25,7 @@ CONTROLLERS = "namespace,garbagecollector,serviceaccount,deployment,pvc-protecti
 CONNECTION_ERRORS = (OSError, http.client.HTTPException)
 
 
-def until(condition: Callable[[], Any], problem: str) -> Any:
-    """Return the first true result of `condition`."""
-    return wait_for(lambda: condition() or None, WAIT_S, problem, pause_s=0.2)
+wait_for_kubernetes = partial(wait_until, timeout_s=WAIT_S, interval_s=0.2)
 
 
 class ControlPlane:
@@ -68,7 +67,7 @@ class ControlPlane:
             f"--service-account-signing-key-file={server.key}",
             "--service-cluster-ip-range=10.96.0.0/24",
         )
-        until(self._is_ready, "the API server is not ready")
+        wait_for_kubernetes(self._is_ready, "the API server is not ready")
 
     def start_controller_manager(self) -> None:
         self._run(
@@ -120,19 +119,19 @@ class ControlPlane:
                 is_transient = response.status in (429, 500, 504)
                 return None if is_transient else (response.status, response.read())
 
-        status, text = until(answer, f"{path} is not served")
+        status, text = wait_for_kubernetes(answer, f"{path} is not served")
         assert status in (200, 404), (path, text)
         return json.loads(text) if status == 200 else None
 
     def create_namespace(self, name: str) -> None:
         self.request("POST", "/api/v1/namespaces", {"metadata": {"name": name}})
         account = f"/api/v1/namespaces/{name}/serviceaccounts/default"
-        until(lambda: self.get(account), "the controller manager does not work")
+        wait_for_kubernetes(lambda: self.get(account), "the controller manager does not work")
 
     def delete(self, path: str) -> None:
         """Delete an object, and wait until its controllers have let it go."""
         self.request("DELETE", path)
-        until(lambda: self.get(path) is None, f"{path} is still there")
+        wait_for_kubernetes(lambda: self.get(path) is None, f"{path} is still there")
 
     def kubectl(self, *words: str, stdin: str = "") -> str:
         done = subprocess.run(

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 
-from tests.kubernetes.control_plane import CONNECTION_ERRORS, ControlPlane, until
+from tests.kubernetes.control_plane import CONNECTION_ERRORS, ControlPlane, wait_for_kubernetes
 
 PAUSE_S = 0.2
 WATCH_S = 3
@@ -33,9 +33,13 @@ class Load:
     def check(self, lost: frozenset[str] = frozenset()) -> None:
         """New writes succeed; all acknowledged ones but `lost` are stored, and were watched."""
         goal = len(self.acknowledged) + 3
-        until(lambda: len(self.acknowledged) >= goal, f"no write to {self.path} succeeds")
+        wait_for_kubernetes(
+            lambda: len(self.acknowledged) >= goal, f"no write to {self.path} succeeds"
+        )
         expected = set(self.acknowledged) - lost
-        until(lambda: expected <= self.watched, f"the watch of {self.path} misses objects")
+        wait_for_kubernetes(
+            lambda: expected <= self.watched, f"the watch of {self.path} misses objects"
+        )
         stored = self.stored()
         assert expected <= stored
         assert not lost & (stored | self.watched)

@@ -23,7 +23,7 @@ import yaml
 
 from kvorum.ops.deploy.containerfile import image_name, version_of_image
 from kvorum.proto.versions import server_version
-from tests.kubernetes.control_plane import WAIT_S, until
+from tests.kubernetes.control_plane import WAIT_S, wait_for_kubernetes
 from tests.network.namespace import why_not
 from tests.network.network import Network
 from tests.runbook.ops_cli import kvorum
@@ -76,7 +76,7 @@ class Node:
             return process.poll() is not None
 
         try:
-            until(has_ended, f"kubeadm {words} does not end")
+            wait_for_kubernetes(has_ended, f"kubeadm {words} does not end")
         finally:
             process.kill()
             print(log.read_text())
@@ -218,7 +218,7 @@ def init(node: Node) -> None:
     )
     for phase in ("certs all", "kubeconfig all", "etcd local", "control-plane all"):
         node.kubeadm(f"init phase {phase} --config=/kubeadm.yaml")
-    until(node.sync_pods, "the first node does not start")
+    wait_for_kubernetes(node.sync_pods, "the first node does not start")
     register(node)
     for phase in ("upload-config all", "bootstrap-token"):
         node.kubeadm(f"init phase {phase} --config=/kubeadm.yaml", node)
@@ -250,6 +250,7 @@ def join(node: Node, first: Node) -> None:
     node.kubeadm("join phase etcd-join --config=/kubeadm.yaml", node)
 
 
+@pytest.mark.extended
 def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
     first, second = nodes
     old, new = server_version("3.5"), server_version("3.6")
@@ -257,7 +258,7 @@ def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
     join(second, first)
     for node in nodes:
         assert node.container()["image"] == image_name(old)
-        until(node.probe_etcd, "a probe fails")
+        wait_for_kubernetes(node.probe_etcd, "a probe fails")
         assert node.etcd_versions()["etcdserver"] == str(old)
 
     config = json.loads(first.kubectl("get", "configmap", "kubeadm-config", "-ojson").stdout)
@@ -268,14 +269,16 @@ def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
     upgrade = "upgrade node phase control-plane --certificate-renewal=false"
     assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
     assert first.container()["image"] == image_name(new)
-    until(first.probe_etcd, "a probe fails")
+    wait_for_kubernetes(first.probe_etcd, "a probe fails")
     assert first.etcd_versions()["etcdserver"] == str(new)
 
     # kubeadm reads the tag of a manifest that we wrote, and replaces it with its own.
     member = f"{first.name}={first.address}"
     ours = kvorum("deploy", "etcd.yaml", member, "--", "--emulated-version=3.5").stdout
     (first.config / "manifests/etcd.yaml").write_text(ours)
-    until(lambda: first.sync_pods() and first.probe_etcd(), "our manifest does not run")
+    wait_for_kubernetes(
+        lambda: first.sync_pods() and first.probe_etcd(), "our manifest does not run"
+    )
     assert first.etcd_versions()["etcdserver"] == str(old)
     assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
     assert first.container()["image"] == image_name(new)

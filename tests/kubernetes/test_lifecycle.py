@@ -16,7 +16,12 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Certificates
-from tests.kubernetes.control_plane import WAIT_S, ControlPlane, start_control_plane, until
+from tests.kubernetes.control_plane import (
+    WAIT_S,
+    ControlPlane,
+    start_control_plane,
+    wait_for_kubernetes,
+)
 from tests.kubernetes.load import start_load
 from tests.runbook.ops_cli import KVORUM, STATE
 from tests.servers import free_port, server_environment
@@ -76,7 +81,7 @@ class Member:
                     os.kill(pid, signal.SIGKILL)
             return not pids
 
-        until(is_gone, f"{self.name} still runs")
+        wait_for_kubernetes(is_gone, f"{self.name} still runs")
         for child in self._children:
             child.wait()
 
@@ -118,7 +123,9 @@ class Etcd:
         return subprocess.run(command, env={}, capture_output=True, text=True, check=False)
 
     def wait_healthy(self) -> None:
-        until(lambda: self.etcdctl("endpoint", "health").returncode == 0, "a member is unhealthy")
+        wait_for_kubernetes(
+            lambda: self.etcdctl("endpoint", "health").returncode == 0, "a member is unhealthy"
+        )
 
     def leader(self) -> Member | None:
         for member in json.loads(self.etcdctl("endpoint", "status", "-wjson").stdout) or []:
@@ -186,7 +193,9 @@ def replace_member(etcd: Etcd, old: Member) -> None:
         *(f"--start-file={start_file}", *etcd.client_flags(), "--", *etcd.tls_flags),
     )
     try:
-        until(lambda: start_file.exists() or command.poll() is not None, "no start is printed")
+        wait_for_kubernetes(
+            lambda: start_file.exists() or command.poll() is not None, "no start is printed"
+        )
         new.start(KVORUM_ETCD, shlex.split(start_file.read_text().replace("\\\n", ""))[1:])
     finally:
         finish(command)
@@ -242,7 +251,7 @@ def test_control_plane_survives_migration_failure_restore_and_rollback(
         assert etcd.runs_stock() == [False] * 3
         check()
 
-        leader = until(etcd.leader, "there is no leader")
+        leader = wait_for_kubernetes(etcd.leader, "there is no leader")
         leader.kill()
         for load in lost:
             load.check()

@@ -17,7 +17,7 @@ from kvorum.client import prefix_range
 from kvorum.ops.keys.kubernetes import manifest_of, parse_object
 from kvorum.ops.keys.kubernetes_schema import to_json
 from kvorum.proto.rpc_pb2 import CompactionRequest, RangeRequest
-from tests.kubernetes.control_plane import ControlPlane, start_control_plane, until
+from tests.kubernetes.control_plane import ControlPlane, start_control_plane, wait_for_kubernetes
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import DONE, REFUSED, kvorum
 from tests.seeds import seeds
@@ -52,7 +52,9 @@ class Kubernetes:
         path = f"{NAMESPACES}/default/configmaps"
         owner = {"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"}
         self.create(path, "garbage", ownerReferences=[owner])
-        until(lambda: self.api.get(f"{path}/garbage") is None, "no garbage is collected")
+        wait_for_kubernetes(
+            lambda: self.api.get(f"{path}/garbage") is None, "no garbage is collected"
+        )
 
     def assert_alive(self, original: Any, path: str) -> Any:
         current = self.api.get(path)
@@ -179,7 +181,7 @@ def test_undelete_restores_a_claim_with_its_namespace_and_can_be_undone(kube: Ku
     done = kube.keys("undelete", "/registry/persistentvolumeclaims/shop/sample")
     assert done.stdout.startswith("2 created")
     account = f"{shop}/serviceaccounts/default"
-    until(lambda: kube.api.get(account), "the namespace is not active")
+    wait_for_kubernetes(lambda: kube.api.get(account), "the namespace is not active")
     kube.let_controllers_work()
     assert kube.assert_alive(namespace, shop)["status"] == {"phase": "Active"}
     restored = kube.assert_alive(claim, f"{claims}/sample")
@@ -199,7 +201,7 @@ def test_undelete_drops_only_an_owner_that_stays_deleted(kube: Kubernetes) -> No
     owner["uid"] = parent["metadata"]["uid"]
     children = {name: kube.create(path, name, ownerReferences=[owner]) for name in "ab"}
     kube.api.delete(f"{path}/parent")
-    until(lambda: not kube.api.get(path)["items"], "the children are not collected")
+    wait_for_kubernetes(lambda: not kube.api.get(path)["items"], "the children are not collected")
     done = kube.keys("undelete", "/registry/configmaps/owned/a")
     assert "its owner ConfigMap parent is gone" in done.stderr
     kube.let_controllers_work()
@@ -218,14 +220,14 @@ def test_undelete_restores_the_definition_of_a_custom_resource(kube: Kubernetes)
     definition = {"metadata": {"name": "sheets.my.com"}, "spec": spec}
     kube.api.request("POST", definitions, definition)
     path = "/apis/my.com/v1/namespaces/default/sheets"
-    until(lambda: kube.api.get(path), "the resource is not served")
+    wait_for_kubernetes(lambda: kube.api.get(path), "the resource is not served")
     body = {"apiVersion": "my.com/v1", "kind": "Sheet", "metadata": {"name": "one"}}
     sheet = kube.api.request("POST", path, body)
     kube.api.delete(f"{definitions}/sheets.my.com")
     assert kube.keys("undelete", "/registry/my.com/sheets/default/one").stdout.startswith(
         "2 created"
     )
-    until(lambda: kube.api.get(f"{path}/one"), "the resource is not served again")
+    wait_for_kubernetes(lambda: kube.api.get(f"{path}/one"), "the resource is not served again")
     kube.assert_alive(sheet, f"{path}/one")
 
 
@@ -236,15 +238,21 @@ def test_rollback_into_a_compacted_deletion_removes_the_mark(kube: Kubernetes) -
     config = kube.create(path, "kept", finalizers=["example.com/hold"])
     kube.create(path, "plain")
     kube.api.request("DELETE", held)
-    until(lambda: kube.api.get(f"{path}/plain") is None, "the namespace is not emptied")
+    wait_for_kubernetes(
+        lambda: kube.api.get(f"{path}/plain") is None, "the namespace is not emptied"
+    )
     refusal = kube.keys("undelete", "/registry/configmaps/held/plain", code=REFUSED)
     assert '"/registry/namespaces/held", which is being deleted' in refusal.stderr
-    until(lambda: "deletionTimestamp" in kube.api.get(f"{path}/kept")["metadata"], "not marked")
+    wait_for_kubernetes(
+        lambda: "deletionTimestamp" in kube.api.get(f"{path}/kept")["metadata"], "not marked"
+    )
     revision = kube.revision()
     kube.etcd.compact_call(CompactionRequest(revision=revision))
     kube.api.request("PATCH", f"{path}/kept", {"metadata": {"finalizers": None}})
-    until(lambda: kube.api.get(held) is None, "the namespace stays")
+    wait_for_kubernetes(lambda: kube.api.get(held) is None, "the namespace stays")
     kube.keys("rollback", "/registry/configmaps/held/", f"--to-revision={revision}")
-    until(lambda: kube.api.get(f"{held}/serviceaccounts/default"), "the namespace is not active")
+    wait_for_kubernetes(
+        lambda: kube.api.get(f"{held}/serviceaccounts/default"), "the namespace is not active"
+    )
     kube.assert_alive(config, f"{path}/kept")
     assert kube.assert_alive(namespace, held)["spec"] == {"finalizers": ["kubernetes"]}

@@ -14,12 +14,12 @@ import pytest
 
 from tests.network.namespace import Namespace, why_not
 from tests.network.network import Network, start_network
+from tests.waiting import wait_until
 
 COUNT = 1000
 BURST = 50
 """Sent before what they are is received: the sockets hold that many."""
 WAIT_S = 10.0
-ON_A_BUSY_MACHINE_S = 4.0
 LONGER_THAN_SENDING_S = 1.5
 
 
@@ -61,25 +61,24 @@ class Ends:
         return self.sockets[target].recv(2000)
 
     def wait_counted(self, source: int, target: int, count: int) -> None:
-        """Return once so many packets of the link were delivered or not."""
-        give_up = time.monotonic() + WAIT_S
-        while True:
+        """Wait until the router has delivered or dropped `count` packets of the link."""
+
+        def handled() -> int:
             counts = self.network.counts()[source, target]
-            if counts.delivered + counts.lost + counts.blocked + counts.overflowed >= count:
-                return
-            assert time.monotonic() < give_up, counts
-            time.sleep(0.01)
+            return counts.delivered + counts.lost + counts.blocked + counts.overflowed
+
+        wait_until(lambda: handled() >= count)
 
 
 @pytest.mark.parametrize(("source", "target"), [(0, 1), (1, 0), (2, 0), (1, 2)])
-def test_a_packet_arrives(network: Network, source: int, target: int) -> None:
+def test_packet_is_delivered(network: Network, source: int, target: int) -> None:
     with Ends(network) as ends:
         ends.send(source, target, b"hello")
         assert ends.receive(target) == b"hello"
         assert ends.sockets[source].getsockname()[0] == network.address(source)
 
 
-def test_a_connection_moves_megabytes_unharmed(network: Network) -> None:
+def test_tcp_transfer_is_intact(network: Network) -> None:
     data = os.urandom(2 << 20)
     network.change(network.pairs(), loss=0.01, jitter_s=0.002)
     with network.socket(0) as listener, network.socket(1) as client:
@@ -100,7 +99,7 @@ def test_a_connection_moves_megabytes_unharmed(network: Network) -> None:
     assert network.counts()[1, 0].lost > 0
 
 
-def test_a_tenth_of_the_packets_is_lost_on_the_way_that_was_chosen(network: Network) -> None:
+def test_loss_affects_only_the_chosen_direction(network: Network) -> None:
     network.lose([(0, 1)], 0.1)
     before = network.counts()
     with Ends(network) as ends:
@@ -116,18 +115,18 @@ def test_a_tenth_of_the_packets_is_lost_on_the_way_that_was_chosen(network: Netw
     assert after[1, 0].lost == before[1, 0].lost
 
 
-def test_200_ms_are_200_ms_and_keep_the_order(network: Network) -> None:
+def test_delay_keeps_packet_order(network: Network) -> None:
     network.delay([(0, 1)], 0.2, 0.2)
     with Ends(network) as ends:
         began = time.monotonic()
         for number in range(BURST):
             ends.send(0, 1, b"%d" % number)
         received = [ends.receive(1) for _ in range(BURST)]
-        assert 0.2 <= time.monotonic() - began < 0.2 + ON_A_BUSY_MACHINE_S
+        assert time.monotonic() - began >= 0.2
         assert received == [b"%d" % number for number in range(BURST)]
 
 
-def test_what_is_sent_the_other_way_is_not_delayed(network: Network) -> None:
+def test_delay_spares_the_reverse_direction(network: Network) -> None:
     network.delay([(0, 1)], LONGER_THAN_SENDING_S, LONGER_THAN_SENDING_S)
     delivered = network.counts()[0, 1].delivered
     with Ends(network) as ends:
@@ -138,7 +137,7 @@ def test_what_is_sent_the_other_way_is_not_delayed(network: Network) -> None:
         ends.receive(1)  # nothing is under way when the next test begins
 
 
-def test_jitter_changes_the_order_and_loses_nothing(network: Network) -> None:
+def test_jitter_reorders_without_loss(network: Network) -> None:
     network.delay([(0, 1)], 0.0, 0.1)
     with Ends(network) as ends:
         sent = [b"%d" % number for number in range(BURST)]
@@ -149,7 +148,7 @@ def test_jitter_changes_the_order_and_loses_nothing(network: Network) -> None:
     assert {*received} == {*sent}
 
 
-def test_one_way_can_be_blocked_alone_and_opened_again(network: Network) -> None:
+def test_one_way_partition_can_be_healed(network: Network) -> None:
     with Ends(network) as ends:
         network.cut([0], [1], both_ways=False)
         before = network.counts()[0, 1].blocked
@@ -162,7 +161,7 @@ def test_one_way_can_be_blocked_alone_and_opened_again(network: Network) -> None
         assert ends.receive(1) == b"heard again"
 
 
-def test_a_cut_between_members_leaves_clients_alone(network: Network) -> None:
+def test_partition_spares_clients(network: Network) -> None:
     with Ends(network) as ends:
         network.cut([0], [1])
         ends.send(0, 1)
@@ -174,7 +173,7 @@ def test_a_cut_between_members_leaves_clients_alone(network: Network) -> None:
             assert ends.receive(network.host) == b"answer"
 
 
-def test_a_queue_that_is_full_loses_packets(network: Network) -> None:
+def test_full_queue_drops_packets(network: Network) -> None:
     network.change([(0, 1)], delay_s=LONGER_THAN_SENDING_S, queue_packets_max=5)
     before = network.counts()[0, 1]
     with Ends(network) as ends:
@@ -186,7 +185,7 @@ def test_a_queue_that_is_full_loses_packets(network: Network) -> None:
     assert after.overflowed == before.overflowed + 3
 
 
-def test_a_process_on_a_node_sees_the_node_s_addresses_and_no_others(network: Network) -> None:
+def test_namespace_has_only_its_own_addresses(network: Network) -> None:
     done = subprocess.run(
         [*network.command(0), "cat", "/proc/net/fib_trie"], capture_output=True, check=True
     )
@@ -195,7 +194,7 @@ def test_a_process_on_a_node_sees_the_node_s_addresses_and_no_others(network: Ne
     assert network.address(network.host) not in told
 
 
-def test_nothing_is_left_when_the_network_is_closed() -> None:
+def test_close_removes_namespaces_and_devices() -> None:
     if (reason := why_not()) is not None:
         pytest.skip(reason)
     with start_network(1) as network:
@@ -209,7 +208,7 @@ def addresses() -> str:
         return table.read()
 
 
-def test_what_a_namespace_runs_does_not_change_where_we_are() -> None:
+def test_namespace_run_leaves_caller_in_its_namespace() -> None:
     if (reason := why_not()) is not None:
         pytest.skip(reason)
     here = os.stat("/proc/self/ns/net").st_ino

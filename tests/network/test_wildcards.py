@@ -14,9 +14,9 @@ from kvorum.cli.kvorum.status_page import status_page
 from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.rpc.listener import bind
 from tests.certificates import Certificates
-from tests.cluster import wait_for
 from tests.network.namespace import Namespace, why_not
 from tests.servers import is_healthy, server_command, server_environment
+from tests.waiting import wait_until
 
 WILDCARDS = ["0.0.0.0", "[::]"]
 LOOPBACKS = ["127.0.0.1", "::1"]
@@ -45,11 +45,7 @@ def running(namespace: Namespace, folder: Path, *argv: str) -> Iterator[subproce
 
 
 def wait_healthy(namespace: Namespace, host: str, port: int) -> None:
-    wait_for(
-        lambda: namespace.run(lambda: is_healthy(port, host=host)) or None,
-        30,
-        f"{host} port {port}",
-    )
+    wait_until(lambda: namespace.run(lambda: is_healthy(port, host=host)), f"{host} port {port}")
 
 
 @pytest.mark.parametrize("host", WILDCARDS)

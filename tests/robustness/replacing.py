@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 
 import grpc
 
-from tests.cluster import Cluster, command_of, is_kvorum, wait_for
+from tests.cluster import Cluster, command_of, is_kvorum
 from tests.interop.clients import Watching, put_for_sure
 from tests.robustness.calls import Calls
 from tests.robustness.crowd import Crowd
@@ -29,6 +29,7 @@ from tests.robustness.linearizability.history import Operation, settle
 from tests.robustness.linearizability.revisions import problem_by_revisions
 from tests.robustness.rounds import check_history, check_watches, wait_answers
 from tests.servers import server_environment
+from tests.waiting import wait_until
 
 BEAT_S = 0.04
 """Time between two writes of a pulse."""
@@ -200,10 +201,10 @@ class Trip:
         cluster.members[index].start()
         cluster.wait_healthy(index)
         pulse = self.pulses[index]
-        wait_for(
-            lambda: True if pulse.serves_since(started_s) else None,
-            SERVES_S,
+        wait_until(
+            lambda: pulse.serves_since(started_s),
             f"member {index} takes no write",
+            timeout_s=SERVES_S,
         )
         ended_s = time.monotonic()
         others = [one for one in self.pulses if one is not pulse]

@@ -10,13 +10,14 @@ import random
 from collections.abc import Callable
 from contextlib import ExitStack
 
-from tests.cluster import Cluster, is_kvorum, wait_for
+from tests.cluster import Cluster, is_kvorum
 from tests.interop.clients import Watching, put_for_sure
 from tests.robustness.calls import Calls
 from tests.robustness.crowd import Crowd
 from tests.robustness.linearizability.history import Operation, settle
 from tests.robustness.linearizability.revisions import problem_by_revisions
 from tests.robustness.linearizability.wgl import problem_by_values
+from tests.waiting import wait_until
 
 ANSWERS_MIN = 50
 """Before the fault and after it: the crowd is at work."""
@@ -55,10 +56,8 @@ def run_round(cluster: Cluster, number: int, disturb: Disturb, rng: random.Rando
 
 
 def wait_answers(crowd: Crowd, count: int) -> None:
-    wait_for(
-        lambda: True if crowd.answered() >= count else None,
-        ANSWERS_S,
-        "the clients get hardly any answers",
+    wait_until(
+        lambda: crowd.answered() >= count, "the clients get hardly any answers", timeout_s=ANSWERS_S
     )
 
 

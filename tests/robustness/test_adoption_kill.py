@@ -19,9 +19,15 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
+<<<<<<< HEAD
 from tests.interop.adoption import Client, State, run_as, state_of, stock_binary
 from tests.servers import Server, ServerError, server_environment, start_server, under_test_is_stock
+=======
+from tests.interop.adopted import Client, State, run_as, state_of, stock_binary
+from tests.servers import Server, server_environment, start_server, under_test_is_stock
+>>>>>>> 5870f4c8 (Build the three tiers, the lock file and the hosted workflows)
 from tests.unit.datadir.stock_directory import StockDirectory
+from tests.waiting import wait_until
 
 KILLS = int(os.environ.get("KVORUM_ADOPTION_KILLS", "6"))
 KEYS = 20_000
@@ -57,11 +63,13 @@ def stock_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def wait_for_line(server: Server, text: str) -> None:
-    give_up = time.monotonic() + DEADLINE_S
-    while text not in server.log_text():
-        if server.returncode is not None or time.monotonic() > give_up:
-            raise ServerError(f"{text!r} is not in the log:\n{server.log_text()}")
-        time.sleep(POLL_S)
+    def is_logged() -> bool:
+        has_exited = server.returncode is not None
+        log = server.log_text()
+        assert text in log or not has_exited, log
+        return text in log
+
+    wait_until(is_logged, server.log_text, timeout_s=DEADLINE_S, interval_s=POLL_S)
 
 
 def is_stocks(data_dir: Path) -> bool:
@@ -73,9 +81,7 @@ def everything(state: State) -> tuple[object, ...]:
     return (state.cluster_id, state.member_id, state.revision, state.keys, state.hash_kv)
 
 
-def test_a_directory_is_whole_after_a_kill_at_any_instant_of_its_adoption(
-    stock_dir: Path, tmp_path: Path
-) -> None:
+def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     stock = stock_binary("3.5")
     outcomes = {"stock's": 0, "ours": 0}
     with start_server(data_dir=copied(stock_dir, tmp_path), wait=False) as server:
@@ -109,9 +115,7 @@ def test_a_directory_is_whole_after_a_kill_at_any_instant_of_its_adoption(
     assert outcomes["stock's"] >= max(1, KILLS // 10), outcomes
 
 
-def test_a_directory_is_whole_after_a_kill_at_any_instant_of_giving_it_back(
-    stock_dir: Path, tmp_path: Path
-) -> None:
+def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     stock = stock_binary("3.5")
     data_dir = copied(stock_dir, tmp_path)
     with start_server(data_dir=data_dir, extra_flags=["--emulated-version=3.5"]) as server:
@@ -143,9 +147,7 @@ def test_a_directory_is_whole_after_a_kill_at_any_instant_of_giving_it_back(
     assert outcomes["ours"] >= max(1, KILLS // 10), outcomes
 
 
-def test_a_directory_is_whole_after_a_kill_at_any_instant_of_a_stop_that_leaves_it_to_stock(
-    stock_dir: Path, tmp_path: Path
-) -> None:
+def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     """What systemd does to a member whose stop takes too long."""
     stock = stock_binary("3.5")
     flags = ["--emulated-version=3.5", "--leave-format=etcd"]

@@ -32,11 +32,12 @@ from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_back
 from kvorum.ops.backup.store import DirectoryStore
 from kvorum.ops.backup.verification import verify_store
 from kvorum.proto.lease_pb2 import Lease
-from tests.cluster import start_member, wait_for
+from tests.cluster import start_member
 from tests.random_requests import Connection
 from tests.runbook.backups import backup_service
 from tests.runbook.ops_cli import answer_of, kvorum
 from tests.seeds import seeds
+from tests.waiting import wait_until
 
 STEPS = 14
 STEADY_S = 120.0
@@ -186,9 +187,9 @@ class World:
             if any(one.newest > begun for one in self.chains()):
                 return True
             self.site.write()
-            return None
+            return False
 
-        wait_for(is_steady, STEADY_S, "the service does not recover", pause_s=0.3)
+        wait_until(is_steady, "the service does not recover", timeout_s=STEADY_S, interval_s=0.3)
         return history.revision
 
     def wait_lossless(self, first):
@@ -197,10 +198,12 @@ class World:
 
         def is_offered():
             spans = (range(one.oldest, one.newest + 1) for one in self.chains())
-            return wanted.issubset(itertools.chain(*spans)) or None
+            return wanted.issubset(itertools.chain(*spans))
 
-        wait_for(
-            is_offered, STEADY_S / 2, f"revisions {first} to {history.revision} are not offered"
+        wait_until(
+            is_offered,
+            f"revisions {first} to {history.revision} are not offered",
+            timeout_s=STEADY_S / 2,
         )
         self.counts["revisions under compaction"] += len(wanted)
         used = {one[4] for revision in wanted for one in history.states[revision].values()}

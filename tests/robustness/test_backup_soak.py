@@ -1,6 +1,6 @@
 """A backup service under steady load, while everything around it fails by chance.
 
-KVORUM_BACKUP_MINUTES says for how long, KVORUM_BACKUP_SEED repeats a choice (not the timing).
+KVORUM_BACKUP_MINUTES says for how long, KVORUM_TEST_SEED repeats a choice (not the timing).
 
 In the end the cluster is restored as it was at 20 moments, each with exactly the keys that a watch
 has told of.
@@ -32,7 +32,7 @@ from tests.interop.packages import needs
 from tests.robustness import unwell_s3
 from tests.robustness.calls import Calls
 from tests.robustness.steady import SteadyLoad
-from tests.runbook.backups import (
+from tests.runbook.backing_up import (
     DEADLINE_S,
     Keys,
     ObjectStore,
@@ -40,13 +40,13 @@ from tests.runbook.backups import (
     keys_in,
     object_store,
 )
-from tests.runbook.ops_cli import answer_of, kvorum
+from tests.runbook.operating import answer_of, kvorum
 from tests.runbook.test_backup_service import iso_ms, page
+from tests.seeds import SEED
 from tests.servers import free_port
 from tests.waiting import wait_until
 
 MINUTES = float(os.environ.get("KVORUM_BACKUP_MINUTES", "3"))
-SEED = int(os.environ.get("KVORUM_BACKUP_SEED", "0")) or random.SystemRandom().randrange(10**6)
 PUTS_PER_S = 500
 MOMENTS = 20
 COMPACT_AGE_S = 90.0
@@ -225,7 +225,7 @@ def restored(world: World, snapshot: Path, *flags: str) -> dict[str, int]:
 
 @pytest.mark.soak
 @needs("moto", "s3fs")
-def test_every_moment_comes_back_though_everything_fails(tmp_path: Path) -> None:
+def test_backup_restores_every_revision_under_random_faults(tmp_path: Path) -> None:
     rng = random.Random(SEED)
     kinds = rng.choice(KINDS)
     port, second, key = free_port(), tmp_path / "second", tmp_path / "key.txt"

@@ -9,7 +9,6 @@ from __future__ import annotations
 import re
 import socket
 import struct
-import time
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -18,6 +17,7 @@ import pytest
 from tests.certificates import Certificates, Pair
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server, under_test_is_stock
+from tests.waiting import wait_until
 
 EXIT_S = 20.0
 KEYS = 40
@@ -76,7 +76,7 @@ def check_advice(text: str) -> None:
         assert re.search(r"restore|replace|remove|stop|choose|move|change", text), text
 
 
-def test_a_client_port_in_use_is_named(taken_port: int) -> None:
+def test_start_reports_client_port_in_use(taken_port: int) -> None:
     with start_server(client_port=taken_port, wait=False) as server:
         assert server.wait_exit(EXIT_S) == 1
         assert (
@@ -84,7 +84,7 @@ def test_a_client_port_in_use_is_named(taken_port: int) -> None:
         )
 
 
-def test_a_peer_port_in_use_is_named(taken_port: int) -> None:
+def test_start_reports_peer_port_in_use(taken_port: int) -> None:
     with start_server(peer_port=taken_port, wait=False) as server:
         assert server.wait_exit(EXIT_S) == 1
         assert (
@@ -92,7 +92,7 @@ def test_a_peer_port_in_use_is_named(taken_port: int) -> None:
         )
 
 
-def test_a_start_that_failed_for_its_port_can_be_repeated(taken_port: int, tmp_path: Path) -> None:
+def test_start_can_be_repeated_after_bind_failure(taken_port: int, tmp_path: Path) -> None:
     """What a failed start leaves in the data directory is no obstacle to the next."""
     with start_server(data_dir=tmp_path / "d", client_port=taken_port, wait=False) as failed:
         failed.wait_exit(EXIT_S)
@@ -102,7 +102,7 @@ def test_a_start_that_failed_for_its_port_can_be_repeated(taken_port: int, tmp_p
 
 
 @pytest.mark.parametrize("below", ["inside", "itself"])
-def test_a_data_directory_that_cannot_be_written_is_named(tmp_path: Path, below: str) -> None:
+def test_start_reports_unwritable_data_directory(tmp_path: Path, below: str) -> None:
     """A path below a file cannot be made by anybody, root included."""
     (tmp_path / "file").write_text("in the way")
     data_dir = tmp_path / "file" / "data" if below == "inside" else tmp_path / "file"
@@ -113,7 +113,7 @@ def test_a_data_directory_that_cannot_be_written_is_named(tmp_path: Path, below:
     assert (tmp_path / "file").read_text() == "in the way"
 
 
-def test_a_second_process_on_one_directory_is_refused(tmp_path: Path) -> None:
+def test_start_rejects_locked_data_directory(tmp_path: Path) -> None:
     if under_test_is_stock():
         pytest.skip("stock etcd 3.5.1 waits for the lock of the database for ever")
     with start_server(data_dir=tmp_path / "d") as first:
@@ -128,7 +128,7 @@ def test_a_second_process_on_one_directory_is_refused(tmp_path: Path) -> None:
         check_filled(first)
 
 
-def test_damage_in_the_middle_of_the_log_stops_the_start(tmp_path: Path) -> None:
+def test_start_fails_on_wal_corruption(tmp_path: Path) -> None:
     """The file, the offset and what to do are said; nothing is repaired away."""
     with start_server(data_dir=tmp_path / "d") as server:
         fill(server)
@@ -147,7 +147,7 @@ def test_damage_in_the_middle_of_the_log_stops_the_start(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("tail", ["zeros", "cut"])
-def test_a_torn_tail_of_the_log_is_cut_off_at_the_start(tmp_path: Path, tail: str) -> None:
+def test_start_repairs_torn_wal_tail(tmp_path: Path, tail: str) -> None:
     """A record that power loss left half-written was never acknowledged: the start goes on without.
 
     zeros: the sectors that did not reach the disk are still zero; cut: the file ends in the record.
@@ -174,7 +174,7 @@ def test_a_torn_tail_of_the_log_is_cut_off_at_the_start(tmp_path: Path, tail: st
         check_filled(server)
 
 
-def test_a_missing_database_beside_a_raft_snapshot_stops_the_start(tmp_path: Path) -> None:
+def test_start_fails_on_snapshot_without_database(tmp_path: Path) -> None:
     """The log before the snapshot is gone, so what the database held cannot be made again.
 
     Promise U14: docs/facts/promises.md, "Upgrading".
@@ -183,10 +183,7 @@ def test_a_missing_database_beside_a_raft_snapshot_stops_the_start(tmp_path: Pat
     with start_server(data_dir=tmp_path / "d", extra_flags=flags) as server:
         fill(server)
         folder = server.data_dir / "member" / "snap"
-        give_up = time.monotonic() + EXIT_S
-        while not list(folder.glob("*.snap")):
-            assert time.monotonic() < give_up, "no raft snapshot was made"
-            time.sleep(0.05)
+        wait_until(lambda: list(folder.glob("*.snap")), "no Raft snapshot was saved")
         server.terminate()
         database = folder / "db"
         database.unlink()
@@ -199,20 +196,20 @@ def test_a_missing_database_beside_a_raft_snapshot_stops_the_start(tmp_path: Pat
             assert not database.exists()
 
 
-def test_an_unknown_flag_is_exit_code_2() -> None:
+def test_unknown_flag_exits_with_2() -> None:
     with start_server(extra_flags=["--no-such-flag=1"], wait=False) as server:
         assert server.wait_exit(EXIT_S) == 2
         assert "flag provided but not defined: -no-such-flag" in server.log_text()
 
 
-def test_a_value_that_is_none_is_exit_code_2() -> None:
+def test_invalid_flag_value_exits_with_2() -> None:
     with start_server(extra_flags=["--max-wals=x"], wait=False) as server:
         assert server.wait_exit(EXIT_S) == 2
         text = server.log_text()
         assert 'invalid value "x" for flag -max-wals: parse error' in text
 
 
-def test_a_flag_and_its_environment_variable_conflict() -> None:
+def test_flag_conflicts_with_its_environment_variable() -> None:
     """Even where both say the same."""
     with start_server(env={"ETCD_NAME": "m1"}, wait=False) as server:
         assert server.wait_exit(EXIT_S) == 1
@@ -221,7 +218,7 @@ def test_a_flag_and_its_environment_variable_conflict() -> None:
         assert "ETCD_NAME" in text
 
 
-def test_an_unknown_environment_variable_is_only_warned_of() -> None:
+def test_unknown_environment_variable_only_warns() -> None:
     with start_server(env={"ETCD_NO_SUCH": "x"}) as server:
         assert "unrecognized environment variable" in server.log_text()
         fill(server)
@@ -229,7 +226,7 @@ def test_an_unknown_environment_variable_is_only_warned_of() -> None:
 
 @pytest.mark.skipif(under_test_is_stock(), reason="stock starts, and its clients fail")
 @pytest.mark.parametrize("plane", ["", "peer-"])
-def test_a_certificate_that_cannot_be_used_is_named(plane: str, tmp_path: Path) -> None:
+def test_start_reports_unusable_certificate(plane: str, tmp_path: Path) -> None:
     """Each fault by itself: tests/unit/tls/test_contexts.py."""
     certificates = Certificates(tmp_path)
     expired, good = certificates.expired, certificates.peer
@@ -245,7 +242,7 @@ def test_a_certificate_that_cannot_be_used_is_named(plane: str, tmp_path: Path) 
             assert not server.data_dir.exists()
 
 
-def test_a_key_that_everybody_may_read_is_a_warning(tmp_path: Path) -> None:
+def test_world_readable_key_only_warns(tmp_path: Path) -> None:
     pair = Certificates(tmp_path).server
     pair.key.chmod(0o644)
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]

@@ -12,9 +12,9 @@ import grpc
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.certificates import Certificates, Pair
-from tests.cluster import wait_for
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 CHANGES = 50
 CA_EVERY = 5
@@ -101,14 +101,14 @@ def wait_for_next(clients: list[Client]) -> None:
     """Return once nobody works with files from before."""
     wanted = [client.requests + 2 for client in clients]
 
-    def done() -> bool | None:
+    def done() -> bool:
         behind = [c for c, count in zip(clients, wanted, strict=True) if c.requests < count]
-        return None if behind else True
+        return not behind
 
-    wait_for(done, WAIT_S, "a client does not get on")
+    wait_until(done, "a client does not get on")
 
 
-def test_clients_do_not_notice_new_certificates_and_cas(tmp_path: Path) -> None:
+def test_certificate_and_ca_rotation_fails_no_client_request(tmp_path: Path) -> None:
     files = Files(tmp_path)
     flags = [
         f"--cert-file={files.server.cert}",

@@ -24,6 +24,7 @@ from kvorum.errors import (
 )
 from tests.cluster import Cluster, start_cluster
 from tests.unit.client.fakes import Proxy as LinkProxy
+from tests.waiting import async_wait_until
 
 WAIT_S = 60.0
 PAUSE_S = 0.05
@@ -74,15 +75,7 @@ async def gathering(watcher: Watcher) -> AsyncIterator[list[int]]:
             await task
 
 
-async def until(condition: Callable[[], bool]) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while True:
-            if condition():
-                return
-            await asyncio.sleep(PAUSE_S)
-
-
-async def test_reads_and_writes_go_on_when_members_die_one_after_the_other(
+async def test_requests_fail_over_when_members_die_in_turn(
     cluster: Cluster,
 ) -> None:
     async with Client(cluster.targets) as client:
@@ -96,7 +89,7 @@ async def test_reads_and_writes_go_on_when_members_die_one_after_the_other(
             await asyncio.to_thread(cluster.wait_healthy, index)
 
 
-async def test_a_read_is_answered_within_its_deadline_though_a_member_hangs(
+async def test_read_fails_over_from_paused_member(
     cluster: Cluster,
 ) -> None:
     leader = await asyncio.to_thread(cluster.wait_leader)
@@ -110,7 +103,7 @@ async def test_a_read_is_answered_within_its_deadline_though_a_member_hangs(
         cluster.resume(hanging)
 
 
-async def test_a_watch_is_told_of_every_event_once_while_members_die(cluster: Cluster) -> None:
+async def test_watch_delivers_each_event_once_while_members_die(cluster: Cluster) -> None:
     async with Client(cluster.targets) as client:
         watcher = client.watch(b"w/", b"w0", start_revision=1)
         async with gathering(watcher) as revisions:
@@ -123,11 +116,11 @@ async def test_a_watch_is_told_of_every_event_once_while_members_die(cluster: Cl
                 cluster.members[index].start()
                 await asyncio.to_thread(cluster.wait_healthy, index)
             newest = (await client.kv.get(b"w/", b"w0", timeout_s=30)).header.revision
-            await until(lambda: bool(revisions) and revisions[-1] == newest)
+            await async_wait_until(lambda: bool(revisions) and revisions[-1] == newest)
     assert revisions == list(range(2, newest + 1))
 
 
-async def test_a_lease_is_kept_alive_through_failures_and_a_member_that_hangs(
+async def test_keep_alive_survives_killed_and_paused_members(
     cluster: Cluster,
 ) -> None:
     async with Client(cluster.targets) as client:
@@ -145,20 +138,20 @@ async def test_a_lease_is_kept_alive_through_failures_and_a_member_that_hangs(
             leader = await asyncio.to_thread(cluster.wait_leader)
             cluster.kill(leader)
             seen = answers
-            await until(lambda: answers > seen + 1)
+            await async_wait_until(lambda: answers > seen + 1)
             cluster.members[leader].start()
             await asyncio.to_thread(cluster.wait_healthy, leader)
             hanging = cluster.targets.index(client._transport.ring.current.text)
             cluster.pause(hanging)
             seen = answers
-            await until(lambda: answers > seen + 3)  # each a third of the lease's time
+            await async_wait_until(lambda: answers > seen + 3)  # each a third of the lease's time
             assert not counting.done()
             cluster.resume(hanging)
             counting.cancel()
         assert (await client.kv.get(b"kept", timeout_s=30)).count == 1
 
 
-async def test_without_a_majority_a_call_that_asks_for_a_leader_is_refused_at_once(
+async def test_require_leader_fails_without_quorum(
     cluster: Cluster,
 ) -> None:
     left = cluster.targets[2]
@@ -178,7 +171,7 @@ async def test_without_a_majority_a_call_that_asks_for_a_leader_is_refused_at_on
                 await anext(watcher)
 
 
-async def insisting(change: Callable[[], Awaitable[T]]) -> T:
+async def retry_reconfiguration(change: Callable[[], Awaitable[T]]) -> T:
     """Ask for a change until it is made: members that have just met each other refuse it."""
     async with asyncio.timeout(WAIT_S):
         while True:
@@ -193,7 +186,7 @@ def initial_cluster_of(cluster: Cluster, *indexes: int) -> str:
 
 
 @pytest.mark.soak
-async def test_a_watch_leaves_a_member_that_hangs(either: Cluster) -> None:
+async def test_watch_fails_over_from_paused_member(either: Cluster) -> None:
     """Its connection stays; that nothing answers on it is found out by pings."""
     async with Client(either.targets) as client:
         leader = await asyncio.to_thread(either.wait_leader)
@@ -201,7 +194,7 @@ async def test_a_watch_leaves_a_member_that_hangs(either: Cluster) -> None:
         watcher = client.watch(b"h/", b"h0", start_revision=1)
         async with gathering(watcher) as revisions:
             newest = (await client.kv.put(b"h/before")).header.revision
-            await until(lambda: bool(revisions) and revisions[-1] == newest)
+            await async_wait_until(lambda: bool(revisions) and revisions[-1] == newest)
             hanging = either.targets.index(client._transport.ring.current.text)
             either.pause(hanging)
             paused_s = time.monotonic()
@@ -209,7 +202,7 @@ async def test_a_watch_leaves_a_member_that_hangs(either: Cluster) -> None:
                 for number in range(5):
                     await put(other, b"h/%d" % number)
                 newest = (await other.kv.get(b"h/", b"h0", timeout_s=30)).header.revision
-            await until(lambda: revisions[-1] == newest)
+            await async_wait_until(lambda: revisions[-1] == newest)
             options = ClientOptions()
             pings_s = options.keepalive_time_s + options.keepalive_timeout_s
             assert time.monotonic() - paused_s < pings_s + SLACK_S
@@ -217,7 +210,7 @@ async def test_a_watch_leaves_a_member_that_hangs(either: Cluster) -> None:
         assert revisions == list(range(2, newest + 1))
 
 
-async def test_the_endpoints_follow_the_members(cluster: Cluster) -> None:
+async def test_endpoint_sync_follows_membership_changes(cluster: Cluster) -> None:
     """One endpoint given, all found; and again after one was replaced."""
     options = ClientOptions(auto_sync_interval_s=0.2)
     async with Client([cluster.targets[0]], options=options) as client:
@@ -230,24 +223,24 @@ async def test_the_endpoints_follow_the_members(cluster: Cluster) -> None:
             for one in (await client.cluster.member_list(timeout_s=30)).members
             if one.name == "m1"
         )
-        await insisting(lambda: client.cluster.member_remove(member_id))
+        await retry_reconfiguration(lambda: client.cluster.member_remove(member_id))
         left = urls - {cluster.members[0].client_url}
-        await until(lambda: set(client.endpoints) == left)
+        await async_wait_until(lambda: set(client.endpoints) == left)
         # A new one is found once it votes; a learner would refuse most of what it is asked.
         index = cluster.add_server("kvorum", state="existing")
         joined = cluster.members[index]
         cluster.members[index].extra_flags.append(
             f"--initial-cluster={initial_cluster_of(cluster, 1, 2, index)}"
         )
-        added = await insisting(
+        added = await retry_reconfiguration(
             lambda: client.cluster.member_add([cluster.advertised[index]], learner=True)
         )
         cluster.start(index)
         await asyncio.to_thread(cluster.wait_healthy, index)
         await client.cluster.sync()
         assert set(client.endpoints) == left
-        await insisting(lambda: client.cluster.member_promote(added.member.ID))
-        await until(lambda: set(client.endpoints) == left | {joined.client_url})
+        await retry_reconfiguration(lambda: client.cluster.member_promote(added.member.ID))
+        await async_wait_until(lambda: set(client.endpoints) == left | {joined.client_url})
         result = (
             await client.kv.txn()
             .when(compare_create(b"t", "=", 0))
@@ -257,7 +250,7 @@ async def test_the_endpoints_follow_the_members(cluster: Cluster) -> None:
         assert result.succeeded
 
 
-async def test_a_write_is_never_made_twice_whatever_happens_to_the_members(either: Cluster) -> None:
+async def test_write_is_never_applied_twice_under_member_faults(either: Cluster) -> None:
     """Every key is put once, by the caller: it has version 1, or was never written."""
     acknowledged: list[bytes] = []
     unknown: list[bytes] = []
@@ -287,13 +280,13 @@ async def test_a_write_is_never_made_twice_whatever_happens_to_the_members(eithe
             leader = await asyncio.to_thread(either.wait_leader)
             seen = len(acknowledged)
             either.kill(leader)
-            await until(lambda seen=seen: len(acknowledged) > seen + 20)
+            await async_wait_until(lambda seen=seen: len(acknowledged) > seen + 20)
             either.members[leader].start()
             await asyncio.to_thread(either.wait_healthy, leader)
         leader = await asyncio.to_thread(either.wait_leader)
         seen = len(acknowledged)
         either.pause(leader)
-        await until(lambda: len(acknowledged) > seen + 20)
+        await async_wait_until(lambda: len(acknowledged) > seen + 20)
         either.resume(leader)
         await asyncio.to_thread(either.move_leader, (leader + 1) % 3)
         stopped.set()
@@ -305,7 +298,7 @@ async def test_a_write_is_never_made_twice_whatever_happens_to_the_members(eithe
     assert set(versions) <= {*acknowledged, *unknown}
 
 
-async def test_writes_go_on_while_a_member_is_cut_off_from_the_others(either: Cluster) -> None:
+async def test_writes_fail_over_from_partitioned_member(either: Cluster) -> None:
     """It knows of no leader, says so, and the next one is asked: no write is lost or in doubt."""
     assert either.proxy is not None
     leader = await asyncio.to_thread(either.wait_leader)
@@ -329,7 +322,7 @@ async def test_writes_go_on_while_a_member_is_cut_off_from_the_others(either: Cl
     await asyncio.to_thread(either.wait_healthy)
 
 
-async def test_a_watch_goes_on_behind_a_compaction_and_ends_when_its_place_is_gone(
+async def test_watch_resumes_after_compaction_unless_its_revision_is_compacted(
     either: Cluster,
 ) -> None:
     other = Client([either.targets[1]])
@@ -367,7 +360,7 @@ async def test_a_watch_goes_on_behind_a_compaction_and_ends_when_its_place_is_go
         assert revisions[-1] == newest
 
 
-async def test_a_lease_that_is_kept_alive_never_ends_while_leaders_die(either: Cluster) -> None:
+async def test_keep_alive_survives_repeated_leader_crashes(either: Cluster) -> None:
     """Short enough to end within an election, if its time went on there."""
     async with Client(either.targets) as client:
         granted = await client.leases.grant(5)
@@ -389,25 +382,25 @@ async def test_a_lease_that_is_kept_alive_never_ends_while_leaders_die(either: C
             assert revisions == []  # it was never deleted
             over.cancel()
         # Nobody keeps it alive any more.
-        await until_gone(client, b"kept")
+        await wait_deleted(client, b"kept")
 
 
-async def test_a_lease_does_not_end_early_because_the_leader_changed(either: Cluster) -> None:
+async def test_lease_does_not_expire_early_after_leader_change(either: Cluster) -> None:
     async with Client(either.targets) as client:
+        begun_s = time.monotonic()
         granted = await client.leases.grant(6)
         await client.kv.put(b"alone", b"v", lease=granted.ID)
-        begun_s = time.monotonic()
         leader = await asyncio.to_thread(either.wait_leader)
         await asyncio.to_thread(either.move_leader, (leader + 1) % 3)
         either.kill((leader + 1) % 3)
-        await until_gone(client, b"alone")
-        assert time.monotonic() - begun_s >= granted.TTL - 0.5
+        await wait_deleted(client, b"alone")
+        assert time.monotonic() - begun_s >= granted.TTL
 
 
-async def until_gone(client: Client, key: bytes) -> None:
-    async with asyncio.timeout(WAIT_S):
-        while True:
-            with contextlib.suppress(UnavailableError):
-                if not (await client.kv.get(key, count_only=True)).count:
-                    return
-            await asyncio.sleep(PAUSE_S)
+async def wait_deleted(client: Client, key: bytes) -> None:
+    async def is_deleted() -> bool:
+        with contextlib.suppress(UnavailableError):
+            return not (await client.kv.get(key, count_only=True)).count
+        return False
+
+    await async_wait_until(is_deleted)

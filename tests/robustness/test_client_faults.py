@@ -21,6 +21,7 @@ from tests.proxy import PIECE_BYTES, Link, Proxy, _Flow
 from tests.robustness.client_history import History, read_history
 from tests.robustness.client_users import DATA, Record, User, recording_cache
 from tests.seeds import seeds
+from tests.waiting import async_wait_until
 
 MEMBERS = (0, 1, 2)
 CLIENTS = len(MEMBERS)
@@ -83,16 +84,9 @@ def inject(fault: str, rng: random.Random, cluster: Cluster, proxy: Proxy) -> Ca
     return proxy.heal
 
 
-async def wait_until(condition: Callable[[], bool], problem: str) -> None:
-    deadline = asyncio.get_running_loop().time() + RECOVERY_S
-    while not condition():
-        assert asyncio.get_running_loop().time() < deadline, problem
-        await asyncio.sleep(0.02)
-
-
 async def wait_for_more(record: Record, *names: str) -> None:
     before = record.counts.copy()
-    await wait_until(
+    await async_wait_until(
         lambda: all(record.counts[name] > before[name] for name in names), f"no more of {names}"
     )
 
@@ -129,9 +123,9 @@ async def run(cluster: Cluster, proxy: Proxy, plan: Plan, seed: int) -> tuple[Re
                 await inject_all(cluster, proxy, record, plan, seed)
                 for user in users:
                     user.is_stopping = True
-                await wait_until(lambda: all(task.done() for task in steps), "a call hangs")
+                await async_wait_until(lambda: all(task.done() for task in steps), "a call hangs")
                 last = await catch_up(users, record)
-                await wait_until(lambda: cache.revision >= last, "PrefixCache is stale")
+                await async_wait_until(lambda: cache.revision >= last, "PrefixCache is stale")
                 for reader in readers:
                     reader.cancel()
     return record, last
@@ -141,7 +135,7 @@ async def catch_up(users: list[User], record: Record) -> int:
     """Write once more, and wait until every watch and cache has seen it. Return its revision."""
     last = await users[0].call(users[0].etcd.put, f"{DATA}last", "", timeout_s=RECOVERY_S)
     for name, events in record.watches.items():
-        await wait_until(
+        await async_wait_until(
             lambda seen=events: any(event.revision == last for event in seen), f"{name} is silent"
         )
     for user in users:

@@ -16,11 +16,12 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.interop.clients import put_for_sure
 from tests.robustness.calls import Calls
 from tests.robustness.crowd import Crowd
 from tests.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
+from tests.waiting import wait_until
 
 MIB = 1024 * 1024
 FILE_BYTES_MAX = 96 * MIB
@@ -73,7 +74,7 @@ def fill(cluster: Cluster, make_room: Callable[[], None], crowd: Crowd) -> None:
             put_for_sure(calls, b"big/%d" % number, VALUE)
             if member.returncode is not None:
                 break
-    wait_for(lambda: member.returncode, END_S, "the full member still runs")
+    wait_until(lambda: member.returncode is not None, "the full member still runs", timeout_s=END_S)
     assert member.returncode != 0
     assert "disk space or repair the disk" in member.log_text()
     wait_answers(crowd, crowd.answered() + ANSWERS_MIN)
@@ -86,9 +87,7 @@ def check(cluster: Cluster, make_room: Callable[[], None]) -> None:
 
 
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
-def test_a_member_whose_disk_is_full_stops_and_the_others_go_on(
-    is_leader: bool, tmp_path: Path
-) -> None:
+def test_full_disk_stops_member_and_cluster_continues(is_leader: bool, tmp_path: Path) -> None:
     with small_disk(tmp_path) as disk:
         own = [f"--data-dir={disk}/data"]
         with start_cluster(flags_of=lambda index, _: own if index == FULL else []) as cluster:
@@ -100,9 +99,12 @@ def test_a_member_whose_disk_is_full_stops_and_the_others_go_on(
 
 @pytest.mark.parametrize(
     "is_leader",
-    [pytest.param(True, marks=pytest.mark.soak, id="leader"), pytest.param(False, id="follower")],
+    [
+        pytest.param(True, marks=pytest.mark.soak, id="leader"),
+        pytest.param(False, marks=pytest.mark.extended, id="follower"),
+    ],
 )
-def test_a_member_that_may_write_no_more_stops_and_the_others_go_on(is_leader: bool) -> None:
+def test_file_size_limit_stops_member_and_cluster_continues(is_leader: bool) -> None:
     """As above where no file system can be mounted, and slower: its files have to grow first."""
     with start_cluster() as cluster:
         limit_files(cluster)

@@ -24,6 +24,7 @@ import grpc
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import DEADLINE_S, Calls
 from tests.servers import Server, server_environment, start_server
+from tests.waiting import wait_until
 
 ROUNDS = int(os.environ.get("KVORUM_COPY_ROUNDS", "4"))
 WRITERS = 4
@@ -74,11 +75,8 @@ class Load:
     def go_on_for_a_while(self) -> None:
         """Return at a random instant, with some more keys written."""
         goal = len(self.revision_of) + NEW_KEYS_MIN
-        until = time.monotonic() + random.uniform(*ROUND_S)
-        give_up = until + DEADLINE_S
-        while time.monotonic() < until or len(self.revision_of) < goal:
-            assert time.monotonic() < give_up, "the server acknowledges hardly anything"
-            time.sleep(0.005)
+        time.sleep(random.uniform(*ROUND_S))
+        wait_until(lambda: len(self.revision_of) >= goal, "too few writes are acknowledged")
 
 
 def hash_at(calls: Calls, revision: int) -> int:

@@ -26,6 +26,7 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import DEADLINE_S, Calls, status_of
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 LOAD_S = float(os.environ.get("KVORUM_CRASH_S", "8"))
 ROUND_S = (0.05, 0.8)
@@ -198,13 +199,10 @@ def check_compaction(calls: Calls, compacted: int) -> None:
 
 def wait_leases_gone(calls: Calls) -> None:
     """Every lease runs out, whatever kills it has lived through, and takes its keys with it."""
-    give_up = time.monotonic() + DEADLINE_S
-    while calls.get(b"leased/", b"leased0", count_only=True).count:
-        assert time.monotonic() < give_up, "a lease does not run out"
-        time.sleep(0.05)
+    wait_until(lambda: not calls.get(b"leased/", b"leased0", count_only=True).count)
 
 
-def test_a_member_can_be_killed_while_it_snapshots_compacts_and_expires_leases() -> None:
+def test_kill_9_during_snapshot_compaction_and_lease_expiry_loses_nothing() -> None:
     writers = [Writer(number) for number in range(WRITERS)]
     hasher = Hasher()
     rounds = compared = 0

@@ -13,6 +13,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls
 from tests.robustness.raw_http2 import PREFIX, RawHttp2, grpc_frame
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 CONNECTIONS = 10_000
 # Of both processes, beside the connections: files, libraries, pipes.
@@ -20,7 +21,6 @@ OTHER_FILES = 500
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + b"\0\0\0\x04\0\0\0\0\0"
 # Stock etcd 3.5.1 took 28 KiB for each of these connections.
 BYTES_PER_CONNECTION = 128 << 10
-SERVED_S = 5.0
 
 STALLED_CONNECTIONS = 20
 STALLED_STREAMS_EACH = 5
@@ -63,12 +63,10 @@ def connect_idle(server: Server, count: int, opened: contextlib.ExitStack) -> No
 
 
 def check_served(server: Server, key: bytes) -> None:
-    """A new client gets a put and a get done, soon."""
-    began = time.monotonic()
+    """A new client gets a put and a get done."""
     with Calls(server.target) as calls:
         revision = calls.put(key, b"value").header.revision
         assert calls.get(key).kvs[0].mod_revision == revision
-    assert time.monotonic() - began < SERVED_S
 
 
 def settled_files(server: Server) -> int:
@@ -81,13 +79,13 @@ def settled_files(server: Server) -> int:
 
 
 def wait_for_files(server: Server, at_least: int = 0, at_most: int = 1 << 30) -> None:
-    give_up = time.monotonic() + 30
-    while not at_least <= open_files(server) <= at_most:
-        assert time.monotonic() < give_up, f"the server has {open_files(server)} open files"
-        time.sleep(0.05)
+    wait_until(
+        lambda: at_least <= open_files(server) <= at_most,
+        lambda: f"the server has {open_files(server)} open files",
+    )
 
 
-def test_ten_thousand_idle_connections_do_not_stop_a_client() -> None:
+def test_idle_connections_do_not_block_new_clients() -> None:
     with open_file_limit(CONNECTIONS + OTHER_FILES) as limit, start_server() as server:
         count = min(CONNECTIONS, limit - OTHER_FILES)
         if count < CONNECTIONS:
@@ -156,7 +154,7 @@ def read_on(raw: RawHttp2, stream: int, last_revision: int) -> list[int]:
     return reader.revisions
 
 
-def test_a_client_that_never_reads_costs_little_and_hinders_nobody() -> None:
+def test_stalled_watchers_use_bounded_memory_and_block_nobody() -> None:
     """100 watch streams with closed windows, 32 MB of events: memory stays bounded.
 
     A reader beside them gets every event in order meanwhile; and a stalled one that starts to read

@@ -49,7 +49,7 @@ def was_interrupted(server: Server) -> bool:
     return log.rfind('"msg":"defragmenting"') > log.rfind("finished defragmenting directory")
 
 
-def test_what_was_acknowledged_survives_kill_9_of_a_defragmentation() -> None:
+def test_kill_9_during_defrag_keeps_acknowledged_writes() -> None:
     history = History()
     interrupted = 0
     with start_server(extra_flags=[f"--snapshot-count={SNAPSHOT_COUNT}"]) as server:

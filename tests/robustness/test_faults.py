@@ -2,7 +2,7 @@
 
 A round has one fault or two. KVORUM_FAULT_MINUTES asks for rounds for so long, of faults by chance,
 over clusters of several kinds; by default there is a round for each of a few faults.
-KVORUM_FAULT_SEED repeats a choice (not the timing). KVORUM_FAULT_NETWORK=packets makes the network
+KVORUM_TEST_SEED repeats a choice (not the timing). KVORUM_FAULT_NETWORK=packets makes the network
 faults with packets (`tests.network`) instead of with a proxy of connections.
 """
 
@@ -30,9 +30,9 @@ from tests.robustness.faults import (
     ring,
 )
 from tests.robustness.rounds import run_round
+from tests.seeds import SEED
 
 MINUTES = float(os.environ.get("KVORUM_FAULT_MINUTES", "0"))
-SEED = int(os.environ.get("KVORUM_FAULT_SEED", "0")) or random.SystemRandom().randrange(10**6)
 NETWORK = os.environ.get("KVORUM_FAULT_NETWORK", "proxy")
 SNAPSHOT_FLAGS = ("--snapshot-count=300",)
 CATCH_UP_FLAGS = ("--experimental-snapshot-catchup-entries=50",)

@@ -41,7 +41,7 @@ def server() -> Iterator[Server]:
         "the last term",
     ],
 )
-def test_what_no_member_says_is_not_believed(server: Server, forged: Message) -> None:
+def test_forged_raft_message_is_ignored(server: Server, forged: Message) -> None:
     with Calls(server.target) as calls:
         calls.put(b"a", b"1")
         header = calls.get(b"a").header
@@ -55,7 +55,7 @@ def test_what_no_member_says_is_not_believed(server: Server, forged: Message) ->
         assert [one.key for one in calls.get(b"\0", b"\0").kvs] == [b"a", b"b"]
 
 
-def test_a_proposal_that_a_deposed_leader_returns_to_its_sender_is_applied(server: Server) -> None:
+def test_proposal_returned_by_deposed_leader_is_applied(server: Server) -> None:
     with Calls(server.target) as calls:
         header = calls.put(b"a", b"1").header
         put = entries.encode(entries.PUT, PutRequest(key=b"a", value=b"2").SerializeToString(), 7)

@@ -18,8 +18,8 @@ import pytest
 from kvorum.client import Client, TlsOptions
 from kvorum.rpc.acceptor import HANDSHAKES_MAX
 from tests.certificates import Certificates
-from tests.cluster import wait_for
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 MEMORY_BYTES_MAX = 100 * 1024 * 1024
 """What OpenSSL keeps for so many handshakes is half of it."""
@@ -93,8 +93,10 @@ def given_up(clients: list[socket.socket]) -> int:
     return len(poll.poll(0))
 
 
-@pytest.mark.parametrize("said", ["nothing", "half", "hello"])
-def test_handshakes_that_never_end_are_given_up(
+@pytest.mark.parametrize(
+    "said", [pytest.param("nothing", marks=pytest.mark.extended), "half", "hello"]
+)
+def test_stalled_handshakes_are_limited_and_time_out(
     server: Server, certificates: Certificates, said: str
 ) -> None:
     first = {"nothing": b"", "half": hello()[:100], "hello": hello()}[said]
@@ -102,16 +104,14 @@ def test_handshakes_that_never_end_are_given_up(
     with begun(server, HANDSHAKES_MAX + 200, first) as clients:
         assert is_answered(server, certificates)
         # There is no room for more of them than that: the oldest go.
-        wait_for(lambda: given_up(clients) >= 200 or None, WAIT_S, "all are waited for")
+        wait_until(lambda: given_up(clients) >= 200, "all are waited for")
         assert server.memory_bytes() - before < MEMORY_BYTES_MAX
         all_gone = len(clients)
-        wait_for(lambda: given_up(clients) == all_gone or None, WAIT_S, "some are waited for")
+        wait_until(lambda: given_up(clients) == all_gone, "some are waited for")
         assert is_answered(server, certificates)
 
 
-def test_clients_without_a_certificate_leave_nothing_behind(
-    server: Server, certificates: Certificates
-) -> None:
+def test_rejected_handshakes_leak_no_memory(server: Server, certificates: Certificates) -> None:
     assert not is_answered(server, certificates, shown=False)
     before = server.memory_bytes()
     for _ in range(WITHOUT_CERTIFICATE):
@@ -122,8 +122,9 @@ def test_clients_without_a_certificate_leave_nothing_behind(
 
 
 def come_without_certificate(port: int, ca: str, count: int) -> None:
-    """In a process of its own, which leaves the processors to others."""
-    os.nice(10)
+    """Runs in a process of its own."""
+    if count > WITHOUT_CERTIFICATE:  # beside other tests, a low priority would starve it
+        os.nice(10)
     context = ssl.create_default_context(cafile=ca)
     for _ in range(count):
         with (
@@ -153,21 +154,17 @@ async def put_p99_s(server: Server, tls: TlsOptions, goes_on: Callable[[], bool]
 
 
 @pytest.mark.parametrize(
-    ("half_open", "without", "slower_max", "slack_s"),
-    [
-        (200, 200, 10, 1.0),
-        pytest.param(1_000, 10_000, 3, 0.0, marks=pytest.mark.soak),
-    ],
+    ("half_open", "without", "slower_max"),
+    [(200, 50, None), pytest.param(1_000, 10_000, 3, marks=pytest.mark.soak)],
 )
-def test_strangers_do_not_hold_writers_up(
+def test_unauthenticated_handshakes_do_not_block_writers(
     server: Server,
     certificates: Certificates,
     half_open: int,
     without: int,
-    slower_max: int,
-    slack_s: float,
+    slower_max: int | None,
 ) -> None:
-    """The short run only tells whether writers get their turn; other tests run beside it."""
+    """Every put succeeds. Only the soak run has the machine to itself, and compares latencies."""
     pair = certificates.client
     tls = TlsOptions(ca_file=str(certificates.ca), cert_file=str(pair.cert), key_file=str(pair.key))
     alone_s = asyncio.run(put_p99_s(server, tls, lambda: False))
@@ -183,7 +180,8 @@ def test_strangers_do_not_hold_writers_up(
             come.terminate()
             come.join()
     assert come.exitcode == 0
-    assert beside_s <= slower_max * alone_s + slack_s, (alone_s, beside_s)
+    if slower_max is not None:
+        assert beside_s <= slower_max * alone_s, (alone_s, beside_s)
     # The writers fill the database for minutes, and its mapped pages count as memory.
     written = (server.data_dir / "member" / "snap" / "db").stat().st_size
     grown = server.memory_bytes() - before

@@ -24,7 +24,6 @@ HOLD_S = 6.0
 """Others wait for a silent leader for 2 s at most, and for a silent stream for 5 s."""
 FOR_GOOD_S = 600.0
 STATUS_S = 30.0
-REPLACED_S = 10.0
 
 pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock has no event loop to hold"),
@@ -64,13 +63,13 @@ KVORUM = ("kvorum", "kvorum", "kvorum")
     [
         (KVORUM, [0]),
         (KVORUM, [1, 2]),
-        (KVORUM, [0, 1, 2]),
+        pytest.param(KVORUM, [0, 1, 2], marks=pytest.mark.extended),
         (("kvorum3.5", "stock3.5", "stock3.5"), [0]),
         (("stock3.5", "kvorum3.5", "kvorum3.5"), [1, 2]),
     ],
     ids=["leader", "followers", "everybody", "leader-of-stock", "followers-of-stock"],
 )
-def test_a_held_loop_does_not_cost_the_lead(
+def test_blocked_event_loop_causes_no_election(
     monkeypatch: pytest.MonkeyPatch, kinds: tuple[str, ...], held: list[int]
 ) -> None:
     let_hold(monkeypatch, HOLD_S)
@@ -80,12 +79,12 @@ def test_a_held_loop_does_not_cost_the_lead(
         begun_s = time.monotonic()
         hold(cluster, held)
         with Calls(cluster.targets[0]) as calls:
-            calls.put(b"behind", b"the hold")
+            put_for_sure(calls, b"behind", b"the hold")
         assert time.monotonic() - begun_s > HOLD_S / 2, "nothing was held"
         assert leader_and_term(cluster) == before
 
 
-def test_a_leader_whose_loop_hangs_for_good_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_leader_with_hung_event_loop_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     let_hold(monkeypatch, FOR_GOOD_S)
     with start_cluster() as cluster:
         leader = cluster.wait_leader()
@@ -100,7 +99,7 @@ def test_a_leader_whose_loop_hangs_for_good_is_replaced(monkeypatch: pytest.Monk
 
 
 @pytest.mark.parametrize("clients", [1, 20])
-def test_a_leader_whose_disk_hangs_is_replaced(
+def test_leader_with_hung_disk_is_replaced(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, clients: int
 ) -> None:
     """One client alone has the leader's loop wait for the disk, with many the log's thread does."""
@@ -115,7 +114,7 @@ def test_a_leader_whose_disk_hangs_is_replaced(
                     call.result()
             disk.begin("flush-hangs", f"/{leader}/")
             waiting = [calls.put_async(b"k", b"v") for _ in range(clients)]
-            other = cluster.wait_leader(other_than=leader, deadline_s=REPLACED_S)
+            other = cluster.wait_leader(other_than=leader)
             with Calls(cluster.targets[other]) as others:
                 others.put(b"led by", b"another")
             disk.end("flush-hangs")

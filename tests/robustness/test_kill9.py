@@ -16,6 +16,7 @@ import grpc
 
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
+from tests.waiting import wait_until
 
 ROUNDS = int(os.environ.get("KVORUM_KILL_ROUNDS", "8"))
 WRITERS = 8
@@ -87,11 +88,8 @@ def kill_under_load(server: Server, prefix: bytes) -> list[Writer]:
     threads = [threading.Thread(target=w.run, args=(server.target, stop)) for w in writers]
     for thread in threads:
         thread.start()
-    give_up = time.monotonic() + DEADLINE_S
     kill_at = time.monotonic() + random.uniform(*ROUND_S)
-    while sum(len(w.acknowledged) for w in writers) < ACKNOWLEDGED_MIN:
-        assert time.monotonic() < give_up, "the server acknowledges hardly anything"
-        time.sleep(0.01)
+    wait_until(lambda: sum(len(w.acknowledged) for w in writers) >= ACKNOWLEDGED_MIN)
     time.sleep(max(0.0, kill_at - time.monotonic()))
     server.kill9()
     stop.set()
@@ -134,7 +132,7 @@ def start_again(server: Server, *, kill_while_starting: bool) -> None:
     server.wait_ready()
 
 
-def test_what_was_acknowledged_survives_kill_9() -> None:
+def test_kill_9_keeps_acknowledged_writes() -> None:
     """Every acknowledged put with its revision; revisions never go back; it always starts again."""
     history = History()
     with start_server(extra_flags=[f"--snapshot-count={SNAPSHOT_COUNT}"]) as server:

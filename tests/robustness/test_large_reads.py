@@ -9,9 +9,10 @@ from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.servers import start_server
+from tests.waiting import wait_until
 
 KEYS = 60_000
 OPERATIONS = 5_000
@@ -60,7 +61,7 @@ def held_bytes(cluster: Cluster, index: int) -> float:
     )
 
 
-def test_lists_of_everything_neither_cost_the_lead_nor_mix_revisions() -> None:
+def test_full_range_reads_are_consistent_and_cause_no_election() -> None:
     with start_cluster(flags=[f"--max-txn-ops={OPERATIONS}"]) as cluster:
         leader = cluster.wait_leader()
         target = cluster.targets[leader]
@@ -79,7 +80,7 @@ def test_lists_of_everything_neither_cost_the_lead_nor_mix_revisions() -> None:
                 stop.set()
             assert writer.result() > ROUNDS
         assert (cluster.wait_leader(), cluster.status(leader).raftTerm) == (leader, term)
-        wait_for(lambda: held_bytes(cluster, leader) == 0 or None, 10, "answers are still held")
+        wait_until(lambda: held_bytes(cluster, leader) == 0, "answers are still held")
         _same_by_the_gateway(cluster.endpoints[leader])
 
 

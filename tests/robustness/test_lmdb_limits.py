@@ -5,13 +5,13 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-import time
 from pathlib import Path
 from urllib.request import urlopen
 
 from kvorum.client import Client
 from tests.robustness.calls import Calls
-from tests.servers import POLL_INTERVAL_S, Server, server_environment, start_server
+from tests.servers import Server, server_environment, start_server
+from tests.waiting import wait_until
 
 DEADLINE_S = 30.0
 READER = """
@@ -43,10 +43,7 @@ def test_stale_reader_of_a_killed_process_is_cleared() -> None:
             assert reader.stdout.readline() == b"reading\n"
             assert count_readers(server) == 2
             reader.kill()
-        deadline_s = time.monotonic() + DEADLINE_S
-        while count_readers(server) > 1:
-            assert time.monotonic() < deadline_s, "the reader stays in the lock table"
-            time.sleep(POLL_INTERVAL_S)
+        wait_until(lambda: count_readers(server) <= 1, "the reader stays in the lock table")
 
 
 async def test_address_space_limit_allows_start_defrag_and_snapshot(tmp_path: Path) -> None:

@@ -17,14 +17,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, is_kvorum, start_cluster, wait_for
+from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.network.network import Network
 from tests.robustness.crowd import Crowd
 from tests.robustness.faults import others_than
 from tests.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
+from tests.seeds import SEED
 from tests.servers import Server
+from tests.waiting import wait_until
 
-SEED = int(os.environ.get("KVORUM_FAULT_SEED", "0")) or random.SystemRandom().randrange(10**6)
 ROUNDS = int(os.environ.get("KVORUM_PACKET_ROUNDS", "4"))
 """Of each fault, in the long runs."""
 
@@ -144,19 +145,19 @@ def check_logs(cluster: Cluster) -> None:
             assert where < 0, f"{member.name}: {text[max(0, where - 300) : where + 1000]}"
 
 
-def test_a_cluster_goes_on_while_its_leader_is_cut_off_one_way_or_both() -> None:
+def test_cluster_progresses_with_partitioned_leader() -> None:
     run_rounds(KVORUM, CUTS, ())
 
 
-def test_a_cluster_goes_on_while_packets_are_late_lost_and_out_of_order() -> None:
+def test_cluster_progresses_with_delay_loss_and_reordering() -> None:
     run_rounds(KVORUM, SLOW, FAR_APART_FLAGS)
 
 
-def test_a_cluster_with_a_stock_member_goes_on_in_a_bad_network() -> None:
+def test_mixed_cluster_progresses_under_network_faults() -> None:
     run_rounds(MIXED, [deafen_leader, lose_a_tenth], TIGHT_FLAGS)
 
 
-def test_a_connection_of_a_peer_that_acknowledges_nothing_is_given_up() -> None:
+def test_peer_connection_without_tcp_acks_is_closed() -> None:
     """As soon as the peer gives it up: what is to be sent then takes a new one at once."""
     with start_cluster(["kvorum"], packets=True) as cluster:
         member, network = cluster.members[0], cluster.packets
@@ -166,10 +167,10 @@ def test_a_connection_of_a_peer_that_acknowledges_nothing_is_given_up() -> None:
             peer.sendall(b"GET /version HTTP/1.1\r\nHost: a\r\n\r\n")
             # Its answer does not get here. The connection exists until then.
             assert from_port(member, peer) == 1
-            wait_for(
-                lambda: True if from_port(member, peer) == 0 else None,
-                GIVEN_UP_S,
+            wait_until(
+                lambda: from_port(member, peer) == 0,
                 "the member waits for an acknowledgement still",
+                timeout_s=GIVEN_UP_S,
             )
             network.heal()
 
@@ -183,6 +184,6 @@ def from_port(member: Server, peer: socket.socket) -> int:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", [KVORUM, MIXED, MIXED_STOCK], ids="+".join)
-def test_clusters_stand_each_fault_again_and_again_and_for_longer(kinds: tuple[str, ...]) -> None:
+def test_cluster_progresses_under_long_repeated_network_faults(kinds: tuple[str, ...]) -> None:
     run_rounds(kinds, CUTS * ROUNDS, (), LASTS_LONG_S)
     run_rounds(kinds, SLOW * ROUNDS, FAR_APART_FLAGS, LASTS_LONG_S)

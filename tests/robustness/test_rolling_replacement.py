@@ -13,11 +13,12 @@ from contextlib import contextmanager
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster, wait_for
+from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.robustness.replacing import Trip, change_program, travel
 from tests.runbook.commands import etcdctl, get, output_of
 from tests.servers import Server, under_test_is_stock
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing")
 
@@ -35,7 +36,7 @@ FLAGS = ("--snapshot-count=300",)
 
 
 @contextmanager
-def trip_of(kind: str, *, crowd_size: int = 6) -> Iterator[Trip]:
+def trip_of(kind: str, *, crowd_size: int = 6, is_timed: bool = True) -> Iterator[Trip]:
     with start_cluster([kind] * 3, flags=FLAGS) as cluster:
         try:
             with travel(cluster, crowd_size=crowd_size) as trip:
@@ -45,15 +46,16 @@ def trip_of(kind: str, *, crowd_size: int = 6) -> Iterator[Trip]:
                 print(f"--- {member.name}\n{member.log_text()[-LOG_TAIL_CHARS:]}")
             raise
         longest = max(trip.replaced, key=lambda one: one.gap)
-        assert longest.gap.unavailable_s < GAP_S_MAX, str(longest)
+        if is_timed:  # only the soak tests have the machine to themselves
+            assert longest.gap.unavailable_s < GAP_S_MAX, str(longest)
 
 
 def wait_cluster_version(cluster: Cluster, version: str) -> None:
-    def agreed() -> bool | None:
+    def agreed() -> bool:
         told = [get("127.0.0.1", "/version", member.client_port)[1] for member in cluster.members]
-        return all(json.loads(text)["etcdcluster"] == version for text in told) or None
+        return all(json.loads(text)["etcdcluster"] == version for text in told)
 
-    wait_for(agreed, VERSION_S, f"the cluster's version does not become {version}")
+    wait_until(agreed, f"the cluster's version does not become {version}")
 
 
 def allow_downgrade(cluster: Cluster, version: str) -> None:
@@ -62,21 +64,22 @@ def allow_downgrade(cluster: Cluster, version: str) -> None:
 
 
 def wait_downgrade_ended(cluster: Cluster) -> None:
-    def ended() -> bool | None:
+    def ended() -> bool:
         ports = [member.peer_port for member in cluster.members]
         told = [get("127.0.0.1", "/downgrade/enabled", port)[1] for port in ports]
-        return told == ["false"] * len(told) or None
+        return told == ["false"] * len(told)
 
-    wait_for(ended, VERSION_S, "the downgrade does not end")
+    wait_until(ended, "the downgrade does not end")
 
 
+@pytest.mark.extended
 def test_stock_3_4_is_replaced_by_kvorum_under_load() -> None:
-    with trip_of("stock3.4", crowd_size=3) as trip:
+    with trip_of("stock3.4", crowd_size=3, is_timed=False) as trip:
         trip.replace_all("kvorum3.5")
         wait_cluster_version(trip.cluster, "3.5.0")
 
 
-def test_a_member_that_is_stopped_answers_what_it_was_asked_before() -> None:
+def test_graceful_stop_answers_requests_in_flight() -> None:
     """The answer needs the leader, which is slow: so the others have to be heard until then."""
     flags = ["--election-timeout=3000"]
     with start_cluster(flags=flags) as cluster:
@@ -101,15 +104,16 @@ def test_a_member_that_is_stopped_answers_what_it_was_asked_before() -> None:
 def wait_received(member: Server) -> None:
     """Return when the put that waits has arrived."""
 
-    def received() -> bool | None:
+    def received() -> bool:
         text = get("127.0.0.1", "/metrics", member.client_port)[1]
         (line,) = (one for one in text.splitlines() if one.startswith(PENDING))
-        return float(line.rpartition(" ")[2]) == 1 or None
+        return float(line.rpartition(" ")[2]) == 1
 
-    wait_for(received, VERSION_S, "the put does not arrive")
+    wait_until(received, "the put does not arrive")
 
 
-def test_stock_3_4_joins_a_cluster_that_has_come_down_from_3_5() -> None:
+@pytest.mark.extended
+def test_stock_3_4_joins_cluster_downgraded_from_3_5() -> None:
     """It gets a snapshot: the log has requests that it does not know, and would end it."""
     with start_cluster(["kvorum3.5"] * 3) as cluster:
         wait_cluster_version(cluster, "3.5.0")
@@ -125,11 +129,7 @@ def test_stock_3_4_joins_a_cluster_that_has_come_down_from_3_5() -> None:
         peer_url = f"--peer-urls={cluster.members[joined].peer_url}"
         add = ["member", "add", "m4", peer_url, f"--endpoints={','.join(cluster.targets[:3])}"]
         cluster.wait_open_to_changes()  # the last one to be restarted is connected a while
-        wait_for(
-            lambda: etcdctl(*add).returncode == 0 or None,
-            VERSION_S,
-            "the member is not added",
-        )
+        wait_until(lambda: etcdctl(*add).returncode == 0, "the member is not added")
         cluster.start(joined)
         cluster.wait_healthy(joined)
         cluster.wait_equal_hashes()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from queue import SimpleQueue
@@ -70,7 +69,7 @@ def watch(key: bytes) -> rpc.WatchRequest:
     return rpc.WatchRequest(create_request=rpc.WatchCreateRequest(key=key, start_revision=1))
 
 
-def test_a_request_begun_before_authentication_was_enabled_is_judged_on_every_member(
+def test_request_racing_auth_enable_is_authorized_alike_on_all_members(
     opened: Opened,
 ) -> None:
     with start_cluster(flags=["--bcrypt-cost=4"]) as cluster:
@@ -91,7 +90,7 @@ def test_a_request_begun_before_authentication_was_enabled_is_judged_on_every_me
         target.close()
 
 
-def test_who_is_added_while_authentication_is_being_enabled_is_added_nowhere() -> None:
+def test_unauthenticated_user_add_racing_auth_enable_applies_nowhere() -> None:
     """The password is hashed meanwhile. Other members refuse what nobody has signed."""
     with start_server(extra_flags=[SLOW_HASH]) as server:
         target = Target(server.target)
@@ -108,7 +107,7 @@ def test_who_is_added_while_authentication_is_being_enabled_is_added_nowhere() -
         target.close()
 
 
-def test_a_stream_opened_before_authentication_was_enabled_is_asked_nothing_more(
+def test_stream_opened_before_auth_enable_gets_no_further_access(
     opened: Opened,
 ) -> None:
     with start_server(extra_flags=["--bcrypt-cost=4"]) as server:
@@ -126,7 +125,7 @@ def test_a_stream_opened_before_authentication_was_enabled_is_asked_nothing_more
         target.close()
 
 
-def test_another_password_ends_the_signed_tokens_of_its_user_for_everything(
+def test_password_change_invalidates_jwt_tokens(
     tmp_path: Path,
 ) -> None:
     """Stock looks at their revision where keys are asked for, and nowhere else."""
@@ -148,7 +147,7 @@ def test_another_password_ends_the_signed_tokens_of_its_user_for_everything(
         target.close()
 
 
-def test_a_stream_of_a_user_goes_on_when_authentication_is_disabled(opened: Opened) -> None:
+def test_authenticated_stream_survives_auth_disable(opened: Opened) -> None:
     with start_server(extra_flags=["--bcrypt-cost=4"]) as server:
         target = Target(server.target)
         target.prepare()
@@ -164,7 +163,7 @@ def test_a_stream_of_a_user_goes_on_when_authentication_is_disabled(opened: Open
         target.close()
 
 
-def test_the_time_of_a_refusal_does_not_tell_which_users_there_are() -> None:
+def test_failed_login_costs_the_same_for_unknown_user() -> None:
     with start_server(extra_flags=[SLOW_HASH]) as server:
         target = Target(server.target)
         target.auth("UserAdd", name="root", password=PASSWORD)
@@ -172,14 +171,18 @@ def test_the_time_of_a_refusal_does_not_tell_which_users_there_are() -> None:
         target.auth("UserGrantRole", user="root", role="root")
         target.auth("AuthEnable")
 
-        def refused_s(name: str) -> float:
+        def cpu_ticks() -> int:
+            fields = Path(f"/proc/{server.pid}/stat").read_text().rpartition(")")[2].split()
+            return int(fields[11]) + int(fields[12])
+
+        def rejection_cost(name: str) -> int:
             login = rpc.AuthenticateRequest(name=name, password="wrong")
             step = Step("", "/etcdserverpb.Auth/Authenticate", login, rpc.AuthenticateResponse)
-            begun_s = time.monotonic()
+            before = cpu_ticks()
             assert "invalid user ID or password" in str(target.answer(step))
-            return time.monotonic() - begun_s
+            return cpu_ticks() - before
 
-        refused_s("unknown")
-        # Without a hash it takes some milliseconds; both may wait for a processor.
-        assert min(refused_s("unknown") for _ in range(3)) > refused_s("root") / 5
+        rejection_cost("unknown")
+        # Both must hash the password, which takes nearly all of the server's CPU time.
+        assert rejection_cost("unknown") > rejection_cost("root") / 5
         target.close()

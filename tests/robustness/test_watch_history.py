@@ -27,7 +27,8 @@ from kvorum.errors import CompactedError, UnavailableError
 from kvorum.proto.kv_pb2 import Event
 from tests.cluster import Cluster, start_cluster
 from tests.seeds import seeds
-from tests.unit.client.fakes import Proxy, until
+from tests.unit.client.fakes import Proxy
+from tests.waiting import async_wait_until
 
 WAIT_S = 60.0
 STEPS = 150
@@ -162,7 +163,7 @@ async def check(scenario: Scenario, client: Client) -> None:
             await scenario.run()
             await cache.sync()
             assert replica == scenario.contents(scenario.revision)
-        await until(
+        await async_wait_until(
             lambda: (
                 any(task.done() for task in tasks)
                 or all(one.seen and one.seen[-1][0] == scenario.revision for one in followers)

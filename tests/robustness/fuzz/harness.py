@@ -17,6 +17,9 @@ from types import FrameType
 from typing import Protocol
 
 INPUT_S_MAX = 5.0
+"""CPU time, which other load on the machine does not add to."""
+BLOCKED_FACTOR = 12
+"""A reader that blocks uses no CPU. It counts as hanging after this many times the limit."""
 """An input that takes longer is a hang."""
 
 MEMORY_HEADROOM_BYTES = 192 << 20
@@ -153,11 +156,13 @@ def _run_one(target: Target, data: bytes, scratch: Path, where: str, keep: Path 
 
 @contextmanager
 def _timed(s_max: float, report: Report) -> Iterator[None]:
-    started = time.process_time()  # what others do on the machine is not the reader's fault
-    signal.setitimer(signal.ITIMER_REAL, s_max)
+    started = time.process_time()
+    signal.setitimer(signal.ITIMER_PROF, s_max)
+    signal.setitimer(signal.ITIMER_REAL, BLOCKED_FACTOR * s_max)
     try:
         yield
     finally:
+        signal.setitimer(signal.ITIMER_PROF, 0)
         signal.setitimer(signal.ITIMER_REAL, 0)
         report.slowest_s = max(report.slowest_s, time.process_time() - started)
 
@@ -167,12 +172,13 @@ def _clock() -> Iterator[None]:
     def ring(number: int, frame: FrameType | None) -> None:
         raise Hang("no answer in time")
 
-    before = signal.signal(signal.SIGALRM, ring)
+    before = {number: signal.signal(number, ring) for number in (signal.SIGALRM, signal.SIGPROF)}
     try:
         yield
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
-        signal.signal(signal.SIGALRM, before)
+        for number, handler in before.items():
+            signal.signal(number, handler)
 
 
 def limit_memory(headroom_bytes: int = MEMORY_HEADROOM_BYTES) -> None:

@@ -17,12 +17,12 @@ import pytest
 from tests.robustness.fuzz import harness
 from tests.robustness.fuzz.harness import FuzzFailure, fuzz
 from tests.robustness.fuzz.targets import ASKED, TARGETS
+from tests.seeds import SEED
 
 ROOT = Path(__file__).parents[3]
 VARIABLE = "KVORUM_FUZZ_INPUTS"
 INPUTS_DEFAULT = 1500
 REQUESTS_DEFAULT = 400
-SEED = 20261121
 INPUTS_PER_S_MIN = 20
 """Far below what any machine does; a run that is slower hangs."""
 
@@ -84,7 +84,7 @@ class Planted:
         ("hang", "Hang: no answer"),
     ],
 )
-def test_the_fuzzer_finds_what_it_is_for(
+def test_fuzzer_finds_injected_bugs(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, bug: str, said: str
 ) -> None:
     monkeypatch.setattr(harness, "INPUT_S_MAX", 0.2)
@@ -95,7 +95,7 @@ def test_the_fuzzer_finds_what_it_is_for(
     assert kept.read_bytes() == target.seen[-1]
 
 
-def test_the_same_seed_gives_the_same_inputs() -> None:
+def test_fuzzer_is_deterministic() -> None:
     runs = []
     for seed in (5, 5, 6):
         target = Planted("none")
@@ -106,12 +106,12 @@ def test_the_same_seed_gives_the_same_inputs() -> None:
 
 
 @pytest.mark.parametrize("reader", TARGETS)
-def test_the_seeds_are_sound(tmp_path: Path, reader: str) -> None:
+def test_seed_corpus_is_valid(tmp_path: Path, reader: str) -> None:
     target = TARGETS[reader]()
     assert {target.run(one, tmp_path) for one in target.seeds()} == {"sound"}
 
 
-def test_a_wild_allocation_is_an_error() -> None:
+def test_huge_allocation_is_reported() -> None:
     """`limit_memory` works: else nothing would be said about memory."""
     code = (
         "from tests.robustness.fuzz.harness import limit_memory\n"

@@ -34,32 +34,32 @@ def problems(history: list[Operation]) -> tuple[bool, bool]:
     return problem_by_values(settled) is not None, problem_by_revisions(settled) is not None
 
 
-def test_one_after_the_other_is_fine() -> None:
+def test_checkers_accept_sequential_history() -> None:
     history = [put(0, 1, b"a", 2), get(2, 3, (b"a", 2), 2), put(4, 5, b"b", 3)]
     assert problems(history) == (False, False)
 
 
-def test_a_stale_read_is_found() -> None:
+def test_checkers_detect_stale_read() -> None:
     history = [put(0, 1, b"a", 2), put(2, 3, b"b", 3), get(4, 5, (b"a", 2), 2)]
     assert problems(history) == (True, True)
 
 
-def test_a_stale_read_that_claims_the_new_revision_is_found() -> None:
+def test_checkers_detect_stale_read_with_new_revision() -> None:
     history = [put(0, 1, b"a", 2), put(2, 3, b"b", 3), get(4, 5, (b"a", 2), 3)]
     assert problems(history) == (True, True)
 
 
-def test_a_lost_write_is_found() -> None:
+def test_checkers_detect_lost_write() -> None:
     history = [put(0, 1, b"a", 2), get(2, 3, None, 2)]
     assert problems(history) == (True, True)
 
 
-def test_a_read_from_the_future_is_found() -> None:
+def test_checkers_detect_read_of_future_write() -> None:
     history = [get(0, 1, (b"a", 2), 2), put(2, 3, b"a", 2)]
     assert problems(history) == (True, True)
 
 
-def test_reads_that_go_back_are_found() -> None:
+def test_checkers_detect_non_monotonic_reads() -> None:
     """While a write is under way both answers may be told, but not in this order."""
     history = [
         put(0, 1, b"a", 2),
@@ -70,14 +70,14 @@ def test_reads_that_go_back_are_found() -> None:
     assert problems(history) == (True, True)
 
 
-def test_a_write_without_an_answer_may_have_happened_or_not() -> None:
+def test_checkers_accept_either_outcome_of_indeterminate_write() -> None:
     happened = [put(0, 1, b"a", 2), lost(2, b"b"), get(8, 9, (b"b", 3), 3)]
     not_happened = [put(0, 1, b"a", 2), lost(2, b"b"), get(8, 9, (b"a", 2), 2)]
     assert problems(happened) == (False, False)
     assert problems(not_happened) == (False, False)
 
 
-def test_one_that_came_undone_is_found() -> None:
+def test_checkers_detect_reverted_indeterminate_write() -> None:
     history = [
         put(0, 1, b"a", 2),
         lost(2, b"b"),
@@ -87,12 +87,12 @@ def test_one_that_came_undone_is_found() -> None:
     assert problems(history) == (True, True)
 
 
-def test_two_writes_with_one_revision_are_found() -> None:
+def test_checkers_detect_duplicate_revision() -> None:
     settled = settle([put(0, 5, b"a", 2), put(0, 5, b"b", 2)])
     assert problem_by_revisions(settled) == "two writes have one revision"
 
 
-def test_a_swap_that_should_not_have_written_is_found() -> None:
+def test_checkers_detect_wrongly_successful_compare_and_swap() -> None:
     swap = Operation(Kind.SWAP, KEY, 4, b"c", 2, ended_s=5, answered=True, wrote=True, revision=4)
     settled = settle([put(0, 1, b"a", 2), put(2, 3, b"b", 3), swap])
     assert "should not have written" in (problem_by_revisions(settled) or "")
@@ -118,13 +118,13 @@ def random_history(rng: Random) -> list[Operation]:
 
 @settings(max_examples=300)
 @given(seed=st.integers(0, 2**32))
-def test_what_happened_one_after_the_other_is_accepted(seed: int) -> None:
+def test_checkers_accept_random_sequential_histories(seed: int) -> None:
     assert problems(random_history(Random(seed))) == (False, False)
 
 
 @settings(max_examples=300)
 @given(seed=st.integers(0, 2**32))
-def test_the_checkers_agree_with_trying_all_orders(seed: int) -> None:
+def test_checkers_agree_with_brute_force(seed: int) -> None:
     rng = Random(seed)
     settled = settle(random_history(rng)[:6])
     reads = [op for op in settled if op.is_read]

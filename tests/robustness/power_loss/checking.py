@@ -15,6 +15,7 @@ from tests.robustness.power_loss.images import Disk, Folder
 from tests.robustness.power_loss.loads import Promises
 from tests.robustness.power_loss.operations import RENAME, Operation, read_operations
 from tests.robustness.power_loss.starting import problem_of
+from tests.seeds import SEED
 
 JUST_AFTER = 20  # operations
 
@@ -36,7 +37,7 @@ def bad_images(
         count: of images.
     """
     disk, target = promises.disk, promises.disk.base / "image"
-    rng = Random()
+    rng = Random(SEED)
     steps = list(read_operations(disk.log))
     state, done = Disk(), 0
     with ProcessPoolExecutor(1, mp_context=get_context("spawn")) as process:

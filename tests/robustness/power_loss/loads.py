@@ -9,10 +9,10 @@ from types import TracebackType
 import grpc
 
 from kvorum.proto.rpc_pb2 import PutRequest
-from tests.cluster import wait_for
 from tests.robustness.calls import Calls
 from tests.robustness.power_loss.starting import Promised, value_of
 from tests.robustness.power_loss.watched_disk import WatchedDisk
+from tests.waiting import wait_until
 
 WRITERS = 4
 KEYS = 20
@@ -82,10 +82,10 @@ class Writers:
     def wait_more(self, count: int) -> None:
         """Return when `count` more puts were acknowledged."""
         wanted = len(self._promises.puts) + count
-        wait_for(
-            lambda: True if len(self._promises.puts) >= wanted else None,
-            ANSWER_S,
+        wait_until(
+            lambda: len(self._promises.puts) >= wanted,
             "hardly anything is acknowledged",
+            timeout_s=ANSWER_S,
         )
 
     def __enter__(self) -> Writers:

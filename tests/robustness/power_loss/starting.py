@@ -15,6 +15,7 @@ from kvorum.client import Client
 from kvorum.embed import Config, Member
 from kvorum.mvcc.restore import build_index
 from tests.robustness.power_loss.small_segments import use_small_segments
+from tests.waiting import async_wait_until
 
 START_S = 60.0
 FILLING = (0, 10, 300, 3000, 9000)
@@ -65,8 +66,7 @@ async def _problem_of(config: Config, promised: Promised) -> str:
             return f"revision {response.header.revision} is less than {promised.revision}"
         await client.kv.put(b"after", b"the power cut")
         store = member.server.state.store
-        while store.compactions:  # noqa: ASYNC110 - one that was broken off goes on
-            await asyncio.sleep(0.01)
+        await async_wait_until(lambda: not store.compactions, "the compaction does not resume")
         store.backend.commit()
         if dict(store.index.items()) != build_index(store.backend).index.records:
             return f"the index, saved up to {store.saved_revision}, is not that of the rows"

@@ -101,7 +101,7 @@ def tidy_up(calls: Calls, revision: int) -> grpc.Future:
         pytest.param("flush-slow", "", marks=pytest.mark.soak),
     ],
 )
-def test_what_was_acknowledged_survives_power_loss(
+def test_power_loss_keeps_acknowledged_writes(
     disk: WatchedDisk, fault: str, files: str, rounds: int, images: int
 ) -> None:
     promises = Promises(disk)
@@ -126,7 +126,7 @@ def test_what_was_acknowledged_survives_power_loss(
         pytest.param("flush-fails", "", marks=pytest.mark.soak),
     ],
 )
-def test_what_was_acknowledged_survives_power_loss_after_restarts(
+def test_power_loss_after_restarts_keeps_acknowledged_writes(
     disk: WatchedDisk, fault: str, files: str, rounds: int, images: int
 ) -> None:
     """The fault ends the member. The next start must not take what it reads for written."""
@@ -145,7 +145,7 @@ def test_what_was_acknowledged_survives_power_loss_after_restarts(
 
 
 @SHORT_AND_LONG
-def test_a_follower_that_takes_a_leaders_database_keeps_what_it_has_acknowledged(
+def test_power_loss_during_snapshot_install_keeps_acknowledged_writes(
     disk: WatchedDisk, rounds: int, images: int
 ) -> None:
     """With one of three members down nothing is acknowledged that the follower has not stored."""
@@ -183,12 +183,12 @@ def put_until_log_is_cut(leader: Server, calls: Calls, turn: int) -> None:
 
 
 @pytest.mark.parametrize("images", [20, pytest.param(250, marks=pytest.mark.soak)])
-def test_a_first_start_can_be_cut_off_anywhere(disk: WatchedDisk, images: int) -> None:
+def test_power_loss_during_bootstrap_is_recoverable(disk: WatchedDisk, images: int) -> None:
     with watched_cluster(disk) as cluster:
         check_starts(cluster, Promises(disk), images)
 
 
-def test_power_loss_shows_flushes_that_are_left_out(disk: WatchedDisk) -> None:
+def test_power_loss_check_detects_missing_fsync(disk: WatchedDisk) -> None:
     """The test of these tests: a log that is not flushed is a log with holes."""
     promises = Promises(disk)
     disk.begin("flush-ignored", "/wal/")

@@ -7,8 +7,8 @@ name, and emulates that version without a flag.
 
 from __future__ import annotations
 
-import json
 import re
+import shlex
 
 from kvorum.proto.versions import SERVER_VERSIONS, Version
 
@@ -52,16 +52,21 @@ def containerfile_text(base: str, extras: str, version: Version) -> str:
     else:
         compiler = "# Set it to true if the base has a C compiler and Python's headers.\n"
         compiler += "ARG COMPILED=false"
+    groups = shlex.join(["runtime", *extras.lower().replace("_", "-").replace(",", " ").split()])
     return f"""\
 # In a clone of Kvorum: podman build --file deploy/Containerfile --tag {image_name(version)} .
 FROM {base} AS build
 {compiler}
-COPY pyproject.toml README.md LICENSE /kvorum/
-COPY tools/compiled_modules.py /kvorum/tools/
+COPY pyproject.toml requirements.lock README.md LICENSE /kvorum/
+COPY tools/compiled_modules.py tools/lock.py /kvorum/tools/
 COPY src /kvorum/src
-RUN python3 -m venv /opt/kvorum \\
+RUN python3 -m venv /opt/build \\
+    && /opt/build/bin/python /kvorum/tools/lock.py install runtime build \\
     && HATCH_BUILD_HOOKS_ENABLE="$COMPILED" \\
-    /opt/kvorum/bin/pip install --no-cache-dir {json.dumps(f"/kvorum[{extras}]")}
+    /opt/build/bin/pip wheel --no-deps --no-build-isolation --wheel-dir=/opt/wheel /kvorum \\
+    && python3 -m venv /opt/kvorum \\
+    && /opt/kvorum/bin/python /kvorum/tools/lock.py install {groups} \\
+    && /opt/kvorum/bin/pip install --no-cache-dir --no-deps /opt/wheel/*.whl
 
 FROM {base}
 {ssh}COPY --from=build /opt/kvorum /opt/kvorum

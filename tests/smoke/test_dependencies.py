@@ -1,4 +1,4 @@
-"""One pass over what Kvorum needs of its dependencies. `make lowest` runs it at their floors."""
+"""One run of each command, through every dependency. `make lowest` runs it at their floors."""
 
 from __future__ import annotations
 
