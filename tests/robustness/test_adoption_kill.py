@@ -19,13 +19,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-<<<<<<< HEAD
 from tests.interop.adoption import Client, State, run_as, state_of, stock_binary
-from tests.servers import Server, ServerError, server_environment, start_server, under_test_is_stock
-=======
-from tests.interop.adopted import Client, State, run_as, state_of, stock_binary
 from tests.servers import Server, server_environment, start_server, under_test_is_stock
->>>>>>> 5870f4c8 (Build the three tiers, the lock file and the hosted workflows)
 from tests.unit.datadir.stock_directory import StockDirectory
 from tests.waiting import wait_until
 

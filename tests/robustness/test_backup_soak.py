@@ -32,7 +32,7 @@ from tests.interop.packages import needs
 from tests.robustness import unwell_s3
 from tests.robustness.calls import Calls
 from tests.robustness.steady import SteadyLoad
-from tests.runbook.backing_up import (
+from tests.runbook.backups import (
     DEADLINE_S,
     Keys,
     ObjectStore,
@@ -40,7 +40,7 @@ from tests.runbook.backing_up import (
     keys_in,
     object_store,
 )
-from tests.runbook.operating import answer_of, kvorum
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.runbook.test_backup_service import iso_ms, page
 from tests.seeds import SEED
 from tests.servers import free_port
