@@ -13,8 +13,9 @@ from tests.interop.etcdctl_table_maintenance import MAINTENANCE
 from tests.interop.etcdctl_table_txn import TXN
 from tests.interop.etcdctl_table_users import AUTHENTICATION, ROLES, USERS
 from tests.interop.etcdctl_table_watch import LEASES, WATCH, WATCH_INTERACTIVE
+from tests.interop.params import extended
 
-__all__ = ["AUTH", "AUTH_SETUP", "SCRIPTS", "TLS", "Script", "Step"]
+__all__ = ["AUTH", "AUTH_SETUP", "SCRIPTS", "TLS", "Script", "Step", "in_integration"]
 
 SCRIPTS = (
     PUT,
@@ -36,3 +37,9 @@ SCRIPTS = (
     ROLES,
     AUTHENTICATION,
 )
+
+
+def in_integration(*names: str) -> list[object]:
+    """Return all scripts as test parameters; those without one of `names` are extended."""
+    assert set(names) <= {script.name for script in SCRIPTS}
+    return [script if script.name in names else extended(script) for script in SCRIPTS]

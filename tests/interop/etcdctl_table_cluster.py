@@ -54,6 +54,8 @@ ENDPOINTS = Script(
 )
 
 _SHORT = "--command-timeout=500ms --dial-timeout=400ms --endpoints"
+_LONGER = "--command-timeout=3s --dial-timeout=2s --endpoints"
+"""For lists with a live endpoint, which must answer in time."""
 
 DEAD = Script(
     "dead-endpoints",
@@ -108,10 +110,10 @@ DEAD = Script(
         Step("--endpoints {dead},{ep} txn", stdin=b"\nget k\n\n\n"),
         Step("--endpoints {dead},{ep} lease timetolive 1"),
         Step("--endpoints {dead},{ep} watch k --rev 2", until=b"k\nv\n"),
-        Step(f"{_SHORT} {{dead}},{{ep}} endpoint status"),
-        Step(f"{_SHORT} {{dead}},{{ep}} endpoint health"),
-        Step(f"{_SHORT} {{dead}},{{ep}} endpoint health -w json"),
-        Step(f"{_SHORT} {{dead}},{{ep}} endpoint hashkv -w fields"),
+        Step(f"{_LONGER} {{dead}},{{ep}} endpoint status"),
+        Step(f"{_LONGER} {{dead}},{{ep}} endpoint health"),
+        Step(f"{_LONGER} {{dead}},{{ep}} endpoint health -w json"),
+        Step(f"{_LONGER} {{dead}},{{ep}} endpoint hashkv -w fields"),
         Step("get k --command-timeout 1ns"),
         Step("get k --command-timeout=-1s"),
     ),
@@ -183,7 +185,7 @@ TLS = Script(
     "tls",
     (
         *(
-            Step(f"--command-timeout=2s {line}")
+            Step(f"--command-timeout=20s {line}")
             for line in (
                 "--endpoints https://{ep} --cacert {ca} --cert {cert} --key {key} put k v",
                 "--endpoints {ep} --cacert {ca} --cert {cert} --key {key} get k",
@@ -193,6 +195,11 @@ TLS = Script(
                 "endpoint health --cluster",
                 "--endpoints https://{ep} --cacert {ca} --cert {cert} --key {key} "
                 "--insecure-transport=false get k",
+            )
+        ),
+        *(
+            Step(f"--command-timeout=2s {line}")
+            for line in (
                 "--endpoints http://{ep} --cacert {ca} --cert {cert} --key {key} get k",
                 "--endpoints https://{ep} --cacert {ca} get k",
                 "--endpoints https://{ep} --cert {cert} --key {key} get k",

@@ -34,6 +34,7 @@ from tests.interop.adoption import (
     write,
 )
 from tests.interop.clients import put_for_sure
+from tests.interop.params import extended
 from tests.servers import (
     Server,
     free_port,
@@ -56,7 +57,7 @@ def give_back(server: Server, version: str) -> None:
 @pytest.mark.parametrize(
     ("version", "ends"),
     [
-        ("3.4", "SIGKILL"),
+        extended("3.4", "SIGKILL"),
         ("3.5", "SIGTERM"),
         ("3.6", "SIGKILL"),
         pytest.param("3.4", "SIGTERM", marks=pytest.mark.soak),
@@ -97,7 +98,9 @@ def test_a_directory_goes_to_kvorum_and_back_twice_and_nothing_differs(
             write(server, f"stock {turn}", 150)
 
 
-@pytest.mark.parametrize(("version", "emulated"), [("3.4", "3.4"), ("3.4", "3.5"), ("3.5", "3.5")])
+@pytest.mark.parametrize(
+    ("version", "emulated"), [extended("3.4", "3.4"), extended("3.4", "3.5"), ("3.5", "3.5")]
+)
 def test_a_member_that_presents_itself_as_an_old_one_keeps_the_clusters_version(
     version: str, emulated: str
 ) -> None:
@@ -134,7 +137,7 @@ def test_a_member_older_than_its_cluster_leaves_the_directory_alone() -> None:
         assert state_of(server) == before
 
 
-@pytest.mark.parametrize("version", ["3.4", "3.5", "3.6"])
+@pytest.mark.parametrize("version", [extended("3.4"), extended("3.5"), "3.6"])
 def test_a_directory_that_stock_restored_is_adopted(version: str, tmp_path: Path) -> None:
     """Stale rows of the source's members and version are in it; the first start is ours."""
     with start_server(stock_binary(version), extra_flags=STOCK_FLAGS) as source:

@@ -18,6 +18,8 @@ from kvorum.proto import rpc_pb2
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
 from kvorum.proto.rpc_pb2 import AuthStatusResponse
 from tests.interop.backups import rows_of
+from tests.interop.params import extended, stock_versions
+from tests.seeds import SEED
 from tests.servers import Server, start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
 
@@ -114,8 +116,8 @@ def auth_rows(data_dir: Path, version: str) -> dict[bytes, list[tuple[bytes, byt
     }
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("seed", [1, 2])
+@pytest.mark.parametrize("version", stock_versions(*VERSIONS))
+@pytest.mark.parametrize("seed", [SEED, extended(SEED + 1)])
 def test_users_and_roles_are_those_of_stock(version: str, seed: int, tmp_path: Path) -> None:
     stock = str(VERSIONS[version]().etcd)
     requests = Requests(Random(f"{version} {seed}"), version)

@@ -12,6 +12,7 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.interop.auth_matrix import PASSWORD, Step, Target
+from tests.interop.params import extended
 from tests.servers import Server, server_command, server_environment, start_server
 from tests.stock import BinDir, require_stock_35, require_stock_36
 
@@ -68,7 +69,7 @@ def run(command: Sequence[str | Path]) -> None:
     assert done.returncode == 0, (command, done.stderr)
 
 
-@pytest.mark.parametrize("version", STOCK)
+@pytest.mark.parametrize("version", [extended("3.5"), "3.6"])
 @pytest.mark.parametrize("source", ["kvorum", "stock"])
 def test_a_backup_brings_the_users_to_members_of_the_other_kind(
     source: str, version: str, tmp_path: Path

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import extended
 from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock_34, require_stock_35
@@ -170,19 +171,20 @@ def test_a_member_that_joins_with_other_peer_urls_than_it_was_added_with(tmp_pat
     assert "no match found for existing member" in told[1][0][1]
 
 
-def test_a_founder_whose_data_was_lost_is_told_that_it_was_bootstrapped(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
+def test_a_founder_whose_data_was_lost_is_told_that_it_was_bootstrapped(
+    kind: str, tmp_path: Path
+) -> None:
     """It would found a second cluster with the ids of the first."""
-    require_stock_35()
-    for kind in ("stock3.5", "kvorum3.5"):
-        with start_cluster([kind] * 3) as cluster:
-            lost = cluster.members[2]
-            lost.kill9()
-            lost.data_dir.rename(tmp_path / kind)
-            lost.log_path.unlink()
-            code, told = failure_of(lost)
-        assert code == 1
-        text = "member <id> has already been bootstrapped"
-        assert told == [("failed to start etcd", text), ("discovery failed", text)]
+    with start_cluster([kind] * 3) as cluster:
+        lost = cluster.members[2]
+        lost.kill9()
+        lost.data_dir.rename(tmp_path / kind)
+        lost.log_path.unlink()
+        code, told = failure_of(lost)
+    assert code == 1
+    text = "member <id> has already been bootstrapped"
+    assert told == [("failed to start etcd", text), ("discovery failed", text)]
 
 
 @pytest.mark.parametrize("kind", ["stock3.4", "kvorum3.4"])
@@ -203,7 +205,7 @@ def test_a_version_that_is_too_old_for_the_cluster(tmp_path: Path, kind: str) ->
         assert "incompatible with current running cluster" in server.log_text()
 
 
-@pytest.mark.parametrize("kind", ["stock3.5", "kvorum3.5"])
+@pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
 def test_a_member_of_another_cluster_is_not_listened_to_and_both_sides_say_why(kind: str) -> None:
     """The same URLs, founded with another token, beside a member of the other kind."""
     require_stock_35()
@@ -221,25 +223,24 @@ def test_a_member_of_another_cluster_is_not_listened_to_and_both_sides_say_why(k
         strayed.stop()
 
 
-def test_a_removed_member_says_so_and_does_not_start_again() -> None:
-    require_stock_35()
-    for kind in ("stock3.5", "kvorum3.5"):
-        with start_cluster([kind] * 3) as cluster:
-            # Not through the member itself, which may stop before it responds.
-            at = f"--endpoints={','.join(cluster.targets[:2])}"
-            listed = output_of(at, "member", "list").splitlines()
-            (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
-            cluster.wait_open_to_changes()
-            wait_until(
-                lambda at=at, own=own: etcdctl(at, "member", "remove", own).returncode == 0,
-                "the member is removed",
-                interval_s=0.2,
-            )
-            removed = cluster.members[2]
-            assert removed.wait_exit(60) == 0
-            told = "the member has been permanently removed from the cluster"
-            assert told in removed.log_text()
-            removed.log_path.unlink()
-            removed.start()
-            assert removed.wait_exit(60) == 0
-            assert told in removed.log_text()
+@pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
+def test_a_removed_member_says_so_and_does_not_start_again(kind: str) -> None:
+    with start_cluster([kind] * 3) as cluster:
+        # Not through the member itself, which may stop before it responds.
+        at = f"--endpoints={','.join(cluster.targets[:2])}"
+        listed = output_of(at, "member", "list").splitlines()
+        (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
+        cluster.wait_open_to_changes()
+        wait_until(
+            lambda: etcdctl(at, "member", "remove", own).returncode == 0,
+            "the member is removed",
+            interval_s=0.2,
+        )
+        removed = cluster.members[2]
+        assert removed.wait_exit(60) == 0
+        told = "the member has been permanently removed from the cluster"
+        assert told in removed.log_text()
+        removed.log_path.unlink()
+        removed.start()
+        assert removed.wait_exit(60) == 0
+        assert told in removed.log_text()

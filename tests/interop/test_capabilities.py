@@ -15,6 +15,7 @@ from kvorum.proto import capabilities
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.versions import parse_version
 from tests.cluster import start_cluster
+from tests.interop.params import stock_versions
 from tests.random_requests import LEASES, Connection, Refused, Requests
 from tests.seeds import seeds
 from tests.stock import require_stock
@@ -44,7 +45,7 @@ def declared_by(version):
     return names
 
 
-@pytest.mark.parametrize("version", ["3.2", "3.3", "3.4", "3.5", "3.6"])
+@pytest.mark.parametrize("version", stock_versions("3.2", "3.3", "3.4", "3.5", "3.6"))
 def test_the_table_permits_exactly_what_stock_declares(version):
     declared, limit = declared_by(version), parse_version(version)
     permitted, pending = set(), list(InternalRaftRequest.DESCRIPTOR.fields)
@@ -134,7 +135,7 @@ def state_of(member):
     }
 
 
-@pytest.mark.parametrize("version", ["3.2", "3.3", "3.4"])
+@pytest.mark.parametrize("version", stock_versions("3.2", "3.3", "3.4", "3.5"))
 def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
     kinds = [f"kvorum{version}", f"stock{version}", f"stock{version}"]
     for seed in seeds(1):
@@ -160,7 +161,7 @@ def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
             assert states[0] == states[1] == states[2]
         outcomes = first + second
         assert outcomes.count("ok") > STEPS / 5
-        assert any(text.startswith(NOT_CAPABLE) for text in outcomes)
+        assert version == "3.5" or any(text.startswith(NOT_CAPABLE) for text in outcomes)
 
 
 @pytest.mark.parametrize(

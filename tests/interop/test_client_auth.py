@@ -16,11 +16,12 @@ from kvorum.errors import AuthFailedError, PermissionDeniedError, UserEmptyError
 from kvorum.proto.auth_pb2 import Permission
 from tests.certificates import Certificates
 from tests.cluster import start_member
+from tests.interop.params import extended
 from tests.servers import Server
 
-KINDS = ("stock3.5", "stock3.6", "kvorum3.5", "kvorum")
-DEADLINE_S = 20.0
-LEASE_S = 60
+KINDS = ("stock3.5", extended("stock3.6"), extended("kvorum3.5"), "kvorum")
+DEADLINE_S = 60.0
+LEASE_S = 3600
 
 
 @asynccontextmanager
@@ -119,7 +120,7 @@ async def test_watches_and_leases_survive_a_restart_that_forgets_all_tokens(kind
             await root.kv.put(b"a1", b"after")
             assert await next_value(watcher) == b"after"
             async with asyncio.timeout(DEADLINE_S):
-                await anext(kept)  # asked for at once on the new stream, not after 20 seconds
+                await anext(kept)  # asked for at once on the new stream, not after 20 minutes
 
 
 async def test_what_a_user_may_not_do_stays_refused(kind: str) -> None:

@@ -14,6 +14,7 @@ import pytest
 from kvorum import Etcd
 from tests.interop.balancers import start_listener
 from tests.interop.packages import needs
+from tests.interop.params import extended
 from tests.servers import free_port, server_environment, start_server
 from tests.waiting import wait_until
 
@@ -63,7 +64,7 @@ def wait_for_keys(etcd: Etcd, prefix: str, count: int) -> None:
     ("flags", "workers_count", "waiters_count"),
     [
         ("--preload", 2, 2),
-        ("--worker-class=gevent", 1, 5),
+        extended("--worker-class=gevent", 1, 5),
         ("--worker-class=gevent --preload", 1, 5),
     ],
 )

@@ -16,12 +16,15 @@ from kvorum.client import Client, ClientOptions, PrefixCache
 from kvorum.errors import LeaseNotFoundError
 from tests.cluster import start_cluster, start_member
 from tests.interop.balancers import start_balancer
+from tests.interop.params import extended
 from tests.waiting import async_wait_until, wait_until
 
-WAIT_S = 30.0
+WAIT_S = 60.0
 
 
-@pytest.fixture(scope="module", params=["stock3.4", "stock3.5", "stock3.6", "stock3.7", "kvorum"])
+@pytest.fixture(
+    scope="module", params=["stock3.4", extended("stock3.5"), "stock3.6", "stock3.7", "kvorum"]
+)
 def target(request: pytest.FixtureRequest) -> Iterator[str]:
     with start_member(request.param, "--heartbeat-interval=10", "--election-timeout=100") as server:
         yield server.target
@@ -107,7 +110,7 @@ async def start_waiters(stack: AsyncExitStack, endpoint: str, name: str) -> dict
     return tasks
 
 
-@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.6")])
 async def test_waiters_behind_a_balancer_leave_a_member_that_is_cut_off(
     kind: str, tmp_path: Path
 ) -> None:

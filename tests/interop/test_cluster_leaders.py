@@ -15,6 +15,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdctl
 from tests.waiting import wait_until
@@ -46,7 +47,9 @@ def wait_cluster_version(cluster: Cluster, version: str) -> None:
 
 
 @pytest.mark.parametrize(
-    "kinds", [["kvorum"] * 3, ["kvorum3.5", "stock3.5", "kvorum3.5"]], ids=["kvorum", "mixed"]
+    "kinds",
+    [extended(["kvorum"] * 3), ["kvorum3.5", "stock3.5", "kvorum3.5"]],
+    ids=["kvorum", "mixed"],
 )
 def test_a_lease_is_kept_alive_through_any_member(kinds: list[str]) -> None:
     with start_cluster(kinds) as cluster:
@@ -221,6 +224,7 @@ def test_a_member_whose_data_is_damaged_does_not_start_when_it_compares_first() 
         assert "initial corruption checking passed" in cluster.members[healthy].log_text()
 
 
+@pytest.mark.extended
 def test_damage_is_found_by_comparing_and_the_cluster_takes_no_more_requests() -> None:
     with start_cluster(flags=["--corrupt-check-time=1s"]) as cluster:
         index = damaged(cluster)

@@ -10,10 +10,10 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import Cluster, is_kvorum, start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
-from tests.runbook.commands import OURS, etcdctl
+from tests.runbook.commands import etcdctl
 from tests.servers import Server, free_port
-from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 HEALTHY_S = 60.0
@@ -90,7 +90,7 @@ def member_ids(cluster: Cluster) -> list[str]:
     return [by_name[member.name] for member in cluster.members]
 
 
-def run(client: tuple[str, ...], cluster: Cluster) -> list[tuple[str, int, str, str]]:
+def run(client: str, cluster: Cluster) -> list[tuple[str, int, str, str]]:
     """The script's outcomes, ids and addresses replaced by names."""
     cluster.wait_open_to_changes()
     ids = member_ids(cluster)
@@ -148,9 +148,8 @@ def normal(text: str, cluster: Cluster, values: dict[str, str]) -> str:
 
 
 def test_our_client_and_our_members_say_what_stocks_say(stock: Cluster, ours: Cluster) -> None:
-    stock_client = (str(require_stock_35().etcdctl),)
-    expected = run(stock_client, stock)
-    for client in (OURS, stock_client):
+    expected = run("stock3.5", stock)
+    for client in ("kvorum", "stock3.5"):
         for got, wanted in zip(run(client, ours), expected, strict=True):
             assert got == wanted
 
@@ -158,12 +157,12 @@ def test_our_client_and_our_members_say_what_stocks_say(stock: Cluster, ours: Cl
 @pytest.mark.parametrize(
     ("kinds", "joiner"),
     [
-        (["kvorum"] * 3, "kvorum"),
+        extended(["kvorum"] * 3, "kvorum"),
         (["stock3.5", "stock3.5", "kvorum3.5"], "kvorum3.5"),
-        (["kvorum3.5", "kvorum3.5", "stock3.5"], "stock3.5"),
+        extended(["kvorum3.5", "kvorum3.5", "stock3.5"], "stock3.5"),
         (["stock3.4", "stock3.4", "kvorum3.4"], "kvorum3.4"),
         (["kvorum3.4", "kvorum3.4", "stock3.4"], "stock3.4"),
-        (["stock3.6", "stock3.6", "kvorum"], "kvorum"),
+        extended(["stock3.6", "stock3.6", "kvorum"], "kvorum"),
         (["kvorum", "kvorum", "stock3.6"], "stock3.6"),
     ],
 )

@@ -15,6 +15,7 @@ from kvorum.config.file import NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.flags import FLAGS
 from kvorum.option import Kind, Section
+from tests.interop.params import extended
 from tests.interop.settings import Verdict, is_documented, of_kvorum, of_stock, own_urls
 from tests.seeds import seeds
 
@@ -27,6 +28,7 @@ SETTINGS = [
     and flag.current_name != "frontend-workers"
     and flag.kind is not Kind.URLS  # an empty one is port 2379 or 2380, which is not ours to use
 ]
+ONE_OF_EACH_KIND = list({flag.kind: flag for flag in SETTINGS}.values())
 ZERO_IS_DEFAULT = {"snapshot-count", "snapshot-catchup-entries", "max-concurrent-streams"}
 """Stock logs the 0 and replaces it later."""
 TEXTS = (
@@ -129,7 +131,11 @@ def zero_of(flag: Flag) -> tuple[str, Any]:
     return "", [] if flag.kind in {Kind.STRINGS, Kind.ENDPOINTS} else ""
 
 
-@pytest.mark.parametrize("flag", SETTINGS, ids=lambda flag: flag.name)
+@pytest.mark.parametrize(
+    "flag",
+    [flag if flag in ONE_OF_EACH_KIND else extended(flag) for flag in SETTINGS],
+    ids=lambda flag: flag.name,
+)
 def test_empty_or_zero_value_that_stock_takes_is_taken(flag: Flag, tmp_path: Path) -> None:
     text, value = zero_of(flag)
     urls, path = own_urls(), tmp_path / "etcd.yml"

@@ -15,7 +15,7 @@ from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import Server, start_server, under_test_is_stock
 from tests.waiting import wait_until
 
-KEYS = 60
+KEYS = 25
 VALUE = b"x" * 40_000
 VERSIONS = 6
 HEALTH = "/grpc.health.v1.Health"
@@ -41,8 +41,8 @@ def all_keys(server: Server) -> str:
     return output_of(f"--endpoints={server.target}", "get", "", "--prefix", "-w", "fields")
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_the_database_shrinks_and_keeps_what_is_in_it(client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_the_database_shrinks_and_keeps_what_is_in_it(client: str) -> None:
     with start_server() as server:
         fill(server)
         at = f"--endpoints={server.target}"

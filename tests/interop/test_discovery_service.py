@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import Cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.servers import start_server
 from tests.stock import require_stock_35
@@ -17,7 +18,7 @@ from tests.waiting import wait_until
 TOKEN = "6c007a14875d53d9bf0ef5a6fc0257c817f0fb83"
 
 
-@pytest.fixture(params=["kvorum", "stock"])
+@pytest.fixture(params=["kvorum", extended("stock")])
 def service(request: pytest.FixtureRequest) -> Iterator[str]:
     """`host:port` of an etcd that the size of a new cluster was put into."""
     if request.param == "stock":

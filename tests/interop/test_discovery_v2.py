@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from tests.cluster import Cluster
+from tests.interop.params import extended
 from tests.servers import start_server
 from tests.stock import require_stock_35
 
@@ -55,7 +56,7 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
         made.close()
 
 
-@pytest.mark.parametrize("kinds", [["kvorum"] * 3, ["kvorum", "stock3.6", "stock3.6"]])
+@pytest.mark.parametrize("kinds", [extended(["kvorum"] * 3), ["kvorum", "stock3.6", "stock3.6"]])
 def test_three_members_find_each_other(cluster: Cluster, token: str, kinds: list[str]) -> None:
     add(cluster, kinds, token)
     cluster.wait_healthy()

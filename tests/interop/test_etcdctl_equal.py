@@ -9,7 +9,7 @@ from contextlib import ExitStack
 import pytest
 
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
-from tests.interop.etcdctl_table import SCRIPTS, Script
+from tests.interop.etcdctl_table import Script, in_integration
 from tests.servers import server_environment, start_server
 from tests.stock import require_stock_35
 
@@ -25,7 +25,7 @@ def run_on_stock(client: tuple[str, ...], script: Script) -> list[Outcome]:
         return run_script(client, server.target, script, environment=environment)
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
+@pytest.mark.parametrize("script", in_integration("del"), ids=lambda script: script.name)
 def test_equals_stock(script: Script) -> None:
     stock = (str(require_stock_35().etcdctl),)
     with ThreadPoolExecutor(2) as pool:

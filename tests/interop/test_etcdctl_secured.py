@@ -11,15 +11,16 @@ from contextlib import contextmanager
 import pytest
 
 from tests.certificates import Certificates, Pair
-from tests.cluster import is_kvorum, start_member
+from tests.cluster import start_member
 from tests.dns import name_server
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
+from tests.interop.params import extended
 from tests.servers import Server, free_port, server_environment
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
-KINDS = ("stock3.5", "kvorum3.5")
+KINDS = (extended("stock3.5"), "kvorum3.5")
 """Servers that both clients are compared on: the outputs are those of 3.5."""
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
@@ -118,10 +119,11 @@ def test_equals_stock_on_a_server_with_tls(kind: str, certificates: Certificates
 @pytest.mark.parametrize(
     ("kind", "fault"),
     [
-        (kind, fault)
-        for kind in KINDS
-        for fault in ("expired", "unknown CA", "other names")
-        if not (is_kvorum(kind) and fault == "expired")  # it does not start with such a one
+        ("stock3.5", "expired"),  # Kvorum does not start with such a certificate
+        extended("stock3.5", "unknown CA"),
+        extended("stock3.5", "other names"),
+        ("kvorum3.5", "unknown CA"),
+        ("kvorum3.5", "other names"),
     ],
 )
 def test_any_certificate_will_do_when_it_is_not_to_be_verified(
@@ -137,7 +139,7 @@ def test_any_certificate_will_do_when_it_is_not_to_be_verified(
     big = "v" * 1_400_000
     with server_with_tls(kind, pair, *flags) as server:
         words = [f"--endpoints=https://{server.target}", f"--cert={own.cert}", f"--key={own.key}"]
-        refused = ours(*words, f"--cacert={certificates.ca}", "get", "k", "--command-timeout=1s")
+        refused = ours(*words, f"--cacert={certificates.ca}", "get", "k", "--command-timeout=3s")
         assert refused.returncode == 1
         assert "x509: certificate" in refused.stderr
         words.append("--insecure-skip-tls-verify")
@@ -171,14 +173,15 @@ def test_each_endpoint_is_verified_against_its_own_name(
     """Also when the first one is gone: stock 3.5 has taken the name of the first for all."""
     local = certificates.pair("localhost", hosts=["localhost"])
     numeric = certificates.pair("numeric", hosts=["127.0.0.1"])
-    words = [f"--cacert={certificates.ca}", "--command-timeout=2s"]
+    words = [f"--cacert={certificates.ca}", "--command-timeout=20s"]
     with server_with_tls(kind, local) as first, server_with_tls(kind, numeric) as second:
         good = [f"https://localhost:{first.client_port}", f"https://127.0.0.1:{second.client_port}"]
         exchanged = f"https://127.0.0.1:{first.client_port}"
         for endpoints in (good, good[::-1], [exchanged, good[1]]):
             done = ours(*words, f"--endpoints={','.join(endpoints)}", "put", "k", "v")
             assert done.stdout == "OK\n", done.stderr
-        assert ours(*words, f"--endpoints={exchanged}", "put", "k", "v").returncode == 1
+        refused = ours(*words, f"--endpoints={exchanged}", "--command-timeout=1s", "put", "k", "v")
+        assert refused.returncode == 1
         first.terminate()
         done = ours(*words, f"--endpoints={','.join(good)}", "get", "k")
         assert done.stdout == "k\nv\n", done.stderr

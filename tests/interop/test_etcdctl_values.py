@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
+from tests.seeds import SEED
 from tests.servers import server_environment, start_server
 from tests.stock import require_stock_35
 
@@ -39,7 +40,7 @@ def known_to_both(character: str) -> bool:
 
 async def fill(endpoint: str) -> None:
     async with Client([endpoint]) as client:
-        for number, value in enumerate(values(Random(1))):
+        for number, value in enumerate(values(Random(SEED))):
             await client.kv.put(b"v%05d" % number, value)
 
 

@@ -16,6 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.interop.etcdutl_table import RUNS, Run
+from tests.robustness.calls import Calls
 from tests.servers import server_environment
 from tests.stock import BinDir, require_stock_35, start_stock_etcd
 
@@ -43,8 +44,9 @@ def files(stock: BinDir, tmp_path_factory: pytest.TempPathFactory) -> Iterator[P
     """A folder with the files that `etcdutl_table` tells of."""
     folder = tmp_path_factory.mktemp("files")
     with start_stock_etcd(stock) as member:
-        for number in range(30):
-            member.etcdctl("put", f"key-{number % 20}", "v" * 50 * number)
+        with Calls(member.client_url.removeprefix("http://")) as calls:
+            for number in range(30):
+                calls.put(b"key-%d" % (number % 20), b"v" * 50 * number)
         member.etcdctl("del", "key-3")
         member.etcdctl("lease", "grant", "1000")
         member.etcdctl("snapshot", "save", str(folder / "s.db"))

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import Cluster, command_of, start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdctl, output_of
 
@@ -46,7 +47,7 @@ def scale_out(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(
     ("founders", "rescuer"),
-    [("kvorum3.5", "kvorum3.5"), ("stock3.5", "stock3.5"), ("stock3.5", "kvorum3.5")],
+    [("kvorum3.5", "kvorum3.5"), extended("stock3.5", "stock3.5"), ("stock3.5", "kvorum3.5")],
     ids=["ours", "stock", "ours on a directory of stock"],
 )
 def test_the_last_member_becomes_a_cluster_of_one_and_grows_again(

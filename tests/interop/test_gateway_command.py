@@ -93,15 +93,15 @@ def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
         assert not curl(f"https://{gateway.target}/health", ca)[0]
 
 
-def test_clients_notice_nothing() -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_clients_notice_nothing(client: str) -> None:
     require_stock_35()
     dead = f"127.0.0.1:{free_port()}"
     with (
         start_server("stock") as server,
         start_proxy("gateway", f"--endpoints={dead},{server.client_url}") as gateway,
     ):
-        for name, client in CLIENTS.items():
-            through = f"--endpoints={gateway.target}"
-            assert output_of(through, "put", name, "v", client=client) == "OK\n"
-            assert output_of(through, "get", name, client=client) == f"{name}\nv\n"
+        through = f"--endpoints={gateway.target}"
+        assert output_of(through, "put", "k", "v", client=client) == "OK\n"
+        assert output_of(through, "get", "k", client=client) == "k\nv\n"
         assert "deactivated endpoint" in gateway.log_text()

@@ -17,6 +17,7 @@ from tests.interop.gateway_table import (
     FlagScript,
     Script,
 )
+from tests.interop.params import extended
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
 
@@ -58,7 +59,9 @@ def without_blanks(answer: object) -> object:
     return answer
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
+@pytest.mark.parametrize(
+    "script", [SCRIPTS[0], *map(extended, SCRIPTS[1:])], ids=lambda script: script.name
+)
 def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
     require_stock_35()
     steps = [step for step in script.steps if step not in SINCE_3_5_10]
@@ -74,6 +77,7 @@ def test_the_gateway_answers_as_stock_36_does(script: Script) -> None:
     assert not found, "\n".join(found)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
     folder = require_stock_34()

@@ -26,6 +26,7 @@ from tests.certificates import Certificates
 from tests.cluster import start_cluster
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script
+from tests.interop.params import extended
 from tests.interop.proxy_processes import (
     ProxyProcess,
     flag_defaults,
@@ -129,7 +130,7 @@ def test_etcdctl_prints_the_same_through_it(script: Script) -> None:
     assert not different, "\n".join(different)
 
 
-@pytest.fixture(scope="module", params=["kvorum", "stock"])
+@pytest.fixture(scope="module", params=["kvorum", extended("stock")])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
     require_stock_35()
     with start_server(request.param) as server:

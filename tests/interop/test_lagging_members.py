@@ -1,8 +1,8 @@
 """A member too far behind gets the leader's database: between Kvorum and stock in all directions.
 
 It is behind because it was away, because nobody could reach it while it ran, or because it is new.
-Stock keeps 5000 entries of its log for members that are behind, so more than that are written where
-stock leads.
+Before 3.6, stock keeps 5000 entries of its log for members that are behind, so more than that are
+written where it leads.
 """
 
 from __future__ import annotations
@@ -18,8 +18,10 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.interop.clients import Watching, put_for_sure, put_quickly, use_every_kind_of_write
+from tests.interop.params import extended
 from tests.proxy import Proxy
 from tests.robustness.calls import Calls
+from tests.seeds import SEED
 from tests.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
@@ -39,6 +41,7 @@ SLOW_BYTES_PER_S = 3_000_000
 """So that sending the big database takes 7 s."""
 
 DIRECTIONS = [
+    ("stock3.6", "stock3.6", "kvorum"),
     ("stock3.5", "stock3.5", "kvorum3.5"),
     ("stock3.4", "stock3.4", "kvorum3.4"),
     ("kvorum3.5", "kvorum3.5", "stock3.5"),
@@ -49,13 +52,17 @@ LAST = 2
 """The member that falls behind."""
 
 
+def keeps_long_log(kind: str) -> bool:
+    return kind in {"stock3.4", "stock3.5"}
+
+
 def flags_of(_: int, kind: str) -> tuple[str, ...]:
-    return KVORUM_FLAGS if is_kvorum(kind) else STOCK_FLAGS
+    return STOCK_FLAGS if keeps_long_log(kind) else KVORUM_FLAGS
 
 
 def write_far_ahead(cluster: Cluster) -> None:
     """Write so much that the log does not reach back to where the last member is."""
-    behind = KVORUM_BEHIND if is_kvorum(cluster.kinds[0]) else STOCK_BEHIND
+    behind = STOCK_BEHIND if keeps_long_log(cluster.kinds[0]) else KVORUM_BEHIND
     with Calls(cluster.targets[0]) as calls:
         use_every_kind_of_write(calls, b"ahead", 30)
     put_quickly(cluster.targets[0], b"far", behind)
@@ -78,7 +85,7 @@ def wait_compacted(cluster: Cluster, index: int) -> None:
 def outrun_last_member(cluster: Cluster) -> None:
     """Write until the stopped member needs a snapshot. After one, the log is retained for 30 s."""
     index = cluster.status(0).raftIndex
-    behind = KVORUM_BEHIND if is_kvorum(cluster.kinds[0]) else STOCK_BEHIND
+    behind = STOCK_BEHIND if keeps_long_log(cluster.kinds[0]) else KVORUM_BEHIND
 
     def write_more() -> bool:
         put_quickly(cluster.targets[0], b"more%d" % next(_numbers), behind)
@@ -111,7 +118,11 @@ def keeps_serving(cluster: Cluster, index: int) -> None:
     cluster.wait_equal_hashes()
 
 
-@pytest.mark.parametrize("kinds", DIRECTIONS, ids="+".join)
+@pytest.mark.parametrize(
+    "kinds",
+    [extended(kinds) if keeps_long_log(kinds[0]) else kinds for kinds in DIRECTIONS],
+    ids="+".join,
+)
 def test_a_member_that_was_away_gets_the_database(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of) as cluster:
         put_quickly(cluster.targets[0], b"before", 50)
@@ -125,7 +136,7 @@ def test_a_member_that_was_away_gets_the_database(kinds: tuple[str, ...]) -> Non
 
 
 @pytest.mark.soak
-@pytest.mark.parametrize("kinds", DIRECTIONS, ids="+".join)
+@pytest.mark.parametrize("kinds", DIRECTIONS[1:], ids="+".join)
 def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[str, ...]) -> None:
     """It runs on, cut off from the others, with watches; they lose and repeat nothing."""
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster, ExitStack() as stack:
@@ -134,7 +145,7 @@ def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[
         cluster.move_leader(0)
         proxy = proxy_of(cluster)
         proxy.cut([LAST], [0, 1])
-        behind = KVORUM_BEHIND if is_kvorum(kinds[0]) else STOCK_BEHIND
+        behind = STOCK_BEHIND if keeps_long_log(kinds[0]) else KVORUM_BEHIND
         index = cluster.status(LAST).raftIndex
         put_quickly(cluster.targets[0], b"far/away", behind)
         wait_compacted(cluster, index)
@@ -157,7 +168,12 @@ def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[
 
 @pytest.mark.parametrize(
     "kinds",
-    [("stock3.5", "kvorum3.5"), ("kvorum3.5", "stock3.5"), ("kvorum", "kvorum")],
+    [
+        extended(("stock3.5", "kvorum3.5")),
+        ("stock3.6", "kvorum"),
+        extended(("kvorum3.5", "stock3.5")),
+        ("kvorum", "kvorum"),
+    ],
     ids="+".join,
 )
 def test_a_new_member_that_needs_the_database_joins(kinds: tuple[str, ...]) -> None:
@@ -194,7 +210,7 @@ def with_big_database(cluster: Cluster) -> None:
     put_quickly(
         cluster.targets[0],
         b"far",
-        KVORUM_BEHIND if is_kvorum(cluster.kinds[0]) else STOCK_BEHIND,
+        STOCK_BEHIND if keeps_long_log(cluster.kinds[0]) else KVORUM_BEHIND,
     )
     wait_compacted(cluster, index)
 
@@ -211,7 +227,7 @@ INTERRUPTED = [
 def test_a_transfer_that_breaks_off_is_begun_again(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster:
         with_big_database(cluster)
-        rng = random.Random(5)
+        rng = random.Random(SEED)
         breaks_at = [0, 1000, 100_000, 5_000_000, 12_000_000]
         state = {"sent": 0, "broken": 0}
 
@@ -277,7 +293,7 @@ def test_a_receiver_killed_at_any_point_gets_the_database_in_the_end(
     kinds: tuple[str, ...],
 ) -> None:
     """Between the file, the snapshot's record in the log, and the new database in its place."""
-    rng = random.Random(11)
+    rng = random.Random(SEED)
     with start_cluster(kinds, flags_of=flags_of) as cluster:
         with_big_database(cluster)
         folder = cluster.members[LAST].data_dir / "member" / "snap"

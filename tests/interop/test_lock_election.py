@@ -16,13 +16,13 @@ import pytest
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
-from tests.runbook.commands import CLIENTS, etcdctl, output_of
+from tests.runbook.commands import etcdctl, etcdctl_command, output_of
 from tests.servers import Server, server_environment, start_server
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
-STOCK_CLIENTS = {name: client for name, client in CLIENTS.items() if name != "ours"}
+STOCK_CLIENTS = ("stock3.5", "stock3.4")
 SERVICES = {
     "Lock": ("/v3lockpb.Lock/Lock", lock.LockRequest, lock.LockResponse),
     "Unlock": ("/v3lockpb.Lock/Unlock", lock.UnlockRequest, lock.UnlockResponse),
@@ -253,6 +253,7 @@ def test_a_connection_that_breaks_gives_its_locks_queue_places_up(server: Server
 
 
 def test_a_member_that_stops_does_not_wait_for_its_waiters() -> None:
+    """They get an error from the member, not a connection that closes after the grace period."""
     with start_server() as server:
         api = Api(server.target)
         held = api.begin("Lock", name=b"stop").result()
@@ -261,6 +262,7 @@ def test_a_member_that_stops_does_not_wait_for_its_waiters() -> None:
         assert server.terminate() == -signal.SIGTERM
         for call in waiting:
             assert call.code() is grpc.StatusCode.UNAVAILABLE
+            assert call.details() == "etcdserver: server stopped"
         api.close()
         server.restart()
         api = Api(server.target)
@@ -270,11 +272,11 @@ def test_a_member_that_stops_does_not_wait_for_its_waiters() -> None:
 
 @contextmanager
 def running_etcdctl(
-    server: Server, client: tuple[str, ...], *arguments: str
+    server: Server, client: str, *arguments: str
 ) -> Iterator[subprocess.Popen[str]]:
     """An etcdctl in a process group of its own, as a shell would start it."""
     process = subprocess.Popen(
-        [*client, f"--endpoints={server.target}", *arguments],
+        [*etcdctl_command(client), f"--endpoints={server.target}", *arguments],
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
@@ -295,15 +297,12 @@ def line_of(process: subprocess.Popen[str]) -> str:
     return process.stdout.readline().rstrip("\n")
 
 
-@pytest.fixture(params=STOCK_CLIENTS.values(), ids=STOCK_CLIENTS)
-def client(request: pytest.FixtureRequest) -> tuple[str, ...]:
-    found: tuple[str, ...] = request.param
-    return found
+@pytest.fixture(params=STOCK_CLIENTS)
+def client(request: pytest.FixtureRequest) -> str:
+    return str(request.param)
 
 
-def test_etcdctl_holds_a_lock_until_ctrl_c(
-    server: Server, api: Api, client: tuple[str, ...]
-) -> None:
+def test_etcdctl_holds_a_lock_until_ctrl_c(server: Server, api: Api, client: str) -> None:
     with running_etcdctl(server, client, "lock", "ctl") as first:
         held = line_of(first)
         assert re.fullmatch("ctl/[0-9a-f]+", held)
@@ -322,12 +321,12 @@ def test_etcdctl_holds_a_lock_until_ctrl_c(
 
 @pytest.mark.parametrize(("command", "code"), [("exit 0", 0), ("exit 7", 7), ("echo out", 0)])
 def test_etcdctl_runs_a_command_under_the_lock(
-    server: Server, api: Api, client: tuple[str, ...], command: str, code: int
+    server: Server, api: Api, client: str, command: str, code: int
 ) -> None:
     at = f"--endpoints={server.target}"
     show = 'echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"'
     done = etcdctl(at, "lock", "run", "--", "sh", "-c", f"{show}; {command}", client=client)
-    if code and client == STOCK_CLIENTS.get("stock 3.4"):
+    if code and client == "stock3.4":
         code = 1  # it tells the command's exit code in words
     assert done.returncode == code, (done.stdout, done.stderr)
     key_and_rev, *rest = done.stdout.splitlines()
@@ -336,9 +335,7 @@ def test_etcdctl_runs_a_command_under_the_lock(
     assert api.keys(b"run/") == []
 
 
-def test_etcdctl_and_the_service_share_a_lock(
-    server: Server, api: Api, client: tuple[str, ...]
-) -> None:
+def test_etcdctl_and_the_service_share_a_lock(server: Server, api: Api, client: str) -> None:
     held = api.begin("Lock", name=b"both").result()
     with running_etcdctl(server, client, "lock", "both") as process:
         wait_until(lambda: len(api.keys(b"both/")) == 2, "etcdctl waits")
@@ -353,9 +350,7 @@ def test_etcdctl_and_the_service_share_a_lock(
     api.call("Unlock", key=third.result().key)
 
 
-def test_etcdctl_elect_proposes_and_listens(
-    server: Server, api: Api, client: tuple[str, ...]
-) -> None:
+def test_etcdctl_elect_proposes_and_listens(server: Server, api: Api, client: str) -> None:
     with (
         running_etcdctl(server, client, "elect", "-l", "el") as listening,
         running_etcdctl(server, client, "elect", "el", "first") as first,
@@ -377,7 +372,7 @@ def test_etcdctl_elect_proposes_and_listens(
 
 
 def test_a_killed_holder_frees_the_lock_when_its_lease_ends(
-    server: Server, api: Api, client: tuple[str, ...]
+    server: Server, api: Api, client: str
 ) -> None:
     with running_etcdctl(server, client, "lock", "--ttl=3", "killed") as process:
         held = line_of(process)

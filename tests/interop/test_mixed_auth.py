@@ -178,8 +178,14 @@ def _use(targets: list[Target], number: int, *, newest: bool) -> None:
     here, key = targets[0], b"a-lease-%d" % number
     root = here.token("root")
     request = rpc.LeaseGrantRequest(TTL=1)
-    granted = here.must("/etcdserverpb.Lease/LeaseGrant", request, rpc.LeaseGrantResponse, root)
-    assert here.answer(put(key, lease=granted.ID), root) == "ok"
+
+    def attach_key() -> bool:
+        granted = here.must("/etcdserverpb.Lease/LeaseGrant", request, rpc.LeaseGrantResponse, root)
+        answer = here.answer(put(key, lease=granted.ID), root)
+        assert answer == "ok" or "lease not found" in str(answer)  # it has expired already
+        return answer == "ok"
+
+    wait_until(attach_key)
     wait_until(lambda: here.answer(get(key), root) == 0, "the lease does not end")
 
 

@@ -12,6 +12,7 @@ from random import Random
 import pytest
 
 from tests.cluster import is_kvorum, start_cluster
+from tests.interop.params import extended
 from tests.random_requests import LEASES, Connection, Refused, Requests, jwt_flag
 from tests.seeds import seeds
 from tests.waiting import wait_until
@@ -142,6 +143,7 @@ def run(seed, kinds, folder):
     assert len(state["roles"]["app"]) > (6 if old else 12)
 
 
+@pytest.mark.parametrize("offset", [0, extended(1)])  # odd seeds use JWT
 @pytest.mark.parametrize(
     "kinds",
     [
@@ -151,6 +153,6 @@ def run(seed, kinds, folder):
     ],
     ids=["stock 3.6", "mid-upgrade", "stock 3.5 and 3.6"],
 )
-def test_members_end_with_equal_keys_revisions_and_auth_data(kinds, tmp_path):
-    for seed in seeds(2):
-        run(seed, kinds, tmp_path)
+def test_members_end_with_equal_keys_revisions_and_auth_data(kinds, offset, tmp_path):
+    for seed in seeds(1):
+        run(seed + offset, kinds, tmp_path)

@@ -10,6 +10,7 @@ from kvorum.proto.rpc_pb2 import PutRequest
 from tests.cluster import start_cluster
 from tests.odd_requests import nested_txn, odd_requests, send, unknown_groups
 from tests.robustness.calls import Calls
+from tests.seeds import SEED
 
 KINDS = ("kvorum3.5", "stock3.5", "kvorum3.5")
 STOCK = 1
@@ -37,7 +38,7 @@ def test_what_a_member_of_ours_takes_is_applied_by_all() -> None:
     wrong = PutRequest(key=b"deep").SerializeToString() + b"\x1a\0"  # the lease is no number
     with start_cluster(KINDS) as cluster:
         with Calls(cluster.targets[0]) as calls:
-            for method, request in odd_requests(seed=1, count=300):
+            for method, request in odd_requests(seed=SEED, count=300):
                 with contextlib.suppress(grpc.RpcError):
                     send(calls, method, request)
                     acknowledged += 1

@@ -17,6 +17,7 @@ import pytest
 from kvorum.peer.buffer import block_of
 from kvorum.proto.raftpb import Message
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import stock_versions
 from tests.interop.peer_rows import (
     SENDER,
     SHARED,
@@ -67,7 +68,7 @@ class Pair:
         }
 
 
-@pytest.fixture(scope="module", params=["3.5", "3.4"])
+@pytest.fixture(scope="module", params=stock_versions("3.5", "3.4"))
 def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
     version = request.param
     with start_cluster([f"stock{version}", f"kvorum{version}"]) as cluster:
@@ -205,7 +206,7 @@ def test_a_follower_refuses_to_renew_a_lease_as_stock_does(pair: Pair) -> None:
     assert told[OURS][:2] == (400, b"not a primary lessor\n")
 
 
-@pytest.mark.parametrize("version", ["3.5", "3.4"])
+@pytest.mark.parametrize("version", stock_versions("3.5", "3.4"))
 def test_what_only_a_leader_can_answer_is_answered_as_stock_does(version: str) -> None:
     found = []
     with (

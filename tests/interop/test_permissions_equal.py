@@ -17,6 +17,8 @@ import pytest
 
 from kvorum.auth.permissions import UserPermissions
 from kvorum.proto.auth_pb2 import Permission
+from tests.interop.params import stock_versions
+from tests.seeds import SEED
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
 
@@ -66,11 +68,11 @@ def _range(key: bytes, end: bytes) -> dict[str, str]:
     return {"key": b64encode(key).decode(), "range_end": b64encode(end).decode()}
 
 
-@pytest.mark.parametrize("version", ["3.4", "3.5", "3.6"])
+@pytest.mark.parametrize("version", stock_versions("3.4", "3.5", "3.6"))
 def test_stock_permits_the_same(version: str) -> None:
     required = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
     stock: Path = required[version]().etcd
-    chance, permitted = Random(20261217), 0
+    chance, permitted = Random(SEED), 0
     with start_server(str(stock), extra_flags=["--bcrypt-cost=4"]) as server:
         gateway = Gateway(server.client_port)
         gateway.must("/auth/user/add", name="root", password="p")

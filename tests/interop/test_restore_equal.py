@@ -21,6 +21,8 @@ from tests.interop.backups import (
     stock_snapshot,
     stock_status,
 )
+from tests.interop.params import extended
+from tests.robustness.calls import Calls
 from tests.servers import Server, free_port, start_server
 from tests.stock import (
     BinDir,
@@ -34,7 +36,9 @@ from tests.waiting import wait_until
 QUOTA = 16_777_216
 BUMP = 1_000_000
 
-Stocks = pytest.mark.parametrize("stock", [require_stock_35, require_stock_34], ids=["3.5", "3.4"])
+Stocks = pytest.mark.parametrize(
+    "stock", [require_stock_35, extended(require_stock_34)], ids=["3.5", "3.4"]
+)
 
 
 def etcdctl(url: str) -> Callable[..., str]:
@@ -48,8 +52,9 @@ def fill(url: str) -> None:
     lease = do("lease", "grant", "100000").split()[1]
     idle = do("lease", "grant", "90000").split()[1]
     assert lease != idle
-    for n in range(12):
-        do("put", f"key{n}", f"value {n}")
+    with Calls(url.removeprefix("http://")) as calls:
+        for n in range(12):
+            calls.put(b"key%d" % n, b"value %d" % n)
     do("put", "key1", "second")
     do("put", "leased", "by a lease", f"--lease={lease}")
     do("del", "key2")

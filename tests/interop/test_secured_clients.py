@@ -15,11 +15,12 @@ from cryptography import x509
 from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.certificates import Certificates, Pair
+from tests.interop.params import extended
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 from tests.waiting import wait_until
 
-KINDS = ["kvorum", "stock3.5", "stock3.6"]
+KINDS = ["kvorum", extended("stock3.5"), extended("stock3.6")]
 BOTH = ("http", "https")
 CURL_S = 10
 

@@ -10,6 +10,7 @@ import pytest
 from tests.certificates import Certificates, Pair
 from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.interop.clients import put_quickly, use_every_kind_of_write
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import output_of
 from tests.runbook.writer import Writer
@@ -61,7 +62,7 @@ def test_members_of_both_kinds_are_one_cluster(
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.parametrize("late", ["kvorum3.5", "stock3.5"])
+@pytest.mark.parametrize("late", ["kvorum3.5", extended("stock3.5")])
 def test_a_member_far_behind_gets_the_database(late: str, certificates: Certificates) -> None:
     flags = [
         *peer_flags(certificates),
@@ -125,7 +126,9 @@ def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: 
         cluster.wait_equal_hashes()
 
 
-@pytest.mark.parametrize("kinds", [("kvorum",) * 3, ("kvorum3.5", "stock3.5", "kvorum3.5")])
+@pytest.mark.parametrize(
+    "kinds", [extended(("kvorum",) * 3), ("kvorum3.5", "stock3.5", "kvorum3.5")]
+)
 def test_a_cluster_goes_from_http_to_https_one_member_at_a_time(
     kinds: tuple[str, ...], certificates: Certificates
 ) -> None:

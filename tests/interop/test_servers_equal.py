@@ -14,11 +14,14 @@ from dataclasses import replace
 import pytest
 
 from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
-from tests.interop.etcdctl_table import SCRIPTS, Script
+from tests.interop.etcdctl_table import SCRIPTS, Script, in_integration
+from tests.interop.params import extended
 from tests.servers import server_environment, start_server
 from tests.stock import require_stock_34, require_stock_35
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
+COSTLY = {"dead-endpoints", "globals", "users", "watch-interactive"}
+"""Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
 PATCHES = (b"3.5.1", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""
 
@@ -85,7 +88,7 @@ def as_in_3_5_1(script: Script) -> Script:
     return replace(script, steps=steps)
 
 
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
+@pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)
 def test_stock_etcdctl_35_sees_no_difference(script: Script) -> None:
     assert_equal((str(require_stock_35().etcdctl),), as_in_3_5_1(script))
 
@@ -96,10 +99,13 @@ def test_stock_etcdctl_34_sees_no_difference(script: Script) -> None:
     assert_equal((str(require_stock_34().etcdctl),), as_in_3_5_1(script), modern=False)
 
 
-@pytest.mark.soak  # it follows from the two others, if they pass: ten minutes of a core for doubts
-@pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
+@pytest.mark.parametrize(
+    "script",
+    [extended(script) if script.name in COSTLY else script for script in SCRIPTS],
+    ids=lambda script: script.name,
+)
 def test_our_etcdctl_on_kvorum_does_what_stock_does_on_stock(script: Script) -> None:
-    """Ours on a stock server: `test_etcdctl_equal`. Stock's on ours: above."""
+    """Checks client and server in one run. `test_etcdctl_equal` and the tests above check each."""
     assert_equal(OURS, as_in_3_5_1(script), reference=(str(require_stock_35().etcdctl),))
 
 
@@ -107,6 +113,7 @@ def test_our_etcdctl_on_kvorum_does_what_stock_does_on_stock(script: Script) -> 
 ALARM = "alarm"
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize(
     "script",
     [script for script in SCRIPTS if script.name != ALARM],

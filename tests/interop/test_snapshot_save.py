@@ -21,7 +21,9 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
+from tests.seeds import SEED
 from tests.servers import Server, server_environment, start_server, workers_of
 from tests.stock import (
     BinDir,
@@ -35,7 +37,9 @@ from tests.waiting import wait_until
 DEADLINE_S = 60.0
 VALUE = b"v" * 3_000
 
-Stocks = pytest.mark.parametrize("stock", [require_stock_35, require_stock_34], ids=["3.5", "3.4"])
+Stocks = pytest.mark.parametrize(
+    "stock", [require_stock_35, extended(require_stock_34)], ids=["3.5", "3.4"]
+)
 
 
 def save_command(url: str, path: Path) -> list[str]:
@@ -111,19 +115,21 @@ def overwrite(url: str, seed: int) -> None:
         calls.compact_call(CompactionRequest(revision=calls.revision() - 50, physical=True))
 
 
-@pytest.mark.parametrize("stock", [require_stock_34, require_stock_36], ids=["3.4", "3.6"])
+@pytest.mark.parametrize(
+    "stock", [extended(require_stock_34), require_stock_36], ids=["3.4", "3.6"]
+)
 def test_stock_rewrites_the_dense_pages_of_a_snapshot(
     stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     tools, path = stock(), tmp_path / "s.db"
     with start_server() as server:
-        overwrite(server.client_url, 1)
+        overwrite(server.client_url, SEED)
         ours(server.client_url, path)
-        overwrite(server.client_url, 2)
+        overwrite(server.client_url, SEED + 1)
         expected = seen(server.client_url)
     stock_restore(tools, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
     with start_stock_etcd(tools, data_dir=tmp_path / "restored") as member:
-        overwrite(member.client_url, 2)
+        overwrite(member.client_url, SEED + 1)
         assert seen(member.client_url).keys == expected.keys
     with BoltFile.open(tmp_path / "restored/member/snap/db") as file:
         assert file.check() == []
@@ -192,7 +198,7 @@ def test_a_snapshot_beside_a_compaction_is_consistent(tmp_path: Path) -> None:
         assert file_hash_kv(path, hashed.revision).hash == hashed.hash_kv
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGKILL])
+@pytest.mark.parametrize("number", [signal.SIGINT, extended(signal.SIGKILL)])
 def test_a_client_that_goes_away_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 300, size=400_000))
@@ -203,7 +209,7 @@ def test_a_client_that_goes_away_leaves_no_process(tmp_path: Path, number: signa
             env=server_environment({}),
         )
         try:
-            wait_until(lambda: bool(snapshot_workers(server)))
+            wait_until(lambda: snapshot_workers(server), interval_s=0.005)
             process.send_signal(number)
             assert process.wait(DEADLINE_S) == -number
         finally:
@@ -223,7 +229,7 @@ def test_a_member_that_is_killed_takes_its_worker_with_it(tmp_path: Path) -> Non
             stderr=subprocess.PIPE,
             env=server_environment({}),
         )
-        wait_until(lambda: bool(snapshot_workers(server)))
+        wait_until(lambda: snapshot_workers(server), interval_s=0.005)
         (command,) = snapshot_workers(server)
         server.kill9()
         with process:

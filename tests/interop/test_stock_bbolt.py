@@ -20,6 +20,9 @@ from hypothesis import strategies as st
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltFile, BoltLayout
 from kvorum.storage.buckets import BUCKETS
+from tests.interop.params import extended
+from tests.robustness.calls import Calls
+from tests.seeds import SEED
 from tests.stock import (
     BinDir,
     StockEtcd,
@@ -38,7 +41,9 @@ from tests.unit.storage.bbolt.forge import (
 )
 
 COMMAND_S = 60.0
-STOCK = pytest.mark.parametrize("stock", [require_stock_34, require_stock_35], ids=["3.4", "3.5"])
+STOCK = pytest.mark.parametrize(
+    "stock", [extended(require_stock_34), require_stock_35], ids=["3.4", "3.5"]
+)
 Stock = Callable[[], BinDir]
 
 
@@ -164,7 +169,7 @@ def test_a_page_with_a_wrong_id_is_found_by_both(tmp_path: Path) -> None:
 def fill(member: StockEtcd) -> None:
     """What makes the rows and pages of a database differ: values of all sizes, deletions, leases,
     users, a compaction, and changes after it, which reuse the pages that it freed."""
-    rng = random.Random(member.bin_dir.name)
+    rng = random.Random(SEED)
     lease = member.etcdctl("lease", "grant", "6000").split()[1]
     member.etcdctl("put", "leased", "x", f"--lease={lease}")
     member.etcdctl("put", "large", "--", "L" * 100_000)
@@ -178,8 +183,9 @@ def fill(member: StockEtcd) -> None:
     member.etcdctl("user", "add", "someone:secret")
     member.etcdctl("user", "grant-role", "someone", "reader")
     member.etcdctl("compaction", "--physical", str(revision(member) - 5))
-    for number in range(50):
-        member.etcdctl("put", f"after{number}", "a" * number * 40)
+    with Calls(member.client_url.removeprefix("http://")) as calls:
+        for number in range(50):
+            calls.put(b"after%d" % number, b"a" * number * 40)
 
 
 def revision(member: StockEtcd) -> int:
@@ -263,8 +269,9 @@ def test_files_of_stock_are_read_and_ours_are_lived_on(tmp_path: Path, stock: St
 
 def fill_more(member: StockEtcd) -> None:
     """Split, merge, empty and free pages that we made."""
-    for number in range(30):
-        member.etcdctl("put", f"more{number}", "m" * number * 100)
+    with Calls(member.client_url.removeprefix("http://")) as calls:
+        for number in range(30):
+            calls.put(b"more%d" % number, b"m" * number * 100)
     member.etcdctl("del", "--prefix", "k0")
     member.etcdctl("compaction", "--physical", str(revision(member)))
     member.etcdctl("put", "last", "of all")

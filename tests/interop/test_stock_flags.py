@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 import subprocess
 from collections.abc import Iterator
+from functools import cache
 from typing import NamedTuple
 
 import pytest
@@ -58,6 +59,7 @@ class StockFlag(NamedTuple):
 _FLAG = re.compile(r"^ +(?:-(\w), |)--([a-z][a-z-]*)(?:\[=(\w+)\]|=([^\t\n]*)|)", re.MULTILINE)
 
 
+@cache
 def stock_help(binary: str, *words: str) -> str:
     done = subprocess.run(
         [binary, *words, "--help"], capture_output=True, text=True, check=True, timeout=30

@@ -41,7 +41,9 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.wire import read_varint
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
+from tests.interop.params import extended, stock_versions
 from tests.rows import hash_all
+from tests.seeds import SEED
 from tests.stock import require_stock_34, require_stock_35, require_stock_36, start_stock_etcd
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
@@ -367,8 +369,8 @@ def pair(version: str, folder: Path) -> Iterator[tuple[Stock, Ours, Backend]]:
         yield stock, Ours(backend, rules), backend
 
 
-@pytest.mark.parametrize("version", VERSIONS)
-@pytest.mark.parametrize("seed", [1, 2, 3])
+@pytest.mark.parametrize("version", stock_versions(*VERSIONS))
+@pytest.mark.parametrize("seed", [SEED, extended(SEED + 1), extended(SEED + 2)])
 def test_a_stock_member_and_a_store_answer_alike(version: str, seed: int, tmp_path: Path) -> None:
     random = Random(f"{version} {seed}")
     source = Requests(random)
@@ -409,7 +411,7 @@ def test_a_stock_member_and_a_store_answer_alike(version: str, seed: int, tmp_pa
             assert ours.answer(check) == stock.answer(check), revision
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", stock_versions(*VERSIONS))
 def test_an_empty_store_hashes_as_an_empty_stock_member(version: str, tmp_path: Path) -> None:
     with pair(version, tmp_path) as (stock, ours, _):
         for revision in (0, 1, -1, 2):
@@ -417,7 +419,7 @@ def test_an_empty_store_hashes_as_an_empty_stock_member(version: str, tmp_path: 
             assert ours.answer(request) == stock.answer(request)
 
 
-@pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.parametrize("version", stock_versions(*VERSIONS))
 def test_transactions_are_refused_as_stock_refuses_them(version: str, tmp_path: Path) -> None:
     """The limits and quirks that a random request is unlikely to meet."""
 

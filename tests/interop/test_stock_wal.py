@@ -29,12 +29,14 @@ from kvorum.wal.records import (
     parse_record,
 )
 from kvorum.wal.segments import list_segments
+from tests.interop.params import stock_versions
+from tests.robustness.calls import Calls
 from tests.stock import BinDir, StockEtcd, require_stock_34, require_stock_35, start_stock_etcd
 
 PUTS = 40
 
 
-@pytest.fixture(scope="module", params=["3.4", "3.5"])
+@pytest.fixture(scope="module", params=stock_versions("3.4", "3.5"))
 def bin_dir(request: pytest.FixtureRequest) -> BinDir:
     return require_stock_34() if request.param == "3.4" else require_stock_35()
 
@@ -44,8 +46,9 @@ def stock(bin_dir: BinDir, tmp_path_factory: pytest.TempPathFactory) -> tuple[St
     """A member that took some writes and was killed, and what it said about itself."""
     data_dir = tmp_path_factory.mktemp("stock") / "data"
     with start_stock_etcd(bin_dir, "--snapshot-count=15", data_dir=data_dir) as member:
-        for n in range(PUTS):
-            member.etcdctl("put", f"key{n}", "v" * (n * 37))
+        with Calls(member.client_url.removeprefix("http://")) as calls:
+            for n in range(PUTS):
+                calls.put(b"key%d" % n, b"v" * (n * 37))
         member.etcdctl("del", "key3")
         member.etcdctl("lease", "grant", "100")
         status = member.etcdctl("endpoint", "status", "--write-out=json")
@@ -170,8 +173,9 @@ def test_stock_reads_a_log_of_ours_across_segments(bin_dir: BinDir, tmp_path: Pa
     """Its own entries, written by us into small segments from the first record on."""
     data_dir = tmp_path / "data"
     with start_stock_etcd(bin_dir, data_dir=data_dir) as member:
-        for n in range(20):
-            member.etcdctl("put", f"key{n}", "v" * 900)
+        with Calls(member.client_url.removeprefix("http://")) as calls:
+            for n in range(20):
+                calls.put(b"key%d" % n, b"v" * 900)
         peer_url = member.peer_url
         member.stop()
     directory = data_dir / "member" / "wal"

@@ -10,7 +10,7 @@ from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
 from tests.servers import Server, start_server
 
-pytestmark = needs("aetcd")
+pytestmark = [pytest.mark.extended, needs("aetcd")]
 
 
 @pytest.fixture(scope="module")

@@ -18,7 +18,7 @@ from tests.interop.third_party import run_scenario, suite_command
 from tests.servers import Server, start_server
 from tests.stock import require_stock_35
 
-pytestmark = needs("etcd3gw", "oslotest")
+pytestmark = [pytest.mark.extended, needs("etcd3gw", "oslotest")]
 
 SUITE_S = 120
 OWN_TESTS = 23

@@ -19,6 +19,8 @@ from tests.interop.third_party.go_program import build
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
 
+pytestmark = pytest.mark.extended
+
 SOURCES = Path(__file__).parent / "third_party" / "go_kube"
 # kubeadm gives 5s; here nobody wants to wait that long for a notification.
 FLAGS = ["--experimental-watch-progress-notify-interval=200ms"]

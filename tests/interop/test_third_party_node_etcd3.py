@@ -14,6 +14,8 @@ import pytest
 from tests.interop.third_party import run_scenario
 from tests.servers import Server, start_server
 
+pytestmark = pytest.mark.extended
+
 SUITE = Path(__file__).parent / "node"
 INSTALL_S = 300
 

@@ -16,7 +16,7 @@ from tests.interop.third_party import run_scenario, suite_command
 from tests.servers import Server, start_server
 from tests.stock import require_stock_35
 
-pytestmark = needs("patroni", "psycopg")
+pytestmark = [pytest.mark.extended, needs("patroni", "psycopg")]
 
 SERVERS = ["kvorum", "stock"]
 

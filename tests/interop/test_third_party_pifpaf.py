@@ -16,7 +16,7 @@ from tests.stock import require_stock_35
 
 RUN_S = 120
 
-pytestmark = needs("pifpaf")
+pytestmark = [pytest.mark.extended, needs("pifpaf")]
 
 USE = """
 set -e

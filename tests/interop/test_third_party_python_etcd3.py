@@ -10,7 +10,7 @@ from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
 from tests.servers import Server, start_server
 
-pytestmark = needs("etcd3")
+pytestmark = [pytest.mark.extended, needs("etcd3")]
 
 # Why: the docstring of the suite.
 PURE_PYTHON = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}

@@ -29,7 +29,7 @@ QUICK = [
     "TestPartitioner.test_members_of_object_and_others",
 ]
 
-pytestmark = needs("tooz")
+pytestmark = [pytest.mark.extended, needs("tooz")]
 
 
 @pytest.fixture(scope="module")

@@ -11,6 +11,7 @@ import pytest
 
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.servers import server_environment, start_server
 from tests.stock import require_stock_35
@@ -57,9 +58,9 @@ def test_etcdctl_reaches_a_member_by_its_socket(
 @pytest.mark.parametrize(
     ("kinds", "url"),
     [
-        (["kvorum", "kvorum", "kvorum"], "unix://{folder}/m{number}"),
+        extended(["kvorum", "kvorum", "kvorum"], "unix://{folder}/m{number}"),
         (["kvorum", "kvorum", "kvorum"], "unixs://{folder}/m{number}"),
-        (["kvorum3.5", "stock3.5", "stock3.5"], STOCK_URL),
+        extended(["kvorum3.5", "stock3.5", "stock3.5"], STOCK_URL),
         (["kvorum3.6", "kvorum3.6", "stock3.6"], STOCK_URL),
     ],
 )

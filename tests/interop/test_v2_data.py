@@ -12,11 +12,12 @@ from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from tests.cluster import start_cluster
+from tests.interop.params import extended, stock_versions
 from tests.random_requests import Connection
 from tests.stock import require_stock
 from tests.waiting import wait_until
 
-KINDS = ["kvorum3.3", "stock3.3", "stock3.3"]
+each_version = pytest.mark.parametrize("version", stock_versions("3.3", "3.5"))
 SKIP_CHECK = "--v2-deprecation=write-only-skip-check"
 
 
@@ -24,6 +25,14 @@ def v2(member, method, data=None):
     request = urllib.request.Request(f"{member.client_url}/v2/keys/net", data, method=method)
     with urllib.request.urlopen(request, timeout=30) as response:
         return json.load(response)["node"].get("value")
+
+
+def start_v2_cluster(version, kvorum_flags=(), stock_flags=()):
+    """Start one Kvorum member, and two stock members that serve the v2 API."""
+    return start_cluster(
+        [f"kvorum{version}", f"stock{version}", f"stock{version}"],
+        flags_of=lambda index, _: ["--enable-v2", *stock_flags] if index else kvorum_flags,
+    )
 
 
 def put_many(member, count):
@@ -37,12 +46,11 @@ def wait_refusal(member):
     assert "the cluster has v2 data" in member.log_text().splitlines()[-1]
 
 
-@pytest.mark.parametrize("way", ["log", "snapshot"])
-def test_a_member_refuses_to_join_until_it_may_drop_the_data(way):
-    def flags_of(_, kind):
-        return ["--snapshot-count=100"] if way == "snapshot" and kind == "stock3.3" else []
-
-    with start_cluster(KINDS, flags_of=flags_of) as cluster:
+@each_version
+@pytest.mark.parametrize("way", ["log", extended("snapshot")])
+def test_a_member_refuses_to_join_until_it_may_drop_the_data(version, way):
+    flags = ["--snapshot-count=100"] if way == "snapshot" else []
+    with start_v2_cluster(version, stock_flags=flags) as cluster:
         ours = cluster.members[0]
         cluster.stop(0)
         cluster.wait_leader()
@@ -68,8 +76,9 @@ def test_a_member_refuses_to_join_until_it_may_drop_the_data(way):
         cluster.restart(0)
 
 
-def test_data_that_was_deleted_again_does_not_keep_a_member_out():
-    with start_cluster(KINDS) as cluster:
+@each_version
+def test_data_that_was_deleted_again_does_not_keep_a_member_out(version):
+    with start_v2_cluster(version) as cluster:
         cluster.stop(0)
         cluster.wait_leader()
         v2(cluster.members[1], "PUT", b"value=1")
@@ -77,11 +86,10 @@ def test_data_that_was_deleted_again_does_not_keep_a_member_out():
         cluster.restart(0)
 
 
-def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_data():
-    def flags_of(index, _):
-        return [] if index else ["--snapshot-count=10", "--snapshot-catchup-entries=2"]
-
-    with start_cluster(KINDS, flags_of=flags_of) as cluster:
+@each_version
+def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_data(version):
+    flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"]
+    with start_v2_cluster(version, kvorum_flags=flags) as cluster:
         cluster.move_leader(0)
         v2(cluster.members[2], "PUT", b"value=precious")
         cluster.wait_log(0, "neither replicates nor expires")
@@ -95,8 +103,9 @@ def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_dat
         assert v2(cluster.members[2], "GET") == "precious"
 
 
+@pytest.mark.extended
 def test_a_v2_client_reads_from_the_stock_members_of_a_mixed_cluster():
-    with start_cluster(KINDS) as cluster:
+    with start_v2_cluster("3.3") as cluster:
         v2(cluster.members[1], "PUT", b"value=1")
         with pytest.raises(urllib.error.HTTPError) as refusal:
             v2(cluster.members[0], "GET")

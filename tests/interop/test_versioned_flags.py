@@ -20,13 +20,13 @@ from kvorum.errors import ConfigError
 from kvorum.option import Kind
 from kvorum.proto.flag_versions import REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, parse_version
+from tests.interop.params import extended, stock_versions
 from tests.interop.settings import is_documented, of_kvorum, of_stock, own_urls
 from tests.seeds import seeds
 from tests.servers import free_port
 from tests.stock import require_stock
 
-pytestmark = [pytest.mark.parametrize("version", EMULATED_MINORS)]
-
+each_version = pytest.mark.parametrize("version", stock_versions(*EMULATED_MINORS))
 NO_SETTINGS = {"config-file", "version"}
 BACKPORTED = {"max-concurrent-streams"}
 """In 3.4.23, and in later patches of 3.5 than the one that we run."""
@@ -108,6 +108,7 @@ def check(version: str, flag: Flag, text: str, form: str, folder: Path) -> str:
     return "both refuse"
 
 
+@each_version
 @pytest.mark.parametrize("form", ["flag", "variable", "key"])
 def test_every_default_is_accepted(version: str, form: str, tmp_path: Path) -> None:
     flags = flags_of(parse_version(version))
@@ -121,6 +122,7 @@ def test_every_default_is_accepted(version: str, form: str, tmp_path: Path) -> N
     assert refused == ({"enable-v2"} if version == "3.3" else set())
 
 
+@each_version
 def test_random_values_are_accepted_or_refused_with_a_reason(version: str, tmp_path: Path) -> None:
     flags, counts = flags_of(parse_version(version)), Counter[str]()
     for seed in seeds(1):
@@ -133,6 +135,9 @@ def test_random_values_are_accepted_or_refused_with_a_reason(version: str, tmp_p
     assert counts["accepted"] > counts["both refuse"] + counts["documented refusal"]
 
 
+@pytest.mark.parametrize(  # each also needs the version before it
+    "version", [one if one == "3.6" else extended(one) for one in EMULATED_MINORS]
+)
 def test_removed_flags_are_those_that_stock_lacks(version: str) -> None:
     emulated = parse_version(version)
     before = EMULATED_MINORS[EMULATED_MINORS.index(version) - 1]

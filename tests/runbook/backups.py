@@ -28,12 +28,13 @@ from kvorum.proto.rpc_pb2 import (
 )
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import KVORUM
+from tests.seeds import SEED
 from tests.servers import free_port, server_environment
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 KEYS = 12
-PAUSE_S = 0.005
+PAUSE_S = 0.01
 
 Keys = dict[bytes, bytes]
 
@@ -45,7 +46,7 @@ class History:
         self._calls = Calls(target)
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
-        self._choice = random.SystemRandom()
+        self._choice = random.Random(SEED)
         self.states: dict[int, Keys] = {1: {}}
 
     def __enter__(self) -> History:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import http.client
+import itertools
 import json
 import os
-import random
 import re
 import subprocess
 import sys
@@ -14,41 +14,36 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
 from tests.servers import server_command, server_environment
-from tests.stock import stock_34, stock_35
+from tests.stock import require_stock
 from tests.waiting import wait_until
 
-DEADLINE_S = 30.0
+DEADLINE_S = 60.0
 LOG_TAIL_CHARS = 4000
 DOCS = Path(__file__).parents[2] / "docs"
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 
-# Not the global generator: pytest-randomly seeds it alike in every run.
-_random = random.SystemRandom()
+CLIENTS = ("kvorum", "stock3.5", "stock3.4")
+"""Kinds of etcdctl. As a test's parameter, each selects its own tier."""
+
+_address_count = itertools.count()
 
 
-def clients() -> dict[str, tuple[str, ...]]:
-    """Every etcdctl there is: ours, and stock's where present."""
-    found = {"ours": OURS}
-    for name, folder in (("stock 3.5", stock_35()), ("stock 3.4", stock_34())):
-        if folder is not None:
-            found[name] = (str(folder.etcdctl),)
-    return found
-
-
-CLIENTS = clients()
+def etcdctl_command(kind: str) -> tuple[str, ...]:
+    """Return the command that runs the etcdctl of `kind`."""
+    return OURS if kind == "kvorum" else (str(require_stock(kind.removeprefix("stock")).etcdctl),)
 
 
 def etcdctl(
     *arguments: str,
-    client: Sequence[str] = OURS,
+    client: str = "kvorum",
     stdin: bytes = b"",
     env: Mapping[str, str] | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """One run of an etcdctl; nothing is said about its exit code."""
     environment = {k: v for k, v in server_environment().items() if not k.startswith("ETCDCTL_")}
     done = subprocess.run(
-        [*client, *arguments],
+        [*etcdctl_command(client), *arguments],
         input=stdin,
         capture_output=True,
         env=environment | {"ETCDCTL_API": "3"} | dict(env or {}),
@@ -60,7 +55,7 @@ def etcdctl(
     )
 
 
-def output_of(*arguments: str, client: Sequence[str] = OURS, **more: bytes) -> str:
+def output_of(*arguments: str, client: str = "kvorum", **more: bytes) -> str:
     """The standard output of an etcdctl that must succeed."""
     done = etcdctl(*arguments, client=client, **more)  # type: ignore[arg-type]
     assert done.returncode == 0, (done.args, done.stdout, done.stderr)
@@ -69,7 +64,8 @@ def output_of(*arguments: str, client: Sequence[str] = OURS, **more: bytes) -> s
 
 def own_address() -> str:
     """An address of this machine's loopback that no other program uses: all its ports are free."""
-    return f"127.{_random.randrange(1, 255)}.{_random.randrange(256)}.{_random.randrange(1, 255)}"
+    high, low = divmod(os.getpid() % (254 * 256), 256)
+    return f"127.{1 + high}.{low}.{10 + next(_address_count) % 240}"
 
 
 def get(address: str, path: str, port: int = 2379) -> tuple[int, str]:

@@ -35,6 +35,8 @@ from kvorum.ops.backup.sources import matches_hash, member_hash
 from kvorum.ops.backup.store import DirectoryStore
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.rules.schedule import Schedule
+from tests.cluster import start_member
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import NO_MOUNT
 from tests.runbook.backups import (
@@ -47,14 +49,8 @@ from tests.runbook.backups import (
 )
 from tests.runbook.ops_cli import KVORUM, answer_of, kvorum
 from tests.servers import server_environment, start_server
-from tests.stock import stock_35
 from tests.unit.cli.kvorum.test_kvorum_interface import BACKUP
 from tests.waiting import async_wait_until, in_time, wait_until
-
-
-def needs_stock(kind: str) -> object:
-    skipped = pytest.mark.skipif(stock_35() is None, reason="no stock etcd 3.5")
-    return pytest.param(kind, marks=skipped)
 
 
 async def has_hash_of(member: Client, snapshot: Path) -> bool | None:
@@ -65,7 +61,6 @@ async def has_hash_of(member: Client, snapshot: Path) -> bool | None:
 
 
 STORE_BYTES = 256 * 1024
-KILLS = 6
 
 
 @contextlib.contextmanager
@@ -105,7 +100,8 @@ def test_a_full_store_keeps_what_it_has_and_goes_on_with_room(tmp_path: Path) ->
             wait_until(lambda: newest_of(str(store)) == 2, "the change is stored")
 
 
-def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) -> None:
+@pytest.mark.parametrize("kills", [3, extended(10)])
+def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(kills: int, tmp_path: Path) -> None:
     store, snapshot = tmp_path / "store", tmp_path / "snapshot.db"
     store.mkdir()
     with start_server() as server, Calls(server.target) as calls:
@@ -113,7 +109,7 @@ def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) 
         begun_s = time.monotonic()
         answer_of("backup", "--once", *flags)
         took_s = time.monotonic() - begun_s
-        for number in range(KILLS):
+        for number in range(kills):
             calls.put(b"key", b"%d" % number)
             process = subprocess.Popen(
                 [*KVORUM, "backup", "--once", *flags],
@@ -122,7 +118,7 @@ def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(tmp_path: Path) 
                 env=server_environment(),
             )
             with contextlib.suppress(subprocess.TimeoutExpired):
-                process.wait(random.SystemRandom().uniform(0.4, 1.1) * took_s)
+                process.wait(random.uniform(0.4, 1.1) * took_s)
             process.kill()
             process.wait()
             newest = backups_of(str(store))[-1].revision
@@ -158,12 +154,12 @@ def watch_events(server) -> int:
         return int(re.search(rb"\netcd_debugging_mvcc_events_total (\d+)", page.read())[1])
 
 
-@pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_path: Path) -> None:
     """Kubernetes compacts every few minutes, so that often happens while a backup is taken."""
     place = tmp_path / "place"
     place.mkdir()
-    with start_server(kind) as server:
+    with start_member(kind) as server:
         with History(server.target) as history:
             wait_until(lambda: history.newest > 150, "some changes")
         async with Client([server.target]) as client:
@@ -177,14 +173,14 @@ async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_pa
                 assert await has_hash_of(client, place / "copy")
 
 
-@pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_nothing_is_written_between_a_compaction_and_a_backup(
     kind: str, tmp_path: Path
 ) -> None:
     """As after `kvorum defrag` at night."""
     place = tmp_path / "place"
     place.mkdir()
-    with start_server(kind) as server:
+    with start_member(kind) as server:
         with Calls(server.target) as calls:
             for value in (b"old", b"new"):
                 calls.put(b"key", value)
@@ -197,11 +193,11 @@ async def test_nothing_is_written_between_a_compaction_and_a_backup(
             assert taken.backup.hash_kv is not None
 
 
-@pytest.mark.parametrize("kind", ["kvorum", needs_stock("stock")])
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
     kind: str, tmp_path: Path
 ) -> None:
-    with start_server(kind) as server, WorkDir(tmp_path) as place:
+    with start_member(kind) as server, WorkDir(tmp_path) as place:
         async with Client([server.target]) as client:
             await client.kv.put(b"key", b"value")
             await client.kv.delete(b"key")
@@ -325,7 +321,7 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
             await client.kv.put(b"key", b"value")
             await async_wait_until(lambda: bool(list(place.rglob("*.segment"))))
             ending.set()
-            await in_time(running, 10)
+            await in_time(running, DEADLINE_S)
     assert "lacks the last changes" in figures.last_error
     store.well.set()
 

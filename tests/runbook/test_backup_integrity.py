@@ -24,6 +24,7 @@ from kvorum.ops.backup.workdir import WorkDir
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster
+from tests.interop.params import extended
 from tests.random_requests import Connection
 from tests.robustness.calls import Calls
 from tests.robustness.test_backup_model import contents_of
@@ -82,7 +83,7 @@ async def test_every_lease_keeps_its_ttl_and_a_huge_revision_stays_whole(tmp_pat
     assert len(keys) == len(granted) + 1
 
 
-@pytest.mark.parametrize("harm", ["base removed", "segment removed", "segment damaged"])
+@pytest.mark.parametrize("harm", ["base removed", extended("segment removed"), "segment damaged"])
 async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
     async with serving(DirectoryStore(tmp_path), verify_interval_s=0.2) as (client, figures):
         await stored(client, figures)
@@ -187,7 +188,7 @@ async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
         await async_wait_until(lambda: figures.complete_s > written_s)
 
 
-@pytest.mark.parametrize("down", [0, 1], ids=["first store", "second store"])
+@pytest.mark.parametrize("down", [0, extended(1)], ids=["first store", "second store"])
 async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, down, monkeypatch):
     monkeypatch.setattr("kvorum.ops.backup.service.SYNC_INTERVAL_S", 0.2)
     stores = [DirectoryStore(tmp_path / name) for name in ("one", "other")]

@@ -3,10 +3,8 @@
 from __future__ import annotations
 
 import contextlib
-import os
 import re
 import subprocess
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 from shutil import which
@@ -19,30 +17,23 @@ from tests.runbook.commands import DOCS
 from tests.servers import free_port, server_environment, start_server
 from tests.waiting import wait_until
 
-PROGRAMS = ("etcdctl", "etcdutl", "kvorum")
 TOOLS = ("age", "age-keygen", "curl", "zstd")
 DEADLINE_S = 120.0
 STATUS_URL = "http://127.0.0.1:2390"
 
 
 @pytest.mark.skipif(not all(map(which, TOOLS)), reason=f"one of {', '.join(TOOLS)} is missing")
-def test_every_command_of_the_page_works(tmp_path: Path) -> None:
+def test_every_command_of_the_page_works(tmp_path: Path, shell_path: str) -> None:
     recovery = (DOCS / "disaster-recovery.md").read_text()
     # test_member_pages.py runs the section on quorum loss, which comes before the restores.
     text = (DOCS / "backups.md").read_text() + recovery[recovery.index("## Restore a cluster") :]
     status_url = f"http://127.0.0.1:{free_port()}"
     blocks = re.findall(r"```sh( service)?\n(.*?)```", text.replace(STATUS_URL, status_url), re.S)
     assert [bool(kind) for kind, _ in blocks].count(True) == 1
-    for name in PROGRAMS:
-        program = tmp_path / name
-        program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m kvorum.cli.{name} "$@"\n')
-        program.chmod(0o755)
     with start_server() as server, Calls(server.target) as calls, contextlib.ExitStack() as stack:
         for number in range(5):
             calls.put(b"key", b"%d" % number)
-        env = server_environment(
-            {"PATH": f"{tmp_path}:{os.environ['PATH']}", "ETCDCTL_ENDPOINTS": server.target}
-        )
+        env = server_environment({"PATH": shell_path, "ETCDCTL_ENDPOINTS": server.target})
         for is_service, commands in blocks:
             if is_service:
                 stack.enter_context(running(commands, tmp_path, env))

@@ -7,6 +7,7 @@ import json
 import random
 import shutil
 import signal
+from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from urllib.request import urlopen
@@ -18,8 +19,10 @@ from kvorum.clock import unix_ms
 from kvorum.ops.backup.errors import MANIFEST
 from tests.cluster import start_cluster
 from tests.interop.packages import needs
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.backups import (
+    DEADLINE_S,
     History,
     backup_service,
     backups_of,
@@ -28,29 +31,31 @@ from tests.runbook.backups import (
     object_store,
 )
 from tests.runbook.ops_cli import answer_of, kvorum
-from tests.servers import free_port, start_server
-from tests.stock import require_stock_35, stock_35
+from tests.servers import Server, free_port, start_server
+from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
-needs_stock = pytest.mark.skipif(stock_35() is None, reason="no stock etcd 3.5")
 KINDS = [
-    pytest.param(("kvorum",) * 3, id="kvorum"),
-    pytest.param(("stock3.5",) * 3, id="stock", marks=needs_stock),
-    pytest.param(("kvorum", "stock3.5", "kvorum"), id="mixed", marks=needs_stock),
+    extended(("kvorum",) * 3, id="kvorum"),
+    extended(("stock3.5",) * 3, id="stock"),
+    pytest.param(("kvorum", "stock3.5", "kvorum"), id="mixed"),
 ]
-KILLS = (3, pytest.param(5, marks=pytest.mark.soak))
+KILLS = [
+    pytest.param(("kvorum", "stock3.5", "kvorum"), 2, id="mixed-2"),
+    *(extended(*case.values, 3, id=f"{case.id}-3") for case in KINDS),
+    *(pytest.param(*case.values, 5, id=f"{case.id}-5", marks=pytest.mark.soak) for case in KINDS),
+]
 RESTORES = 8
-
-_random = random.SystemRandom()
 
 
 def wait_stored(store: Path | str, revision: int) -> None:
     """Return when it is; after a kill the next service waits for DEAD_S first."""
-    wait_until(lambda: newest_of(str(store)) >= revision, f"revision {revision} is stored")
+    wait_until(
+        lambda: newest_of(str(store)) >= revision, f"revision {revision} is stored", interval_s=0.2
+    )
 
 
-@pytest.mark.parametrize("kinds", KINDS)
-@pytest.mark.parametrize("kills", KILLS)
+@pytest.mark.parametrize(("kinds", "kills"), KILLS)
 def test_every_revision_comes_back_though_the_service_is_killed(
     kills: int, kinds: tuple[str, ...], tmp_path: Path
 ) -> None:
@@ -62,21 +67,21 @@ def test_every_revision_comes_back_though_the_service_is_killed(
         with History(cluster.targets[leader]) as history:
             for _ in range(kills):
                 with backup_service(str(store), *flags, log=tmp_path / "log") as service:
-                    wait_stored(store, history.newest + _random.randrange(1, 200))
+                    wait_stored(store, history.newest + random.randrange(1, 100))
                     service.kill()
             with backup_service(
                 str(store), *flags, "--verify-interval=1s", log=tmp_path / "log"
             ) as service:
-                wait_stored(store, history.newest + 200)
+                wait_stored(store, history.newest + 100)
                 history.close()
                 service.send_signal(signal.SIGTERM)
-                assert service.wait(30) == 0, (tmp_path / "log").read_text()
+                assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
     assert newest_of(str(store)) == history.newest
     assert {one.member for one in backups_of(str(store))} <= {
         server.name for index, server in enumerate(cluster.members) if index != leader
     }
     assert not list(tmp_path.glob("kvorum-backup-*"))
-    for revision in _random.sample(sorted(history.states), RESTORES):
+    for revision in random.sample(sorted(history.states), RESTORES):
         snapshot = tmp_path / f"{revision}.db"
         told = answer_of(
             "restore",
@@ -102,7 +107,7 @@ def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path)
         History(server.target) as history,
         backup_service(str(store), f"--endpoints={server.target}", log=tmp_path / "log"),
     ):
-        wait_stored(store, 300)
+        wait_stored(store, 100)
     ports = [free_port() for _ in range(4)]
     for kind, more in (("kvorum", []), (str(stock.etcd), ["--for-stock=3.5"])):
         shutil.rmtree(data_dir, ignore_errors=True)
@@ -111,7 +116,7 @@ def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path)
             "restore",
             f"--store={store}",
             f"--data-dir={data_dir}",
-            "--to-revision=250",
+            "--to-revision=80",
             "--all-members",
             f"--initial-cluster=m1={urls[0]}",
             "--bump-revision=1000",
@@ -121,9 +126,9 @@ def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path)
         with start_server(
             kind, data_dir=data_dir / "m1", client_port=ports[2], peer_port=ports[0]
         ) as restored:
-            assert keys_of(restored.target) == history.states[250]
+            assert keys_of(restored.target) == history.states[80]
             with Calls(restored.target) as calls:
-                assert calls.revision() == 1250
+                assert calls.revision() == 1080
 
 
 def test_a_moment_is_the_last_change_before_it(tmp_path: Path) -> None:
@@ -243,7 +248,7 @@ def test_while_one_store_is_away_the_other_gets_everything(tmp_path: Path) -> No
                 wait_stored(stores[1 - number], number + 2)
                 away.rename(store)
             service.terminate()
-            assert service.wait(30) == 0, (tmp_path / "log").read_text()
+            assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
     one, other = (backups_of(str(store)) for store in stores)
     assert one == other
     assert one[-1].newest == 3
@@ -306,6 +311,12 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
     assert "SHA-256 mismatch" in done.stderr
 
 
+@pytest.fixture(scope="module")
+def idle_server() -> Iterator[Server]:
+    with start_server() as server:
+        yield server
+
+
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -338,10 +349,11 @@ def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),
     ],
 )
-def test_wrong_use_is_told_before_anything_is_done(words: list[str], told: str) -> None:
-    with start_server() as server:
-        more = [f"--endpoints={server.target}"] if words[0] == "backup" else []
-        done = kvorum(*words, *more)
+def test_wrong_use_is_told_before_anything_is_done(
+    idle_server: Server, words: list[str], told: str
+) -> None:
+    more = [f"--endpoints={idle_server.target}"] if words[0] == "backup" else []
+    done = kvorum(*words, *more)
     assert done.returncode == 2, done.stderr
     assert told in done.stderr
 
@@ -367,8 +379,9 @@ def test_the_newest_survivor_has_everything(kinds: tuple[str, ...], tmp_path: Pa
 
 
 @needs("moto", "s3fs")
+@pytest.mark.parametrize("number", [signal.SIGTERM, extended(signal.SIGKILL)], ids=["stop", "kill"])
 def test_an_object_store_has_one_service_which_may_be_killed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    number: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with object_store(tmp_path / "s3.log") as (url, env, _), start_server() as server:
         for name, value in env.items():
@@ -376,16 +389,17 @@ def test_an_object_store_has_one_service_which_may_be_killed(
         flags = [f"--endpoints={server.target}"]
         with History(server.target) as history:
             with backup_service(url, *flags, log=tmp_path / "log") as service:
-                wait_stored(url, 200)
+                wait_stored(url, 100)
                 done = kvorum("backup", f"--store={url}", *flags)
                 assert done.returncode == 3, done.stderr
                 assert "another backup service uses" in done.stderr
-                service.kill()
+                service.send_signal(number)
+                service.wait(DEADLINE_S)
             with backup_service(url, *flags, log=tmp_path / "log") as service:
-                wait_stored(url, history.newest + 200)
+                wait_stored(url, history.newest + 100)
                 history.close()
                 service.terminate()
-                assert service.wait(30) == 0, (tmp_path / "log").read_text()
+                assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
         for revision in (100, history.newest):
             snapshot = tmp_path / f"{revision}.db"
             flags = [f"--to-revision={revision}", f"--save-snapshot={snapshot}"]

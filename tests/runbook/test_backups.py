@@ -15,11 +15,12 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster import start_member
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, etcdctl, is_well, output_of, own_address, path_with_etcdctl
 from tests.runbook.test_snapshot_restore import etcdutl
 from tests.servers import free_port, server_command, server_environment, start_server
-from tests.stock import stock_34, stock_35
+from tests.stock import require_stock
 from tests.waiting import wait_until
 
 KEYS = 30
@@ -340,8 +341,7 @@ def test_B10_stock_members_restore_a_cluster_from_our_snapshot(
     snapshot: Path, tmp_path: Path
 ) -> None:
     """Ours restores each member, gives it back to stock's format, and stock's cluster starts."""
-    if stock_35() is None:
-        pytest.skip("no stock etcd 3.5")
+    require_stock("3.5")
     with fleet(tmp_path / "new", RESTORED, "stock-token") as new:
         restore_fleet(new, snapshot)
         for name in new.names:
@@ -353,18 +353,15 @@ def test_B10_stock_members_restore_a_cluster_from_our_snapshot(
             assert len(keys_of(target)) == KEYS
 
 
-@pytest.mark.parametrize("kind", ["stock 3.5", "stock 3.4"])
+@pytest.mark.parametrize("kind", ["stock3.5", "stock3.4"])
 def test_B10_a_snapshot_that_stock_made_is_restored(kind: str, tmp_path: Path) -> None:
-    folder = stock_35() if kind == "stock 3.5" else stock_34()
-    if folder is None:
-        pytest.skip(f"no {kind}")
     path = tmp_path / "snapshot.db"
-    with start_server(str(folder.etcd)) as server:
+    with start_member(kind) as server:
         fill(server.target)
         keys, value = keys_of(server.target), hash_of(server.target)
         saved = etcdctl(
             f"--endpoints={server.target}", "snapshot", "save", str(path),
-            client=(str(folder.etcdctl),),
+            client=kind,
         )  # fmt: skip
         assert saved.returncode == 0, saved.stderr
     done = restore(path, tmp_path / "data")

@@ -7,15 +7,15 @@ import os
 import re
 import shutil
 import subprocess
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
+from tests.interop.params import extended
 from tests.runbook.commands import DEADLINE_S, own_address, shell_blocks
-from tests.servers import server_command, server_environment
-from tests.stock import require_stock_35, require_stock_36
+from tests.servers import server_environment
+from tests.stock import require_stock
 from tests.waiting import wait_until
 
 MEMBERS = ("m1", "m2", "m3")
@@ -28,20 +28,10 @@ def commands_under(heading: str) -> list[str]:
 class Machines:
     """A folder in the place of some machines, whose addresses are of the loopback."""
 
-    def __init__(self, folder: Path, etcd: Sequence[str]) -> None:
+    def __init__(self, folder: Path, path: str) -> None:
         self.folder = folder
         self._network = own_address().rpartition(".")[0]
-        programs = folder / "bin"
-        programs.mkdir()
-        ours = [sys.executable, "-m"]
-        for name, command in {
-            "etcd": etcd,
-            "etcdctl": [*ours, "kvorum.cli.etcdctl"],
-            "kvorum": [*ours, "kvorum.cli.kvorum"],
-        }.items():
-            (programs / name).write_text(f'#!/bin/sh\nexec {" ".join(command)} "$@"\n')
-            (programs / name).chmod(0o755)
-        self._env = server_environment({"PATH": f"{programs}:{os.environ['PATH']}"})
+        self._env = server_environment({"PATH": path})
 
     def address(self, number: int) -> str:
         return f"{self._network}.{number}"
@@ -93,19 +83,13 @@ class Machines:
                 process.wait(DEADLINE_S)
 
 
-@pytest.fixture(
-    params=[
-        "ours",
-        "stock 3.5",
-        "stock 3.6",
-    ]
-)
-def machines(request: pytest.FixtureRequest, tmp_path: Path) -> Machines:
-    if request.param == "stock 3.5":
-        return Machines(tmp_path, [str(require_stock_35().etcd)])
-    if request.param == "stock 3.6":
-        return Machines(tmp_path, [str(require_stock_36().etcd)])
-    return Machines(tmp_path, server_command())
+@pytest.fixture(params=["kvorum", extended("stock3.5"), "stock3.6"])
+def machines(request: pytest.FixtureRequest, tmp_path: Path, shell_path: str) -> Machines:
+    if request.param == "kvorum":
+        return Machines(tmp_path, shell_path)
+    (programs := tmp_path / "bin").mkdir()
+    (programs / "etcd").symlink_to(require_stock(request.param.removeprefix("stock")).etcd)
+    return Machines(tmp_path, f"{programs}{os.pathsep}{shell_path}")
 
 
 def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) -> None:
@@ -132,8 +116,8 @@ def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) ->
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path) -> None:
-    machines = Machines(tmp_path, server_command())
+def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path, shell_path: str) -> None:
+    machines = Machines(tmp_path, shell_path)
     making, starting, asking = commands_under("Secure a cluster with mTLS")
     machines.run(making)
     (tmp_path / "etc").mkdir()
@@ -145,9 +129,9 @@ def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path) -> None
 
 
 def test_T8_the_ca_is_replaced_and_kubeadms_files_are_made_as_the_page_says(
-    tmp_path: Path,
+    tmp_path: Path, shell_path: str
 ) -> None:
-    machines = Machines(tmp_path, ["false"])
+    machines = Machines(tmp_path, shell_path)
     machines.run(commands_under("Secure a cluster with mTLS")[0])
     for text in commands_under("Rotate the CA"):
         machines.run(text)

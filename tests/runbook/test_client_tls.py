@@ -51,33 +51,33 @@ def files(certificates: Certificates) -> list[str]:
     return [f"--cacert={certificates.ca}", f"--cert={pair.cert}", f"--key={pair.key}"]
 
 
+@pytest.mark.parametrize("client", CLIENTS)
 def test_C3_B6_etcdctl_shows_its_certificate_and_checks_the_servers(
-    cluster: Cluster, certificates: Certificates, tmp_path: Path
+    client: str, cluster: Cluster, certificates: Certificates, tmp_path: Path
 ) -> None:
     """etcdctl --endpoints=https://… --cacert=… --cert=… --key=… member list; snapshot save FILE"""
     first = cluster.members[0]
     at_first = f"--endpoints={first.secure_url}"
-    for name, client in CLIENTS.items():
-        listed = output_of(at_first, *files(certificates), "member", "list", client=client)
-        assert len(listed.splitlines()) == len(HOSTS), name
-        file = tmp_path / name
-        output_of(at_first, *files(certificates), "snapshot", "save", str(file), client=client)
-        assert file.stat().st_size
-        quick = ("--command-timeout=2s", "--dial-timeout=2s", "get", "k")
-        stranger = files(certificates.other)
-        assert etcdctl(at_first, *stranger, *quick, client=client).returncode != 0, name
+    listed = output_of(at_first, *files(certificates), "member", "list", client=client)
+    assert len(listed.splitlines()) == len(HOSTS)
+    file = tmp_path / "snapshot.db"
+    output_of(at_first, *files(certificates), "snapshot", "save", str(file), client=client)
+    assert file.stat().st_size
+    quick = ("--command-timeout=2s", "--dial-timeout=2s", "get", "k")
+    stranger = files(certificates.other)
+    assert etcdctl(at_first, *stranger, *quick, client=client).returncode != 0
 
 
+@pytest.mark.parametrize("client", CLIENTS)
 def test_C6_a_client_goes_on_at_the_next_secure_endpoint(
-    cluster: Cluster, certificates: Certificates
+    client: str, cluster: Cluster, certificates: Certificates
 ) -> None:
     endpoints = ",".join(member.secure_url for member in cluster.members)
     at_all = (f"--endpoints={endpoints}", *files(certificates))
     cluster.kill(0)
     cluster.wait_leader()
-    for name, client in CLIENTS.items():
-        assert output_of(*at_all, "put", "k", name, client=client) == "OK\n"
-        assert output_of(*at_all, "get", "k", "--print-value-only", client=client) == f"{name}\n"
+    assert output_of(*at_all, "put", "k", "v", client=client) == "OK\n"
+    assert output_of(*at_all, "get", "k", "--print-value-only", client=client) == "v\n"
 
 
 async def test_C6_the_client_library_goes_on_with_its_streams(

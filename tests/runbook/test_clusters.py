@@ -17,11 +17,12 @@ import pytest
 
 from tests.cluster import Cluster, start_cluster
 from tests.dns import name_server
+from tests.interop.params import extended
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import start_server
 
 
-@pytest.mark.parametrize("size", [3, 5], ids=["three", "five"])
+@pytest.mark.parametrize("size", [3, extended(5)], ids=["three", "five"])
 def test_T1_S3_a_cluster_from_static_member_information(size: int) -> None:
     """etcd --name … --initial-advertise-peer-urls … --initial-cluster infra0=…,infra1=…,…
 
@@ -167,9 +168,9 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
             await writer.drain()
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
+@pytest.mark.parametrize("client", CLIENTS)
 def test_S5_through_a_load_balancer_any_member_serves_any_request(
-    client: tuple[str, ...], three: Cluster
+    client: str, three: Cluster
 ) -> None:
     ports = [member.client_port for member in three.members]
     with RoundRobin(ports) as balancer:

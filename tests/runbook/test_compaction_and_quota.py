@@ -27,7 +27,7 @@ QUOTA_BYTES = 2 << 20
 VALUE = b"x" * (64 << 10)
 PUTS_MAX = 500  # the size is looked at when a batch has been written: more fits than the quota says
 RESOURCE_EXHAUSTED = 8
-STOCK_CLIENTS = {name: client for name, client in CLIENTS.items() if name != "ours"}
+STOCK_CLIENTS = ("stock3.5", "stock3.4")
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 
 
@@ -58,10 +58,8 @@ def fill(server: Server) -> None:
     assert refused == (RESOURCE_EXHAUSTED, NO_SPACE)
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_M1_compaction_by_hand_takes_old_revisions_away(
-    server: Server, client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_M1_compaction_by_hand_takes_old_revisions_away(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     with Calls(server.target) as calls:
         calls.put(b"m1", b"old")
@@ -120,13 +118,11 @@ def test_M2_a_full_member_still_reads_and_deletes(full_server: Server) -> None:
     assert output_of(at, "get", "big/1") == ""
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_M2_endpoint_health_tells_of_the_alarm(
-    full_server: Server, client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_M2_endpoint_health_tells_of_the_alarm(full_server: Server, client: str) -> None:
     done = etcdctl(f"--endpoints={full_server.target}", "endpoint", "health", client=client)
     told = done.stdout + done.stderr
-    if client == CLIENTS.get("stock 3.4"):
+    if client == "stock3.4":
         assert f"{full_server.target} is healthy" in told  # 3.4 asks for no alarms
         return
     assert done.returncode == 1
@@ -244,8 +240,8 @@ def defragment_offline(server: Server) -> None:
     )
 
 
-@pytest.mark.parametrize("client", STOCK_CLIENTS.values(), ids=STOCK_CLIENTS)
-def test_M2_from_full_to_recovered(client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", STOCK_CLIENTS)
+def test_M2_from_full_to_recovered(client: str) -> None:
     """The story of the maintenance guide, with the member stopped for its defragmentation."""
     with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server:
         at = f"--endpoints={server.target}"

@@ -55,7 +55,7 @@ def test_a_member_whose_data_is_damaged_is_found() -> None:
         damage(cluster.members[away], b"key7")
         cluster.restart(away, wait=False)
         alarm = f"memberID:{member_id} alarm:CORRUPT"
-        wait_until(lambda: alarm in output_of(at, "alarm", "list"), "the alarm")
+        wait_until(lambda: alarm in output_of(at, "alarm", "list"), "the alarm", interval_s=0.2)
         refused = etcdctl(at, "put", "key", "value")
         assert "etcdserver: corrupt cluster" in refused.stderr
 

@@ -16,6 +16,7 @@ from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import DEADLINE_S, DONE, KVORUM, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
@@ -36,7 +37,7 @@ def write_old_revisions(cluster: Cluster, index: int = 0) -> None:
 
 @pytest.mark.parametrize(
     "kinds",
-    [("kvorum",) * 3, ("stock3.5",) * 3, ("kvorum3.5", "stock3.5", "stock3.5")],
+    [("kvorum",) * 3, extended(("stock3.5",) * 3), ("kvorum3.5", "stock3.5", "stock3.5")],
     ids=["ours", "stock", "mixed"],
 )
 def test_T7_the_command_line_of_the_known_tool_works_under_load(kinds: Sequence[str]) -> None:
@@ -77,7 +78,7 @@ def test_full_members_take_writes_again() -> None:
             calls.put(b"new", b"value")
 
 
-@pytest.mark.parametrize("kind", ["kvorum3.5", "stock3.5"])
+@pytest.mark.parametrize("kind", ["kvorum3.5", extended("stock3.5")])
 def test_the_leader_hands_over_before_its_turn(kind: str) -> None:
     with start_cluster([kind] * 3) as cluster:
         leader = cluster.wait_leader()
@@ -135,7 +136,7 @@ def test_a_member_without_a_quota_is_never_near_it(kind: str) -> None:
         assert told["outcome"] == "done"
 
 
-@pytest.mark.parametrize("kind", ["kvorum3.5", "stock3.5"])
+@pytest.mark.parametrize("kind", ["kvorum3.5", extended("stock3.5")])
 def test_a_learner_is_left_out_and_does_not_stop_the_others(kind: str) -> None:
     with start_cluster([kind]) as cluster:
         port = free_port()
@@ -148,6 +149,7 @@ def test_a_learner_is_left_out_and_does_not_stop_the_others(kind: str) -> None:
         wait_until(
             lambda: kvorum("defrag", at, "--cluster", "--dry-run").returncode == DONE,
             "the learner serves",
+            interval_s=0.3,
         )
         told = answer_of("defrag", at, "--cluster")["members"]
         assert {one["name"]: one["outcome"] for one in told} == {"m1": "done", "m2": "skipped"}

@@ -13,6 +13,7 @@ import pytest
 
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import Cluster, command_of, start_cluster
+from tests.interop.params import extended
 from tests.runbook.commands import get, output_of
 from tests.runbook.writer import Writer
 from tests.servers import under_test_is_stock
@@ -22,7 +23,7 @@ pytestmark = [
     pytest.mark.skipif(under_test_is_stock(), reason="stock etcd has one format"),
 ]
 
-SNAPSHOT_COUNT = 100
+SNAPSHOT_COUNT = 30
 FLAGS = [f"--snapshot-count={SNAPSHOT_COUNT}"]
 KEEP_LITTLE = f"--snapshot-catchup-entries={SNAPSHOT_COUNT // 2}"
 """Stock 3.5.1 cannot be told so: it keeps 5000 entries for members that lag."""
@@ -86,8 +87,7 @@ def leader_second(cluster: Cluster) -> tuple[int, int, int]:
 
 def wait_written(writer: Writer, count: int = 2 * SNAPSHOT_COUNT) -> None:
     """Until the log has been cut."""
-    wanted = len(writer.acknowledged) + count
-    wait_until(lambda: len(writer.acknowledged) >= wanted, "writes are acknowledged")
+    writer.wait_written(count)
 
 
 def wait_ended(cluster: Cluster, index: int) -> None:
@@ -127,7 +127,7 @@ def test_stock_3_5_takes_the_members_over_one_by_one_and_kvorum_takes_them_back(
     check_nothing_lost(cluster, writer)
 
 
-@pytest.mark.parametrize("moved", [0, pytest.param(1, marks=pytest.mark.soak), 2])
+@pytest.mark.parametrize("moved", [extended(0), pytest.param(1, marks=pytest.mark.soak), 2])
 def test_after_a_cancelled_downgrade_members_keep_their_format_and_go_up_again(
     cluster: Cluster, moved: int
 ) -> None:

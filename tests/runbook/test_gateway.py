@@ -12,9 +12,10 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
+from urllib.request import urlopen
 
 import pytest
 
@@ -136,11 +137,8 @@ def test_writes_through_the_gateway_are_seen_as_busy() -> None:
         )
         body = json.dumps({"key": base64.b64encode(b"/by/json").decode(), "value": ""})
         while not looking.done():
-            output = subprocess.run(
-                [*CURL, f"http://{server.target}/v3/kv/put", "-d", body],
-                capture_output=True,
-                check=True,
-            ).stdout
-            assert b"revision" in output
+            with urlopen(f"{server.client_url}/v3/kv/put", body.encode()) as response:
+                assert b"revision" in response.read()
+            wait([looking], timeout=0.05)
         (key,) = looking.result()["keys"]
         assert (key["name"], key["writes"] > 0) == ("/by/json", True)

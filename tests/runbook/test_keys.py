@@ -13,12 +13,13 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest
 from tests.cluster import command_of
+from tests.interop.params import extended
 from tests.robustness.calls import DEADLINE_S, Calls
 from tests.runbook.ops_cli import REFUSED, WRONG_USE, answer_of, kvorum
 from tests.servers import Server, start_server
 
 
-@pytest.fixture(scope="module", params=["kvorum", "stock3.4", "stock3.5", "stock3.6"])
+@pytest.fixture(scope="module", params=["kvorum", "stock3.4", extended("stock3.5"), "stock3.6"])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
     (command, *_), flags = command_of(request.param)
     kind = "kvorum" if request.param == "kvorum" else command

@@ -6,18 +6,16 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
 from kvorum.proto.versions import EMULATED_MINORS
+from tests.cluster import start_member
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import DONE, REFUSED, answer_of, kvorum
-from tests.servers import start_server
-from tests.stock import require_stock
 
 
-@pytest.mark.parametrize("minor", EMULATED_MINORS)
-@pytest.mark.parametrize("kind", ["kvorum", "stock"])
-def test_keys_top_and_undelete_after_compaction(kind: str, minor: str) -> None:
-    program = kind if kind == "kvorum" else str(require_stock(minor).etcd)
-    flags = [f"--emulated-version={minor}"] if kind == "kvorum" else []
-    with start_server(program, extra_flags=flags) as server, Calls(server.target) as calls:
+@pytest.mark.parametrize(
+    "kind", [name + minor for name in ("kvorum", "stock") for minor in EMULATED_MINORS]
+)
+def test_keys_top_and_undelete_after_compaction(kind: str) -> None:
+    with start_member(kind) as server, Calls(server.target) as calls:
         revisions = [calls.put(b"/a/key", b"%d" % number).header.revision for number in range(9)]
         calls.compact_call(CompactionRequest(revision=revisions[5]))
         calls.delete_call(DeleteRangeRequest(key=b"/a/key"))
@@ -29,4 +27,4 @@ def test_keys_top_and_undelete_after_compaction(kind: str, minor: str) -> None:
         assert history["oldest_revision"] == revisions[5]
         assert answer_of("keys", "undelete", "/a/key", endpoints)["created"] == 1
         rollback = kvorum("keys", "rollback", "/a/", f"--to-revision={revisions[6]}", endpoints)
-        assert rollback.returncode == (REFUSED if minor == "3.2" else DONE), rollback.stderr
+        assert rollback.returncode == (REFUSED if kind.endswith("3.2") else DONE), rollback.stderr

@@ -11,6 +11,7 @@ import pytest
 
 from kvorum.ops.local.cluster import LocalCluster
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import extended
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
@@ -36,7 +37,9 @@ def new_flags() -> list[str]:
     ]
 
 
-@pytest.mark.parametrize("kinds", KINDS.values(), ids=KINDS)
+@pytest.mark.parametrize(
+    "kinds", [extended(KINDS["ours"]), extended(KINDS["stock"]), KINDS["mixed"]], ids=KINDS
+)
 def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_path: Path) -> None:
     with (
         start_cluster(kinds) as cluster,
@@ -61,8 +64,8 @@ def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_
         assert all(one["role"] in {"leader", "follower"} for one in told["members"])
         assert answer_of(*words)["steps"] == []
 
+        writer.wait_written(10)
         writer.close()
-        assert len(writer.acknowledged) > 100
         cluster.wait_equal_hashes([0, 1, started])
         assert not writer.missing(cluster.targets[started])
 

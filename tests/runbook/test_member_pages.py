@@ -7,6 +7,8 @@ import shlex
 from pathlib import Path
 
 from tests.cluster import Cluster, start_cluster
+from tests.interop.clients import use_every_kind_of_write
+from tests.robustness.calls import Calls
 from tests.runbook.background import Run, background_runs, start_with_printed_flags
 from tests.runbook.commands import own_address, shell_blocks
 from tests.runbook.test_upgrade_command import follow
@@ -44,6 +46,10 @@ def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path)
 def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         ask, recover = commands_of("disaster-recovery.md", "Recover from quorum loss")
+        with Calls(cluster.targets[0]) as calls:
+            use_every_kind_of_write(calls, b"data", 20)
+            before = calls.get(b"data/", b"data0")
+        assert before.count >= 15
         cluster.kill(1)
         cluster.kill(2)
         run = begin(*ask, env=variables_of(cluster))
@@ -53,6 +59,9 @@ def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
         here = [word.replace("/var/lib/etcd", str(cluster.members[0].data_dir)) for word in recover]
         begin(*here, env=variables_of(cluster)).wait_done()
         cluster.restart(0)
+        with Calls(cluster.targets[0]) as calls:
+            assert calls.get(b"data/", b"data0").kvs == before.kvs
+            assert calls.put(b"after").header.revision > before.header.revision
 
 
 def test_a_cluster_is_upgraded_as_the_page_says(tmp_path: Path) -> None:

@@ -12,7 +12,8 @@ import shutil
 import pytest
 
 from tests.cluster import Cluster, start_cluster
-from tests.runbook.commands import CLIENTS, etcdctl
+from tests.interop.params import extended
+from tests.runbook.commands import etcdctl
 from tests.runbook.writer import Writer
 from tests.servers import free_port
 from tests.waiting import wait_until
@@ -25,7 +26,7 @@ def endpoints_of(cluster: Cluster, *without: int) -> str:
     return f"--endpoints={','.join(urls)}"
 
 
-def add(cluster: Cluster, endpoints: str, name: str, peer_url: str, client: tuple[str, ...]) -> str:
+def add(cluster: Cluster, endpoints: str, name: str, peer_url: str, client: str) -> str:
     """`member add`, again while the members have not been connected for long; what it printed."""
 
     def added() -> str | None:
@@ -59,8 +60,8 @@ def start_added(cluster: Cluster, printed: str, peer_port: int, kind: str = "kvo
     return index
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS.keys())
-def test_R1_to_R4_a_failed_member_is_replaced(client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", ["kvorum", extended("stock3.5"), "stock3.4"])
+def test_R1_to_R4_a_failed_member_is_replaced(client: str) -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         assert etcdctl(endpoints_of(cluster), "put", "kept", "v").returncode == 0
         failed = 0
@@ -137,7 +138,7 @@ def test_R2_a_member_that_is_removed_while_it_runs_stops_serving() -> None:
 
 def test_R6_three_members_become_five() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
-        client = CLIENTS["ours"]
+        client = "kvorum"
         for number in range(3):
             assert etcdctl(endpoints_of(cluster), "put", f"k{number}", "v").returncode == 0
         for name in ("m4", "m5"):
@@ -180,7 +181,7 @@ def lose_and_replace(cluster: Cluster, lost: int, living: list[int], name: str) 
     wait_until(removed, "the lost member is removed")
     peer_port = free_port()
     url = f"http://127.0.0.1:{peer_port}"
-    printed = add(cluster, endpoints, name, url, CLIENTS["ours"])
+    printed = add(cluster, endpoints, name, url, "kvorum")
     return start_added(cluster, printed, peer_port)
 
 
@@ -190,18 +191,13 @@ def test_R5_members_are_replaced_one_by_one_under_load_and_no_write_is_lost() ->
         start_cluster(["kvorum"] * 3) as cluster,
         Writer(cluster.targets, follow_members=True) as writer,
     ):
-
-        def wait_written() -> None:
-            so_far = len(writer.acknowledged)
-            wait_until(lambda: len(writer.acknowledged) > so_far + 20, "writes are acknowledged")
-
         living = [0, 1, 2]
         leader = cluster.wait_leader()
         for number, lost in enumerate((leader, (leader + 1) % 3, (leader + 2) % 3), start=4):
-            wait_written()
+            writer.wait_written(20)
             living.remove(lost)
             living.append(lose_and_replace(cluster, lost, living, f"m{number}"))
-        wait_written()
+        writer.wait_written(20)
         writer.close()
         assert living == [3, 4, 5]
         cluster.wait_equal_hashes(living)

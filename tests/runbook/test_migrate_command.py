@@ -12,6 +12,7 @@ from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
+from tests.interop.params import stock_versions
 from tests.interop.test_v2_data import v2
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
@@ -45,7 +46,10 @@ def database_of(member):
 
 @pytest.mark.parametrize(
     "version",
-    ["3.2", "3.7", *(pytest.param(f"3.{n}", marks=pytest.mark.soak) for n in (3, 4, 5, 6))],
+    [
+        *stock_versions("3.2", "3.6", "3.7"),
+        *(pytest.param(f"3.{n}", marks=pytest.mark.soak) for n in (3, 4, 5)),
+    ],
 )
 def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
     with local_cluster([f"stock{version}"] * 3) as cluster:
@@ -175,19 +179,21 @@ def test_the_preflight_reads_the_configuration_file_and_its_certificates(tmp_pat
         assert (done.returncode, "/no/peer.crt" in done.stderr) == (REFUSED, True), done.stderr
 
 
+@pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
 @pytest.mark.parametrize(
     ("flag", "text"),
     [("--kvorum-nospace-cure", "unknown flags --kvorum-"), ("--max-learners=2", "-max-learners")],
 )
-def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(flag, text):
-    with local_cluster(["kvorum3.4"]) as cluster, pytest.MonkeyPatch.context() as patch:
+def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(version, flag, text):
+    with local_cluster([f"kvorum{version}"]) as cluster, pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONFAULTHANDLER", "1")
         cluster.members[0].extra_flags.append(flag)
         cluster.restart(0)
-        done = kvorum(*migrate(cluster, *back_to("3.4")))
+        done = kvorum(*migrate(cluster, *back_to(version)))
         assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("side", ["--", "--peer-"])
 def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, tmp_path):
     assert kvorum("pki", "init", f"--dir={tmp_path}/pki").returncode == 0
@@ -242,15 +248,17 @@ def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_pa
         assert now == first
 
 
-def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(tmp_path):
+@pytest.mark.parametrize(("old", "command"), [("stock3.4", "upgrade run"), ("stock3.5", "migrate")])
+def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(old, command, tmp_path):
+    new = "/opt/kvorum/bin/etcd" if command == "migrate" else require_stock("3.5").etcd
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(
-            f"cd /var/tmp; cp {require_stock('3.4').etcd} old; mkdir -m 700 private\n"
-            f"cp {require_stock('3.5').etcd} private/new; cp private/new new\n"
+            f"cd /var/tmp; cp {command_of(old)[0][0]} old; mkdir -m 700 private\n"
+            f"cp {new} private/new; cp private/new new\n"
             "setpriv --reuid=77 --regid=78 --clear-groups ./old >log 2>&1 &\n"
             "etcdctl --dial-timeout=30s --command-timeout=30s put key value\n"
-            "kvorum upgrade run --local --binary=./new --dry-run\n"
-            "kvorum upgrade run --local --binary=private/new || pidof old | sed s/.*/alive/"
+            f"kvorum {command} --local --binary=./new --dry-run\n"
+            f"kvorum {command} --local --binary=private/new || pidof old | sed s/.*/alive/"
         )
     assert "would stop process" in done.stdout, done.stdout
     assert "user 77, who runs the member, cannot run" in done.stdout, done.stdout

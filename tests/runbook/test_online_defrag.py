@@ -8,13 +8,14 @@ from __future__ import annotations
 import pytest
 
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.robustness.calls import Calls
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.runbook.test_compaction_and_quota import NO_SPACE, QUOTA_BYTES, fill, status_fields
 from tests.servers import start_server, under_test_is_stock
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_M2_a_full_member_recovers_without_a_restart(client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_M2_a_full_member_recovers_without_a_restart(client: str) -> None:
     with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server:
         at = f"--endpoints={server.target}"
 
@@ -37,8 +38,8 @@ def test_M2_a_full_member_recovers_without_a_restart(client: tuple[str, ...]) ->
         assert run("get", "new") == "new\nvalue\n"
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_M3_a_member_is_defragmented_while_it_serves(client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_M3_a_member_is_defragmented_while_it_serves(client: str) -> None:
     with start_server() as server:
         at = f"--endpoints={server.target}"
         fill_some(server.target)
@@ -68,5 +69,6 @@ def test_M3_a_member_that_cannot_be_reached_is_told() -> None:
 
 def fill_some(target: str) -> None:
     """Put one large value again and again."""
-    for _ in range(20):
-        output_of(f"--endpoints={target}", "put", "key", "x" * 100_000)
+    with Calls(target) as calls:
+        for _ in range(20):
+            calls.put(b"key", b"x" * 100_000)

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import re
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -20,24 +18,14 @@ from tests.servers import free_port, server_environment, start_server
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
-PROGRAMS = {
-    "etcd": "kvorum.cli.etcd",
-    "etcdctl": "kvorum.cli.etcdctl",
-    "kvorum": "kvorum.cli.kvorum",
-}
-
 
 def commands_of(page: str) -> str:
     return "".join(shell_blocks(page))
 
 
-def run(commands: str, folder: Path, endpoints: list[str]) -> str:
+def run(commands: str, folder: Path, path: str, endpoints: list[str]) -> str:
     """Run commands in a shell that ends with the first that fails."""
-    for name, module in PROGRAMS.items():
-        program = folder / name
-        program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m {module} "$@"\n')
-        program.chmod(0o755)
-    environment = {"PATH": f"{folder}:{os.environ['PATH']}"}
+    environment = {"PATH": path}
     if endpoints:
         environment["ETCDCTL_ENDPOINTS"] = ",".join(endpoints)
     done = subprocess.run(
@@ -58,20 +46,20 @@ def run(commands: str, folder: Path, endpoints: list[str]) -> str:
 @pytest.mark.parametrize(
     "page", ["../README.md", "maintenance.md", "troubleshooting.md", "keys.md"]
 )
-def test_every_command_of_the_page_works(page: str, tmp_path: Path) -> None:
+def test_every_command_of_the_page_works(page: str, tmp_path: Path, shell_path: str) -> None:
     with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
             for value in (b"first", b"second", b"third"):
                 calls.put(b"/config/app", value)
                 calls.put(b"/config/other", value)
-        told = run(commands_of(page), tmp_path, cluster.endpoints)
+        told = run(commands_of(page), tmp_path, shell_path, cluster.endpoints)
         if page == "keys.md":
             with Calls(cluster.targets[0]) as calls:
                 (app,) = calls.get(b"/config/app").kvs
             assert app.value == b"first", told
 
 
-def test_gateway_and_proxy_of_the_page_work(tmp_path: Path) -> None:
+def test_gateway_and_proxy_of_the_page_work(tmp_path: Path, shell_path: str) -> None:
     commands = commands_of("proxies.md").replace("&\n", '& started="$started $!"\n')
     commands = f"trap 'kill $started' EXIT\n{commands}"
     with start_server() as server:
@@ -80,7 +68,7 @@ def test_gateway_and_proxy_of_the_page_work(tmp_path: Path) -> None:
         pattern = re.compile("|".join(sorted(map(re.escape, places), key=len, reverse=True)))
         commands = pattern.sub(lambda match: places[match[0]], commands)
         # The variable is set, as `make up` says: nothing on the page may clash with it.
-        told = run(commands, tmp_path, ["http://127.0.0.1:1"])
+        told = run(commands, tmp_path, shell_path, ["http://127.0.0.1:1"])
         with Calls(server.target) as calls:
             (greeting,) = calls.get(b"greeting").kvs
             (team,) = calls.get(b"/teams/red/greeting").kvs

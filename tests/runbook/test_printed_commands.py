@@ -247,7 +247,10 @@ def test_doctors_advice_replaces_promotes_and_removes_members(tmp_path: Path) ->
         start = started.command_of("m4")
         started.kill()
         start_with_printed_flags(cluster, "kvorum", start)  # the version is the printed one
-        assert wait_until(lambda: version_of(at), "m4 answers") == cluster.status(0).version
+        assert (
+            wait_until(lambda: version_of(at), "m4 answers", interval_s=0.2)
+            == cluster.status(0).version
+        )
         output_of(*advice(at, "members", code=0))
         assert "learner" not in kvorum("member", "list", at).stdout
 

@@ -17,7 +17,7 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.embed import Config, Member
-from tests.runbook.commands import CLIENTS, OURS, etcdctl, output_of
+from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import Server, free_port, server_environment, start_server
 
 ANY_PORT = ("http://127.0.0.1:0",)
@@ -44,8 +44,8 @@ def test_T1_the_server_is_led_by_an_elected_leader_and_commits_through_the_log(
     assert status(server)["raftIndex"] == before["raftIndex"] + 1
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_T2_etcdctl_works_on_keys_over_the_network(server: Server, client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_T2_etcdctl_works_on_keys_over_the_network(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     assert output_of(at, "put", "t2/a", "1", client=client) == "OK\n"
     assert output_of(at, "put", "t2/b", "2", client=client) == "OK\n"
@@ -56,10 +56,8 @@ def test_T2_etcdctl_works_on_keys_over_the_network(server: Server, client: tuple
     assert output_of(at, "get", "--prefix", "t2/", client=client) == ""
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_T2_etcdctl_shows_the_cluster_and_its_health(
-    server: Server, client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_T2_etcdctl_shows_the_cluster_and_its_health(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     listed = output_of(at, "member", "list", client=client)
     assert f", started, m1, {server.peer_url}, {server.client_url}" in listed
@@ -77,10 +75,8 @@ async def test_T6_the_client_library_goes_on_when_the_first_endpoint_is_down(
         assert (await client.kv.get(b"t6")).kvs[0].value == b"1"
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_T6_etcdctl_goes_on_when_the_first_endpoint_is_down(
-    server: Server, client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_T6_etcdctl_goes_on_when_the_first_endpoint_is_down(server: Server, client: str) -> None:
     dead = f"127.0.0.1:{free_port()}"
     at = f"--endpoints={dead},{server.target}"
     assert output_of(at, "put", "t6/ctl", "1", client=client) == "OK\n"
@@ -121,7 +117,7 @@ def test_T6_another_process_reaches_the_member_inside_a_program(tmp_path: Path) 
     assert process.stdout is not None
     try:
         url = process.stdout.readline().decode().strip()
-        assert output_of(f"--endpoints={url}", "put", "a", "1", client=OURS) == "OK\n"
+        assert output_of(f"--endpoints={url}", "put", "a", "1") == "OK\n"
         process.communicate(timeout=20)
         assert process.returncode == 0
     finally:

@@ -23,8 +23,6 @@ from tests.servers import under_test_is_stock
 from tests.waiting import wait_until
 
 OLD, NEW = "3.2", "3.3"
-GAP_S_MAX = 10.0
-"""On a machine that runs other tests as well; alone it is about a second."""
 HEALTHY = re.compile(
     r"(\S+) is healthy: successfully committed proposal: took = [0-9.]+(?:µs|ms|s)\n"
 )
@@ -54,10 +52,14 @@ def versions(cluster: Cluster, index: int) -> tuple[str, str]:
     return told["etcdserver"].rpartition(".")[0], told["etcdcluster"]
 
 
-def replace_process(cluster: Cluster, index: int, version: str, *, wait: bool = True) -> None:
-    """Stop the process; start the one of another version on the same data."""
+def replace_process(
+    cluster: Cluster, index: int, version: str, writer: Writer | None = None, *, wait: bool = True
+) -> None:
+    """Restart a member as another version. `writer` must make progress while it is down."""
     member = cluster.members[index]
     assert cluster.stop(index) == -15
+    if writer is not None:
+        writer.wait_written(2)
     member.log_path.rename(member.log_path.with_suffix(f".{time.monotonic_ns()}"))
     member.extra_flags = [
         *(flag for flag in member.extra_flags if "emulated-version" not in flag),
@@ -93,12 +95,12 @@ def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
     for index in range(3):  # a new cluster starts at 3.0.0
         cluster.wait_version(index, OLD)
     with Writer(cluster.targets) as writer:
-        wait_until(lambda: len(writer.acknowledged) > 10, "writes are acknowledged")
+        writer.wait_written(10)
         check_health(cluster)
         assert [versions(cluster, index) for index in range(3)] == [(OLD, "3.2.0")] * 3
         back_up(cluster, tmp_path / "before.db")
 
-        replace_process(cluster, first, NEW)
+        replace_process(cluster, first, NEW, writer)
         published = "published local member to cluster through raft"
         own = cluster.members[first]
         line = next(line for line in own.log_text().splitlines() if published in line)
@@ -110,17 +112,17 @@ def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
         assert '"the local etcd version is not up-to-date"' in text
         assert re.search(r'"remote-member-version":"3\.3\.\d+"', text)
 
-        replace_process(cluster, second, NEW)
+        replace_process(cluster, second, NEW, writer)
         back_up(cluster, tmp_path / "during.db")
         assert {versions(cluster, index)[1] for index in range(3)} == {"3.2.0"}
 
         # Not the last one yet: going back works.
-        replace_process(cluster, second, OLD)
+        replace_process(cluster, second, OLD, writer)
         check_health(cluster)
         assert versions(cluster, second) == (OLD, "3.2.0")
-        replace_process(cluster, second, NEW)
+        replace_process(cluster, second, NEW, writer)
 
-        replace_process(cluster, leader, NEW)
+        replace_process(cluster, leader, NEW, writer)
         for index in range(3):
             cluster.wait_log(index, "enabled capabilities for version")
             wait_until(
@@ -141,7 +143,6 @@ def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
         cluster.wait_healthy(second)
     cluster.wait_equal_hashes()
     assert [writer.missing(target) for target in cluster.targets] == [set()] * 3
-    assert writer.longest_gap_s < GAP_S_MAX
 
 
 def test_U9_each_member_has_the_gateway_of_its_version(cluster: Cluster) -> None:

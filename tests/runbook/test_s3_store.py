@@ -16,6 +16,7 @@ from kvorum.ops.backup import remote
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of, open_store
 from tests.interop.packages import needs
+from tests.seeds import SEED
 
 pytestmark = [needs("moto", "s3fs")]
 URL = "s3://backups/of/etcd"
@@ -138,7 +139,7 @@ def test_s3_multipart_upload_is_whole_or_absent(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_MAX_ATTEMPTS", "2")
-    content = random.Random(1).randbytes(2 * remote.S3_PART_BYTES + 1)
+    content = random.Random(SEED).randbytes(2 * remote.S3_PART_BYTES + 1)
     store = open_store(URL)
     s3.fail("500", "partNumber=2", times=2)
     with pytest.raises(StoreError, match="Try again"):

@@ -18,6 +18,7 @@ from kvorum.ops.backup.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.runbook import remote_stores
 from tests.runbook.remote_stores import SSHD, sftp_server
+from tests.seeds import SEED
 
 pytestmark = [
     pytest.mark.skipif(not Path(SSHD).exists(), reason="install Debian's openssh-server"),
@@ -71,7 +72,7 @@ def test_sftp_follows_the_ssh_configuration(url: str, tmp_path: Path) -> None:
 def test_sftp_put_syncs_before_the_rename_and_keeps_one_connection(
     url: str, tmp_path: Path
 ) -> None:
-    content = random.Random(1).randbytes(5 << 20)
+    content = random.Random(SEED).randbytes(5 << 20)
     (tmp_path / "source").write_bytes(content)
     store = open_store(url)
     store.put("a/file", tmp_path / "source")

@@ -7,13 +7,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
+from tests.robustness.calls import Calls
 from tests.runbook.commands import (
-    CLIENTS,
     DEADLINE_S,
     etcdctl,
     output_of,
@@ -21,22 +20,20 @@ from tests.runbook.commands import (
     running_etcd,
 )
 from tests.servers import server_environment, start_server
-from tests.stock import stock_35
+from tests.stock import require_stock
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdutl")
 KEYS_COUNT = 40
-STOCK_35 = stock_35()
-TOOLS = {"ours": OURS} | ({"stock 3.5": (str(STOCK_35.etcdutl),)} if STOCK_35 is not None else {})
-"""Every etcdutl there is. (3.4 has none.)"""
-RESTORERS = [client for client in CLIENTS if client != "stock 3.4"]
-"""The etcdctl that restore with a line on their deprecation."""
+TOOLS = ("kvorum", "stock3.5")
+"""The kinds that have an etcdutl, and whose etcdctl says that restoring is deprecated."""
 DEPRECATED = "Deprecated: Use `etcdutl snapshot {}` instead.\n\n"
 
 
-def etcdutl(*words: str, cwd: Path, tool: Sequence[str] = OURS) -> subprocess.CompletedProcess[str]:
+def etcdutl(*words: str, cwd: Path, tool: str = "kvorum") -> subprocess.CompletedProcess[str]:
     """One run of an etcdutl; nothing is said about its exit code."""
+    command = OURS if tool == "kvorum" else [require_stock("3.5").etcdutl]
     return subprocess.run(
-        [*tool, *words],
+        [*command, *words],
         cwd=cwd,
         stdin=subprocess.DEVNULL,
         capture_output=True,
@@ -53,8 +50,9 @@ def backup(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("backup")
     with start_server() as server:
         at = f"--endpoints={server.target}"
-        for number in range(KEYS_COUNT):
-            output_of(at, "put", f"key{number}", f"value {number}")
+        with Calls(server.target) as calls:
+            for number in range(KEYS_COUNT):
+                calls.put(b"key%d" % number, b"value %d" % number)
         output_of(at, "del", "key0")
         output_of(at, "snapshot", "save", str(folder / "snapshot.db"))
     return folder
@@ -68,8 +66,8 @@ def table_of(text: str) -> tuple[list[str], list[str]]:
     return headings, cells
 
 
-@pytest.mark.parametrize("tool", TOOLS.values(), ids=TOOLS)
-def test_B3_etcdutl_prints_the_status_as_a_table(backup: Path, tool: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("tool", TOOLS)
+def test_B3_etcdutl_prints_the_status_as_a_table(backup: Path, tool: str) -> None:
     """etcdutl --write-out=table snapshot status snapshot.db"""
     done = etcdutl("--write-out=table", "snapshot", "status", "snapshot.db", cwd=backup, tool=tool)
     assert (done.returncode, done.stderr) == (0, "")
@@ -87,15 +85,15 @@ def test_B3_etcdutl_prints_the_status_as_a_table(backup: Path, tool: tuple[str, 
     assert [own_cells[n] for n in (0, 1, 3)] == [cells[n] for n in (0, 1, 3)]
 
 
-@pytest.mark.parametrize("client", RESTORERS)
+@pytest.mark.parametrize("client", TOOLS)
 def test_B3_etcdctl_prints_the_status_and_that_it_is_deprecated(backup: Path, client: str) -> None:
     done = etcdctl(
         "--write-out=table", "snapshot", "status", str(backup / "snapshot.db"),
-        client=CLIENTS[client],
+        client=client,
     )  # fmt: skip
     assert (done.returncode, done.stderr) == (0, DEPRECATED.format("status"))
     status = ("--write-out=table", "snapshot", "status", "snapshot.db")
-    assert done.stdout == etcdutl(*status, cwd=backup, tool=TOOLS[client]).stdout
+    assert done.stdout == etcdutl(*status, cwd=backup, tool=client).stdout
 
 
 def check_restored(data_dir: Path, folder: Path) -> None:
@@ -139,11 +137,9 @@ def test_B7_etcdctl_restores_and_says_that_it_is_deprecated(backup: Path, tmp_pa
 
 def test_B7_stock_restores_what_ours_saved(backup: Path, tmp_path: Path) -> None:
     """The member on it is ours: it takes stock's directory over."""
-    if "stock 3.5" not in TOOLS:
-        pytest.skip("no stock etcd 3.5")
     data_dir = tmp_path / "DIR"
     words = ("--data-dir", str(data_dir), "snapshot", "restore", "snapshot.db")
-    done = etcdutl(*words, cwd=backup, tool=TOOLS["stock 3.5"])
+    done = etcdutl(*words, cwd=backup, tool="stock3.5")
     assert done.returncode == 0, done.stderr
     check_restored(data_dir, tmp_path)
 

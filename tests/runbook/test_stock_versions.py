@@ -3,6 +3,7 @@
 import pytest
 
 from tests.cluster import command_of, start_cluster
+from tests.interop.params import extended
 from tests.random_requests import Connection
 from tests.runbook.ops_cli import REFUSED, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
@@ -19,8 +20,17 @@ def become(cluster, index, kind):
     cluster.restart(index)
 
 
-@pytest.mark.parametrize("position", [0, 1, 2], ids=["first", "second", "last"])
-@pytest.mark.parametrize(("old", "new"), [("3.2", "3.3"), ("3.6", "3.7")])
+@pytest.mark.parametrize(
+    ("old", "new", "position"),
+    [
+        ("3.5", "3.6", 1),
+        *(
+            extended(*pair, index)
+            for pair in (("3.2", "3.3"), ("3.6", "3.7"))
+            for index in range(3)
+        ),
+    ],
+)
 def test_the_rolling_upgrade_with_kvorum_in_each_position(old, new, position):
     names = ["kvorum" if index == position else "stock" for index in range(3)]
     with start_cluster([name + old for name in names]) as cluster:
@@ -38,6 +48,7 @@ def test_the_rolling_upgrade_with_kvorum_in_each_position(old, new, position):
         assert not any(map(writer.missing, cluster.targets))
 
 
+@pytest.mark.extended
 def test_a_new_cluster_of_kvorum_and_stock_37_knows_all_names():
     with start_cluster(["kvorum3.7", "kvorum3.7", "stock3.7"]) as cluster:
         cluster.wait_version(2, "3.7")
@@ -46,6 +57,7 @@ def test_a_new_cluster_of_kvorum_and_stock_37_knows_all_names():
         assert sorted(one.name for one in listed) == ["m1", "m2", "m3"]
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("version", ["3.2", "3.3", "3.7"])
 def test_each_command_works_or_refuses_the_version_by_name(version, tmp_path):
     store, is_old = f"--store={tmp_path / 'store'}", version != "3.7"
@@ -80,6 +92,7 @@ def test_each_command_works_or_refuses_the_version_by_name(version, tmp_path):
             assert stock.etcdctl("get", "/a/b", "--print-value-only") == "2\n"
 
 
+@pytest.mark.extended
 def test_the_doctor_compares_members_of_32_without_hash_kv():
     with start_cluster(["kvorum3.2", "stock3.2", "stock3.2"]) as cluster:
         assert "equal on 3 members (Range)" in kvorum("doctor", at(cluster), "--output=json").stdout

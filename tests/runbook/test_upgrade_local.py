@@ -62,6 +62,7 @@ def broken(tmp_path: Path) -> Path:
     return path
 
 
+@pytest.mark.extended
 def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
     with local_cluster(["kvorum3.4", "stock3.4", "stock3.4"]) as cluster:
         words, program = upgrade(cluster), f"--binary={require_stock_35().etcd}"
@@ -77,6 +78,15 @@ def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
         assert cluster.running() == [0, 1, 2]
         assert answer_of(*words, "--local", program)["problems"] == []
         assert [cluster.status(index).version for index in range(3)] == ["3.5.26", "3.5.1", "3.5.1"]
+
+
+def test_local_upgrade_restarts_kvorum_with_the_new_emulated_version() -> None:
+    with local_cluster(["kvorum3.5"]) as cluster:
+        words, (member,) = [*upgrade(cluster, "3.6"), "--local"], cluster.members
+        assert f"process {member.pid} " in answer_of(*words, "--dry-run")["here"]["m1"]
+        assert cluster.running() == [0]
+        assert answer_of(*words)["problems"] == []
+        assert cluster.status(0).version.startswith("3.6.")
 
 
 @pytest.mark.soak
@@ -124,7 +134,7 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
     ("kind", "starts"),
     [
         ("stock3.4", True),
-        pytest.param("kvorum3.4", True, marks=pytest.mark.soak),
+        ("kvorum3.4", True),
         pytest.param("stock3.4", False, marks=pytest.mark.soak),
     ],
 )
@@ -135,7 +145,8 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
         (member,) = cluster.members
         container = {"image": kind, "command": ["etcd", *member.flags()]}
         manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
-        flags = ["--local", f"--manifest={manifest}", "--image=stock3.5", "--wait=10s"]
+        flags = ["--local", f"--manifest={manifest}", "--image=stock3.5"]
+        flags.append("--wait=60s" if starts else "--wait=10s")
         run = begin(*upgrade(cluster), *flags)
         wait_until(lambda: manifest.read_text() != old, "a new manifest")
         cluster.stop(0)
@@ -148,7 +159,7 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
 
 
 @pytest.mark.parametrize(
-    "kind", ["stock", *(pytest.param(one, marks=pytest.mark.soak) for one in ("kvorum", "broken"))]
+    "kind", ["stock3.4", "kvorum", pytest.param("broken", marks=pytest.mark.soak)]
 )
 def test_a_unit_gets_a_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
     old = (

@@ -25,6 +25,7 @@ from kvorum.client import (
     ConnectDeadlineError,
     DeadlineExceededError,
 )
+from tests.interop.params import stock_versions
 from tests.robustness.calls import Calls, status_of
 from tests.runbook.commands import (
     CLIENTS,
@@ -74,10 +75,8 @@ def three_endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[s
         yield endpoints
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_U4_endpoint_health_tells_of_each_endpoint(
-    three_endpoints: list[str], client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_U4_endpoint_health_tells_of_each_endpoint(three_endpoints: list[str], client: str) -> None:
     """etcdctl endpoint health --endpoints=…:2379,…:22379,…:32379"""
     endpoints = ",".join(three_endpoints)
     done = etcdctl("endpoint", "health", f"--endpoints={endpoints}", client=client)
@@ -137,8 +136,8 @@ def test_U10_a_message_over_the_transport_limit_is_refused_with_the_sizes(server
     assert text == f"grpc: received message larger than max ({3 * MIB + 10} vs. {2 * MIB})"
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_U10_etcdctl_tells_both_limits(server: Server, client: tuple[str, ...]) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_U10_etcdctl_tells_both_limits(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     assert output_of(at, "put", "u10/a", client=client, stdin=b"x" * 1_572_000) == "OK\n"
     over_request = etcdctl(at, "put", "u10/a", client=client, stdin=b"x" * 1_573_000)
@@ -231,10 +230,8 @@ async def test_U11_a_client_that_was_closed_says_so(server: Server) -> None:
         await client.kv.get(b"k")
 
 
-@pytest.mark.parametrize("client", CLIENTS.values(), ids=CLIENTS)
-def test_U12_timetolive_of_an_expired_lease_says_so(
-    server: Server, client: tuple[str, ...]
-) -> None:
+@pytest.mark.parametrize("client", CLIENTS)
+def test_U12_timetolive_of_an_expired_lease_says_so(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     granted = output_of(at, "lease", "grant", "1", client=client)
     match = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(1s\)\n", granted)
@@ -243,6 +240,7 @@ def test_U12_timetolive_of_an_expired_lease_says_so(
     wait_until(
         lambda: output_of(at, "lease", "timetolive", match[1], client=client) == expired,
         "the lease expires",
+        interval_s=0.3,
     )
     unknown = output_of(at, "lease", "timetolive", "2d8257079fa1bc0c", client=client)
     assert unknown == "lease 2d8257079fa1bc0c already expired\n"
@@ -298,7 +296,7 @@ def stock_of(version: str) -> str:
     return str((require_stock_34() if version == "3.4" else require_stock_35()).etcd)
 
 
-@pytest.mark.parametrize("written_by", ["ours", "3.4", "3.5"])
+@pytest.mark.parametrize("written_by", ["ours", *stock_versions("3.4", "3.5")])
 def test_U14_a_member_without_its_database_beside_a_snapshot_says_why_it_does_not_start(
     written_by: str,
 ) -> None:
@@ -323,7 +321,7 @@ def test_U14_a_member_without_its_database_beside_a_snapshot_says_why_it_does_no
         assert not (folder / "db").exists()
 
 
-@pytest.mark.parametrize("version", ["3.4", "3.5"])
+@pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
 def test_U15_version_2_data_is_recognised_named_and_never_silently_dropped(version: str) -> None:
     """One key is in a raft snapshot by then, the other one in the log behind it."""
     flags = ["--snapshot-count=10", "--enable-v2=true"]

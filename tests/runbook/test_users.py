@@ -161,11 +161,22 @@ def test_C5_logins_do_not_hold_up_other_requests() -> None:
                 answered += 1
         assert "authentication failed" in str(wrong.result())
         assert answered > 10
-        # Who comes with a password that was right just now does not pay for it again.
         assert target.answer(login("both", "slow")) == "ok"
+        target.close()
+
+
+@pytest.mark.soak
+def test_C5_repeated_logins_are_faster_than_bcrypt() -> None:
+    """Hashing the password each time would take 50 s of CPU time."""
+    with start_server(extra_flags=["--bcrypt-cost=12"]) as server:
+        target = Target(server.target)
+        target.auth("UserAdd", name="root", password="slow")
+        target.auth("UserGrantRole", user="root", role="root")
+        target.auth("AuthEnable")
+        assert target.answer(login("root", "slow")) == "ok"
         begun_s = time.monotonic()
         with ThreadPoolExecutor(20) as threads:
-            logins = threads.map(lambda _: target.answer(login("both", "slow")), range(200))
+            logins = threads.map(lambda _: target.answer(login("root", "slow")), range(200))
         assert set(logins) == {"ok"}
         assert time.monotonic() - begun_s < ANSWER_S
         target.close()

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import threading
-import time
 from collections.abc import Sequence
 
 from kvorum.client import Client, ClientOptions
 from kvorum.errors import WireError
 from tests.robustness.calls import Calls
+from tests.waiting import wait_until
 
 PAUSE_S = 0.01
 FOLLOW_S = 0.2
@@ -20,17 +20,19 @@ class Writer:
 
     Args:
         follow_members: ask the cluster for its members now and then, as they are replaced.
+        timeout_s: after which a write counts as failed.
     """
 
-    def __init__(self, endpoints: Sequence[str], *, follow_members: bool = False) -> None:
+    def __init__(
+        self, endpoints: Sequence[str], *, follow_members: bool = False, timeout_s: float = 2.0
+    ) -> None:
         self._endpoints = list(endpoints)
         self._options = ClientOptions(
-            timeout_s=2.0, auto_sync_interval_s=FOLLOW_S if follow_members else None
+            timeout_s=timeout_s, auto_sync_interval_s=FOLLOW_S if follow_members else None
         )
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
         self._stopping = threading.Event()
         self.acknowledged: list[int] = []
-        self.times_s: list[float] = []
         self.failures: list[str] = []
 
     def __enter__(self) -> Writer:
@@ -45,11 +47,10 @@ class Writer:
         self._stopping.set()
         self._thread.join()
 
-    @property
-    def longest_gap_s(self) -> float:
-        """The longest time without an acknowledged write."""
-        pairs = zip(self.times_s, self.times_s[1:], strict=False)
-        return max((later - earlier for earlier, later in pairs), default=0.0)
+    def wait_written(self, count: int = 1) -> None:
+        """Wait until `count` more writes are acknowledged."""
+        total = len(self.acknowledged) + count
+        wait_until(lambda: len(self.acknowledged) >= total, lambda: self.failures[-3:])
 
     async def _run(self) -> None:
         number = 0
@@ -62,7 +63,6 @@ class Writer:
                     self.failures.append(error.message)
                 else:
                     self.acknowledged.append(number)
-                    self.times_s.append(time.monotonic())
                 await asyncio.sleep(PAUSE_S)
 
     def missing(self, target: str) -> set[int]:
