@@ -65,9 +65,7 @@ def give_back(server: Server, version: str) -> None:
         pytest.param("3.6", "SIGTERM", marks=pytest.mark.soak),
     ],
 )
-def test_a_directory_goes_to_kvorum_and_back_twice_and_nothing_differs(
-    version: str, ends: str
-) -> None:
+def test_adoption_round_trip_preserves_state(version: str, ends: str) -> None:
     stock = stock_binary(version)
     with start_server(stock, extra_flags=STOCK_FLAGS) as server:
         fill(server)
@@ -101,9 +99,7 @@ def test_a_directory_goes_to_kvorum_and_back_twice_and_nothing_differs(
 @pytest.mark.parametrize(
     ("version", "emulated"), [extended("3.4", "3.4"), extended("3.4", "3.5"), ("3.5", "3.5")]
 )
-def test_a_member_that_presents_itself_as_an_old_one_keeps_the_clusters_version(
-    version: str, emulated: str
-) -> None:
+def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emulated: str) -> None:
     """So going back needs nothing to be lowered (U3)."""
     stock = stock_binary(version)
     with start_server(stock, extra_flags=STOCK_FLAGS) as server:
@@ -122,7 +118,7 @@ def test_a_member_that_presents_itself_as_an_old_one_keeps_the_clusters_version(
         assert state_of(server) == ours
 
 
-def test_a_member_older_than_its_cluster_leaves_the_directory_alone() -> None:
+def test_adoption_by_older_member_leaves_directory_unchanged() -> None:
     stock = stock_binary("3.5")
     with start_server(stock, extra_flags=STOCK_FLAGS) as server:
         write(server, "stock", 20)
@@ -138,7 +134,7 @@ def test_a_member_older_than_its_cluster_leaves_the_directory_alone() -> None:
 
 
 @pytest.mark.parametrize("version", [extended("3.4"), extended("3.5"), "3.6"])
-def test_a_directory_that_stock_restored_is_adopted(version: str, tmp_path: Path) -> None:
+def test_adoption_accepts_directory_restored_by_stock(version: str, tmp_path: Path) -> None:
     """Stale rows of the source's members and version are in it; the first start is ours."""
     with start_server(stock_binary(version), extra_flags=STOCK_FLAGS) as source:
         fill(source)
@@ -164,7 +160,7 @@ def test_a_directory_that_stock_restored_is_adopted(version: str, tmp_path: Path
         assert member_id == found.member_id != expected.member_id
 
 
-def test_each_directory_of_a_stock_cluster_is_adopted_with_all_members(tmp_path: Path) -> None:
+def test_adoption_keeps_cluster_membership(tmp_path: Path) -> None:
     """Three members, one of which was removed; nobody serves yet, so the files are looked at."""
     names = ("a", "b", "c")
     ports = {name: (free_port(), free_port()) for name in names}
@@ -219,7 +215,7 @@ def check_adopted(data_dir: Path, expected: State, removed: int) -> None:
         opened.close()
 
 
-def test_a_running_stock_member_is_left_alone() -> None:
+def test_adoption_rejects_directory_in_use() -> None:
     stock = stock_binary("3.5")
     with start_server(stock) as server:
         write(server, "stock", 20)

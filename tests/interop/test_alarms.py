@@ -151,7 +151,7 @@ def members() -> Iterator[tuple[Member, Member]]:
 
 @pytest.mark.parametrize("kind", [NONE, NOSPACE, CORRUPT], ids=["none", "nospace", "corrupt"])
 @pytest.mark.parametrize("restarted", [False, True], ids=["at once", "after a restart"])
-def test_an_alarm_forbids_what_stocks_forbids(
+def test_alarm_rejects_same_requests_as_stock(
     members: tuple[Member, Member], kind: int, restarted: bool
 ) -> None:
     told = []
@@ -169,7 +169,7 @@ def test_an_alarm_forbids_what_stocks_forbids(
     assert told[0] == told[1]
 
 
-def test_a_full_cluster_of_36_refuses_puts_in_nested_transactions_too() -> None:
+def test_nospace_alarm_rejects_nested_puts_as_stock_36() -> None:
     """Members decide this when they apply, so those of one cluster must agree."""
     told = []
     for kind in ("kvorum", str(require_stock_36().etcd)):
@@ -183,7 +183,7 @@ def test_a_full_cluster_of_36_refuses_puts_in_nested_transactions_too() -> None:
     assert "space exceeded" in told[0]["txn nested put"]
 
 
-def test_alarms_are_listed_and_disarmed_as_stocks(members: tuple[Member, Member]) -> None:
+def test_alarm_list_and_disarm_match_stock(members: tuple[Member, Member]) -> None:
     told = []
     for member in members:
         alarm = member.alarm

@@ -48,7 +48,7 @@ def put(key: bytes, **fields: Any) -> rpc.RequestOp:
     return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=b"v", **fields))
 
 
-def test_CVE_2026_73499_a_watch_from_one_readable_key_does_not_go_on_behind_it(
+def test_CVE_2026_73499_watch_from_key_needs_permission_for_whole_range(
     target: Target,
 ) -> None:
     """GHSA-xg4h-6gfc-h4m8: `--from-key` with a permission for one key showed all behind it."""
@@ -62,7 +62,7 @@ def test_CVE_2026_73499_a_watch_from_one_readable_key_does_not_go_on_behind_it(
     assert "permission denied" in str(target.answer(watch, target.token("reader")))
 
 
-def test_CVE_2026_44283_a_put_in_a_transaction_reads_and_leases_as_one_outside_it(
+def test_CVE_2026_44283_txn_put_checks_prev_kv_and_lease_permissions(
     target: Target,
 ) -> None:
     """GHSA-x35m-3gp4-4fh5: `prev_kv` and the keys of the lease were not looked at."""
@@ -72,7 +72,7 @@ def test_CVE_2026_44283_a_put_in_a_transaction_reads_and_leases_as_one_outside_i
     assert target.answer(txn(put(b"a1", lease=LEASES["of a"])), writer) == "ok"
 
 
-def test_CVE_2026_33413_who_has_not_logged_in_is_told_nothing_and_changes_nothing(
+def test_CVE_2026_33413_unauthenticated_calls_are_rejected(
     target: Target,
 ) -> None:
     """GHSA-q8m4-xhhv-38mg: members, alarms, leases and compactions were open to all."""
@@ -92,7 +92,7 @@ def test_CVE_2026_33413_who_has_not_logged_in_is_told_nothing_and_changes_nothin
         assert target.answer(one) == NOT_LOGGED_IN, one.name
 
 
-def test_CVE_2026_33343_a_transaction_in_a_transaction_is_looked_at(target: Target) -> None:
+def test_CVE_2026_33343_nested_txn_is_authorized(target: Target) -> None:
     """GHSA-rfx7-8w68-q57q: what was nested was not, so everybody could do everything."""
     for depth in range(1, 5):
         inner = put(b"b1")
@@ -108,7 +108,7 @@ def test_CVE_2026_33343_a_transaction_in_a_transaction_is_looked_at(target: Targ
     )
 
 
-def test_CVE_2023_32082_the_keys_of_a_lease_are_told_to_who_may_read_them(target: Target) -> None:
+def test_CVE_2023_32082_lease_keys_need_read_permission(target: Target) -> None:
     """GHSA-3p4g-rcw5-8298: `lease timetolive --keys` told the names of all."""
 
     def told(lease: str, user: str) -> object:
@@ -121,9 +121,7 @@ def test_CVE_2023_32082_the_keys_of_a_lease_are_told_to_who_may_read_them(target
     assert told("of a", "nobody") == DENIED
 
 
-def test_GHSA_528j_9r78_wffx_the_log_on_disk_holds_no_password(
-    server: Server, target: Target
-) -> None:
+def test_GHSA_528j_9r78_wffx_wal_contains_no_password(server: Server, target: Target) -> None:
     """It held them at each login."""
     root = target.token("root")
     target.auth("UserAdd", root, name="logged", password="never-on-the-disk")
@@ -136,7 +134,7 @@ def test_GHSA_528j_9r78_wffx_the_log_on_disk_holds_no_password(
         assert [path for path in files if secret in path.read_bytes()] == []
 
 
-def test_GHSA_vjg6_93fv_qv64_a_user_without_a_password_cannot_log_in_and_the_log_says_why(
+def test_GHSA_vjg6_93fv_qv64_login_of_passwordless_user_fails_and_is_logged(
     server: Server, target: Target
 ) -> None:
     """Users who are known by their certificates alone."""
@@ -148,18 +146,18 @@ def test_GHSA_vjg6_93fv_qv64_a_user_without_a_password_cannot_log_in_and_the_log
     )
 
 
-def test_CVE_2020_15115_a_password_may_be_short_as_in_stock(target: Target) -> None:
+def test_CVE_2020_15115_short_password_is_accepted_as_in_stock(target: Target) -> None:
     """GHSA-4993-m7g5-r9hh: etcd leaves the length to the operator."""
     target.auth("UserAdd", target.token("root"), name="short", password="x")
     assert target.token("short", "x")
 
 
-def test_CVE_2026_33186_a_path_without_its_slash_passes_no_check(target: Target) -> None:
+def test_CVE_2026_33186_path_without_leading_slash_is_unimplemented(target: Target) -> None:
     """Go's gRPC served such a path, and rules for the right path did not apply to it."""
     get = Step("", "etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a1"), rpc.RangeResponse)
     assert str(target.answer(get)).startswith("UNIMPLEMENTED")
 
 
-def test_a_user_cannot_revoke_a_lease_with_the_keys_of_others(target: Target) -> None:
+def test_lease_revoke_needs_permission_for_attached_keys(target: Target) -> None:
     revoke = step("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=LEASES["of b"]))
     assert target.answer(revoke, target.token("both")) == DENIED

@@ -90,12 +90,12 @@ def answers(kind: str, certificates: Certificates, *flags: str) -> Answers:
     return found
 
 
-def test_a_certificate_stands_for_its_user_as_at_a_stock_member(certificates: Certificates) -> None:
+def test_cert_auth_matches_stock_36(certificates: Certificates) -> None:
     ours = answers("kvorum", certificates)
     assert differences(ours, answers(str(require_stock_36().etcd), certificates)) == {}
 
 
-def test_a_certificate_stands_for_its_user_as_in_stock_35_but_where_that_is_a_hole(
+def test_cert_auth_matches_stock_35_except_for_advisories(
     certificates: Certificates,
 ) -> None:
     check_only_holes_differ(
@@ -105,7 +105,7 @@ def test_a_certificate_stands_for_its_user_as_in_stock_35_but_where_that_is_a_ho
     )
 
 
-def test_a_token_counts_more_and_the_gateway_is_nobody_without_one(
+def test_cert_auth_yields_to_token_and_is_ignored_by_gateway(
     certificates: Certificates,
 ) -> None:
     """CVE-2018-16886: the gateway came with its own certificate, for everybody."""
@@ -130,7 +130,7 @@ def test_a_token_counts_more_and_the_gateway_is_nobody_without_one(
         assert "etcdserver" in ask(server, context, "/version")
 
 
-def test_without_client_cert_auth_a_certificate_lets_in_and_names_no_user(
+def test_cert_names_no_user_without_client_cert_auth(
     certificates: Certificates,
 ) -> None:
     with secured("kvorum", certificates, names_users=False) as (server, root):

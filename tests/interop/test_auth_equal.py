@@ -118,7 +118,7 @@ def auth_rows(data_dir: Path, version: str) -> dict[bytes, list[tuple[bytes, byt
 
 @pytest.mark.parametrize("version", stock_versions(*VERSIONS))
 @pytest.mark.parametrize("seed", [SEED, extended(SEED + 1)])
-def test_users_and_roles_are_those_of_stock(version: str, seed: int, tmp_path: Path) -> None:
+def test_auth_responses_and_rows_match_stock(version: str, seed: int, tmp_path: Path) -> None:
     stock = str(VERSIONS[version]().etcd)
     requests = Requests(Random(f"{version} {seed}"), version)
     flags = [f"--emulated-version={version}", QUICK]

@@ -76,11 +76,11 @@ def differences(ours: Answers, theirs: Answers) -> dict[tuple[str, str], tuple[o
     return {cell: (ours[cell], theirs[cell]) for cell in theirs if ours[cell] != theirs[cell]}
 
 
-def test_every_caller_hears_what_stock_36_says() -> None:
+def test_auth_matrix_matches_stock_36() -> None:
     assert differences(answers("3.6", stock=False), answers("3.6", stock=True)) == {}
 
 
-def test_every_caller_hears_what_stock_35_says_but_where_that_is_a_hole() -> None:
+def test_auth_matrix_matches_stock_35_except_for_advisories() -> None:
     ours = answers("3.5", stock=False)
     check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))
 

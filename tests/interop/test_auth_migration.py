@@ -41,7 +41,7 @@ def run_as(server: Server, kind: str, *flags: str) -> None:
 
 
 @pytest.mark.parametrize("version", STOCK)
-def test_a_directory_of_stock_is_served_and_given_back_with_its_users(version: str) -> None:
+def test_adoption_round_trip_keeps_users(version: str) -> None:
     stock = str(STOCK[version]().etcd)
     with start_server(stock, extra_flags=["--bcrypt-cost=4"]) as server:
         target = Target(server.target)
@@ -71,7 +71,7 @@ def run(command: Sequence[str | Path]) -> None:
 
 @pytest.mark.parametrize("version", [extended("3.5"), "3.6"])
 @pytest.mark.parametrize("source", ["kvorum", "stock"])
-def test_a_backup_brings_the_users_to_members_of_the_other_kind(
+def test_snapshot_restore_across_implementations_keeps_users(
     source: str, version: str, tmp_path: Path
 ) -> None:
     folder: BinDir = STOCK[version]()

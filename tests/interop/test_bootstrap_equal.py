@@ -94,32 +94,32 @@ def peer_of(cluster: Cluster) -> str:
     return f"m1={cluster.members[0].peer_url}"
 
 
-def test_a_member_that_is_not_in_its_initial_cluster(tmp_path: Path) -> None:
+def test_bootstrap_rejects_name_missing_from_initial_cluster(tmp_path: Path) -> None:
     told = compare(tmp_path, ["--initial-cluster=y={own}"])
     assert "couldn't find local name" in told[1][0][1]
 
 
-def test_two_members_with_one_url(tmp_path: Path) -> None:
+def test_bootstrap_rejects_members_sharing_url(tmp_path: Path) -> None:
     told = compare(tmp_path, ["--initial-cluster=x={own},y={own}"])
     assert "has duplicate url" in told[1][0][1]
 
 
-def test_one_member_with_one_url_twice(tmp_path: Path) -> None:
+def test_bootstrap_rejects_repeated_url(tmp_path: Path) -> None:
     told = compare(tmp_path, ["--initial-cluster=x={own},x={own}"])
     assert "failed to resolve" in told[1][0][1]
 
 
-def test_an_initial_cluster_that_was_not_filled_in_founds_nothing(tmp_path: Path) -> None:
+def test_bootstrap_rejects_empty_initial_cluster(tmp_path: Path) -> None:
     told = compare(tmp_path, ["--initial-cluster="])
     assert "couldn't find local name" in told[1][0][1]
 
 
 @pytest.mark.parametrize("text", ["m1=http://127.0.0.1:1", "x={own},y={own}"])
-def test_who_joins_must_name_itself_and_no_url_twice(tmp_path: Path, text: str) -> None:
+def test_join_rejects_invalid_initial_cluster(tmp_path: Path, text: str) -> None:
     compare(tmp_path, [f"--initial-cluster={text}", "--initial-cluster-state=existing"])
 
 
-def test_a_data_directory_that_is_open_to_others_is_told(tmp_path: Path) -> None:
+def test_startup_warns_of_permissive_data_dir(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     told = []
     for kind in ("stock3.5", "kvorum3.5"):
@@ -141,24 +141,24 @@ def test_a_data_directory_that_is_open_to_others_is_told(tmp_path: Path) -> None
     assert "drwxr-xr-x" in told[1][0]
 
 
-def test_a_url_that_is_advertised_but_not_in_the_initial_cluster(tmp_path: Path) -> None:
+def test_bootstrap_rejects_advertised_url_missing_from_initial_cluster(tmp_path: Path) -> None:
     flags = ["--initial-cluster=x={own}", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
     compare(tmp_path, flags)
 
 
-def test_a_member_that_was_not_added_before_it_joins(running: Cluster, tmp_path: Path) -> None:
+def test_join_without_member_add_fails(running: Cluster, tmp_path: Path) -> None:
     flags = [f"--initial-cluster={peer_of(running)},x={{own}}", "--initial-cluster-state=existing"]
     told = compare(tmp_path, flags)
     assert "member count is unequal" in told[1][0][1]
 
 
-def test_a_cluster_that_cannot_be_reached(tmp_path: Path) -> None:
+def test_join_of_unreachable_cluster_fails(tmp_path: Path) -> None:
     flags = ["--initial-cluster=m1=http://127.0.0.1:1,x={own}", "--initial-cluster-state=existing"]
     told = compare(tmp_path, flags)
     assert "could not retrieve cluster information" in told[1][0][1]
 
 
-def test_a_member_that_joins_with_other_peer_urls_than_it_was_added_with(tmp_path: Path) -> None:
+def test_join_with_other_peer_urls_fails(tmp_path: Path) -> None:
     require_stock_35()
     with start_cluster(["stock3.5"]) as cluster:
         at = f"--endpoints={cluster.targets[0]}"
@@ -172,9 +172,7 @@ def test_a_member_that_joins_with_other_peer_urls_than_it_was_added_with(tmp_pat
 
 
 @pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
-def test_a_founder_whose_data_was_lost_is_told_that_it_was_bootstrapped(
-    kind: str, tmp_path: Path
-) -> None:
+def test_bootstrap_after_data_loss_fails_as_already_bootstrapped(kind: str, tmp_path: Path) -> None:
     """It would found a second cluster with the ids of the first."""
     with start_cluster([kind] * 3) as cluster:
         lost = cluster.members[2]
@@ -188,7 +186,7 @@ def test_a_founder_whose_data_was_lost_is_told_that_it_was_bootstrapped(
 
 
 @pytest.mark.parametrize("kind", ["stock3.4", "kvorum3.4"])
-def test_a_version_that_is_too_old_for_the_cluster(tmp_path: Path, kind: str) -> None:
+def test_join_with_older_version_fails(tmp_path: Path, kind: str) -> None:
     """Stock 3.4 is asked for its text; the cluster's version is 3.5."""
     require_stock_35()
     with start_cluster(["stock3.5"]) as cluster:
@@ -206,7 +204,7 @@ def test_a_version_that_is_too_old_for_the_cluster(tmp_path: Path, kind: str) ->
 
 
 @pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
-def test_a_member_of_another_cluster_is_not_listened_to_and_both_sides_say_why(kind: str) -> None:
+def test_cluster_id_mismatch_is_logged_on_both_sides(kind: str) -> None:
     """The same URLs, founded with another token, beside a member of the other kind."""
     require_stock_35()
     other = "kvorum3.5" if kind == "stock3.5" else "stock3.5"
@@ -224,7 +222,7 @@ def test_a_member_of_another_cluster_is_not_listened_to_and_both_sides_say_why(k
 
 
 @pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
-def test_a_removed_member_says_so_and_does_not_start_again(kind: str) -> None:
+def test_removed_member_exits_also_after_restart(kind: str) -> None:
     with start_cluster([kind] * 3) as cluster:
         # Not through the member itself, which may stop before it responds.
         at = f"--endpoints={','.join(cluster.targets[:2])}"

@@ -46,7 +46,7 @@ def declared_by(version):
 
 
 @pytest.mark.parametrize("version", stock_versions("3.2", "3.3", "3.4", "3.5", "3.6"))
-def test_the_table_permits_exactly_what_stock_declares(version):
+def test_capability_table_matches_stock_descriptors(version):
     declared, limit = declared_by(version), parse_version(version)
     permitted, pending = set(), list(InternalRaftRequest.DESCRIPTOR.fields)
     while pending:
@@ -136,7 +136,7 @@ def state_of(member):
 
 
 @pytest.mark.parametrize("version", stock_versions("3.2", "3.3", "3.4", "3.5"))
-def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
+def test_random_requests_do_not_crash_or_diverge_old_stock_members(version):
     kinds = [f"kvorum{version}", f"stock{version}", f"stock{version}"]
     for seed in seeds(1):
         with start_cluster(kinds) as cluster, ExitStack() as stack:
@@ -172,7 +172,7 @@ def test_stock_members_survive_and_agree_whatever_kvorum_is_asked(version):
         ("3.2", "Txn", {"success": [{"request_txn": {}}]}, "a nested transaction requires"),
     ],
 )
-def test_a_refusal_names_the_feature_and_both_versions(version, method, fields, text):
+def test_capability_error_names_feature_and_versions(version, method, fields, text):
     with (
         start_cluster([f"kvorum{version}"]) as cluster,
         Connection(cluster.members[0]) as member,

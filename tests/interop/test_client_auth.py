@@ -69,7 +69,7 @@ async def next_value(watcher: Watcher) -> bytes:
                 return response.events[0].kv.value
 
 
-async def test_calls_and_streams_go_on_when_a_token_is_forgotten(kind: str) -> None:
+async def test_client_reauthenticates_when_token_is_invalidated(kind: str) -> None:
     async with member_with_users(kind) as (server, root), ann(server) as client:
         lease_id = (await client.leases.grant(100)).ID
         first = client.watch(b"a1", start_revision=1)
@@ -92,7 +92,7 @@ async def test_calls_and_streams_go_on_when_a_token_is_forgotten(kind: str) -> N
         assert [part async for part in root.maintenance.snapshot()]
 
 
-async def test_a_signed_token_that_a_change_of_roles_made_old_is_replaced(
+async def test_client_replaces_jwt_with_stale_auth_revision(
     kind: str, certificates: Certificates
 ) -> None:
     """A JWT has the revision of users and roles that it was made for."""
@@ -110,7 +110,7 @@ async def test_a_signed_token_that_a_change_of_roles_made_old_is_replaced(
             assert await next_value(watcher) == b"v%d" % number
 
 
-async def test_watches_and_leases_survive_a_restart_that_forgets_all_tokens(kind: str) -> None:
+async def test_client_watches_and_leases_survive_token_loss_on_restart(kind: str) -> None:
     async with member_with_users(kind) as (server, root), ann(server) as client:
         lease_id = (await client.leases.grant(LEASE_S)).ID
         watcher = client.watch(b"a1", start_revision=1)
@@ -123,7 +123,7 @@ async def test_watches_and_leases_survive_a_restart_that_forgets_all_tokens(kind
                 await anext(kept)  # asked for at once on the new stream, not after 20 minutes
 
 
-async def test_what_a_user_may_not_do_stays_refused(kind: str) -> None:
+async def test_client_reports_permission_denied_and_wrong_password(kind: str) -> None:
     async with member_with_users(kind) as (server, root), ann(server) as client:
         allowed = client.watch(b"a1", start_revision=1)
         await client.kv.put(b"a1", b"v1")
@@ -137,7 +137,7 @@ async def test_what_a_user_may_not_do_stays_refused(kind: str) -> None:
             await client.kv.get(b"a1")
 
 
-async def test_a_client_that_was_there_before_authentication_logs_in(kind: str) -> None:
+async def test_client_logs_in_when_auth_is_enabled_later(kind: str) -> None:
     async with member_with_users(kind) as (server, root):
         await root.auth.disable()
         async with ann(server) as client, Client([server.target]) as nobody:

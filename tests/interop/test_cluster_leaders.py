@@ -51,7 +51,7 @@ def wait_cluster_version(cluster: Cluster, version: str) -> None:
     [extended(["kvorum"] * 3), ["kvorum3.5", "stock3.5", "kvorum3.5"]],
     ids=["kvorum", "mixed"],
 )
-def test_a_lease_is_kept_alive_through_any_member(kinds: list[str]) -> None:
+def test_lease_keep_alive_works_through_any_member(kinds: list[str]) -> None:
     with start_cluster(kinds) as cluster:
         granted = etcdctl(endpoints_of(cluster, 0), "lease", "grant", "600").stdout.split()[1]
         assert etcdctl(endpoints_of(cluster), "put", "k", "v", f"--lease={granted}").returncode == 0
@@ -76,7 +76,7 @@ def ours() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_a_leader_that_is_stopped_hands_over_first(ours: Cluster) -> None:
+def test_leader_shutdown_transfers_leadership(ours: Cluster) -> None:
     leader = ours.wait_leader()
     ours.stop(leader)
     assert "leadership transfer finished" in ours.members[leader].log_text()
@@ -86,7 +86,7 @@ def test_a_leader_that_is_stopped_hands_over_first(ours: Cluster) -> None:
     ours.restart(leader)
 
 
-def test_streams_that_want_a_leader_end_when_it_is_lost() -> None:
+def test_require_leader_streams_end_on_leader_loss() -> None:
     with start_cluster() as cluster:
         leader = cluster.wait_leader()
         left = (leader + 1) % 3
@@ -122,7 +122,7 @@ def test_streams_that_want_a_leader_end_when_it_is_lost() -> None:
 # Versions.
 
 
-def test_mixed_versions_run_at_the_lowest_and_rise_together() -> None:
+def test_cluster_version_is_lowest_member_version() -> None:
     flags = "--emulated-version=3.5"
     with start_cluster(["kvorum3.5", "kvorum3.6", "kvorum3.6"]) as cluster:
         wait_cluster_version(cluster, "3.5.0")
@@ -149,7 +149,7 @@ def test_mixed_versions_run_at_the_lowest_and_rise_together() -> None:
         assert "server version is lower than determined cluster version" in member.log_text()
 
 
-def test_a_cluster_goes_down_one_version_member_by_member() -> None:
+def test_rolling_downgrade_lowers_cluster_version() -> None:
     with start_cluster(["kvorum3.6"] * 3) as cluster:
         wait_cluster_version(cluster, "3.6.0")
         every = endpoints_of(cluster)
@@ -210,7 +210,7 @@ def wait_alarm(cluster: Cluster) -> None:
     wait_until(raised, "there is no alarm")
 
 
-def test_a_member_whose_data_is_damaged_does_not_start_when_it_compares_first() -> None:
+def test_initial_corrupt_check_stops_only_corrupt_member() -> None:
     with start_cluster() as cluster:
         index = damaged(cluster)
         member = cluster.members[index]
@@ -225,7 +225,7 @@ def test_a_member_whose_data_is_damaged_does_not_start_when_it_compares_first() 
 
 
 @pytest.mark.extended
-def test_damage_is_found_by_comparing_and_the_cluster_takes_no_more_requests() -> None:
+def test_periodic_corrupt_check_raises_alarm() -> None:
     with start_cluster(flags=["--corrupt-check-time=1s"]) as cluster:
         index = damaged(cluster)
         cluster.restart(index, wait=False)
@@ -234,7 +234,7 @@ def test_damage_is_found_by_comparing_and_the_cluster_takes_no_more_requests() -
         assert "etcdserver: corrupt cluster" in refused.stderr
 
 
-def test_damage_is_found_by_the_hashes_of_compactions() -> None:
+def test_compact_hash_check_raises_alarm() -> None:
     gate = "--experimental-compact-hash-check-enabled"
     flags = [gate, "--compact-hash-check-time=1s"]
     with start_cluster(flags=flags) as cluster:

@@ -147,7 +147,7 @@ def normal(text: str, cluster: Cluster, values: dict[str, str]) -> str:
     return "\n".join(sorted(re.sub(r" +|[-+]{3,}", " ", line) for line in text.splitlines()))
 
 
-def test_our_client_and_our_members_say_what_stocks_say(stock: Cluster, ours: Cluster) -> None:
+def test_member_commands_match_stock(stock: Cluster, ours: Cluster) -> None:
     expected = run("stock3.5", stock)
     for client in ("kvorum", "stock3.5"):
         for got, wanted in zip(run(client, ours), expected, strict=True):
@@ -166,9 +166,7 @@ def test_our_client_and_our_members_say_what_stocks_say(stock: Cluster, ours: Cl
         (["kvorum", "kvorum", "stock3.6"], "stock3.6"),
     ],
 )
-def test_a_learner_joins_is_promoted_and_a_removed_member_stops_for_good(
-    kinds: list[str], joiner: str
-) -> None:
+def test_learner_is_added_promoted_and_removed(kinds: list[str], joiner: str) -> None:
     with start_cluster(kinds) as cluster:
         cluster.wait_open_to_changes()
         endpoints = f"--endpoints={','.join(cluster.endpoints)}"
@@ -256,7 +254,7 @@ def wait_removed(cluster: Cluster, index: int, member_id: str) -> None:
         assert member.wait_exit(HEALTHY_S) == 0
 
 
-def test_a_leader_that_is_removed_stops_and_another_one_leads() -> None:
+def test_leader_removal_elects_new_leader() -> None:
     with start_cluster(["kvorum", "kvorum", "kvorum"]) as cluster:
         cluster.wait_open_to_changes()
         leader = cluster.wait_leader()

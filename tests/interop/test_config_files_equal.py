@@ -112,7 +112,7 @@ def random_file(random: Random) -> bytes:
     return ("\ufeff" * (encoding == "utf-16-be") + text).encode(encoding, errors="replace")
 
 
-def test_generated_files_get_the_verdict_and_the_values_of_stock(tmp_path: Path) -> None:
+def test_generated_config_files_match_stock(tmp_path: Path) -> None:
     path, counts = tmp_path / "etcd.yml", Counter[str]()
     argv = [f"--config-file={path}"]
     for seed in seeds(60):
@@ -136,7 +136,7 @@ def zero_of(flag: Flag) -> tuple[str, Any]:
     [flag if flag in ONE_OF_EACH_KIND else extended(flag) for flag in SETTINGS],
     ids=lambda flag: flag.name,
 )
-def test_empty_or_zero_value_that_stock_takes_is_taken(flag: Flag, tmp_path: Path) -> None:
+def test_empty_or_zero_value_is_accepted_as_in_stock(flag: Flag, tmp_path: Path) -> None:
     text, value = zero_of(flag)
     urls, path = own_urls(), tmp_path / "etcd.yml"
     forms = [[*(f"--{name}={url}" for name, url in urls.items()), f"--{flag.name}={text}"]]

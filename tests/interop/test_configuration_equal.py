@@ -83,7 +83,7 @@ def events(kind: str, *flags: str) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("version", ["", "3.5", "3.6"], ids=["kvorum", "stock3.5", "stock3.6"])
-def test_the_sample_file_of_etcd_starts_a_member(version: str, tmp_path: Path) -> None:
+def test_sample_config_file_starts_member(version: str, tmp_path: Path) -> None:
     client, peer = free_port(), free_port()
     path = tmp_path / "etcd.conf.yml"
     path.write_text(SAMPLE.format(client=client, peer=peer))
@@ -94,7 +94,7 @@ def test_the_sample_file_of_etcd_starts_a_member(version: str, tmp_path: Path) -
         assert "ready to serve client requests" in server.log_text()
 
 
-def test_flags_on_their_way_out_are_warned_of_in_the_words_of_stock() -> None:
+def test_deprecated_flag_warnings_match_stock() -> None:
     """Each with a value that changes nothing; two runs, for some exclude each other."""
     values = {
         "experimental-distributed-tracing-address": "localhost:4317",
@@ -121,7 +121,7 @@ def test_flags_on_their_way_out_are_warned_of_in_the_words_of_stock() -> None:
 
 
 @pytest.mark.parametrize("phase", V2_PHASES)
-def test_every_phase_of_version_2_that_stock_takes_is_taken(phase: str) -> None:
+def test_v2_deprecation_phases_match_stock(phase: str) -> None:
     flag = f"--v2-deprecation={phase}"
     for kind in (OURS, stock("3.6")):
         (start,) = [one for one in events(kind, flag) if one["msg"] == STARTING]
@@ -130,7 +130,7 @@ def test_every_phase_of_version_2_that_stock_takes_is_taken(phase: str) -> None:
 
 
 @pytest.mark.parametrize("version", ["3.5", "3.6"])
-def test_a_start_is_told_with_the_fields_of_stock(version: str, tmp_path: Path) -> None:
+def test_startup_log_fields_match_stock(version: str, tmp_path: Path) -> None:
     flags = [
         "--initial-advertise-peer-urls=http://127.0.0.1:7",
         "--initial-cluster=m1=http://127.0.0.1:7",

@@ -42,7 +42,7 @@ def all_keys(server: Server) -> str:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_the_database_shrinks_and_keeps_what_is_in_it(client: str) -> None:
+def test_defrag_shrinks_database_and_keeps_data(client: str) -> None:
     with start_server() as server:
         fill(server)
         at = f"--endpoints={server.target}"
@@ -67,7 +67,7 @@ def test_the_database_shrinks_and_keeps_what_is_in_it(client: str) -> None:
                 assert file.check() == []
 
 
-def test_nobody_waits_while_it_goes_on() -> None:
+def test_defrag_loses_no_concurrent_writes() -> None:
     with start_server() as server:
         fill(server)
         stop = threading.Event()
@@ -99,7 +99,7 @@ def test_nobody_waits_while_it_goes_on() -> None:
         assert not list((server.data_dir / "member" / "snap").glob("db.tmp*"))
 
 
-def test_a_snapshot_that_is_being_saved_is_of_the_old_file(tmp_path: Path) -> None:
+def test_defrag_does_not_break_snapshot_save(tmp_path: Path) -> None:
     with start_server() as server:
         fill(server)
         at = f"--endpoints={server.target}"
@@ -119,7 +119,7 @@ def test_a_snapshot_that_is_being_saved_is_of_the_old_file(tmp_path: Path) -> No
         assert done == [0, 0, 0]
 
 
-def test_calls_at_the_same_time_all_succeed() -> None:
+def test_concurrent_defrags_all_succeed() -> None:
     with start_server() as server:
         fill(server)
         codes: list[int] = []
@@ -135,7 +135,7 @@ def test_calls_at_the_same_time_all_succeed() -> None:
         assert codes == [0, 0, 0, 0]
 
 
-def test_health_says_so_where_the_gate_is_on() -> None:
+def test_defrag_with_feature_gate_reports_not_serving() -> None:
     flags = ("--feature-gates=StopGRPCServiceOnDefrag=true",)
     with start_server(extra_flags=flags) as server, grpc.insecure_channel(server.target) as channel:
         told: list[bytes] = []
@@ -150,7 +150,7 @@ def test_health_says_so_where_the_gate_is_on() -> None:
         thread.join()
 
 
-def test_health_stays_as_it_is_without_the_gate() -> None:
+def test_defrag_without_feature_gate_keeps_serving() -> None:
     with start_server() as server, grpc.insecure_channel(server.target) as channel:
         told: list[bytes] = []
         watch = channel.unary_stream(f"{HEALTH}/Watch")(b"")
@@ -163,7 +163,7 @@ def test_health_stays_as_it_is_without_the_gate() -> None:
         assert told == [SERVING]
 
 
-def test_a_start_defragments_if_it_is_worth_it() -> None:
+def test_bootstrap_defrag_runs_only_above_threshold() -> None:
     with start_server(extra_flags=("--bootstrap-defrag-threshold-megabytes=1",)) as server:
         fill(server)
         # Free pages are counted when the transaction that freed them is committed.

@@ -51,7 +51,7 @@ def discovering(folder: Path, service: str, count: int, token: str = TOKEN) -> I
         cluster.close()
 
 
-def test_three_members_find_each_other(service: str, tmp_path: Path) -> None:
+def test_discovery_bootstraps_three_members(service: str, tmp_path: Path) -> None:
     with discovering(tmp_path, service, 3) as cluster:
         cluster.wait_healthy()
         with Calls(service) as calls:
@@ -65,7 +65,7 @@ def test_three_members_find_each_other(service: str, tmp_path: Path) -> None:
         cluster.wait_equal_hashes()
 
 
-def test_who_comes_late_is_refused(service: str, tmp_path: Path) -> None:
+def test_discovery_rejects_member_of_full_cluster(service: str, tmp_path: Path) -> None:
     with discovering(tmp_path, service, 3) as cluster:
         cluster.wait_healthy()
         (tmp_path / "late").mkdir()
@@ -74,13 +74,13 @@ def test_who_comes_late_is_refused(service: str, tmp_path: Path) -> None:
             assert "discovery: cluster is full" in late.members[0].log_text()
 
 
-def test_a_member_waits_for_the_others(service: str, tmp_path: Path) -> None:
+def test_discovery_waits_for_peers(service: str, tmp_path: Path) -> None:
     with discovering(tmp_path, service, 1) as cluster:
         cluster.wait_log(0, "waiting for peers from the discovery service")
         assert '"needed-peers":2' in cluster.members[0].log_text()
 
 
-def test_a_token_without_a_size_is_refused(service: str, tmp_path: Path) -> None:
+def test_discovery_rejects_token_without_size(service: str, tmp_path: Path) -> None:
     with discovering(tmp_path, service, 1, token="unknown") as cluster:
         assert cluster.members[0].wait_exit(60) == 1
         told = cluster.members[0].log_text()
@@ -88,7 +88,7 @@ def test_a_token_without_a_size_is_refused(service: str, tmp_path: Path) -> None
         assert "at /_etcd/registry/<token>/_config/size" in told
 
 
-def test_a_negative_size_is_refused(tmp_path: Path) -> None:
+def test_discovery_rejects_negative_size(tmp_path: Path) -> None:
     """GHSA-9gp7-6833-wv89: the member crashed."""
     with start_server() as server, Calls(server.target) as calls:
         calls.put(f"/_etcd/registry/{TOKEN}/_config/size".encode(), b"-1")
@@ -97,7 +97,7 @@ def test_a_negative_size_is_refused(tmp_path: Path) -> None:
             assert "discovery: size key is bad" in cluster.members[0].log_text()
 
 
-def test_a_service_that_is_away_is_waited_for(tmp_path: Path) -> None:
+def test_discovery_retries_unreachable_service(tmp_path: Path) -> None:
     with start_server() as server:
         with Calls(server.target) as calls:
             calls.put(f"/_etcd/registry/{TOKEN}/_config/size".encode(), b"1")

@@ -57,7 +57,9 @@ def cluster(tmp_path: Path) -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("kinds", [extended(["kvorum"] * 3), ["kvorum", "stock3.6", "stock3.6"]])
-def test_three_members_find_each_other(cluster: Cluster, token: str, kinds: list[str]) -> None:
+def test_v2_discovery_bootstraps_three_members(
+    cluster: Cluster, token: str, kinds: list[str]
+) -> None:
     add(cluster, kinds, token)
     cluster.wait_healthy()
     nodes = ask(token)["node"]["nodes"]
@@ -71,7 +73,7 @@ def test_three_members_find_each_other(cluster: Cluster, token: str, kinds: list
     assert "discovery: cluster is full" in cluster.members[3].log_text()
 
 
-def test_a_member_that_waits_can_be_started_again(cluster: Cluster, token: str) -> None:
+def test_v2_discovery_resumes_after_restart(cluster: Cluster, token: str) -> None:
     add(cluster, ["kvorum"], token)
     cluster.wait_log(0, '"needed-peers":2')
     cluster.kill(0)
@@ -80,13 +82,13 @@ def test_a_member_that_waits_can_be_started_again(cluster: Cluster, token: str) 
     cluster.wait_healthy()
 
 
-def test_a_token_without_a_size_is_refused(cluster: Cluster, token: str) -> None:
+def test_v2_discovery_rejects_token_without_size(cluster: Cluster, token: str) -> None:
     add(cluster, ["kvorum"], f"{token}-unknown")
     assert cluster.members[0].wait_exit(60) == 1
     assert "discovery: size key not found" in cluster.members[0].log_text()
 
 
-def test_a_proxy_is_asked_and_no_other(cluster: Cluster, token: str) -> None:
+def test_v2_discovery_uses_proxy(cluster: Cluster, token: str) -> None:
     """The service itself is the proxy: it answers a request for a whole URL, too."""
     ask(f"{token}/_config/size", b"value=1")
     service = token.partition("/v2")[0]

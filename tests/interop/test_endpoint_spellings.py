@@ -26,7 +26,7 @@ PORTS = ("{}", "{}", "{}", "0{}", "+{}", "-{}", "{}0000")
 TAILS = ("", "", "", "", "/", "/v3", "?a=b", "#c")
 
 
-async def test_every_spelling_that_stock_dials_is_dialled() -> None:
+async def test_endpoint_parser_accepts_what_stock_dials() -> None:
     etcdctl, counts = require_stock("3.6") / "etcdctl", Counter[str]()
     with start_server() as server:
         for seed in seeds(20):

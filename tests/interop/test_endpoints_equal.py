@@ -112,7 +112,7 @@ def pair() -> Iterator[Pair]:
 
 @pytest.mark.parametrize("port", [CLIENT, METRICS])
 @pytest.mark.parametrize("method", METHODS)
-def test_every_path_answers_as_stock_does(pair: Pair, port: str, method: str) -> None:
+def test_http_endpoints_match_stock(pair: Pair, port: str, method: str) -> None:
     # With --enable-pprof the log's level can be changed here; stock 3.5 has no way to.
     paths = [path for path in PATHS[port] if path != "/config/local/log" or method == "OPTIONS"]
 

@@ -98,7 +98,7 @@ def told(done: subprocess.CompletedProcess[str]) -> tuple[int, str, list[str]]:
 
 
 @pytest.mark.parametrize("line", READS)
-def test_prints_what_stock_prints(line: str, member: StockEtcd, stock: BinDir) -> None:
+def test_etcdctl_output_matches_stock_36(line: str, member: StockEtcd, stock: BinDir) -> None:
     words = [f"--endpoints={member.client_url}", *shlex.split(line)]
 
     def run_both() -> list[tuple[int, str, list[str]]]:
@@ -111,12 +111,12 @@ def test_prints_what_stock_prints(line: str, member: StockEtcd, stock: BinDir) -
     assert theirs[1] or theirs[2]
 
 
-def test_an_unknown_consistency_is_refused(member: StockEtcd) -> None:
+def test_member_list_rejects_unknown_consistency(member: StockEtcd) -> None:
     done = run("etcdctl", f"--endpoints={member.client_url}", "member", "list", "--consistency=x")
     assert (done.returncode, done.stderr) == (4, 'Error: unknown consistency flag "x"\n')
 
 
-def test_a_snapshot_tells_its_version_and_living_keys(
+def test_snapshot_status_shows_version_and_live_keys(
     member: StockEtcd, stock: BinDir, tmp_path: Path
 ) -> None:
     path = str(tmp_path / "s.db")
@@ -127,7 +127,7 @@ def test_a_snapshot_tells_its_version_and_living_keys(
         assert told(run("etcdutl", *status)) == told(run("etcdutl", *status, stock=stock))
 
 
-def test_a_learner_is_added_as_one(stock: BinDir) -> None:
+def test_member_add_learner_output_matches_stock(stock: BinDir) -> None:
     outputs = []
     for client in (stock, None):
         with start_stock_etcd(stock) as member:

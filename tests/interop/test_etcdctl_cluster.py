@@ -240,13 +240,13 @@ def compare(clusters: Sequence[Named], lines: Sequence[str]) -> None:
     assert not different, "\n".join(different)
 
 
-def test_a_cluster_with_a_learner_is_shown_and_refuses_alike(clusters: list[Named]) -> None:
+def test_etcdctl_with_learner_matches_stock(clusters: list[Named]) -> None:
     add_learners(clusters)
     compare(clusters, QUICK)
 
 
 @pytest.mark.soak
-def test_a_cluster_is_shown_and_refuses_alike_in_every_way(clusters: list[Named]) -> None:
+def test_etcdctl_cluster_commands_match_stock(clusters: list[Named]) -> None:
     compare(clusters, ALL_UP)
     add_learners(clusters)
     compare(clusters, LEARNER)
@@ -279,7 +279,7 @@ def _leaderless(named: Named) -> bool:
 
 
 @pytest.mark.soak
-def test_a_cluster_with_members_down_is_told_of_alike(clusters: list[Named]) -> None:
+def test_etcdctl_with_members_down_matches_stock(clusters: list[Named]) -> None:
     for named in clusters:
         named.cluster.kill(named.order[2])
     compare(clusters, ONE_DOWN)

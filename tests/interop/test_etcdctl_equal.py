@@ -26,7 +26,7 @@ def run_on_stock(client: tuple[str, ...], script: Script) -> list[Outcome]:
 
 
 @pytest.mark.parametrize("script", in_integration("del"), ids=lambda script: script.name)
-def test_equals_stock(script: Script) -> None:
+def test_etcdctl_script_matches_stock(script: Script) -> None:
     stock = (str(require_stock_35().etcdctl),)
     with ThreadPoolExecutor(2) as pool:
         theirs, ours = pool.map(run_on_stock, (stock, OURS), (script, script))

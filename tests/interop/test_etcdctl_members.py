@@ -29,7 +29,7 @@ def endpoint() -> Iterator[str]:
 
 @pytest.mark.parametrize("form", ["simple", "json", "json --hex", "fields", "table", "protobuf"])
 @pytest.mark.parametrize("command", ["member list", "endpoint status --cluster"])
-def test_members_are_printed_as_stock_prints_them(endpoint: str, command: str, form: str) -> None:
+def test_member_output_matches_stock(endpoint: str, command: str, form: str) -> None:
     def run(*client: str) -> tuple[int, bytes, bytes]:
         done = subprocess.run(
             [*client, f"--endpoints={endpoint}", *command.split(), "-w", *form.split()],

@@ -83,7 +83,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
     return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
-def test_equals_stock_on_a_server_with_users() -> None:
+def test_etcdctl_with_auth_matches_stock() -> None:
     """On stock's own server: a Kvorum member tells its members only to users, as later ones of 3.5.
 
     There the etcdctl of 3.5.1 fails with `--cluster`, for it asks without its user.
@@ -97,7 +97,7 @@ def test_equals_stock_on_a_server_with_users() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_equals_stock_on_a_server_with_tls(kind: str, certificates: Certificates) -> None:
+def test_etcdctl_with_tls_matches_stock(kind: str, certificates: Certificates) -> None:
     pair = certificates.peer
     names = {
         "ca": str(certificates.ca),
@@ -126,7 +126,7 @@ def test_equals_stock_on_a_server_with_tls(kind: str, certificates: Certificates
         ("kvorum3.5", "other names"),
     ],
 )
-def test_any_certificate_will_do_when_it_is_not_to_be_verified(
+def test_skip_tls_verify_accepts_invalid_certificate(
     kind: str, fault: str, certificates: Certificates
 ) -> None:
     pair = {
@@ -148,7 +148,7 @@ def test_any_certificate_will_do_when_it_is_not_to_be_verified(
         assert ours(*words, "get", "k").stdout == f"k\n{big}\n"
 
 
-def test_what_cannot_be_dialled_is_told_also_without_verification() -> None:
+def test_skip_tls_verify_reports_dial_error() -> None:
     words = ("--endpoints=https://127.0.0.1:1", "--command-timeout=2s", "get", "k")
     skipping, verifying = ours("--insecure-skip-tls-verify", *words), ours(*words)
     for done in (skipping, verifying):
@@ -157,7 +157,7 @@ def test_what_cannot_be_dialled_is_told_also_without_verification() -> None:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_cas_of_the_system_are_trusted_without_cacert(
+def test_system_cas_are_trusted_without_cacert(
     kind: str, certificates: Certificates, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("SSL_CERT_FILE", str(certificates.ca))
@@ -188,7 +188,7 @@ def test_each_endpoint_is_verified_against_its_own_name(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_a_mirror_logs_in_at_its_destination(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_make_mirror_logs_in_at_destination(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     with start_member(kind) as source, server_with_users(kind) as theirs:
         mirror = (f"--endpoints={source.target}", "make-mirror", theirs.target)
         wrong = ours(*mirror, "--dest-user=u", stdin="bad\n")
@@ -209,7 +209,7 @@ def test_a_mirror_logs_in_at_its_destination(kind: str, monkeypatch: pytest.Monk
         assert errors == b""
 
 
-def test_a_mirror_has_its_own_certificates_for_the_destination(certificates: Certificates) -> None:
+def test_make_mirror_uses_destination_certificates(certificates: Certificates) -> None:
     """Each side has another CA, so the files for the source do not open the destination."""
     other = certificates.other
 
@@ -239,7 +239,7 @@ def test_a_mirror_has_its_own_certificates_for_the_destination(certificates: Cer
         assert errors == b""
 
 
-def test_settings_are_told_without_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_debug_output_hides_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("ETCDCTL_PASSWROD", "s3cret")
     words = ("--endpoints=127.0.0.1:1", "--command-timeout=1ms", "--debug", "get", "k")
     for who in (
@@ -252,7 +252,7 @@ def test_settings_are_told_without_secrets(monkeypatch: pytest.MonkeyPatch) -> N
         assert "s3cret" not in told
 
 
-def test_a_name_or_password_that_is_no_text_is_refused() -> None:
+def test_non_utf8_user_or_password_is_rejected() -> None:
     bad = "\udcff"  # how Python holds the byte 0xff of an argument
     for words in (["user", "add", f"{bad}:pw"], [f"--user=u:{bad}", "get", "k"]):
         done = ours("--endpoints=127.0.0.1:1", *words)
@@ -262,13 +262,13 @@ def test_a_name_or_password_that_is_no_text_is_refused() -> None:
         )
 
 
-def test_a_ca_file_that_is_none_is_named(certificates: Certificates) -> None:
+def test_invalid_cacert_error_names_file(certificates: Certificates) -> None:
     result = ours("--cacert", str(certificates.client.key), "get", "k")
     assert result.returncode == 128
     assert str(certificates.client.key) in result.stderr
 
 
-def test_a_domain_without_records_is_told_as_stock_tells_it(
+def test_discovery_srv_without_records_fails_as_stock(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     with name_server({}) as server:

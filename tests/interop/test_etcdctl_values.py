@@ -56,7 +56,7 @@ def endpoint() -> Iterator[str]:
     "flags",
     ["", "--hex", "-w=fields", "-w=json", "-w=protobuf", "--print-value-only", "--keys-only"],
 )
-def test_values_are_printed_as_stock_prints_them(endpoint: str, flags: str) -> None:
+def test_value_output_matches_stock(endpoint: str, flags: str) -> None:
     stock, ours = (
         subprocess.run(
             [*client, f"--endpoints={endpoint}", "get", "v", "--prefix", *flags.split()],
@@ -90,7 +90,7 @@ def test_values_are_printed_as_stock_prints_them(endpoint: str, flags: str) -> N
     ],
     ids=lambda flag: ascii(flag)[:40],
 )
-def test_flags_that_cannot_be_read_are_refused_in_stocks_words(flag: str) -> None:
+def test_invalid_flag_errors_match_stock(flag: str) -> None:
     stock, ours = (
         subprocess.run(
             [*client, "get", "k", flag], check=False, capture_output=True, env=server_environment()

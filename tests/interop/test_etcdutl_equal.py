@@ -113,7 +113,7 @@ def is_as(theirs: str, ours: str) -> bool:
 
 
 @pytest.mark.parametrize("run", RUNS, ids=lambda run: f"{run.program} {run.line}")
-def test_equals_stock(run: Run, stock: BinDir, files: Path, tmp_path: Path) -> None:
+def test_etcdutl_matches_stock(run: Run, stock: BinDir, files: Path, tmp_path: Path) -> None:
     theirs = execute((str(stock / run.program),), run, files, tmp_path / "stock")
     ours = execute(OURS[run.program], run, files, tmp_path / "ours")
     assert (ours.returncode, ours.stdout) == (theirs.returncode, theirs.stdout), ours.stderr
@@ -129,7 +129,7 @@ def test_equals_stock(run: Run, stock: BinDir, files: Path, tmp_path: Path) -> N
         assert (tmp_path / "ours" / path).exists(), path
 
 
-def test_a_run_that_fails_leaves_nothing_behind(files: Path, tmp_path: Path) -> None:
+def test_failed_restore_leaves_no_files(files: Path, tmp_path: Path) -> None:
     run = Run("snapshot restore flipped.db --data-dir r --wal-dir w")
     outcome = execute(OURS["etcdutl"], run, files, tmp_path / "ours")
     assert outcome.returncode == 1

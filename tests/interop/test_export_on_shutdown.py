@@ -31,7 +31,7 @@ def seen(state: State) -> tuple[object, ...]:
     return (state.cluster_id, state.member_id, state.revision, state.keys, state.leases)
 
 
-def test_stock_3_5_starts_on_a_directory_after_a_downgrade_and_kvorum_again() -> None:
+def test_shutdown_during_downgrade_exports_for_stock_35() -> None:
     stock = stock_binary("3.5")
     with start_server() as server:
         write(server, "kvorum", 40)
@@ -54,7 +54,7 @@ def test_stock_3_5_starts_on_a_directory_after_a_downgrade_and_kvorum_again() ->
         server.restart()
 
 
-def test_with_leave_format_etcd_a_stopped_member_leaves_what_stock_3_6_starts_on() -> None:
+def test_leave_format_etcd_exports_for_stock_36() -> None:
     stock = stock_binary("3.6")
     with start_server(extra_flags=["--leave-format=etcd"]) as server:
         write(server, "kvorum", 40)

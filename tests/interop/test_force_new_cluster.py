@@ -50,9 +50,7 @@ def scale_out(cluster: Cluster) -> None:
     [("kvorum3.5", "kvorum3.5"), extended("stock3.5", "stock3.5"), ("stock3.5", "kvorum3.5")],
     ids=["ours", "stock", "ours on a directory of stock"],
 )
-def test_the_last_member_becomes_a_cluster_of_one_and_grows_again(
-    founders: str, rescuer: str
-) -> None:
+def test_force_new_cluster_keeps_data_and_accepts_new_member(founders: str, rescuer: str) -> None:
     with start_cluster([founders] * 3) as cluster:
         before = cluster.status(0).header
         lose_two(cluster, rescuer)
@@ -79,7 +77,7 @@ def test_the_last_member_becomes_a_cluster_of_one_and_grows_again(
         assert etcdctl(at, "endpoint", "health", "--cluster").returncode == 0
 
 
-def test_a_new_data_directory_is_not_concerned() -> None:
+def test_force_new_cluster_on_empty_directory_starts_normally() -> None:
     """Stock starts as always then; so do we, and say that there is nothing."""
     with start_cluster(["kvorum"], flags=["--force-new-cluster"]) as cluster:
         assert "--force-new-cluster found no data" in cluster.members[0].log_text()

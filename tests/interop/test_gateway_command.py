@@ -22,7 +22,7 @@ from tests.stock import require_stock_35, require_stock_36
 
 
 @pytest.mark.parametrize("stock", [require_stock_35, require_stock_36])
-def test_it_has_the_flags_and_defaults_of_stock(stock: object) -> None:
+def test_gateway_flags_and_defaults_match_stock(stock: object) -> None:
     known = flag_defaults(os.fspath(stock().etcd), "gateway")  # type: ignore[operator]
     del known["help"]
     assert known == {
@@ -42,7 +42,7 @@ def test_it_has_the_flags_and_defaults_of_stock(stock: object) -> None:
         ["--foo"],
     ],
 )
-def test_it_refuses_to_start_as_stock_does(
+def test_gateway_startup_errors_match_stock(
     flags: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     require_stock_35()
@@ -51,9 +51,7 @@ def test_it_refuses_to_start_as_stock_does(
 
 
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
-def test_a_gateway_refuses_itself_as_an_endpoint(
-    host: str, capfd: pytest.CaptureFixture[str]
-) -> None:
+def test_gateway_rejects_itself_as_endpoint(host: str, capfd: pytest.CaptureFixture[str]) -> None:
     """CVE-2020-15114: one client made it connect to itself until it had no files left."""
     require_stock_35()
     port = free_port()
@@ -61,7 +59,9 @@ def test_a_gateway_refuses_itself_as_an_endpoint(
     assert kvorum_startup_error(capfd, "gateway", *flags) == stock_startup_error("gateway", *flags)
 
 
-def test_a_gateway_on_all_addresses_refuses_each_of_them(capfd: pytest.CaptureFixture[str]) -> None:
+def test_gateway_on_wildcard_address_rejects_local_endpoints(
+    capfd: pytest.CaptureFixture[str],
+) -> None:
     port = free_port()
     flags = [f"--listen-addr=0.0.0.0:{port}", f"--endpoints=127.0.0.2:{port}"]
     code, told = kvorum_startup_error(capfd, "gateway", *flags)
@@ -69,14 +69,14 @@ def test_a_gateway_on_all_addresses_refuses_each_of_them(capfd: pytest.CaptureFi
     assert "should not resolve to the gateway listen addr" in told
 
 
-def test_an_endpoint_at_another_address_may_have_the_port_of_the_gateway() -> None:
+def test_gateway_accepts_same_port_on_other_address() -> None:
     port = free_port()
     flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.2:{port}"]
     with start_proxy("gateway", *flags) as gateway:
         assert gateway.process.poll() is None
 
 
-def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
+def test_gateway_leaves_tls_verification_to_client(tmp_path: Path) -> None:
     """CVE-2020-15136, GHSA-h8g9-6gvh-5mrc: operators believed that the gateway does."""
     certificates = Certificates(tmp_path)
     ca = certificates.ca
@@ -94,7 +94,7 @@ def test_the_client_checks_the_member_behind_a_gateway(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_clients_notice_nothing(client: str) -> None:
+def test_gateway_forwards_and_skips_dead_endpoint(client: str) -> None:
     require_stock_35()
     dead = f"127.0.0.1:{free_port()}"
     with (

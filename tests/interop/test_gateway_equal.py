@@ -62,7 +62,7 @@ def without_blanks(answer: object) -> object:
 @pytest.mark.parametrize(
     "script", [SCRIPTS[0], *map(extended, SCRIPTS[1:])], ids=lambda script: script.name
 )
-def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
+def test_json_gateway_matches_stock_35(script: Script) -> None:
     require_stock_35()
     steps = [step for step in script.steps if step not in SINCE_3_5_10]
     found = differences(steps, "stock")
@@ -70,7 +70,7 @@ def test_the_gateway_answers_as_stock_35_does(script: Script) -> None:
 
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
-def test_the_gateway_answers_as_stock_36_does(script: Script) -> None:
+def test_json_gateway_matches_stock_36(script: Script) -> None:
     folder = require_stock_36()
     steps = [step for step in script.steps if step not in STOPS_36]
     found = differences(steps, str(folder.etcd), "3.6", spaced=True)
@@ -79,7 +79,7 @@ def test_the_gateway_answers_as_stock_36_does(script: Script) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
-def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
+def test_json_gateway_matches_stock_34(script: Script) -> None:
     folder = require_stock_34()
     steps = [step for step in script.steps if step not in NOT_34]
     found = differences(steps, str(folder.etcd), "3.4")
@@ -89,14 +89,14 @@ def test_the_gateway_answers_as_stock_34_does(script: Script) -> None:
 
 
 @pytest.mark.parametrize("script", LATER_SCRIPTS, ids=lambda script: script.name)
-def test_methods_that_came_later_answer_as_stock_does(script: Script) -> None:
+def test_json_gateway_newer_methods_match_stock(script: Script) -> None:
     require_stock_35()
     found = differences(script.steps, "stock")
     assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize("script", FLAGS, ids=lambda script: script.flags[0])
-def test_flags_of_the_gateway_do_what_they_do_in_stock(script: FlagScript) -> None:
+def test_json_gateway_flags_match_stock(script: FlagScript) -> None:
     require_stock_35()
     found = differences(script.steps, "stock", flags=script.flags)
     assert not found, "\n".join(found)

@@ -50,7 +50,7 @@ THROUGH = [one for one in SCRIPTS if one.name != "endpoint"]
 """That one prints addresses: with a proxy there are two."""
 
 
-def test_it_has_the_flags_and_defaults_of_stock() -> None:
+def test_proxy_flags_and_defaults_match_stock() -> None:
     own = {
         name: "" if default in ("", 0, [], False) else kind.show(default)
         for name, kind, default, _ in FLAGS
@@ -75,7 +75,7 @@ def test_it_has_the_flags_and_defaults_of_stock() -> None:
         ["--grpc-keepalive-interval=5"],
     ],
 )
-def test_it_refuses_to_start_as_stock_does(
+def test_proxy_startup_errors_match_stock(
     flags: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     require_stock_35()
@@ -85,7 +85,7 @@ def test_it_refuses_to_start_as_stock_does(
     )
 
 
-def test_it_takes_no_certificate_that_would_make_everybody_one_user(
+def test_proxy_rejects_client_cert_with_common_name(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     require_stock_35()
@@ -119,7 +119,7 @@ def run_through(flags: Sequence[str] | None, script: Script, kind: str = "stock"
     ],
     ids=lambda script: script.name,
 )
-def test_etcdctl_prints_the_same_through_it(script: Script) -> None:
+def test_proxy_does_not_change_etcdctl_output(script: Script) -> None:
     direct, through = (run_through(flags, script) for flags in (None, LIKE_A_MEMBER))
     different = [
         f"etcdctl {one.line}\n  direct  {one.returncode} {one.stdout!r} {one.stderr!r}"
@@ -155,9 +155,7 @@ async def clients(server: Server, proxy: ProxyProcess) -> AsyncIterator[tuple[Cl
         yield direct, through
 
 
-async def test_keys_of_a_namespace_have_their_short_names(
-    server: Server, proxy: ProxyProcess
-) -> None:
+async def test_proxy_namespace_prefixes_keys(server: Server, proxy: ProxyProcess) -> None:
     async with clients(server, proxy) as (direct, through):
         await through.kv.delete(b"\0", b"\0")
         await direct.kv.put(b"outside", b"hidden")
@@ -185,7 +183,7 @@ async def test_keys_of_a_namespace_have_their_short_names(
         assert (await direct.kv.get(b"outside")).count == 1
 
 
-async def test_a_quick_read_may_be_old_but_not_older_than_an_own_write(
+async def test_proxy_cache_is_invalidated_by_own_write_and_age(
     server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
@@ -210,7 +208,7 @@ def watchers_of(server: Server) -> int:
     return int(found[1])
 
 
-async def test_many_watches_are_one_at_the_member_and_each_sees_all(
+async def test_proxy_coalesces_watches_without_losing_events(
     server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
@@ -246,7 +244,7 @@ async def test_many_watches_are_one_at_the_member_and_each_sees_all(
             await anext(through.watch(b"w/0", start_revision=first))
 
 
-async def test_a_client_that_does_not_read_holds_up_nobody_and_misses_nothing(
+async def test_proxy_slow_watcher_blocks_nobody_and_misses_nothing(
     server: Server, proxy: ProxyProcess
 ) -> None:
     async with clients(server, proxy) as (direct, through):
@@ -275,9 +273,7 @@ async def test_a_client_that_does_not_read_holds_up_nobody_and_misses_nothing(
             call.cancel()
 
 
-async def test_a_client_can_ask_how_far_its_watches_are(
-    server: Server, proxy: ProxyProcess
-) -> None:
+async def test_proxy_answers_watch_progress_request(server: Server, proxy: ProxyProcess) -> None:
     async with clients(server, proxy) as (direct, through):
         watchers = [through.watch(key) for key in (b"p/1", b"p/2")]
         for watcher in watchers:
@@ -289,7 +285,7 @@ async def test_a_client_can_ask_how_far_its_watches_are(
             assert (list(response.events), response.header.revision) == ([], revision)
 
 
-async def test_leases_are_kept_alive_and_end(server: Server, proxy: ProxyProcess) -> None:
+async def test_proxy_renews_and_revokes_leases(server: Server, proxy: ProxyProcess) -> None:
     async with clients(server, proxy) as (_, through):
         lease_id = (await through.leases.grant(60)).ID
         answers = await asyncio.gather(
@@ -301,7 +297,7 @@ async def test_leases_are_kept_alive_and_end(server: Server, proxy: ProxyProcess
             await through.leases.keep_alive_once(lease_id)
 
 
-async def test_many_leases_need_one_stream_and_outlive_it() -> None:
+async def test_proxy_shares_one_keep_alive_stream_and_reconnects() -> None:
     async def renew_some(through: Client) -> None:
         for _ in range(5):
             lease_id = (await through.leases.grant(60)).ID
@@ -322,7 +318,7 @@ async def test_many_leases_need_one_stream_and_outlive_it() -> None:
             await renew_some(through)
 
 
-async def test_proxies_of_one_prefix_are_the_members(server: Server) -> None:
+async def test_proxy_member_list_shows_registered_proxies(server: Server) -> None:
     flags = [f"--endpoints={server.target}", "--resolver-prefix=proxies", "--resolver-ttl=5"]
     with (
         start_proxy("grpc-proxy", *flags, "--advertise-client-url=one:1") as proxy,
@@ -340,7 +336,7 @@ async def test_proxies_of_one_prefix_are_the_members(server: Server) -> None:
         assert "etcd_server_has_leader 1" in get("127.0.0.1", "/metrics", proxy.port)[1]
 
 
-async def test_clients_go_on_when_a_member_dies() -> None:
+async def test_proxy_fails_over_when_member_dies() -> None:
     with start_cluster() as cluster, ExitStack() as stack:
         leader = cluster.wait_leader()
         # The proxy's streams begin at the first. Without the leader, a put may fail.
@@ -359,7 +355,7 @@ async def test_clients_go_on_when_a_member_dies() -> None:
             assert seen == [b"1", b"2", b"3"]
 
 
-async def test_users_and_certificates_go_through(tmp_path: Path) -> None:
+async def test_proxy_forwards_auth_over_tls(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     own, ca, port = certificates.server, certificates.ca, free_port()
     url = f"https://127.0.0.1:{port}"
@@ -395,7 +391,7 @@ async def test_users_and_certificates_go_through(tmp_path: Path) -> None:
                     await anext(alice.watch(b"closed"))
 
 
-async def test_a_lock_with_an_empty_name_is_in_the_namespace(
+async def test_proxy_namespace_contains_lock_with_empty_name(
     server: Server, proxy: ProxyProcess
 ) -> None:
     lock = Method("/v3lockpb.Lock/Lock", LockRequest, LockResponse)
@@ -406,7 +402,7 @@ async def test_a_lock_with_an_empty_name_is_in_the_namespace(
         assert list(lease.keys) == [b"/inside/" + key]
 
 
-async def test_a_shared_watch_is_not_cancelled_for_a_compaction_before_it(server: Server) -> None:
+async def test_proxy_shared_watch_survives_earlier_compaction(server: Server) -> None:
     async with Proxy(server.target) as network:
         with await asyncio.to_thread(
             start_proxy, "grpc-proxy", f"--endpoints={network.endpoint}"

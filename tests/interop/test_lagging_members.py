@@ -123,7 +123,7 @@ def keeps_serving(cluster: Cluster, index: int) -> None:
     [extended(kinds) if keeps_long_log(kinds[0]) else kinds for kinds in DIRECTIONS],
     ids="+".join,
 )
-def test_a_member_that_was_away_gets_the_database(kinds: tuple[str, ...]) -> None:
+def test_lagging_member_catches_up_by_snapshot(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of) as cluster:
         put_quickly(cluster.targets[0], b"before", 50)
         cluster.stop(LAST)
@@ -137,7 +137,7 @@ def test_a_member_that_was_away_gets_the_database(kinds: tuple[str, ...]) -> Non
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", DIRECTIONS[1:], ids="+".join)
-def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[str, ...]) -> None:
+def test_snapshot_install_keeps_watch_events_in_order(kinds: tuple[str, ...]) -> None:
     """It runs on, cut off from the others, with watches; they lose and repeat nothing."""
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster, ExitStack() as stack:
         watches = [stack.enter_context(Watching(target, b"far")) for target in cluster.targets]
@@ -176,7 +176,7 @@ def test_watches_of_a_member_that_gets_the_database_go_on_in_order(kinds: tuple[
     ],
     ids="+".join,
 )
-def test_a_new_member_that_needs_the_database_joins(kinds: tuple[str, ...]) -> None:
+def test_new_member_catches_up_by_snapshot(kinds: tuple[str, ...]) -> None:
     leading, joining = kinds
     with start_cluster([leading], flags_of=flags_of) as cluster:
         write_far_ahead(cluster)
@@ -224,7 +224,7 @@ INTERRUPTED = [
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", INTERRUPTED, ids="+".join)
-def test_a_transfer_that_breaks_off_is_begun_again(kinds: tuple[str, ...]) -> None:
+def test_snapshot_transfer_restarts_after_interruption(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster:
         with_big_database(cluster)
         rng = random.Random(SEED)
@@ -252,7 +252,7 @@ def test_a_transfer_that_breaks_off_is_begun_again(kinds: tuple[str, ...]) -> No
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", [INTERRUPTED[0], INTERRUPTED[2]], ids="+".join)
-def test_a_damaged_transfer_is_not_used(kinds: tuple[str, ...]) -> None:
+def test_snapshot_transfer_with_corruption_is_discarded(kinds: tuple[str, ...]) -> None:
     """Where the damage can be noticed: in the message, in the pages' own heads, by a missing end.
 
     bbolt has no checksums of the data, so a flipped bit in a value cannot be.
@@ -289,7 +289,7 @@ def test_a_damaged_transfer_is_not_used(kinds: tuple[str, ...]) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", [INTERRUPTED[0], INTERRUPTED[2]], ids="+".join)
-def test_a_receiver_killed_at_any_point_gets_the_database_in_the_end(
+def test_snapshot_install_survives_receiver_kill(
     kinds: tuple[str, ...],
 ) -> None:
     """Between the file, the snapshot's record in the log, and the new database in its place."""
@@ -314,7 +314,7 @@ def test_a_receiver_killed_at_any_point_gets_the_database_in_the_end(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", [INTERRUPTED[0], INTERRUPTED[2]], ids="+".join)
-def test_another_leader_sends_the_database_when_the_sender_is_killed(
+def test_snapshot_is_resent_by_new_leader_after_sender_kill(
     kinds: tuple[str, ...],
 ) -> None:
     with start_cluster(kinds, flags_of=flags_of, proxied=True) as cluster:
@@ -337,7 +337,7 @@ def test_another_leader_sends_the_database_when_the_sender_is_killed(
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", INTERRUPTED, ids="+".join)
-def test_a_sender_that_falls_silent_is_given_up(kinds: tuple[str, ...]) -> None:
+def test_snapshot_transfer_from_silent_sender_is_abandoned(kinds: tuple[str, ...]) -> None:
     """Its connection stays open, as it does when a machine is gone: the receiver drops what it has.
 
     Stock's receiver does so too, after 5 s without a byte.

@@ -231,7 +231,7 @@ def given_up_by(api: Api, method: str, prefix: bytes) -> Iterator[str]:
     [held_and_free, queue_of_three, own_lease, standing, left_out, observed, given_up],
     ids=lambda steps: steps.__name__,
 )
-def test_the_services_answer_as_stocks_do(steps: Callable[[Api], Iterator[str]]) -> None:
+def test_lock_and_election_services_match_stock(steps: Callable[[Api], Iterator[str]]) -> None:
     require_stock_35()
     answers = []
     for kind in ("kvorum", "stock"):
@@ -242,7 +242,7 @@ def test_the_services_answer_as_stocks_do(steps: Callable[[Api], Iterator[str]])
     assert answers[0] == answers[1]
 
 
-def test_a_connection_that_breaks_gives_its_locks_queue_places_up(server: Server, api: Api) -> None:
+def test_lock_waiters_are_removed_on_disconnect(server: Server, api: Api) -> None:
     holder = api.begin("Lock", name=b"broken").result()
     other = Api(server.target)
     waiting = [other.begin("Lock", name=b"broken") for _ in range(20)]
@@ -252,7 +252,7 @@ def test_a_connection_that_breaks_gives_its_locks_queue_places_up(server: Server
     assert all(call.done() for call in waiting)
 
 
-def test_a_member_that_stops_does_not_wait_for_its_waiters() -> None:
+def test_shutdown_cancels_lock_waiters() -> None:
     """They get an error from the member, not a connection that closes after the grace period."""
     with start_server() as server:
         api = Api(server.target)
@@ -371,7 +371,7 @@ def test_etcdctl_elect_proposes_and_listens(server: Server, api: Api, client: st
     api.call("Resign", leader=won)
 
 
-def test_a_killed_holder_frees_the_lock_when_its_lease_ends(
+def test_lock_of_killed_holder_is_released_on_lease_expiry(
     server: Server, api: Api, client: str
 ) -> None:
     with running_etcdctl(server, client, "lock", "--ttl=3", "killed") as process:

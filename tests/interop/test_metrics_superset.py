@@ -159,7 +159,7 @@ def both() -> Iterator[tuple[dict[str, Shown], dict[str, Shown]]]:
         yield stock.result(), ours.result()
 
 
-def test_every_name_of_stock_is_there_with_its_type(
+def test_metric_names_and_types_include_stock(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
     stock, ours = both
@@ -172,7 +172,7 @@ def test_every_name_of_stock_is_there_with_its_type(
     assert len(stock) > 100
 
 
-def test_labels_and_buckets_are_those_of_stock(
+def test_metric_labels_and_buckets_match_stock(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
     stock, ours = both
@@ -184,7 +184,7 @@ def test_labels_and_buckets_are_those_of_stock(
     assert not different
 
 
-def test_rows_that_stock_shows_are_shown(
+def test_metric_series_include_stock(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
     stock, ours = both
@@ -200,7 +200,7 @@ def test_rows_that_stock_shows_are_shown(
     assert all(("version", "v2") in labels for _, labels in missing.get(V2_STORE, ()))
 
 
-def test_what_counts_requests_counts_as_stock_does(
+def test_request_counters_match_stock(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
     stock, ours = both
@@ -215,7 +215,7 @@ def test_what_counts_requests_counts_as_stock_does(
     assert {name: rows for name, rows in different.items() if rows} == {}
 
 
-def test_dashboards_and_alerts_find_what_they_ask_for(
+def test_metrics_of_etcd_dashboard_and_alerts_exist(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
     """The names in etcd's Grafana dashboard and the rules of its monitoring mixin."""
@@ -253,7 +253,7 @@ def test_dashboards_and_alerts_find_what_they_ask_for(
     assert ours["process_open_fds"].values["process_open_fds", ()] > 3
 
 
-def test_what_goes_between_members_is_counted_as_stock_counts_it() -> None:
+def test_peer_metrics_match_stock() -> None:
     """By a stock member and by ours, of each other."""
     with start_cluster(["stock3.5", "kvorum3.5"]) as cluster:
         with Calls(cluster.members[0].target) as calls:

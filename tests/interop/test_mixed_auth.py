@@ -69,7 +69,7 @@ def without_salts(rows: dict[bytes, list[tuple[bytes, bytes]]]) -> object:
     }
 
 
-def test_users_and_roles_of_a_stock_member_are_those_of_all() -> None:
+def test_mixed_cluster_replicates_users_and_roles() -> None:
     with start_cluster(KINDS) as cluster:
         for question in ("user list", "role list", "auth status", "auth disable"):
             at(cluster, STOCK, *question.split())
@@ -106,7 +106,7 @@ def test_users_and_roles_of_a_stock_member_are_those_of_all() -> None:
     [("kvorum3.4", "stock3.4"), ("kvorum3.5", "stock3.5"), ("kvorum", "stock3.6")],
     ids=lambda kinds: kinds[1],
 )
-def test_members_of_both_kinds_let_the_same_through(kinds: tuple[str, str]) -> None:
+def test_mixed_cluster_enforces_same_permissions(kinds: tuple[str, str]) -> None:
     """Whoever leads, wherever a user has logged in, and wherever the request comes."""
     with start_cluster((*kinds, kinds[0]), flags=["--bcrypt-cost=4"]) as cluster:
         targets = [Target(target) for target in cluster.targets]
@@ -133,9 +133,7 @@ def test_members_of_both_kinds_let_the_same_through(kinds: tuple[str, str]) -> N
 
 
 @pytest.mark.parametrize(("end", "expected"), [(b"x", "ok"), (b"a", DENIED)])
-def test_members_agree_on_a_transaction_with_a_range_that_has_no_keys(
-    end: bytes, expected: str
-) -> None:
+def test_mixed_cluster_agrees_on_txn_with_empty_range(end: bytes, expected: str) -> None:
     """Stock refuses the one that ends before it begins, with these permissions."""
     nothing = rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=b"x", range_end=end))
     with start_cluster(("kvorum", "stock3.6"), flags=["--bcrypt-cost=4"]) as cluster:

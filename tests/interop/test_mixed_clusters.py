@@ -42,7 +42,7 @@ def first_of_each_kind(cluster: Cluster) -> list[int]:
     [*ARRANGEMENTS, *(pytest.param(kinds, marks=pytest.mark.soak) for kinds in MORE)],
     ids="+".join,
 )
-def test_a_mixed_cluster_stays_equal(kinds: tuple[str, ...]) -> None:
+def test_mixed_cluster_keeps_equal_hashes_and_watch_events(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds) as cluster, ExitStack() as stack:
         watches = [stack.enter_context(Watching(target)) for target in cluster.targets]
         for leader in first_of_each_kind(cluster):
@@ -67,7 +67,7 @@ def test_a_mixed_cluster_stays_equal(kinds: tuple[str, ...]) -> None:
         cluster.wait_equal_hashes()
 
 
-def test_a_stock_leader_compares_the_hashes_of_compactions_with_ours() -> None:
+def test_mixed_cluster_passes_compact_hash_check() -> None:
     """And `endpoint hashkv --rev` at a revision that was compacted is the same everywhere."""
     flags = ["--feature-gates=CompactHashCheck=true", "--compact-hash-check-time=1s"]
     with start_cluster(("kvorum", "stock3.6", "stock3.6"), flags=flags) as cluster:

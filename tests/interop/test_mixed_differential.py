@@ -153,6 +153,6 @@ def run(seed, kinds, folder):
     ],
     ids=["stock 3.6", "mid-upgrade", "stock 3.5 and 3.6"],
 )
-def test_members_end_with_equal_keys_revisions_and_auth_data(kinds, offset, tmp_path):
+def test_mixed_cluster_converges_after_random_requests(kinds, offset, tmp_path):
     for seed in seeds(1):
         run(seed + offset, kinds, tmp_path)

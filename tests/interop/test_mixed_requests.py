@@ -18,7 +18,7 @@ OPS_MAX = 1500
 """Also how deep stock lets transactions be nested: each costs an operation."""
 
 
-def test_what_a_stock_member_takes_is_applied_by_all() -> None:
+def test_unusual_requests_to_stock_are_applied_by_all() -> None:
     depths = (5, 49, 60, OPS_MAX - 1)
     with start_cluster(KINDS, flags=[f"--max-txn-ops={OPS_MAX}"]) as cluster:
         with Calls(cluster.targets[STOCK]) as calls:
@@ -32,7 +32,7 @@ def test_what_a_stock_member_takes_is_applied_by_all() -> None:
             assert calls.get(b"\0", b"\0").count == len(depths) + 1
 
 
-def test_what_a_member_of_ours_takes_is_applied_by_all() -> None:
+def test_unusual_requests_to_kvorum_are_applied_by_all() -> None:
     """A request of an unusual form is refused, or written anew in the usual one."""
     acknowledged = 0
     wrong = PutRequest(key=b"deep").SerializeToString() + b"\x1a\0"  # the lease is no number

@@ -171,14 +171,14 @@ def differences(pair: Pair, rows: list[Row]) -> list[str]:
     return found
 
 
-def test_every_endpoint_and_check_answers_as_stock_does(pair: Pair) -> None:
+def test_peer_endpoints_match_stock(pair: Pair) -> None:
     rows = [row for row in SHARED if not row.to_leader]
     if pair.version == "3.5":
         rows += SINCE_35
     assert not differences(pair, rows)
 
 
-def test_a_removed_sender_is_told_so_by_403(pair: Pair) -> None:
+def test_peer_message_from_removed_member_gets_403(pair: Pair) -> None:
     """Only the status: the body that stock 3.5.1 sends is shorter than it says."""
     row = Row(method="POST", path="/raft", headers=SENDER, message=heartbeat(from_=2))
     member = pair.cluster.members[OURS]
@@ -188,7 +188,7 @@ def test_a_removed_sender_is_told_so_by_403(pair: Pair) -> None:
         ask(pair.cluster.members[STOCK], pair.words(STOCK), row)
 
 
-def test_a_sender_with_no_version_that_can_be_read_is_refused(pair: Pair) -> None:
+def test_peer_message_with_invalid_version_gets_412(pair: Pair) -> None:
     """Stock's handler ends the connection there."""
     headers = {**SENDER, "X-Server-Version": "nonsense"}
     row = Row(method="POST", path="/raft", headers=headers, message=heartbeat())
@@ -196,7 +196,7 @@ def test_a_sender_with_no_version_that_can_be_read_is_refused(pair: Pair) -> Non
     assert (status, text) == (412, b"incompatible version\n")
 
 
-def test_a_follower_refuses_to_renew_a_lease_as_stock_does(pair: Pair) -> None:
+def test_peer_lease_renewal_at_follower_fails_as_stock(pair: Pair) -> None:
     (row,) = [row for row in SHARED if row.path == "/leases" and row.to_leader]
     told = {}
     for asked in (STOCK, OURS):
@@ -207,7 +207,7 @@ def test_a_follower_refuses_to_renew_a_lease_as_stock_does(pair: Pair) -> None:
 
 
 @pytest.mark.parametrize("version", stock_versions("3.5", "3.4"))
-def test_what_only_a_leader_can_answer_is_answered_as_stock_does(version: str) -> None:
+def test_peer_leader_endpoints_match_stock(version: str) -> None:
     found = []
     with (
         start_cluster([f"stock{version}"]) as stock,

@@ -69,7 +69,7 @@ def _range(key: bytes, end: bytes) -> dict[str, str]:
 
 
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5", "3.6"))
-def test_stock_permits_the_same(version: str) -> None:
+def test_random_permissions_match_stock(version: str) -> None:
     required = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
     stock: Path = required[version]().etcd
     chance, permitted = Random(SEED), 0

@@ -109,9 +109,7 @@ def restored(snapshot: Path, data_dir: Path, peer_port: int, **more: object) -> 
 
 
 @Stocks
-def test_a_stock_snapshot_is_restored_to_a_member_of_ours(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
+def test_restore_of_stock_snapshot_keeps_state(stock: Callable[[], BinDir], tmp_path: Path) -> None:
     snapshot = tmp_path / "snapshot.db"
     with start_stock_etcd(stock()) as member:
         fill(member.client_url)
@@ -142,7 +140,9 @@ def test_a_stock_snapshot_is_restored_to_a_member_of_ours(
 
 
 @Stocks
-def test_our_database_is_restored_by_stock(stock: Callable[[], BinDir], tmp_path: Path) -> None:
+def test_restore_by_stock_accepts_kvorum_database(
+    stock: Callable[[], BinDir], tmp_path: Path
+) -> None:
     with start_server("kvorum", data_dir=tmp_path / "ours") as server:
         fill(server.client_url)
         before = seen(server.client_url)
@@ -163,7 +163,7 @@ def test_our_database_is_restored_by_stock(stock: Callable[[], BinDir], tmp_path
 
 
 @Stocks
-def test_users_and_roles_go_from_stock_to_us_and_back(
+def test_restore_round_trip_keeps_users_and_roles(
     stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     snapshot = tmp_path / "snapshot.db"
@@ -184,7 +184,7 @@ def test_users_and_roles_go_from_stock_to_us_and_back(
 
 
 @pytest.mark.parametrize("kind", ["bbolt", "lmdb"])
-def test_a_bare_database_of_a_stopped_member_is_restored(kind: str, tmp_path: Path) -> None:
+def test_restore_accepts_bare_database_file(kind: str, tmp_path: Path) -> None:
     """No snapshot was ever taken, but the directory of the dead member is there.
 
     Promise B2: docs/facts/promises.md, "Backups".
@@ -204,7 +204,7 @@ def test_a_bare_database_of_a_stopped_member_is_restored(kind: str, tmp_path: Pa
         assert seen(server.client_url) == before
 
 
-def test_an_alarm_is_still_raised_after_a_restore(tmp_path: Path) -> None:
+def test_restore_keeps_alarms(tmp_path: Path) -> None:
     """Stock keeps it as well: the restored member is as full as the old one was."""
     snapshot = tmp_path / "snapshot.db"
     quota = f"--quota-backend-bytes={QUOTA // 8}"
@@ -243,7 +243,7 @@ def bumped(tmp_path: Path) -> Iterator[tuple[Server, int, Path]]:
         yield server, before.revision, data_dir
 
 
-def test_B11_watchers_notice_a_restore_that_bumped_the_revision(
+def test_B11_restore_with_bumped_revision_cancels_old_watches(
     bumped: tuple[Server, int, Path],
 ) -> None:
     server, revision, _ = bumped
@@ -259,7 +259,7 @@ def test_B11_watchers_notice_a_restore_that_bumped_the_revision(
 
 
 @Stocks
-def test_a_bumped_member_can_be_given_back_to_stock(
+def test_restore_with_bumped_revision_can_return_to_stock(
     bumped: tuple[Server, int, Path], stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     server, revision, data_dir = bumped
@@ -277,7 +277,7 @@ def test_a_bumped_member_can_be_given_back_to_stock(
         assert seen(member.client_url).revision == revision + BUMP + 2
 
 
-def test_three_members_restored_from_one_file_agree(tmp_path: Path) -> None:
+def test_restore_of_three_members_matches_stock(tmp_path: Path) -> None:
     """As far as the files go: same cluster, same log, each its own identity.
 
     Promise B9: docs/facts/promises.md, "Backups".

@@ -66,7 +66,7 @@ def reaches_member(url: str, ca: Path, pair: Pair | None = None) -> bool:
     return curl(url, ca, pair, "--no-alpn")[0]
 
 
-def test_etcdctl_speaks_with_both_sides_of_one_port(kind: str, certificates: Certificates) -> None:
+def test_client_port_serves_tls_and_plaintext(kind: str, certificates: Certificates) -> None:
     etcdctl = require_stock_35().etcdctl
     flags = ("--client-cert-auth", f"--trusted-ca-file={certificates.ca}")
     with secured(kind, certificates.server, *flags) as server:
@@ -92,7 +92,9 @@ def test_etcdctl_speaks_with_both_sides_of_one_port(kind: str, certificates: Cer
         assert run(f"--endpoints={server.secure_url}", *nobody, "get", "k") == "refused"
 
 
-def test_only_a_valid_certificate_gets_in(kind: str, certificates: Certificates) -> None:
+def test_client_cert_auth_accepts_only_valid_certificates(
+    kind: str, certificates: Certificates
+) -> None:
     revoked = certificates.pair("revoked")
     elsewhere = certificates.pair("elsewhere", hosts=("10.9.8.7",))
     crl = certificates.folder / "client.crl"
@@ -116,19 +118,19 @@ def test_only_a_valid_certificate_gets_in(kind: str, certificates: Certificates)
         assert not gets_in(certificates.client, "--tls-max", "1.1")
 
 
-def test_without_a_ca_everybody_gets_in(kind: str, certificates: Certificates) -> None:
+def test_tls_without_trusted_ca_needs_no_client_cert(kind: str, certificates: Certificates) -> None:
     with secured(kind, certificates.server) as server:
         assert curl(f"{server.secure_url}/health", certificates.ca)[0]
         assert not curl(f"{server.secure_url}/health", certificates.other.ca)[0]
 
 
-def test_a_ca_wants_certificates_by_itself(kind: str, certificates: Certificates) -> None:
+def test_trusted_ca_alone_requires_client_cert(kind: str, certificates: Certificates) -> None:
     with secured(kind, certificates.server, f"--trusted-ca-file={certificates.ca}") as server:
         assert not curl(f"{server.secure_url}/health", certificates.ca)[0]
         assert curl(f"{server.secure_url}/health", certificates.ca, certificates.client)[0]
 
 
-def test_names_can_be_demanded(kind: str, certificates: Certificates) -> None:
+def test_client_cert_allowed_hostname_is_enforced(kind: str, certificates: Certificates) -> None:
     named = certificates.pair("named", hosts=("good.example",))
     flags = (
         "--client-cert-auth",
@@ -140,9 +142,7 @@ def test_names_can_be_demanded(kind: str, certificates: Certificates) -> None:
         assert not curl(f"{server.secure_url}/health", certificates.ca, certificates.peer)[0]
 
 
-def test_members_and_probes_come_from_where_their_certificates_say(
-    kind: str, certificates: Certificates
-) -> None:
+def test_peer_and_metrics_ports_verify_client_san(kind: str, certificates: Certificates) -> None:
     elsewhere = certificates.pair("elsewhere", hosts=("10.9.8.7",))
     named = certificates.pair("named", hosts=("localhost",))
     misnamed = certificates.pair("misnamed", hosts=("no.such.name.invalid",))
@@ -175,7 +175,9 @@ def test_members_and_probes_come_from_where_their_certificates_say(
 @pytest.mark.parametrize(
     "rule", ["peer-cert-allowed-cn=good", "peer-cert-allowed-hostname=good.example"]
 )
-def test_members_can_be_demanded_by_name(kind: str, certificates: Certificates, rule: str) -> None:
+def test_peer_cert_allowed_cn_and_hostname_are_enforced(
+    kind: str, certificates: Certificates, rule: str
+) -> None:
     good = certificates.pair("good", hosts=("127.0.0.1", "good.example"))
     flags = [
         f"--peer-cert-file={good.cert}",
@@ -188,7 +190,7 @@ def test_members_can_be_demanded_by_name(kind: str, certificates: Certificates, 
         assert not reaches_member(f"{server.peer_url}/version", certificates.ca, certificates.peer)
 
 
-def test_certificates_are_made_by_the_member_itself(kind: str) -> None:
+def test_auto_tls_generates_and_reuses_certificates(kind: str) -> None:
     flags = ["--auto-tls", "--peer-auto-tls"]
     with start_server(kind, client_schemes=BOTH, extra_flags=flags, peer_scheme="https") as server:
         for plane, url in (("client", server.secure_url), ("peer", server.peer_url)):
@@ -201,7 +203,7 @@ def test_certificates_are_made_by_the_member_itself(kind: str) -> None:
         assert key.read_bytes() == made
 
 
-def test_a_revoked_certificate_gets_in_nowhere(certificates: Certificates) -> None:
+def test_client_crl_applies_with_separate_http_port(certificates: Certificates) -> None:
     """GHSA-3wh4-j44w-pg92: it got in by gRPC when plain HTTP had a port of its own."""
     revoked = certificates.pair("revoked")
     url = f"https://127.0.0.1:{free_port()}"
@@ -231,7 +233,7 @@ def test_a_revoked_certificate_gets_in_nowhere(certificates: Certificates) -> No
                         status(b"", timeout=CURL_S)
 
 
-def test_tls_is_spoken_on_unix_sockets_too(certificates: Certificates, tmp_path: Path) -> None:
+def test_tls_works_on_unix_sockets(certificates: Certificates, tmp_path: Path) -> None:
     path = tmp_path / "client.sock"
     flags = [
         f"--cert-file={certificates.server.cert}",
@@ -244,7 +246,7 @@ def test_tls_is_spoken_on_unix_sockets_too(certificates: Certificates, tmp_path:
         assert not curl("http://localhost/health", certificates.ca, None, *by_socket)[0]
 
 
-def test_the_audit_log_names_the_certificate(certificates: Certificates, tmp_path: Path) -> None:
+def test_audit_log_names_client_certificate(certificates: Certificates, tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     flags = (f"--trusted-ca-file={certificates.ca}", f"--audit-log={path}")
     with secured("kvorum", certificates.server, *flags) as server:

@@ -50,7 +50,7 @@ def write_led_by_each(cluster: Cluster, leaders: Sequence[int]) -> None:
 
 
 @pytest.mark.parametrize("kinds", ARRANGEMENTS, ids="+".join)
-def test_members_of_both_kinds_are_one_cluster(
+def test_peer_tls_works_in_mixed_cluster(
     kinds: tuple[str, ...], certificates: Certificates
 ) -> None:
     ours = list(map(is_kvorum, kinds))
@@ -63,7 +63,7 @@ def test_members_of_both_kinds_are_one_cluster(
 
 
 @pytest.mark.parametrize("late", ["kvorum3.5", extended("stock3.5")])
-def test_a_member_far_behind_gets_the_database(late: str, certificates: Certificates) -> None:
+def test_peer_tls_carries_snapshots(late: str, certificates: Certificates) -> None:
     flags = [
         *peer_flags(certificates),
         "--snapshot-count=100",
@@ -83,7 +83,7 @@ def test_a_member_far_behind_gets_the_database(late: str, certificates: Certific
         assert any("sent database snapshot" in cluster.members[one].log_text() for one in (0, 1))
 
 
-def test_members_connect_with_a_separate_certificate(certificates: Certificates) -> None:
+def test_peer_tls_uses_separate_client_certificate(certificates: Certificates) -> None:
     """The certificate that they listen with is good for servers alone."""
     flags = [
         f"--peer-cert-file={certificates.server.cert}",
@@ -98,7 +98,7 @@ def test_members_connect_with_a_separate_certificate(certificates: Certificates)
         cluster.wait_equal_hashes()
 
 
-def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: Path) -> None:
+def test_peer_tls_reloads_certificates_and_ca(tmp_path: Path) -> None:
     """One is started anew with them; the others, which run on, let it in and go to it."""
     first, second = Certificates(tmp_path / "first"), Certificates(tmp_path / "second")
     used, trusted = Pair(tmp_path / "used.crt", tmp_path / "used.key"), tmp_path / "trusted.crt"
@@ -129,7 +129,7 @@ def test_members_take_new_certificates_and_a_new_ca_without_a_restart(tmp_path: 
 @pytest.mark.parametrize(
     "kinds", [extended(("kvorum",) * 3), ("kvorum3.5", "stock3.5", "kvorum3.5")]
 )
-def test_a_cluster_goes_from_http_to_https_one_member_at_a_time(
+def test_peer_tls_is_enabled_by_rolling_restart(
     kinds: tuple[str, ...], certificates: Certificates
 ) -> None:
     """Each first listens on both; then the others are told the new URL; then the old one goes."""

@@ -89,13 +89,13 @@ def as_in_3_5_1(script: Script) -> Script:
 
 
 @pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)
-def test_stock_etcdctl_35_sees_no_difference(script: Script) -> None:
+def test_server_matches_stock_for_etcdctl_35(script: Script) -> None:
     assert_equal((str(require_stock_35().etcdctl),), as_in_3_5_1(script))
 
 
 @pytest.mark.soak  # it follows from the test above and the last one, if they pass
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
-def test_stock_etcdctl_34_sees_no_difference(script: Script) -> None:
+def test_server_matches_stock_for_etcdctl_34(script: Script) -> None:
     assert_equal((str(require_stock_34().etcdctl),), as_in_3_5_1(script), modern=False)
 
 
@@ -104,7 +104,7 @@ def test_stock_etcdctl_34_sees_no_difference(script: Script) -> None:
     [extended(script) if script.name in COSTLY else script for script in SCRIPTS],
     ids=lambda script: script.name,
 )
-def test_our_etcdctl_on_kvorum_does_what_stock_does_on_stock(script: Script) -> None:
+def test_etcdctl_and_server_together_match_stock(script: Script) -> None:
     """Checks client and server in one run. `test_etcdctl_equal` and the tests above check each."""
     assert_equal(OURS, as_in_3_5_1(script), reference=(str(require_stock_35().etcdctl),))
 
@@ -119,7 +119,7 @@ ALARM = "alarm"
     [script for script in SCRIPTS if script.name != ALARM],
     ids=lambda script: script.name,
 )
-def test_a_member_that_emulates_34_answers_as_stock_34(script: Script) -> None:
+def test_server_emulating_34_matches_stock_34(script: Script) -> None:
     folder = require_stock_34()
     assert_equal(
         (str(folder.etcdctl),), script, modern=False, server=str(folder.etcd), version="3.4"

@@ -38,7 +38,7 @@ def end_by(server: Server, number: signal.Signals, pid: int) -> int:
 
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 @pytest.mark.parametrize("number", list(GO_NAMES), ids=lambda number: number.name)
-def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.Signals) -> None:
+def test_shutdown_by_signal_reraises_signal(kind: str, number: signal.Signals) -> None:
     with start_server(kind_of(kind)) as server:
         if kind == "stock":  # it serves clients before it handles signals
             notified = "notifying init daemon"
@@ -47,7 +47,7 @@ def test_a_signal_ends_a_member_that_then_dies_of_it(kind: str, number: signal.S
 
 
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
-def test_a_signal_ends_a_member_that_waits_for_the_others(kind: str) -> None:
+def test_shutdown_while_waiting_for_peers_exits(kind: str) -> None:
     """One of two: there is nobody to elect a leader with. Stock does not say why it ends."""
     with start_server(kind_of(kind), wait=False) as server:
         server.stop()
@@ -77,7 +77,7 @@ def first_process(kind: str) -> Iterator[tuple[Server, int]]:
 
 
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
-def test_the_first_process_of_a_container_ends_with_0(kind: str) -> None:
+def test_shutdown_as_pid_1_exits_with_0(kind: str) -> None:
     """No signal would end it, so it cannot die of one as others do."""
     with first_process(kind) as (server, pid):
         assert end_by(server, signal.SIGTERM, pid) == 0

@@ -75,7 +75,7 @@ def snapshot_workers(server: Server) -> list[str]:
 
 
 @Stocks
-def test_stock_etcdctl_saves_from_us_and_stock_goes_on_from_it(
+def test_snapshot_saved_by_stock_etcdctl_restores_on_stock(
     stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     tools, path = stock(), tmp_path / "s.db"
@@ -93,7 +93,7 @@ def test_stock_etcdctl_saves_from_us_and_stock_goes_on_from_it(
 
 
 @Stocks
-def test_our_etcdctl_saves_from_stock_what_stocks_saves(
+def test_snapshot_save_from_stock_matches_stock_etcdctl(
     stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     tools, path, other = stock(), tmp_path / "ours.db", tmp_path / "stocks.db"
@@ -118,7 +118,7 @@ def overwrite(url: str, seed: int) -> None:
 @pytest.mark.parametrize(
     "stock", [extended(require_stock_34), require_stock_36], ids=["3.4", "3.6"]
 )
-def test_stock_rewrites_the_dense_pages_of_a_snapshot(
+def test_snapshot_dense_pages_are_writable_by_stock(
     stock: Callable[[], BinDir], tmp_path: Path
 ) -> None:
     tools, path = stock(), tmp_path / "s.db"
@@ -135,7 +135,7 @@ def test_stock_rewrites_the_dense_pages_of_a_snapshot(
         assert file.check() == []
 
 
-def test_what_was_acknowledged_before_the_call_is_in_it(tmp_path: Path) -> None:
+def test_snapshot_contains_acknowledged_writes(tmp_path: Path) -> None:
     """Four writers; each remembers its last acknowledged key at the moment of the call."""
     acknowledged = [0] * 4
     stop = threading.Event()
@@ -179,7 +179,7 @@ def check_holds_all(path: Path, before: list[int]) -> None:
         assert {b"w%d/%06d" % (number, n) for n in range(1, count + 1)} <= keys
 
 
-def test_a_snapshot_beside_a_compaction_is_consistent(tmp_path: Path) -> None:
+def test_snapshot_during_compaction_is_consistent(tmp_path: Path) -> None:
     with start_server(extra_flags=["--experimental-compaction-batch-limit=50"]) as server:
         for _ in range(3):
             asyncio.run(put_many(server.client_url, 1_000, size=1_000))
@@ -199,7 +199,9 @@ def test_a_snapshot_beside_a_compaction_is_consistent(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, extended(signal.SIGKILL)])
-def test_a_client_that_goes_away_leaves_no_process(tmp_path: Path, number: signal.Signals) -> None:
+def test_snapshot_worker_exits_when_client_disconnects(
+    tmp_path: Path, number: signal.Signals
+) -> None:
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 300, size=400_000))
         path = tmp_path / "s.db"
@@ -221,7 +223,7 @@ def test_a_client_that_goes_away_leaves_no_process(tmp_path: Path, number: signa
     assert stock_status(path)["totalKey"] > 300
 
 
-def test_a_member_that_is_killed_takes_its_worker_with_it(tmp_path: Path) -> None:
+def test_snapshot_worker_exits_when_member_is_killed(tmp_path: Path) -> None:
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 200, size=400_000))
         process = subprocess.Popen(

@@ -108,12 +108,12 @@ FILES: dict[str, dict[bytes, list[Row]]] = {
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_stock_finds_our_files_sound(tmp_path: Path, name: str) -> None:
+def test_bbolt_files_pass_stock_check(tmp_path: Path, name: str) -> None:
     assert_status_is_stocks(write(tmp_path / "db", FILES[name]))
 
 
 @pytest.mark.parametrize("page_size", [1024, 8192, 65536])
-def test_stock_finds_our_files_of_other_page_sizes_sound(tmp_path: Path, page_size: int) -> None:
+def test_bbolt_files_with_other_page_sizes_pass_stock_check(tmp_path: Path, page_size: int) -> None:
     assert_status_is_stocks(write(tmp_path / "db", FILES["overflow"], page_size))
 
 
@@ -122,7 +122,9 @@ def test_stock_finds_our_files_of_other_page_sizes_sound(tmp_path: Path, page_si
     sizes=st.lists(st.integers(0, 6000) | st.integers(0, 100), max_size=120),
     names=st.dictionaries(st.binary(min_size=1, max_size=5000), st.binary(max_size=900)),
 )
-def test_stock_finds_any_file_of_ours_sound(sizes: list[int], names: dict[bytes, bytes]) -> None:
+def test_bbolt_generated_files_pass_stock_check(
+    sizes: list[int], names: dict[bytes, bytes]
+) -> None:
     with TemporaryDirectory() as folder:
         buckets = {b"authUsers": sorted(names.items()), b"key": revisions(sizes)}
         assert_status_is_stocks(write(Path(folder) / "db", buckets))
@@ -140,7 +142,7 @@ DAMAGES: dict[str, Callable[[bytearray, int], object]] = {
 
 
 @pytest.mark.parametrize("name", DAMAGES)
-def test_our_check_says_what_stocks_says(tmp_path: Path, name: str) -> None:
+def test_bbolt_check_messages_match_stock(tmp_path: Path, name: str) -> None:
     data = build({b"alarm": [], b"key": revisions([40] * 300), b"lease": rows_of(200)}, 4096)
     DAMAGES[name](data, add_pages(data, 2))
     path = tmp_path / "db"
@@ -155,7 +157,7 @@ def test_our_check_says_what_stocks_says(tmp_path: Path, name: str) -> None:
     assert status(path).stderr == "Error: " + "\n".join(lines) + "\n"
 
 
-def test_a_page_with_a_wrong_id_is_found_by_both(tmp_path: Path) -> None:
+def test_bbolt_check_finds_wrong_page_id_as_stock(tmp_path: Path) -> None:
     data = build({b"key": revisions([40] * 300)}, 4096)
     add_freelist(data, [])
     set_header(data, 3, "id", 77, 4096)
@@ -234,7 +236,7 @@ def rewrite(path: Path) -> None:
 
 
 @STOCK
-def test_files_of_stock_are_read_and_ours_are_lived_on(tmp_path: Path, stock: Stock) -> None:
+def test_bbolt_file_of_stock_is_read_rewritten_and_reused(tmp_path: Path, stock: Stock) -> None:
     """A member's database: read by us, replaced by our own with the same rows, used by stock."""
     bin_dir = stock()
     data_dir, snapshot = tmp_path / "data", tmp_path / "snapshot"

@@ -106,7 +106,7 @@ def own_flags(program: str, words: tuple[str, ...]) -> dict[str, tuple[str, str]
 
 
 @pytest.mark.parametrize("program", ROOTS)
-def test_every_flag_of_stock_is_there(program: str, stock: BinDir) -> None:
+def test_cli_has_every_stock_flag(program: str, stock: BinDir) -> None:
     binary = str(stock / program)
     missing, different, seen = [], [], 0
     for words in ((), *stock_commands(binary)):
@@ -130,7 +130,7 @@ def test_every_flag_of_stock_is_there(program: str, stock: BinDir) -> None:
     assert not different
 
 
-def test_a_flag_of_a_group_is_there_in_its_commands(stock: BinDir) -> None:
+def test_cli_subcommands_have_group_flags(stock: BinDir) -> None:
     assert {flag.name for flag in stock_flags(stock_help(str(stock.etcdctl), "endpoint"))} == {
         "cluster"
     }
@@ -139,13 +139,13 @@ def test_a_flag_of_a_group_is_there_in_its_commands(stock: BinDir) -> None:
 
 
 @pytest.mark.parametrize("path", NEW_IN_37)
-def test_every_flag_that_is_new_in_3_7_is_there(path: str) -> None:
+def test_cli_has_flags_new_in_37(path: str) -> None:
     program, *words = path.split()
     assert own_flags(program, tuple(words)).keys() >= NEW_IN_37[path]
 
 
 @pytest.mark.parametrize("program", ROOTS)
-def test_what_stock_does_not_have_has_a_reason(program: str, stock: BinDir) -> None:
+def test_cli_extra_flags_are_listed_with_reason(program: str, stock: BinDir) -> None:
     binary = str(stock / program)
     theirs = {
         " ".join((program, *words)): {flag.name for flag in stock_flags(stock_help(binary, *words))}
@@ -186,7 +186,7 @@ def our_commands(program: str, above: tuple[str, ...] = ()) -> Iterator[tuple[st
 
 
 @pytest.mark.parametrize("program", ROOTS)
-def test_help_tells_of_every_flag(program: str) -> None:
+def test_cli_help_lists_every_flag(program: str) -> None:
     for words in our_commands(program):
         found = ours(program, words)
         text = help_of(ROOTS[program], found)

@@ -371,7 +371,7 @@ def pair(version: str, folder: Path) -> Iterator[tuple[Stock, Ours, Backend]]:
 
 @pytest.mark.parametrize("version", stock_versions(*VERSIONS))
 @pytest.mark.parametrize("seed", [SEED, extended(SEED + 1), extended(SEED + 2)])
-def test_a_stock_member_and_a_store_answer_alike(version: str, seed: int, tmp_path: Path) -> None:
+def test_store_matches_stock_on_random_requests(version: str, seed: int, tmp_path: Path) -> None:
     random = Random(f"{version} {seed}")
     source = Requests(random)
     with pair(version, tmp_path) as (stock, ours, backend):
@@ -412,7 +412,7 @@ def test_a_stock_member_and_a_store_answer_alike(version: str, seed: int, tmp_pa
 
 
 @pytest.mark.parametrize("version", stock_versions(*VERSIONS))
-def test_an_empty_store_hashes_as_an_empty_stock_member(version: str, tmp_path: Path) -> None:
+def test_empty_store_hash_matches_stock(version: str, tmp_path: Path) -> None:
     with pair(version, tmp_path) as (stock, ours, _):
         for revision in (0, 1, -1, 2):
             request = HashKVRequest(revision=revision)
@@ -420,7 +420,7 @@ def test_an_empty_store_hashes_as_an_empty_stock_member(version: str, tmp_path: 
 
 
 @pytest.mark.parametrize("version", stock_versions(*VERSIONS))
-def test_transactions_are_refused_as_stock_refuses_them(version: str, tmp_path: Path) -> None:
+def test_txn_validation_matches_stock(version: str, tmp_path: Path) -> None:
     """The limits and quirks that a random request is unlikely to meet."""
 
     def ranges(count: int) -> list[RequestOp]:

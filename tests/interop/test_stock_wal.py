@@ -67,14 +67,14 @@ def records_of(directory: Path) -> list[tuple[int, bytes]]:
     return records
 
 
-def test_a_stock_log_says_who_wrote_it(stock: tuple[StockEtcd, str]) -> None:
+def test_stock_wal_metadata_has_ids(stock: tuple[StockEtcd, str]) -> None:
     header = json.loads(stock[1])[0]["Status"]["header"]
     metadata = Metadata.FromString(read_wal(wal_dir(stock), WalSnapshot()).metadata)
     assert metadata.NodeID == header["member_id"]
     assert metadata.ClusterID == header["cluster_id"]
 
 
-def test_a_stock_log_has_every_entry(stock: tuple[StockEtcd, str]) -> None:
+def test_stock_wal_is_read_completely(stock: tuple[StockEtcd, str]) -> None:
     status = json.loads(stock[1])[0]["Status"]
     found = read_wal(wal_dir(stock), WalSnapshot())
     assert [one.index for one in found.entries] == list(range(1, len(found.entries) + 1))
@@ -88,7 +88,7 @@ def test_a_stock_log_has_every_entry(stock: tuple[StockEtcd, str]) -> None:
     assert sum(b"\x0a\x05key17" in one for one in puts) == 1
 
 
-def test_every_record_of_a_stock_log_is_encoded_to_the_same_bytes(
+def test_stock_wal_records_reencode_identically(
     stock: tuple[StockEtcd, str],
 ) -> None:
     for segment in list_segments(wal_dir(stock)):
@@ -120,7 +120,7 @@ def reencoded(encoder: Encoder, kind: int, crc: int, body: bytes) -> bytes:
     return encoder.record(kind, body)
 
 
-def test_the_snapshot_of_a_stock_member_is_found(stock: tuple[StockEtcd, str]) -> None:
+def test_stock_wal_snapshot_is_found(stock: tuple[StockEtcd, str]) -> None:
     directory = wal_dir(stock)
     valid = valid_snapshot_entries(directory)
     assert valid[0].matches(WalSnapshot(0, 0))
@@ -135,7 +135,7 @@ def test_the_snapshot_of_a_stock_member_is_found(stock: tuple[StockEtcd, str]) -
     assert found.entries[0].index == metadata.index + 1
 
 
-def test_the_snapshot_file_of_a_stock_member_is_encoded_to_the_same_bytes(
+def test_stock_snap_file_reencodes_identically(
     stock: tuple[StockEtcd, str], tmp_path: Path
 ) -> None:
     directory = wal_dir(stock).parent / "snap"
@@ -146,7 +146,7 @@ def test_the_snapshot_file_of_a_stock_member_is_encoded_to_the_same_bytes(
     assert written.read_bytes() == (directory / written.name).read_bytes()
 
 
-def test_stock_starts_from_a_log_that_was_appended_to(bin_dir: BinDir, tmp_path: Path) -> None:
+def test_wal_appended_by_kvorum_is_read_by_stock(bin_dir: BinDir, tmp_path: Path) -> None:
     """Entries of ours, as a new leader writes them, without data."""
     data_dir = tmp_path / "data"
     with start_stock_etcd(bin_dir, data_dir=data_dir) as member:
@@ -169,7 +169,7 @@ def test_stock_starts_from_a_log_that_was_appended_to(bin_dir: BinDir, tmp_path:
     assert len(records_of(directory)) > 200
 
 
-def test_stock_reads_a_log_of_ours_across_segments(bin_dir: BinDir, tmp_path: Path) -> None:
+def test_wal_with_several_segments_is_read_by_stock(bin_dir: BinDir, tmp_path: Path) -> None:
     """Its own entries, written by us into small segments from the first record on."""
     data_dir = tmp_path / "data"
     with start_stock_etcd(bin_dir, data_dir=data_dir) as member:

@@ -37,7 +37,7 @@ def test_etcd3gw_works(server: Server, scenario: str) -> None:
     run_scenario(suite_command("etcd3gw_suite"), server.target, scenario)
 
 
-def test_the_tests_inside_etcd3gw_pass(server: Server) -> None:
+def test_etcd3gw_own_suite_passes(server: Server) -> None:
     ran = subprocess.run(
         [sys.executable, "-W", "ignore", "-m", "unittest", "etcd3gw.tests.test_etcd3gw"],
         env={

@@ -87,7 +87,7 @@ def transcript(program: Path, endpoint: str, scenario: str) -> str:
 
 
 @pytest.mark.parametrize("scenario", EXPECTED)
-def test_kube_apiserver_storage_finds_what_it_finds_on_stock(
+def test_kube_apiserver_storage_calls_match_stock(
     program: Path, endpoints: dict[str, str], scenario: str
 ) -> None:
     with ThreadPoolExecutor() as pool:

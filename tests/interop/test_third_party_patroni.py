@@ -34,7 +34,7 @@ def test_patroni_works(server: Server, scenario: str) -> None:
     run_scenario(suite_command("patroni_suite"), server.target, scenario)
 
 
-def test_the_leader_stays_over_a_restart_of_the_server() -> None:
+def test_patroni_leader_survives_server_restart() -> None:
     from tests.interop.third_party.patroni_suite import TTL_S, nodes  # noqa: PLC0415 - needs patroni
 
     with start_server() as server, nodes(server.target, "first", "second") as (first, second):

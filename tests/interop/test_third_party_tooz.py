@@ -65,7 +65,7 @@ def test_tooz_groups_locks_and_watches_work(server: Server) -> None:
     assert outcomes(server, *QUICK) == dict.fromkeys(QUICK, "passed")
 
 
-def test_the_tests_inside_tooz_end_as_on_stock(server: Server, stock: Server) -> None:
+def test_tooz_own_suite_matches_stock(server: Server, stock: Server) -> None:
     with ThreadPoolExecutor() as pool:
         ours, theirs = pool.map(outcomes, (server, stock))
     assert ours == theirs

@@ -71,7 +71,7 @@ def accepts(port: int, certificates: Certificates, offer: str) -> bool:
         ("--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256", {AES_128, TLS_13}),
     ],
 )
-def test_only_the_chosen_versions_and_suites_are_spoken(
+def test_tls_versions_and_cipher_suites_are_enforced(
     kind: str, certificates: Certificates, flag: str, accepted: set[str]
 ) -> None:
     offers = (AES_128, AES_256, TLS_13, WEAK)
@@ -80,7 +80,7 @@ def test_only_the_chosen_versions_and_suites_are_spoken(
             assert {one for one in offers if accepts(port, certificates, one)} == accepted
 
 
-def test_a_revoked_member_is_refused(kind: str, certificates: Certificates) -> None:
+def test_peer_crl_rejects_revoked_member(kind: str, certificates: Certificates) -> None:
     revoked = certificates.pair("revoked")
     crl = certificates.crl(revoked)
     crl.write_bytes(x509.load_pem_x509_crl(crl.read_bytes()).public_bytes(Encoding.DER))
@@ -91,7 +91,7 @@ def test_a_revoked_member_is_refused(kind: str, certificates: Certificates) -> N
         wait_until(lambda: ' revoked"' in server.log_text(), "no reason")
 
 
-def test_the_gateway_works_with_a_separate_client_certificate(
+def test_json_gateway_works_with_separate_client_certificate(
     kind: str, certificates: Certificates
 ) -> None:
     """Stock's gateway connects to its own member, and the server's certificate is no client's."""

@@ -84,12 +84,14 @@ def answers(server: Server, target: Target) -> dict[str, object]:
     return found
 
 
-def test_what_stock_refuses_a_stranger_we_refuse(members: list[tuple[Server, Target]]) -> None:
+def test_unauthenticated_requests_are_rejected_as_in_stock(
+    members: list[tuple[Server, Target]],
+) -> None:
     ours, theirs = (answers(*member) for member in members)
     assert {name: told for name, told in ours.items() if told != theirs[name]} == OTHER_WORDS
 
 
-def test_progress_tells_a_stranger_no_more_than_stocks_refusal_of_a_watch(
+def test_unauthenticated_watch_progress_reveals_only_header(
     members: list[tuple[Server, Target]],
 ) -> None:
     def watch(target: Target, request: rpc.WatchRequest) -> rpc.WatchResponse:
@@ -107,7 +109,7 @@ def test_progress_tells_a_stranger_no_more_than_stocks_refusal_of_a_watch(
     assert dict(progress.header.ListFields()).keys() == dict(refusal.header.ListFields()).keys()
 
 
-def test_only_root_promotes_by_the_peer_port(members: list[tuple[Server, Target]]) -> None:
+def test_peer_port_promote_requires_root(members: list[tuple[Server, Target]]) -> None:
     for server, target in members:
         statuses = {
             "wrong.1": 500,

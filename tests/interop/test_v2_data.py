@@ -48,7 +48,7 @@ def wait_refusal(member):
 
 @each_version
 @pytest.mark.parametrize("way", ["log", extended("snapshot")])
-def test_a_member_refuses_to_join_until_it_may_drop_the_data(version, way):
+def test_v2_data_blocks_join_until_check_is_skipped(version, way):
     flags = ["--snapshot-count=100"] if way == "snapshot" else []
     with start_v2_cluster(version, stock_flags=flags) as cluster:
         ours = cluster.members[0]
@@ -77,7 +77,7 @@ def test_a_member_refuses_to_join_until_it_may_drop_the_data(version, way):
 
 
 @each_version
-def test_data_that_was_deleted_again_does_not_keep_a_member_out(version):
+def test_v2_data_that_was_deleted_does_not_block_join(version):
     with start_v2_cluster(version) as cluster:
         cluster.stop(0)
         cluster.wait_leader()
@@ -87,7 +87,7 @@ def test_data_that_was_deleted_again_does_not_keep_a_member_out(version):
 
 
 @each_version
-def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_data(version):
+def test_v2_data_stops_leader_from_sending_snapshots(version):
     flags = ["--snapshot-count=10", "--snapshot-catchup-entries=2"]
     with start_v2_cluster(version, kvorum_flags=flags) as cluster:
         cluster.move_leader(0)
@@ -104,7 +104,7 @@ def test_a_serving_leader_goes_on_but_sends_no_snapshot_that_would_erase_the_dat
 
 
 @pytest.mark.extended
-def test_a_v2_client_reads_from_the_stock_members_of_a_mixed_cluster():
+def test_v2_client_reads_from_stock_members_of_mixed_cluster():
     with start_v2_cluster("3.3") as cluster:
         v2(cluster.members[1], "PUT", b"value=1")
         with pytest.raises(urllib.error.HTTPError) as refusal:

@@ -110,7 +110,7 @@ def check(version: str, flag: Flag, text: str, form: str, folder: Path) -> str:
 
 @each_version
 @pytest.mark.parametrize("form", ["flag", "variable", "key"])
-def test_every_default_is_accepted(version: str, form: str, tmp_path: Path) -> None:
+def test_stock_flag_defaults_are_accepted(version: str, form: str, tmp_path: Path) -> None:
     flags = flags_of(parse_version(version))
     refused = set()
     for name, shown in defaults_of(version).items():

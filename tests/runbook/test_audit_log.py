@@ -59,7 +59,7 @@ def enable_users(server: Server) -> str:
     return str(call(server, "auth/authenticate", name="root", password=PASSWORD)["token"])
 
 
-async def test_every_change_is_told_whichever_way_it_came(tmp_path: Path) -> None:
+async def test_audit_records_grpc_and_gateway_writes(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     with start_server(extra_flags=[f"--audit-log={path}"]) as server:
         call(server, "kv/put", key=b"/a/1", value=VALUE)
@@ -86,7 +86,7 @@ async def test_every_change_is_told_whichever_way_it_came(tmp_path: Path) -> Non
     assert all(line["remote"].startswith("127.0.0.1:") for line in lines)
 
 
-async def test_reads_and_watches_are_told_when_that_is_asked_for(tmp_path: Path) -> None:
+async def test_audit_records_reads_and_watches_when_enabled(tmp_path: Path) -> None:
     path = tmp_path / "audit.log"
     flags = [f"--audit-log={path}", "--audit-log-reads=1", "--audit-log-prefixes=/a/,/b/"]
     with start_server(extra_flags=flags) as server:
@@ -106,7 +106,7 @@ async def test_reads_and_watches_are_told_when_that_is_asked_for(tmp_path: Path)
     ]
 
 
-async def test_the_user_and_the_certificate_are_told_and_nothing_secret(tmp_path: Path) -> None:
+async def test_audit_records_user_and_certificate_without_secrets(tmp_path: Path) -> None:
     certificates = Certificates(tmp_path)
     audit = tmp_path / "audit.log"
     flags = (
@@ -159,7 +159,7 @@ async def test_the_user_and_the_certificate_are_told_and_nothing_secret(tmp_path
     assert lines[-4]["revision"] > lines[-6]["revision"]
 
 
-def test_a_stranger_cannot_fill_the_disk_with_what_is_told_of_him(tmp_path: Path) -> None:
+def test_audit_truncates_huge_unauthenticated_requests(tmp_path: Path) -> None:
     path, long = tmp_path / "audit.log", "\x01" * 500_000  # JSON makes six characters of each
     with start_server(extra_flags=[f"--audit-log={path}"]) as server:
         enable_users(server)

@@ -77,7 +77,7 @@ def small_disk(folder: Path) -> Iterator[Path]:
         subprocess.run(["umount", "--lazy", str(folder)], check=True)
 
 
-def test_a_full_store_keeps_what_it_has_and_goes_on_with_room(tmp_path: Path) -> None:
+def test_backup_to_full_store_keeps_data_and_resumes(tmp_path: Path) -> None:
     with (
         small_disk(tmp_path / "store") as store,
         start_server() as server,
@@ -101,7 +101,7 @@ def test_a_full_store_keeps_what_it_has_and_goes_on_with_room(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("kills", [3, extended(10)])
-def test_a_backup_that_is_killed_at_any_moment_is_whole_or_none(kills: int, tmp_path: Path) -> None:
+def test_killed_backup_is_complete_or_absent(kills: int, tmp_path: Path) -> None:
     store, snapshot = tmp_path / "store", tmp_path / "snapshot.db"
     store.mkdir()
     with start_server() as server, Calls(server.target) as calls:
@@ -155,7 +155,7 @@ def watch_events(server) -> int:
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
-async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_path: Path) -> None:
+async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Path) -> None:
     """Kubernetes compacts every few minutes, so that often happens while a backup is taken."""
     place = tmp_path / "place"
     place.mkdir()
@@ -174,9 +174,7 @@ async def test_a_copy_is_proved_though_the_member_is_compacted(kind: str, tmp_pa
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
-async def test_nothing_is_written_between_a_compaction_and_a_backup(
-    kind: str, tmp_path: Path
-) -> None:
+async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path: Path) -> None:
     """As after `kvorum defrag` at night."""
     place = tmp_path / "place"
     place.mkdir()
@@ -194,9 +192,7 @@ async def test_nothing_is_written_between_a_compaction_and_a_backup(
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
-async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
-    kind: str, tmp_path: Path
-) -> None:
+async def test_backup_of_fully_compacted_keyspace_succeeds(kind: str, tmp_path: Path) -> None:
     with start_member(kind) as server, WorkDir(tmp_path) as place:
         async with Client([server.target]) as client:
             await client.kv.put(b"key", b"value")
@@ -208,7 +204,7 @@ async def test_a_cluster_whose_last_key_was_compacted_away_is_backed_up(
     assert taken.backup.revision == 3
 
 
-async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
+async def test_backup_overtaken_by_compaction_is_retried_or_dropped(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     receive, compactions = full.receive_snapshot, list(range(full.ATTEMPTS_MAX + 1))
@@ -232,7 +228,7 @@ async def test_a_backup_that_compactions_overtake_is_taken_again_or_not_stored(
             assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
 
 
-async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Path) -> None:
+async def test_verify_restore_needs_startable_copy_with_same_keys(tmp_path: Path) -> None:
     right, wrong, data_dir = (tmp_path / name for name in ("right", "wrong", "data"))
     backups = {}
     for snapshot in (right, wrong):
@@ -251,7 +247,7 @@ async def test_a_copy_must_start_and_have_the_keys_of_its_snapshot(tmp_path: Pat
         await full.verify_restore(wrong, data_dir, backups[wrong])
 
 
-async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) -> None:
+async def test_backup_hash_check_detects_different_data(tmp_path: Path) -> None:
     with start_server() as one, start_server() as other:
         for server, value in ((one, b"right"), (other, b"wrong")):
             with Calls(server.target) as calls:
@@ -263,7 +259,7 @@ async def test_a_copy_that_differs_from_the_member_is_no_backup(tmp_path: Path) 
             assert await has_hash_of(client, tmp_path / "copy") is False
 
 
-async def test_a_clock_that_is_set_back_does_not_stop_the_backups(
+async def test_backup_schedule_survives_clock_going_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = datetime(2026, 12, 17, 13, 45, tzinfo=UTC)
@@ -301,7 +297,7 @@ class HangingStore(DirectoryStore):
         super().put(name, source)
 
 
-async def test_a_store_that_hangs_does_not_hold_up_the_end(
+async def test_backup_service_stops_despite_hanging_store(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for name in ("FINISH_S_MAX", "END_S_MAX"):
@@ -326,7 +322,7 @@ async def test_a_store_that_hangs_does_not_hold_up_the_end(
     store.well.set()
 
 
-def test_a_program_ends_though_its_store_hangs() -> None:
+def test_daemon_thread_call_does_not_block_exit() -> None:
     code = (
         "import asyncio, time\n"
         "from kvorum.ops.backup.threads import to_daemon_thread\n"

@@ -68,7 +68,7 @@ def restore(store, *flags):
     return snapshot
 
 
-async def test_every_lease_keeps_its_ttl_and_a_huge_revision_stays_whole(tmp_path):
+async def test_backup_keeps_lease_ttls_and_fragmented_revision(tmp_path):
     async with serving(DirectoryStore(tmp_path)) as (client, figures):
         granted = await asyncio.gather(*(client.leases.grant(1000 + n) for n in range(400)))
         puts = [op_put(b"%d" % one.ID, b"", lease=one.ID) for one in granted]

@@ -23,7 +23,7 @@ STATUS_URL = "http://127.0.0.1:2390"
 
 
 @pytest.mark.skipif(not all(map(which, TOOLS)), reason=f"one of {', '.join(TOOLS)} is missing")
-def test_every_command_of_the_page_works(tmp_path: Path, shell_path: str) -> None:
+def test_backup_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
     recovery = (DOCS / "disaster-recovery.md").read_text()
     # test_member_pages.py runs the section on quorum loss, which comes before the restores.
     text = (DOCS / "backups.md").read_text() + recovery[recovery.index("## Restore a cluster") :]

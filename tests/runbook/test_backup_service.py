@@ -56,7 +56,7 @@ def wait_stored(store: Path | str, revision: int) -> None:
 
 
 @pytest.mark.parametrize(("kinds", "kills"), KILLS)
-def test_every_revision_comes_back_though_the_service_is_killed(
+def test_backup_service_kills_lose_no_revision(
     kills: int, kinds: tuple[str, ...], tmp_path: Path
 ) -> None:
     store = tmp_path / "store"
@@ -98,7 +98,7 @@ def keys_of(target: str) -> dict[bytes, bytes]:
         return {pair.key: pair.value for pair in calls.get(b"\0", b"\0").kvs}
 
 
-def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path) -> None:
+def test_restore_output_starts_on_kvorum_and_stock(tmp_path: Path) -> None:
     stock = require_stock_35()
     store, data_dir = tmp_path / "store", tmp_path / "data"
     store.mkdir()
@@ -131,7 +131,7 @@ def test_members_of_ours_and_stocks_start_from_what_was_restored(tmp_path: Path)
                 assert calls.revision() == 1080
 
 
-def test_a_moment_is_the_last_change_before_it(tmp_path: Path) -> None:
+def test_restore_to_time_picks_last_earlier_revision(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
     with (
@@ -157,7 +157,7 @@ def iso_ms(unix_ms: int) -> str:
     return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat()
 
 
-def test_a_dry_run_tells_what_would_happen_and_changes_nothing(tmp_path: Path) -> None:
+def test_backup_and_restore_dry_runs_change_nothing(tmp_path: Path) -> None:
     store, data_dir = f"--store={tmp_path}", str(tmp_path / "data")
     with start_server() as server:
         words = ["backup", store, f"--endpoints={server.target}", "--keep=1"]
@@ -171,7 +171,7 @@ def test_a_dry_run_tells_what_would_happen_and_changes_nothing(tmp_path: Path) -
     assert set(tmp_path.rglob("*")) == before
 
 
-def test_below_kubernetes_each_step_waits_for_the_one_before(tmp_path: Path) -> None:
+def test_restore_for_kubernetes_confirms_each_step(tmp_path: Path) -> None:
     with start_server() as server, Calls(server.target) as calls:
         calls.put(b"key", b"value")
         answer_of("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
@@ -187,7 +187,7 @@ def test_below_kubernetes_each_step_waits_for_the_one_before(tmp_path: Path) -> 
         assert begun_us <= calls.revision() <= unix_ms() * 1000
 
 
-def test_a_directory_of_the_newest_version_is_restored(tmp_path: Path) -> None:
+def test_restore_accepts_37_data_dir(tmp_path: Path) -> None:
     with start_server(extra_flags=["--emulated-version=3.7"]) as server:
         wait_until(lambda: page(f"{server.client_url}/version")["etcdcluster"] == "3.7.0", "3.7")
         server.terminate()
@@ -196,7 +196,7 @@ def test_a_directory_of_the_newest_version_is_restored(tmp_path: Path) -> None:
         )
 
 
-def test_a_second_service_is_refused(tmp_path: Path) -> None:
+def test_backup_service_rejects_second_instance(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
     with start_server() as server:
@@ -210,7 +210,7 @@ def test_a_second_service_is_refused(tmp_path: Path) -> None:
             assert len(backups_of(str(store))) == 1
 
 
-def test_a_store_that_was_away_gets_what_has_changed_meanwhile(tmp_path: Path) -> None:
+def test_backup_store_catches_up_after_outage(tmp_path: Path) -> None:
     store, away, port = tmp_path / "store", tmp_path / "away", free_port()
     store.mkdir()
     url = f"http://127.0.0.1:{port}"
@@ -232,7 +232,7 @@ def test_a_store_that_was_away_gets_what_has_changed_meanwhile(tmp_path: Path) -
                 assert b"\nkvorum_backup_covered_revision 2\n" in response.read()
 
 
-def test_while_one_store_is_away_the_other_gets_everything(tmp_path: Path) -> None:
+def test_backup_continues_while_one_store_is_down(tmp_path: Path) -> None:
     stores = [tmp_path / "one", tmp_path / "other"]
     for store in stores:
         store.mkdir()
@@ -292,7 +292,7 @@ def test_encrypted_backups_need_their_key(tmp_path: Path) -> None:
     assert answer_of(*verify, f"--age-identity={key}")["not_decrypted"] == []
 
 
-def test_a_damaged_or_half_written_backup_is_not_taken(tmp_path: Path) -> None:
+def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
     with start_server() as server:
@@ -349,7 +349,7 @@ def idle_server() -> Iterator[Server]:
         (["restore", "--from-data-dir=missing", "--data-dir=x"], "no such file or directory"),
     ],
 )
-def test_wrong_use_is_told_before_anything_is_done(
+def test_backup_and_restore_usage_errors_exit_with_2(
     idle_server: Server, words: list[str], told: str
 ) -> None:
     more = [f"--endpoints={idle_server.target}"] if words[0] == "backup" else []
@@ -359,7 +359,7 @@ def test_wrong_use_is_told_before_anything_is_done(
 
 
 @pytest.mark.parametrize("kinds", KINDS)
-def test_the_newest_survivor_has_everything(kinds: tuple[str, ...], tmp_path: Path) -> None:
+def test_restore_from_data_dirs_picks_newest(kinds: tuple[str, ...], tmp_path: Path) -> None:
     """Killed, so that the newest changes stand only in the log."""
     snapshot = tmp_path / "snapshot.db"
     with start_cluster(kinds) as cluster:
@@ -380,7 +380,7 @@ def test_the_newest_survivor_has_everything(kinds: tuple[str, ...], tmp_path: Pa
 
 @needs("moto", "s3fs")
 @pytest.mark.parametrize("number", [signal.SIGTERM, extended(signal.SIGKILL)], ids=["stop", "kill"])
-def test_an_object_store_has_one_service_which_may_be_killed(
+def test_backup_to_s3_has_one_service_and_survives_kill(
     number: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with object_store(tmp_path / "s3.log") as (url, env, _), start_server() as server:

@@ -47,7 +47,7 @@ def restore(snapshot: Path, data_dir: Path, *flags: str) -> subprocess.Completed
     return etcdutl(*words, cwd=snapshot.parent)
 
 
-def test_B1_a_live_member_is_saved(tmp_path: Path) -> None:
+def test_B1_snapshot_save_of_live_member_restores(tmp_path: Path) -> None:
     """etcdctl --endpoints $ENDPOINT snapshot save snapshot.db"""
     snapshot = tmp_path / "snapshot.db"
     with start_server() as server:
@@ -62,7 +62,7 @@ def test_B1_a_live_member_is_saved(tmp_path: Path) -> None:
         assert (keys_of(server.target), hash_of(server.target)) == (keys, value)
 
 
-def test_B2_the_file_of_a_stopped_member_is_a_backup(tmp_path: Path) -> None:
+def test_B2_database_file_of_stopped_member_restores(tmp_path: Path) -> None:
     """A copy of `member/snap/db`; the robustness tests do this again and again under load."""
     with start_server() as server:
         fill(server.target)
@@ -75,7 +75,7 @@ def test_B2_the_file_of_a_stopped_member_is_a_backup(tmp_path: Path) -> None:
         assert (keys_of(server.target), hash_of(server.target)) == (keys, value)
 
 
-def test_B5_a_volume_snapshot_is_a_backup(tmp_path: Path) -> None:
+def test_B5_volume_snapshot_starts_member(tmp_path: Path) -> None:
     """The directory as it is at one instant, while the member runs."""
     with start_server() as server:
         fill(server.target)
@@ -103,7 +103,7 @@ def decrypt(encrypted: Path, key: Path, plain: Path) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
-def test_B4_backups_are_made_by_the_clock_and_encrypted(tmp_path: Path) -> None:
+def test_B4_cron_script_encrypts_and_rotates_backups(tmp_path: Path) -> None:
     """examples/etcd-backup.sh, run as cron does: again and again, with no terminal."""
     program, folder = DOCS.parent / "examples" / "etcd-backup.sh", tmp_path / "backups"
     folder.mkdir()
@@ -296,7 +296,7 @@ def restore_fleet(new: Fleet, backup: Path, *flags: str) -> None:
         assert done.returncode == 0, done.stderr
 
 
-def test_B9_B11_a_cluster_that_lost_its_majority_is_restored_and_watchers_notice(
+def test_B9_B11_restore_after_quorum_loss_cancels_old_watches(
     tmp_path: Path,
 ) -> None:
     """Two of three members are gone for good; the third one's data makes three new members.
@@ -337,9 +337,7 @@ def check_watchers_notice(target: str) -> None:
     assert put["header"]["revision"] > BUMP
 
 
-def test_B10_stock_members_restore_a_cluster_from_our_snapshot(
-    snapshot: Path, tmp_path: Path
-) -> None:
+def test_B10_kvorum_snapshot_restores_stock_cluster(snapshot: Path, tmp_path: Path) -> None:
     """Ours restores each member, gives it back to stock's format, and stock's cluster starts."""
     require_stock("3.5")
     with fleet(tmp_path / "new", RESTORED, "stock-token") as new:
@@ -354,7 +352,7 @@ def test_B10_stock_members_restore_a_cluster_from_our_snapshot(
 
 
 @pytest.mark.parametrize("kind", ["stock3.5", "stock3.4"])
-def test_B10_a_snapshot_that_stock_made_is_restored(kind: str, tmp_path: Path) -> None:
+def test_B10_stock_snapshot_restores_on_kvorum(kind: str, tmp_path: Path) -> None:
     path = tmp_path / "snapshot.db"
     with start_member(kind) as server:
         fill(server.target)

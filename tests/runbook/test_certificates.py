@@ -92,7 +92,7 @@ def machines(request: pytest.FixtureRequest, tmp_path: Path, shell_path: str) ->
     return Machines(tmp_path, f"{programs}{os.pathsep}{shell_path}")
 
 
-def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) -> None:
+def test_C1_C2_C4_T8_five_commands_secure_a_cluster(machines: Machines) -> None:
     making, starting, asking = commands_under("Secure a cluster with mTLS")
     commands = [*making.splitlines(), starting, asking]
     assert len(commands) == 5
@@ -116,7 +116,7 @@ def test_C1_C2_C4_T8_five_commands_make_a_secured_cluster(machines: Machines) ->
 
 
 @pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path, shell_path: str) -> None:
+def test_rbac_page_commands_allow_curl_login(tmp_path: Path, shell_path: str) -> None:
     machines = Machines(tmp_path, shell_path)
     making, starting, asking = commands_under("Secure a cluster with mTLS")
     machines.run(making)
@@ -128,9 +128,7 @@ def test_users_are_made_on_that_cluster_and_curl_logs_in(tmp_path: Path, shell_p
         assert '"Ymx1ZQ=="' in machines.run(asking + without_prompts)  # blue
 
 
-def test_T8_the_ca_is_replaced_and_kubeadms_files_are_made_as_the_page_says(
-    tmp_path: Path, shell_path: str
-) -> None:
+def test_T8_ca_rotation_and_kubeadm_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
     machines = Machines(tmp_path, shell_path)
     machines.run(commands_under("Secure a cluster with mTLS")[0])
     for text in commands_under("Rotate the CA"):

@@ -52,7 +52,7 @@ def files(certificates: Certificates) -> list[str]:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_C3_B6_etcdctl_shows_its_certificate_and_checks_the_servers(
+def test_C3_B6_etcdctl_uses_mutual_tls(
     client: str, cluster: Cluster, certificates: Certificates, tmp_path: Path
 ) -> None:
     """etcdctl --endpoints=https://… --cacert=… --cert=… --key=… member list; snapshot save FILE"""
@@ -69,7 +69,7 @@ def test_C3_B6_etcdctl_shows_its_certificate_and_checks_the_servers(
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_C6_a_client_goes_on_at_the_next_secure_endpoint(
+def test_C6_etcdctl_fails_over_between_tls_endpoints(
     client: str, cluster: Cluster, certificates: Certificates
 ) -> None:
     endpoints = ",".join(member.secure_url for member in cluster.members)
@@ -80,7 +80,7 @@ def test_C6_a_client_goes_on_at_the_next_secure_endpoint(
     assert output_of(*at_all, "get", "k", "--print-value-only", client=client) == "v\n"
 
 
-async def test_C6_the_client_library_goes_on_with_its_streams(
+async def test_C6_client_watch_fails_over_between_tls_endpoints(
     cluster: Cluster, certificates: Certificates
 ) -> None:
     pair = certificates.client

@@ -23,7 +23,7 @@ from tests.servers import start_server
 
 
 @pytest.mark.parametrize("size", [3, extended(5)], ids=["three", "five"])
-def test_T1_S3_a_cluster_from_static_member_information(size: int) -> None:
+def test_T1_S3_static_cluster_tolerates_minority_failure(size: int) -> None:
     """etcd --name … --initial-advertise-peer-urls … --initial-cluster infra0=…,infra1=…,…
 
     Led, replicated to all, and serving without a minority of its members.
@@ -67,7 +67,7 @@ def found_members(folder: Path, flags: Sequence[str], env: dict[str, str]) -> It
         cluster.close()
 
 
-def test_S4_a_cluster_by_a_discovery_service(tmp_path: Path) -> None:
+def test_S4_discovery_service_bootstraps_cluster(tmp_path: Path) -> None:
     """etcd --discovery-token … --discovery-endpoints … (another etcd; nothing else is known)"""
     with start_server() as service:
         at = f"--endpoints={service.target}"
@@ -82,7 +82,9 @@ def test_S4_a_cluster_by_a_discovery_service(tmp_path: Path) -> None:
             cluster.restart(1)
 
 
-def test_S4_a_cluster_by_dns_srv_records(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_S4_dns_srv_records_bootstrap_cluster(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """etcd --discovery-srv example.com; etcdctl --discovery-srv example.com"""
     records: dict[str, list[tuple[int, int, int, str]]] = {}
     with name_server(records) as server:
@@ -169,9 +171,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_S5_through_a_load_balancer_any_member_serves_any_request(
-    client: str, three: Cluster
-) -> None:
+def test_S5_load_balancer_may_pick_any_member(client: str, three: Cluster) -> None:
     ports = [member.client_port for member in three.members]
     with RoundRobin(ports) as balancer:
         at = f"--endpoints=127.0.0.1:{balancer.port}"
@@ -195,7 +195,7 @@ def three() -> Iterator[Cluster]:
         yield cluster
 
 
-def test_S5_a_member_that_is_down_is_not_noticed_behind_a_load_balancer() -> None:
+def test_S5_load_balancer_hides_dead_member() -> None:
     with start_cluster() as cluster:
         follower = next(i for i in range(3) if i != cluster.wait_leader())
         cluster.kill(follower)

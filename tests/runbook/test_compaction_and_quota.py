@@ -59,7 +59,7 @@ def fill(server: Server) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_M1_compaction_by_hand_takes_old_revisions_away(server: Server, client: str) -> None:
+def test_M1_manual_compaction_removes_old_revisions(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     with Calls(server.target) as calls:
         calls.put(b"m1", b"old")
@@ -78,7 +78,7 @@ def test_M1_compaction_by_hand_takes_old_revisions_away(server: Server, client: 
     assert "Error: etcdserver: mvcc: required revision has been compacted" in again.stderr
 
 
-def test_M1_a_physical_compaction_returns_when_the_old_revisions_are_gone(server: Server) -> None:
+def test_M1_physical_compaction_keeps_latest_value(server: Server) -> None:
     at = f"--endpoints={server.target}"
     with Calls(server.target) as calls:
         for number in range(200):
@@ -89,7 +89,7 @@ def test_M1_a_physical_compaction_returns_when_the_old_revisions_are_gone(server
     assert output_of(at, "get", "m1/physical") == "m1/physical\n199\n"
 
 
-def test_M1_the_size_in_use_is_right_when_a_physical_compaction_returns(server: Server) -> None:
+def test_M1_physical_compaction_updates_size_in_use(server: Server) -> None:
     with Calls(server.target) as calls:
         before = calls.status_call(StatusRequest()).dbSizeInUse
         for _ in range(100):
@@ -99,7 +99,7 @@ def test_M1_the_size_in_use_is_right_when_a_physical_compaction_returns(server: 
     assert after - before < 10 * len(VALUE)
 
 
-def test_M2_a_full_member_refuses_writes_and_raises_the_alarm(full_server: Server) -> None:
+def test_M2_quota_rejects_writes_and_raises_alarm(full_server: Server) -> None:
     at = f"--endpoints={full_server.target}"
     small = etcdctl(at, "put", "small", "1")
     assert small.returncode == 1
@@ -111,7 +111,7 @@ def test_M2_a_full_member_refuses_writes_and_raises_the_alarm(full_server: Serve
     assert re.search(r'"Errors" : \[memberID:\d+ alarm:NOSPACE ?\]', status), status
 
 
-def test_M2_a_full_member_still_reads_and_deletes(full_server: Server) -> None:
+def test_M2_quota_allows_reads_and_deletes(full_server: Server) -> None:
     at = f"--endpoints={full_server.target}"
     assert output_of(at, "get", "big/0") == f"big/0\n{VALUE.decode()}\n"
     assert output_of(at, "del", "big/1") == "1\n"
@@ -119,7 +119,7 @@ def test_M2_a_full_member_still_reads_and_deletes(full_server: Server) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_M2_endpoint_health_tells_of_the_alarm(full_server: Server, client: str) -> None:
+def test_M2_endpoint_health_reports_nospace_alarm(full_server: Server, client: str) -> None:
     done = etcdctl(f"--endpoints={full_server.target}", "endpoint", "health", client=client)
     told = done.stdout + done.stderr
     if client == "stock3.4":
@@ -141,7 +141,7 @@ def compacted_up_to(server: Server, revision: int) -> bool:
 
 
 @pytest.mark.parametrize("given", ["flag", "variable", "file"])
-def test_M1_history_is_compacted_by_time(given: str, tmp_path: Any) -> None:
+def test_M1_periodic_compaction_removes_history(given: str, tmp_path: Any) -> None:
     name, period = "auto-compaction-retention", "1s"
     flags: list[str] = []
     env: dict[str, str] = {}
@@ -187,7 +187,7 @@ def test_M1_history_is_compacted_by_time(given: str, tmp_path: Any) -> None:
         ("periodic", "0"),
     ],
 )
-def test_M1_a_retention_is_a_string(mode: str, retention: str) -> None:
+def test_M1_auto_compaction_accepts_retention_formats(mode: str, retention: str) -> None:
     flags = [f"--auto-compaction-mode={mode}", f"--auto-compaction-retention={retention}"]
     with start_server(extra_flags=flags) as server, Calls(server.target) as calls:
         first = calls.put(b"auto", b"1").header.revision
@@ -214,7 +214,7 @@ def test_M1_a_retention_is_a_string(mode: str, retention: str) -> None:
         ),
     ],
 )
-def test_M1_a_wrong_retention_is_told(flags: list[str], text: str) -> None:
+def test_M1_auto_compaction_rejects_invalid_retention(flags: list[str], text: str) -> None:
     with start_server(extra_flags=flags, wait=False) as server:
         assert server.wait_exit() == 1
         assert text in server.log_text()
@@ -241,7 +241,7 @@ def defragment_offline(server: Server) -> None:
 
 
 @pytest.mark.parametrize("client", STOCK_CLIENTS)
-def test_M2_from_full_to_recovered(client: str) -> None:
+def test_M2_nospace_recovery_with_offline_defrag(client: str) -> None:
     """The story of the maintenance guide, with the member stopped for its defragmentation."""
     with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server:
         at = f"--endpoints={server.target}"
@@ -289,7 +289,7 @@ def test_M2_from_full_to_recovered(client: str) -> None:
         assert "errors" not in status_fields(server) or not status_fields(server)["errors"]
 
 
-def test_M2_a_negative_quota_is_none() -> None:
+def test_M2_negative_quota_disables_quota() -> None:
     with start_server(extra_flags=["--quota-backend-bytes=-1"]) as server:
         with Calls(server.target) as calls:
             for number in range(8):

@@ -55,7 +55,7 @@ def error_of(url: str, *flags: str) -> str:
     return done.stderr
 
 
-def test_the_error_names_the_flag_that_is_wrong(
+def test_tls_error_names_flag_to_change(
     address: str, certificates: Certificates, revoked: Pair
 ) -> None:
     secured, ca = f"{address}:{SECURED_PORT}", f"--cacert={certificates.ca}"
@@ -71,12 +71,12 @@ def test_the_error_names_the_flag_that_is_wrong(
         assert "pass --cert and --key" in error_of(f"https://{secured}", ca, *flags)
 
 
-def test_the_error_is_short_when_nobody_is_there(address: str) -> None:
+def test_dial_error_is_short(address: str) -> None:
     assert error_of(f"{address}:1").endswith(f"{address}:1: connection refused\n")
     assert error_of("nowhere.invalid:2379").endswith("2379: no such host\n")
 
 
-def test_who_says_no_user_or_a_small_one_is_told_what_is_missing() -> None:
+def test_auth_error_names_missing_user_or_role() -> None:
     with start_server() as server:
         at = f"--endpoints={server.target}"
         for words in ("user add root:pw", "user grant-role root root", "user add alice:pw"):

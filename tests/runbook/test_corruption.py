@@ -41,7 +41,7 @@ def more_checks(cluster: Cluster, count: int) -> Callable[[], bool]:
     return lambda: checks_count(cluster) >= before + count
 
 
-def test_a_member_whose_data_is_damaged_is_found() -> None:
+def test_periodic_corrupt_check_names_damaged_member() -> None:
     with start_cluster(flags=["--corrupt-check-time=200ms"]) as cluster:
         with Calls(cluster.targets[0]) as calls:
             for number in range(10):
@@ -60,7 +60,7 @@ def test_a_member_whose_data_is_damaged_is_found() -> None:
         assert "etcdserver: corrupt cluster" in refused.stderr
 
 
-def test_a_damaged_member_that_compares_first_does_not_start() -> None:
+def test_initial_corrupt_check_stops_damaged_member() -> None:
     with start_cluster(flags=["--feature-gates=InitialCorruptCheck=true"]) as cluster:
         with Calls(cluster.targets[0]) as calls:
             for number in range(10):
@@ -72,7 +72,7 @@ def test_a_damaged_member_that_compares_first_does_not_start() -> None:
         assert "found data inconsistency with peers" in cluster.members[2].log_text()
 
 
-def test_members_that_are_not_done_with_a_compaction_are_not_accused() -> None:
+def test_corrupt_check_ignores_unfinished_compaction() -> None:
     """With no key alive, the rows that are still to be removed count in the hashes."""
     slow = ["--compaction-batch-limit=1", "--compaction-sleep-interval=1h"]
     with start_cluster(

@@ -40,7 +40,7 @@ def write_old_revisions(cluster: Cluster, index: int = 0) -> None:
     [("kvorum",) * 3, extended(("stock3.5",) * 3), ("kvorum3.5", "stock3.5", "stock3.5")],
     ids=["ours", "stock", "mixed"],
 )
-def test_T7_the_command_line_of_the_known_tool_works_under_load(kinds: Sequence[str]) -> None:
+def test_T7_defrag_with_etcd_defrag_flags_works_under_load(kinds: Sequence[str]) -> None:
     with start_cluster(kinds) as cluster:
         write_old_revisions(cluster)
         leader = cluster.members[cluster.wait_leader()].name
@@ -61,7 +61,7 @@ def test_T7_the_command_line_of_the_known_tool_works_under_load(kinds: Sequence[
         assert [one["outcome"] for one in again["members"]] == ["skipped"] * 3
 
 
-def test_full_members_take_writes_again() -> None:
+def test_defrag_auto_disalarm_allows_writes_again() -> None:
     with start_cluster(flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as cluster:
         fill(cluster.members[0])
         with Calls(cluster.targets[0]) as calls:
@@ -79,7 +79,7 @@ def test_full_members_take_writes_again() -> None:
 
 
 @pytest.mark.parametrize("kind", ["kvorum3.5", extended("stock3.5")])
-def test_the_leader_hands_over_before_its_turn(kind: str) -> None:
+def test_defrag_move_leader_transfers_leadership(kind: str) -> None:
     with start_cluster([kind] * 3) as cluster:
         leader = cluster.wait_leader()
         told = answer_of("defrag", f"--endpoints={','.join(cluster.endpoints)}", "--move-leader")
@@ -87,7 +87,7 @@ def test_the_leader_hands_over_before_its_turn(kind: str) -> None:
         assert cluster.wait_leader() != leader
 
 
-def test_nothing_is_done_while_a_member_is_missing() -> None:
+def test_defrag_refuses_while_member_is_down() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)
         at = f"--endpoints={cluster.endpoints[0]}"
@@ -107,7 +107,7 @@ def test_nothing_is_done_while_a_member_is_missing() -> None:
         assert f"{cluster.endpoints[2]} is unreachable: connection refused" in dead.stderr
 
 
-def test_wrong_use_is_told_before_anything_is_done() -> None:
+def test_defrag_usage_errors_change_nothing() -> None:
     with start_cluster(["kvorum"]) as cluster:
         at = f"--endpoints={cluster.endpoints[0]}"
         for flags, reason in (
@@ -125,7 +125,7 @@ def test_wrong_use_is_told_before_anything_is_done() -> None:
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
-def test_a_member_without_a_quota_is_never_near_it(kind: str) -> None:
+def test_defrag_rule_without_quota_sees_no_usage(kind: str) -> None:
     with start_cluster([kind], flags=["--quota-backend-bytes=-1"]) as cluster:
         at = f"--endpoints={cluster.endpoints[0]}"
         (told,) = answer_of("defrag", at, "--defrag-rule=dbQuotaUsage > 0")["members"]
@@ -137,7 +137,7 @@ def test_a_member_without_a_quota_is_never_near_it(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", ["kvorum3.5", extended("stock3.5")])
-def test_a_learner_is_left_out_and_does_not_stop_the_others(kind: str) -> None:
+def test_defrag_skips_learner(kind: str) -> None:
     with start_cluster([kind]) as cluster:
         port = free_port()
         request = MemberAddRequest(peerURLs=[f"http://127.0.0.1:{port}"], isLearner=True)
@@ -155,7 +155,7 @@ def test_a_learner_is_left_out_and_does_not_stop_the_others(kind: str) -> None:
         assert {one["name"]: one["outcome"] for one in told} == {"m1": "done", "m2": "skipped"}
 
 
-def test_it_can_be_broken_off_and_run_again() -> None:
+def test_defrag_can_be_killed_and_rerun() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)
         with Writer(cluster.targets) as writer:

@@ -51,7 +51,7 @@ def missing(names: Iterable[str], text: str) -> list[str]:
     return [name for name in names if not re.search(rf"^{name}[ {{]", text, re.M)]
 
 
-def test_members_of_kvorum_and_of_stock_have_every_metric_that_is_named() -> None:
+def test_alert_metrics_exist_in_kvorum_and_stock() -> None:
     names = named_metrics("etcd")
     assert len(names) >= 25
     with start_cluster(["kvorum3.5", "stock3.5"]) as cluster:
@@ -64,7 +64,7 @@ def test_members_of_kvorum_and_of_stock_have_every_metric_that_is_named() -> Non
             )
 
 
-def test_every_command_of_the_page_works_on_a_machine_with_systemd(tmp_path: Path) -> None:
+def test_deployment_page_commands_succeed_under_systemd(tmp_path: Path) -> None:
     commands = [*shell_blocks("deploying.md"), *shell_blocks("monitoring.md")]
     with start_machine(tmp_path / "log") as machine:
         for block in commands:

@@ -38,7 +38,7 @@ def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
     ],
     ids=["ours", "stock 3.4", "stock 3.6", "stock 3.5", "mixed"],
 )
-def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[str]) -> None:
+def test_doctor_passes_healthy_cluster_and_reports_dead_members(kinds: Sequence[str]) -> None:
     with start_cluster(kinds) as cluster:
         at = f"--endpoints={cluster.endpoints[0]}"
         report = answer_of("doctor", at)
@@ -68,7 +68,7 @@ def test_a_well_cluster_has_no_problem_and_a_dead_member_is_one(kinds: Sequence[
         assert "check the cluster with `kvorum doctor`" in kvorum("keys", "top", at).stderr
 
 
-def test_a_full_database_is_told_and_the_cure_cures(tmp_path: Path) -> None:
+def test_doctor_reports_nospace_online_and_offline(tmp_path: Path) -> None:
     with start_cluster(["kvorum"], flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as cluster:
         at = f"--endpoints={cluster.endpoints[0]}"
         fill(cluster.members[0])
@@ -92,7 +92,7 @@ def test_a_full_database_is_told_and_the_cure_cures(tmp_path: Path) -> None:
         assert list(told(report, "problem").values()) == [cure]
 
 
-def test_different_data_is_found_with_the_member_that_has_it() -> None:
+def test_doctor_names_member_with_different_data() -> None:
     with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
             for number in range(10):
@@ -110,7 +110,7 @@ each_program = pytest.mark.parametrize(
 
 
 @each_program
-def test_a_data_directory_is_examined_and_stays_as_it_is(kind: str, tmp_path: Path) -> None:
+def test_doctor_checks_data_dir_without_changing_it(kind: str, tmp_path: Path) -> None:
     with start_cluster([kind]) as cluster:
         data_dir, hashed = cluster.members[0].data_dir, cluster.wait_equal_hashes()
         words = ("doctor", f"--data-dir={data_dir}", f"--bundle={tmp_path / 'bundle'}")
@@ -128,7 +128,7 @@ def test_a_data_directory_is_examined_and_stays_as_it_is(kind: str, tmp_path: Pa
 
 
 @each_program
-def test_a_hot_key_and_a_client_that_reads_nothing_are_found(kind: str, tmp_path: Path) -> None:
+def test_doctor_reports_hot_key_and_slow_watcher(kind: str, tmp_path: Path) -> None:
     with (
         start_cluster([kind], flags=["--unsafe-no-fsync"]) as cluster,
         Calls(cluster.targets[0]) as calls,

@@ -102,7 +102,7 @@ def check_nothing_lost(cluster: Cluster, writer: Writer) -> None:
     assert [writer.missing(target) for target in cluster.targets] == [set()] * 3
 
 
-def test_stock_3_5_takes_the_members_over_one_by_one_and_kvorum_takes_them_back(
+def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
     cluster: Cluster,
 ) -> None:
     with Writer(cluster.targets) as writer:
@@ -128,9 +128,7 @@ def test_stock_3_5_takes_the_members_over_one_by_one_and_kvorum_takes_them_back(
 
 
 @pytest.mark.parametrize("moved", [extended(0), pytest.param(1, marks=pytest.mark.soak), 2])
-def test_after_a_cancelled_downgrade_members_keep_their_format_and_go_up_again(
-    cluster: Cluster, moved: int
-) -> None:
+def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, moved: int) -> None:
     with Writer(cluster.targets) as writer:
         allow_downgrade(cluster)
         order = leader_second(cluster)
@@ -150,7 +148,7 @@ def test_after_a_cancelled_downgrade_members_keep_their_format_and_go_up_again(
     check_nothing_lost(cluster, writer)
 
 
-def test_a_stock_member_that_was_away_for_long_gets_a_database_from_kvorum(
+def test_downgraded_lagging_member_gets_snapshot_from_kvorum(
     cluster: Cluster,
 ) -> None:
     with Writer(cluster.targets) as writer:
@@ -167,7 +165,7 @@ def test_a_stock_member_that_was_away_for_long_gets_a_database_from_kvorum(
     check_nothing_lost(cluster, writer)
 
 
-def test_with_leave_format_etcd_stock_3_6_takes_the_members_over() -> None:
+def test_leave_format_etcd_allows_rolling_switch_to_stock_36() -> None:
     leave = "--leave-format=etcd"
     with start_cluster(["kvorum"] * 3, flags=[*FLAGS, leave]) as cluster:
         wait_version(cluster, "3.6.0")

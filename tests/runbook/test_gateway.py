@@ -52,7 +52,7 @@ def b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-def test_T5_keys_are_written_read_and_deleted(server: Server) -> None:
+def test_T5_gateway_puts_gets_and_deletes(server: Server) -> None:
     """foo is Zm9v, bar is YmFy, fop is Zm9w."""
     put = curl(server, "/v3/kv/put", '{"key": "Zm9v", "value": "YmFy"}')
     assert set(put) == {"header"}
@@ -66,7 +66,7 @@ def test_T5_keys_are_written_read_and_deleted(server: Server) -> None:
     assert "kvs" not in curl(server, "/v3/kv/range", '{"key": "Zm9v"}')
 
 
-def test_T5_a_transaction_compares_first(server: Server) -> None:
+def test_T5_gateway_txn_compares(server: Server) -> None:
     key, new = b64("t5/txn"), b64("new")
     revision = curl(server, "/v3/kv/put", f'{{"key":"{key}"}}')["header"]["revision"]
     body = (
@@ -79,7 +79,7 @@ def test_T5_a_transaction_compares_first(server: Server) -> None:
     assert output_of(f"--endpoints={server.target}", "get", "t5/txn") == "t5/txn\nnew\n"
 
 
-def test_T5_a_watch_streams_events_line_by_line(server: Server, tmp_path: Path) -> None:
+def test_T5_gateway_watch_streams_lines(server: Server, tmp_path: Path) -> None:
     """curl -N http://localhost:2379/v3/watch -X POST -d '{"create_request": {"key": …} }'"""
     body = f'{{"create_request": {{"key":"{b64("t5/watch")}"}} }}'
     seen = tmp_path / "seen"
@@ -103,7 +103,7 @@ def test_T5_a_watch_streams_events_line_by_line(server: Server, tmp_path: Path) 
     assert [event["kv"]["value"] for event in events] == [b64("one"), b64("two")]
 
 
-def test_T5_an_error_has_its_code_and_text(server: Server) -> None:
+def test_T5_gateway_error_has_code_and_message(server: Server) -> None:
     refused = curl(server, "/v3/kv/put", '{"value": "YmFy"}')
     assert (refused["message"], refused["code"]) == ("etcdserver: key is not provided", 3)
     unknown = curl(server, "/v3/kv/range", '{"key": "Zm9v", "revision": "999999"}')
@@ -111,7 +111,7 @@ def test_T5_an_error_has_its_code_and_text(server: Server) -> None:
     assert unknown["message"] == "etcdserver: mvcc: required revision is a future revision"
 
 
-def test_T5_the_commands_of_our_page_work(server: Server) -> None:
+def test_T5_quickstart_curl_commands_print_documented_output(server: Server) -> None:
     """Each `$ curl …/v3/…` of docs/quickstart.md prints the output shown there."""
     shown = re.findall(
         r"^\$ curl (http://127\.0\.0\.1:2379/v3/\S+) -d '(.*)'\n(\{.*\})$",
@@ -130,7 +130,7 @@ def test_T5_the_commands_of_our_page_work(server: Server) -> None:
         assert told == expected
 
 
-def test_writes_through_the_gateway_are_seen_as_busy() -> None:
+def test_keys_busy_counts_gateway_writes() -> None:
     with start_server("kvorum") as server, ThreadPoolExecutor(1) as pool:
         looking = pool.submit(
             answer_of, "keys", "busy", f"--endpoints={server.target}", "--seconds=2"

@@ -61,7 +61,7 @@ def break_off(begin: Begin, *words: str) -> None:
 
 
 @each_kind
-def test_a_cluster_grows_and_shrinks(kinds: list[str], tmp_path: Path) -> None:
+def test_member_scale_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         places = [f"{name}=http://{own_address()}:2380" for name in ("m4", "m5")]
         grow = ["member", "scale", "5", *places, at(cluster)]
@@ -92,7 +92,7 @@ def test_a_cluster_grows_and_shrinks(kinds: list[str], tmp_path: Path) -> None:
 
 
 @each_kind
-def test_a_member_joins_and_leaves(kinds: list[str], tmp_path: Path) -> None:
+def test_member_add_and_remove_resume_after_kill(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         add = ["member", "add", "m4", *new_flags(), at(cluster)]
         points = ("add m4", "wait until m4", "waiting for it to start", "caught up", "promote m4")
@@ -124,7 +124,7 @@ def test_a_member_joins_and_leaves(kinds: list[str], tmp_path: Path) -> None:
 
 
 @each_kind
-def test_members_are_defragmented(kinds: list[str], tmp_path: Path) -> None:
+def test_defrag_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         write_old_revisions(cluster)
         words = ("defrag", at(cluster), "--cluster")
@@ -135,7 +135,9 @@ def test_members_are_defragmented(kinds: list[str], tmp_path: Path) -> None:
 
 @each_kind
 @pytest.mark.parametrize("command", ["rollback", "undelete"])
-def test_all_keys_come_back_or_none(command: str, kinds: list[str], tmp_path: Path) -> None:
+def test_keys_rollback_and_undelete_are_atomic_under_kill(
+    command: str, kinds: list[str], tmp_path: Path
+) -> None:
     keys = {b"app/%d" % number: b"%d" % number for number in range(100)}
     with under_load(kinds, tmp_path) as (cluster, _, begin), Calls(cluster.targets[0]) as calls:
 
@@ -160,14 +162,14 @@ def test_all_keys_come_back_or_none(command: str, kinds: list[str], tmp_path: Pa
 
 
 @each_kind
-def test_the_doctor_finds_no_problem(kinds: list[str], tmp_path: Path) -> None:
+def test_doctor_kill_leaves_cluster_healthy(kinds: list[str], tmp_path: Path) -> None:
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         break_off(begin, "doctor", at(cluster))
         assert answer_of("doctor", at(cluster))["counts"]["problem"] == 0
 
 
 @each_kind
-def test_the_newest_survivor_goes_on(kinds: list[str], tmp_path: Path) -> None:
+def test_recover_quorum_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
     with start_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
         with Writer([cluster.endpoints[cluster.wait_leader()]]) as writer:
             write_old_revisions(cluster, cluster.wait_leader())
@@ -194,7 +196,7 @@ def test_the_newest_survivor_goes_on(kinds: list[str], tmp_path: Path) -> None:
 
 
 @each_kind
-def test_a_cluster_is_restored(kinds: list[str], tmp_path: Path) -> None:
+def test_restore_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
     """What a killed restore leaves is no data directory, or a whole one."""
     store, target = tmp_path / "store", tmp_path / "restored"
     store.mkdir()
@@ -227,7 +229,7 @@ UPGRADES = {
 
 
 @pytest.mark.parametrize("kinds", UPGRADES.values(), ids=UPGRADES)
-def test_members_are_upgraded(kinds: list[str], tmp_path: Path) -> None:
+def test_upgrade_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
     version = "3.6" if kinds[0] == "kvorum3.5" else "3.5"
     with under_load(kinds, tmp_path) as (cluster, _, begin):
         words = ["upgrade", "run", at(cluster), f"--to={version}"]

@@ -46,7 +46,7 @@ def values(calls: Calls, prefix: bytes) -> dict[bytes, bytes]:
     return {one.key: one.value for one in calls.get(prefix, prefix[:-1] + b"0").kvs}
 
 
-def test_the_folder_that_fills_the_database_is_found(server: Server, calls: Calls) -> None:
+def test_keys_top_and_tree_find_largest_prefix(server: Server, calls: Calls) -> None:
     for number in range(70):
         calls.put(b"/top/small/%d" % number, b"x")
         calls.put(b"/top/busy/one", b"x" * 10_000)
@@ -67,7 +67,7 @@ def test_the_folder_that_fills_the_database_is_found(server: Server, calls: Call
     assert "/top/busy/" in kvorum("keys", "top", at).stdout
 
 
-def test_a_key_tells_its_history_back_to_the_last_compaction(server: Server, calls: Calls) -> None:
+def test_keys_history_reaches_last_compaction(server: Server, calls: Calls) -> None:
     at = f"--endpoints={server.target}"
     for number in range(3):
         calls.put(b"past", b"%d" % number)
@@ -90,7 +90,7 @@ def test_a_key_tells_its_history_back_to_the_last_compaction(server: Server, cal
     assert re.search(r"revisions before \d+ have been compacted", never.stderr)
 
 
-def test_a_prefix_becomes_what_it_was(server: Server, calls: Calls) -> None:
+def test_keys_rollback_restores_prefix(server: Server, calls: Calls) -> None:
     at = f"--endpoints={server.target}"
     for number in range(300):  # more than a plain transaction may have
         calls.put(b"/back/%03d" % number, b"old")
@@ -127,7 +127,7 @@ def test_a_prefix_becomes_what_it_was(server: Server, calls: Calls) -> None:
     assert ahead.returncode == WRONG_USE
 
 
-def test_a_deleted_key_comes_back(server: Server, calls: Calls) -> None:
+def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None:
     at = f"--endpoints={server.target}"
     calls.put(b"/gone/a", b"first")
     calls.put(b"/gone/a", b"last")
@@ -155,7 +155,7 @@ def test_a_deleted_key_comes_back(server: Server, calls: Calls) -> None:
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED
 
 
-def test_the_busiest_keys_are_seen(server: Server, calls: Calls) -> None:
+def test_keys_busy_finds_hot_key(server: Server, calls: Calls) -> None:
     """Stock members tell of writes alone."""
     over = threading.Event()
 

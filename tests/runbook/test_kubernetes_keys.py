@@ -51,11 +51,11 @@ def value(text: str) -> bytes:
         ("compact_rev_key", ""),
     ],
 )
-def test_a_key_tells_resource_and_namespace(key: str, folder: str) -> None:
+def test_object_prefix_has_resource_and_namespace(key: str, folder: str) -> None:
     assert object_prefix(key.encode(), 2).decode() == folder
 
 
-def test_an_object_is_decoded_with_its_field_names() -> None:
+def test_decode_names_object_fields() -> None:
     found = decode(value(POD))
     assert (found["apiVersion"], found["kind"]) == ("v1", "Pod")
     assert found["metadata"] == {
@@ -86,14 +86,14 @@ def test_an_object_is_decoded_with_its_field_names() -> None:
 
 
 @pytest.mark.parametrize("size", range(0, 300, 7))
-def test_a_value_that_is_cut_off_or_changed_is_no_error(size: int) -> None:
+def test_decode_tolerates_truncated_or_corrupt_value(size: int) -> None:
     for text in (POD, SECRET, CONFIG):
         whole = value(text)
         decode(whole[:size])
         decode(whole[:size] + b"\xff" + whole[size + 1 :])
 
 
-def test_secrets_are_shown_on_request_alone() -> None:
+def test_secrets_are_hidden_by_default() -> None:
     found = decode(value(SECRET))
     assert "hunter2" not in str(found)
     assert "aHVudGVyMg" not in str(found)
@@ -105,7 +105,7 @@ def test_secrets_are_shown_on_request_alone() -> None:
     assert "aHVudGVyMg" not in str(decode(json.dumps(stored_as_json).encode()))
 
 
-def test_objects_are_shown_by_resource_and_by_what_has_changed() -> None:
+def test_keys_kubernetes_groups_by_resource_and_diffs_fields() -> None:
     with start_server() as server, Calls(server.target) as calls:
         at = (f"--endpoints={server.target}", "--kubernetes")
         before = value(SECRET)

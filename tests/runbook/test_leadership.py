@@ -34,7 +34,7 @@ def id_of(cluster: Cluster, index: int) -> int:
     return int(cluster.status(index).header.member_id)
 
 
-def test_M4_heartbeats_are_kept_under_load(tmp_path: Path) -> None:
+def test_M4_leader_is_stable_under_load(tmp_path: Path) -> None:
     """Large writes, a backup, a compaction and a defragmentation of the leader, and no election.
 
     The election timeout is twice the default, as other tests run on this machine.
@@ -56,7 +56,7 @@ def test_M4_heartbeats_are_kept_under_load(tmp_path: Path) -> None:
         assert writer.failures == []
 
 
-def test_M4_a_starved_leader_is_followed_by_another_and_steps_down() -> None:
+def test_M4_paused_leader_is_replaced_and_steps_down() -> None:
     """SIGSTOP: it gets no processor time, while its connections stay."""
     with start_cluster() as cluster:
         starved = cluster.wait_leader()
@@ -75,7 +75,7 @@ def test_M4_a_starved_leader_is_followed_by_another_and_steps_down() -> None:
 
 
 @pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.soak)])
-def test_M4_a_write_that_meets_a_leader_as_it_goes_on_is_answered_at_once(is_timed: bool) -> None:
+def test_M4_writes_at_deposed_leader_get_an_answer(is_timed: bool) -> None:
     """It takes the write into its log, hears of its successor, and gives the entry up.
 
     Stock lets the client wait until the request has timed out, after 7 s.
@@ -95,7 +95,7 @@ def test_M4_a_write_that_meets_a_leader_as_it_goes_on_is_answered_at_once(is_tim
             assert not is_timed or time.monotonic() - begun_s < TOLD_S_MAX
 
 
-def test_M4_a_leader_that_is_cut_off_steps_down_and_takes_no_change() -> None:
+def test_M4_partitioned_leader_steps_down_and_rejects_writes() -> None:
     with start_cluster(proxied=True) as cluster:
         alone = cluster.wait_leader()
         others = [index for index in range(3) if index != alone]
@@ -118,7 +118,7 @@ def test_M4_a_leader_that_is_cut_off_steps_down_and_takes_no_change() -> None:
         assert output_of(own, "get", "k") == "k\nafter\n"
 
 
-def test_M4_without_a_majority_no_change_is_accepted() -> None:
+def test_M4_writes_fail_without_quorum() -> None:
     with start_cluster() as cluster:
         for target in cluster.targets:
             assert output_of(f"--endpoints={target}", "put", "k", "v") == "OK\n"

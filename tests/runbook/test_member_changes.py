@@ -40,7 +40,7 @@ def new_flags() -> list[str]:
 @pytest.mark.parametrize(
     "kinds", [extended(KINDS["ours"]), extended(KINDS["stock"]), KINDS["mixed"]], ids=KINDS
 )
-def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_path: Path) -> None:
+def test_member_replace_resumes_after_kill_at_each_step(kinds: list[str], tmp_path: Path) -> None:
     with (
         start_cluster(kinds) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,
@@ -70,7 +70,7 @@ def test_a_replacement_goes_on_wherever_it_was_broken_off(kinds: list[str], tmp_
         assert not writer.missing(cluster.targets[started])
 
 
-def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
+def test_member_replace_of_leader_loses_no_writes(tmp_path: Path) -> None:
     """It stays until its successor votes, and hands over before it goes.
 
     Two people give the command at the same time.
@@ -92,7 +92,7 @@ def test_the_leader_is_replaced_while_it_serves(tmp_path: Path) -> None:
         assert not writer.missing(cluster.targets[fourth])
 
 
-def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
+def test_member_replace_reuses_name_and_urls(tmp_path: Path) -> None:
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         lost = cluster.members[2]
         cluster.kill(2)
@@ -111,7 +111,7 @@ def test_a_lost_disk_is_replaced_at_the_same_place(tmp_path: Path) -> None:
         assert answer_of(*words)["steps"] == []
 
 
-def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
+def test_member_commands_with_auth_need_user(tmp_path: Path) -> None:
     with start_cluster(["stock3.6"] * 3) as cluster, background_runs(tmp_path) as begin:
         for words in ("user add root:pw", "user grant-role root root", "auth enable"):
             output_of(at(cluster), *words.split())
@@ -125,7 +125,7 @@ def test_users_are_asked_for_on_a_protected_cluster(tmp_path: Path) -> None:
         run.wait_done()
 
 
-def test_a_member_joins_a_cluster_with_tls(tmp_path: Path) -> None:
+def test_member_add_works_with_tls(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(4)]
     cluster = LocalCluster(
         tmp_path, size=1, client_ports=ports[:1], peer_ports=ports[1:2], secured=True
@@ -148,7 +148,7 @@ def test_a_member_joins_a_cluster_with_tls(tmp_path: Path) -> None:
             process.wait()
 
 
-def test_what_would_break_the_cluster_is_refused_and_nothing_changes() -> None:
+def test_member_commands_refuse_unsafe_changes() -> None:
     with start_cluster() as cluster:
         cluster.kill(2)
         cluster.wait_leader()

@@ -27,7 +27,7 @@ def variables_of(cluster: Cluster) -> dict[str, str]:
     return {"ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
 
 
-def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path) -> None:
+def test_clusters_page_replaces_adds_and_removes_members(tmp_path: Path) -> None:
     addresses = {f"10.0.0.{number}": own_address() for number in range(4, 8)}
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         first_endpoints = variables_of(cluster)
@@ -43,7 +43,7 @@ def test_members_are_replaced_added_and_removed_as_the_page_says(tmp_path: Path)
         assert run.text.count("follower") == 2
 
 
-def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
+def test_recovery_page_keeps_data_after_quorum_loss(tmp_path: Path) -> None:
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         ask, recover = commands_of("disaster-recovery.md", "Recover from quorum loss")
         with Calls(cluster.targets[0]) as calls:
@@ -64,7 +64,7 @@ def test_a_lost_majority_is_recovered_as_the_page_says(tmp_path: Path) -> None:
             assert calls.put(b"after").header.revision > before.header.revision
 
 
-def test_a_cluster_is_upgraded_as_the_page_says(tmp_path: Path) -> None:
+def test_upgrading_page_upgrades_cluster(tmp_path: Path) -> None:
     with start_cluster(["kvorum3.5"] * 3) as cluster, background_runs(tmp_path) as begin:
         check, upgrade = commands_of("upgrading.md")
         begin(*check, env=variables_of(cluster)).wait_done()

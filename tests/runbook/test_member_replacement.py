@@ -61,7 +61,7 @@ def start_added(cluster: Cluster, printed: str, peer_port: int, kind: str = "kvo
 
 
 @pytest.mark.parametrize("client", ["kvorum", extended("stock3.5"), "stock3.4"])
-def test_R1_to_R4_a_failed_member_is_replaced(client: str) -> None:
+def test_R1_to_R4_failed_member_is_replaced(client: str) -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         assert etcdctl(endpoints_of(cluster), "put", "kept", "v").returncode == 0
         failed = 0
@@ -112,7 +112,7 @@ def test_R1_to_R4_a_failed_member_is_replaced(client: str) -> None:
         assert healthy.returncode == 0, healthy.stderr
 
 
-def test_R2_a_member_that_is_removed_while_it_runs_stops_serving() -> None:
+def test_R2_removed_member_stops_serving() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         leader = cluster.wait_leader()
         removed = (leader + 1) % 3
@@ -136,7 +136,7 @@ def test_R2_a_member_that_is_removed_while_it_runs_stops_serving() -> None:
         assert etcdctl(endpoints, "put", "a", "b").returncode == 0
 
 
-def test_R6_three_members_become_five() -> None:
+def test_R6_cluster_grows_from_three_to_five() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         client = "kvorum"
         for number in range(3):
@@ -185,7 +185,7 @@ def lose_and_replace(cluster: Cluster, lost: int, living: list[int], name: str) 
     return start_added(cluster, printed, peer_port)
 
 
-def test_R5_members_are_replaced_one_by_one_under_load_and_no_write_is_lost() -> None:
+def test_R5_rolling_replacement_loses_no_writes() -> None:
     """Every founder is lost once, the leader of the moment first; in the end all are new."""
     with (
         start_cluster(["kvorum"] * 3) as cluster,

@@ -51,7 +51,7 @@ def database_of(member):
         *(pytest.param(f"3.{n}", marks=pytest.mark.soak) for n in (3, 4, 5)),
     ],
 )
-def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
+def test_migrate_round_trip_keeps_version_and_writes(version):
     with local_cluster([f"stock{version}"] * 3) as cluster:
         cluster.wait_version(0, version)
         before = [one.args() for one in processes(cluster)]
@@ -72,7 +72,7 @@ def test_a_cluster_moves_to_kvorum_and_back_at_its_own_version(version):
         assert (cluster.folder / "backup.db").exists()
 
 
-def test_a_run_that_is_killed_at_random_resumes_or_rolls_back(tmp_path):
+def test_migrate_resumes_or_rolls_back_after_kill(tmp_path):
     for seed in seeds(1):
         random = Random(seed)
         with local_cluster(["stock3.6"] * 3) as cluster, background_runs(tmp_path) as begin:
@@ -108,7 +108,7 @@ def is_running(process):
         return False
 
 
-def test_a_member_that_fails_after_the_import_is_exported_and_runs_stock_again(tmp_path):
+def test_migrate_rolls_back_member_that_fails_after_import(tmp_path):
     program = tmp_path / "etcd"
     python = server_command()[0]
     with local_cluster(["stock3.5"]) as cluster:
@@ -127,7 +127,7 @@ def test_a_member_that_fails_after_the_import_is_exported_and_runs_stock_again(t
         assert not writer.missing(member.target)
 
 
-def test_the_preflight_names_what_blocks_and_changes_nothing(tmp_path):
+def test_migrate_preflight_names_blockers_and_changes_nothing(tmp_path):
     with local_cluster(["stock3.5"]) as cluster:
         (member,) = cluster.members
         for flags, code, text in (
@@ -156,7 +156,7 @@ def test_the_preflight_names_what_blocks_and_changes_nothing(tmp_path):
         assert (cluster.running(), (cluster.folder / "backup.db").exists()) == ([0], False)
 
 
-def test_the_preflight_reads_the_configuration_file_and_its_certificates(tmp_path):
+def test_migrate_preflight_checks_config_file_and_certificates(tmp_path):
 
     with local_cluster(["stock3.6"]) as cluster:
         (member,) = cluster.members
@@ -184,7 +184,7 @@ def test_the_preflight_reads_the_configuration_file_and_its_certificates(tmp_pat
     ("flag", "text"),
     [("--kvorum-nospace-cure", "unknown flags --kvorum-"), ("--max-learners=2", "-max-learners")],
 )
-def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(version, flag, text):
+def test_migrate_to_etcd_is_blocked_by_unknown_flag(version, flag, text):
     with local_cluster([f"kvorum{version}"]) as cluster, pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONFAULTHANDLER", "1")
         cluster.members[0].extra_flags.append(flag)
@@ -195,7 +195,7 @@ def test_the_way_back_is_blocked_by_a_flag_that_stock_lacks(version, flag, text)
 
 @pytest.mark.extended
 @pytest.mark.parametrize("side", ["--", "--peer-"])
-def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, tmp_path):
+def test_migrate_is_blocked_by_ca_unenforced_in_33(side, tmp_path):
     assert kvorum("pki", "init", f"--dir={tmp_path}/pki").returncode == 0
     with local_cluster(["stock3.3"]) as cluster:
         for flag, code in (
@@ -208,7 +208,7 @@ def test_a_ca_that_stock_33_does_not_enforce_blocks_until_it_is_enforced(side, t
             assert (done.returncode, f"{side}client-cert-auth" in done.stderr) == (code, bool(code))
 
 
-def test_an_operator_restarts_the_members_by_hand(tmp_path):
+def test_migrate_waits_for_manual_restart(tmp_path):
     with local_cluster(["kvorum3.5"]) as cluster, background_runs(tmp_path) as begin:
         (member,) = cluster.members
         run = begin(
@@ -223,7 +223,7 @@ def test_an_operator_restarts_the_members_by_hand(tmp_path):
         run.wait_done()
 
 
-def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_path):
+def test_migrate_round_trip_restores_static_pod_manifest(tmp_path):
     """The test plays the kubelet, and an image is a kind of member."""
     manifest = tmp_path / "etcd.yaml"
     with (
@@ -249,7 +249,7 @@ def test_a_static_pod_gets_the_image_and_the_version_and_loses_them_again(tmp_pa
 
 
 @pytest.mark.parametrize(("old", "command"), [("stock3.4", "upgrade run"), ("stock3.5", "migrate")])
-def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(old, command, tmp_path):
+def test_local_restart_rejects_binary_that_member_user_cannot_run(old, command, tmp_path):
     new = "/opt/kvorum/bin/etcd" if command == "migrate" else require_stock("3.5").etcd
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(
@@ -265,7 +265,7 @@ def test_a_program_that_the_user_of_the_member_cannot_run_stops_nothing(old, com
     assert "alive" in done.stdout.splitlines(), done.stdout
 
 
-def test_a_unit_moves_there_and_back(tmp_path):
+def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     unit = tmp_path / "member.service"
     unit.write_text(
         "[Service]\nType=notify\nRestart=always\n"

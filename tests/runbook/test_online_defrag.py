@@ -15,7 +15,7 @@ from tests.servers import start_server, under_test_is_stock
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_M2_a_full_member_recovers_without_a_restart(client: str) -> None:
+def test_M2_nospace_recovery_needs_no_restart(client: str) -> None:
     with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server:
         at = f"--endpoints={server.target}"
 
@@ -39,7 +39,7 @@ def test_M2_a_full_member_recovers_without_a_restart(client: str) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_M3_a_member_is_defragmented_while_it_serves(client: str) -> None:
+def test_M3_online_defrag_shrinks_database(client: str) -> None:
     with start_server() as server:
         at = f"--endpoints={server.target}"
         fill_some(server.target)
@@ -58,7 +58,7 @@ def test_M3_a_member_is_defragmented_while_it_serves(client: str) -> None:
                 assert file.check() == []
 
 
-def test_M3_a_member_that_cannot_be_reached_is_told() -> None:
+def test_M3_defrag_reports_unreachable_member() -> None:
     with start_server() as server:
         dead = "127.0.0.1:1"
         done = etcdctl(f"--endpoints={dead},{server.target}", "--command-timeout=5s", "defrag")

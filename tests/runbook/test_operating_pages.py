@@ -46,7 +46,7 @@ def run(commands: str, folder: Path, path: str, endpoints: list[str]) -> str:
 @pytest.mark.parametrize(
     "page", ["../README.md", "maintenance.md", "troubleshooting.md", "keys.md"]
 )
-def test_every_command_of_the_page_works(page: str, tmp_path: Path, shell_path: str) -> None:
+def test_page_commands_succeed(page: str, tmp_path: Path, shell_path: str) -> None:
     with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
             for value in (b"first", b"second", b"third"):
@@ -59,7 +59,7 @@ def test_every_command_of_the_page_works(page: str, tmp_path: Path, shell_path: 
             assert app.value == b"first", told
 
 
-def test_gateway_and_proxy_of_the_page_work(tmp_path: Path, shell_path: str) -> None:
+def test_proxies_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
     commands = commands_of("proxies.md").replace("&\n", '& started="$started $!"\n')
     commands = f"trap 'kill $started' EXIT\n{commands}"
     with start_server() as server:
@@ -87,7 +87,7 @@ def command_of_job(name: str, places: dict[str, str]) -> list[str]:
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock"])
-def test_the_cron_jobs_work_with_a_secured_member(kind: str, tmp_path: Path) -> None:
+def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
     if kind == "stock":
         require_stock_35()
     certificates = Certificates(tmp_path)

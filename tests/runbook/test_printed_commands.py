@@ -99,7 +99,9 @@ def messages(path: Path) -> list[str]:
     return texts
 
 
-def test_every_command_in_a_message_runs(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commands_quoted_in_messages_succeed(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     folder = Path(package.__file__).parent
     paths = [path for part in ("ops", "cli/kvorum") for path in (folder / part).rglob("*.py")]
     lines = {line for path in paths for text in messages(path) for line in quoted(text)}

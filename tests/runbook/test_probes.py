@@ -51,9 +51,7 @@ def pod() -> Iterator[tuple[Server, int]]:
         ("/livez?verbose", b"[+]serializable_read ok\nok\n"),
     ],
 )
-def test_S7_the_probes_of_the_static_pod_are_answered(
-    pod: tuple[Server, int], path: str, body: bytes
-) -> None:
+def test_S7_static_pod_probes_succeed(pod: tuple[Server, int], path: str, body: bytes) -> None:
     assert get(pod[1], path) == (200, body)
 
 
@@ -65,7 +63,7 @@ def test_S7_older_pods_probe_health(pod: tuple[Server, int]) -> None:
     assert (status, json.loads(body)["health"]) == (200, "true")
 
 
-def test_U8_health_is_a_string_and_no_boolean(pod: tuple[Server, int]) -> None:
+def test_U8_health_is_a_string_on_both_ports(pod: tuple[Server, int]) -> None:
     server, metrics_port = pod
     for port in (server.client_port, metrics_port):
         status, body = get(port, "/health")

@@ -34,7 +34,7 @@ def status(server: Server) -> dict[str, int]:
     return dict(json.loads(text)[0]["Status"])
 
 
-def test_T1_the_server_is_led_by_an_elected_leader_and_commits_through_the_log(
+def test_T1_single_member_leads_and_commits_through_raft(
     server: Server,
 ) -> None:
     before = status(server)
@@ -66,7 +66,7 @@ def test_T2_etcdctl_shows_the_cluster_and_its_health(server: Server, client: str
     assert f"{server.target} is healthy" in health.stdout + health.stderr
 
 
-async def test_T6_the_client_library_goes_on_when_the_first_endpoint_is_down(
+async def test_T6_client_skips_dead_endpoint(
     server: Server,
 ) -> None:
     dead = f"127.0.0.1:{free_port()}"
@@ -76,20 +76,20 @@ async def test_T6_the_client_library_goes_on_when_the_first_endpoint_is_down(
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_T6_etcdctl_goes_on_when_the_first_endpoint_is_down(server: Server, client: str) -> None:
+def test_T6_etcdctl_skips_dead_endpoint(server: Server, client: str) -> None:
     dead = f"127.0.0.1:{free_port()}"
     at = f"--endpoints={dead},{server.target}"
     assert output_of(at, "put", "t6/ctl", "1", client=client) == "OK\n"
 
 
-async def test_T6_a_member_runs_inside_a_program(tmp_path: Path) -> None:
+async def test_T6_embedded_member_serves_its_host(tmp_path: Path) -> None:
     config = Config(data_dir=tmp_path, listen_client_urls=ANY_PORT, listen_peer_urls=ANY_PORT)
     async with Member(config) as member, Client(member.client_urls) as client:
         await client.kv.put(b"greeting", b"hello")
         assert (await client.kv.get(b"greeting")).kvs[0].value == b"hello"
 
 
-def test_T6_another_process_reaches_the_member_inside_a_program(tmp_path: Path) -> None:
+def test_T6_embedded_member_serves_other_processes(tmp_path: Path) -> None:
     """The embedding program serves whoever comes, as `etcd` does."""
     program = textwrap.dedent(
         """

@@ -31,7 +31,7 @@ def is_listening(port: int) -> bool:
         pytest.param("stock3.6", marks=pytest.mark.soak),
     ],
 )
-def test_the_survivor_becomes_a_cluster_and_others_join_it(kind: str, tmp_path: Path) -> None:
+def test_recover_quorum_keeps_data_and_accepts_new_member(kind: str, tmp_path: Path) -> None:
     with start_cluster([kind] * 3) as cluster, background_runs(tmp_path) as begin:
         everybody = f"--endpoints={','.join(cluster.endpoints)}"
         last = cluster.members[0]

@@ -27,7 +27,7 @@ sys.addaudithook(check)
 OWNER = (77, 78)
 
 
-def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
+def test_recovery_works_with_auth_enabled(tmp_path: Path) -> None:
     with start_cluster(["kvorum3.5"], flags=["--bcrypt-cost=4"]) as cluster:
         at, data_dir = f"--endpoints={cluster.endpoints[0]}", cluster.members[0].data_dir
         for words in ("put k v", "user add root:pw", "user add alice:pw", "auth enable"):
@@ -43,7 +43,7 @@ def test_a_cluster_with_passwords_is_rescued(tmp_path: Path) -> None:
     assert len(keys_in(tmp_path / "db")) == 1
 
 
-def test_nobody_stops_kubernetes_for_a_directory_that_is_missing() -> None:
+def test_restore_for_kubernetes_checks_source_first() -> None:
     done = kvorum("restore", "--from-data-dir=missing", "--data-dir=x", "--kubernetes")
     assert (done.returncode, "1/7" in done.stderr) == (WRONG_USE, False)
 
@@ -58,7 +58,7 @@ def of_stock() -> Iterator[Path]:
         yield cluster.members[0].data_dir
 
 
-def test_a_directory_of_stock_38_is_refused_and_stays_as_it_is(of_stock: Path) -> None:
+def test_recover_quorum_rejects_38_data_dir_unchanged(of_stock: Path) -> None:
     database = of_stock / "member" / "snap" / "db"
     content = database.read_bytes().replace(VERSION_ROW, b"clusterVersion3.8.0")
     database.write_bytes(content)
@@ -69,7 +69,7 @@ def test_a_directory_of_stock_38_is_refused_and_stays_as_it_is(of_stock: Path) -
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root works on the files of another user")
-def test_a_rescue_opens_no_port_and_leaves_the_files_to_their_owner(
+def test_recovery_opens_no_port_and_keeps_file_owner(
     of_stock: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for path in (of_stock, *of_stock.rglob("*")):

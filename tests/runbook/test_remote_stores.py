@@ -41,7 +41,7 @@ STORES = [
 
 
 @pytest.mark.parametrize("start_store", STORES)
-def test_a_service_stores_all_changes_there(
+def test_backup_service_writes_to_remote_store(
     start_store: Callable[[Path], AbstractContextManager[ObjectStore]],
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
@@ -68,7 +68,7 @@ def test_a_service_stores_all_changes_there(
 
 @needs_sshd
 @needs("paramiko")
-def test_a_file_server_must_be_known(tmp_path: Path) -> None:
+def test_sftp_rejects_unknown_host_key_and_password(tmp_path: Path) -> None:
     """Else anybody between here and there would get the backups."""
     with sftp_server(tmp_path) as (url, env, _):
         (tmp_path / "home" / ".ssh" / "known_hosts").write_text("")

@@ -87,9 +87,7 @@ def gateway_status(cluster: Cluster, index: int, prefix: str) -> int:
         connection.close()
 
 
-def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
-    cluster: Cluster, tmp_path: Path
-) -> None:
+def test_U1_U2_U3_U6_U7_rolling_upgrade_follows_guide(cluster: Cluster, tmp_path: Path) -> None:
     leader = cluster.wait_leader()
     first, second = (index for index in range(3) if index != leader)
     for index in range(3):  # a new cluster starts at 3.0.0
@@ -145,7 +143,7 @@ def test_U1_U2_U3_U6_U7_the_guide_from_its_beginning_to_its_end(
     assert [writer.missing(target) for target in cluster.targets] == [set()] * 3
 
 
-def test_U9_each_member_has_the_gateway_of_its_version(cluster: Cluster) -> None:
+def test_U9_gateway_prefix_follows_member_version(cluster: Cluster) -> None:
     assert [gateway_status(cluster, 0, prefix) for prefix in ("/v3alpha", "/v3beta")] == [200, 404]
     replace_process(cluster, 0, NEW)
     told = [gateway_status(cluster, 0, prefix) for prefix in ("/v3alpha", "/v3beta", "/v3")]

@@ -20,7 +20,7 @@ def peer_variables(address: str) -> dict[str, str]:
     return {"ETCD_LISTEN_PEER_URLS": f"http://{address}:2380"}
 
 
-def test_S1_a_single_member_starts_with_the_documented_command(tmp_path: Path) -> None:
+def test_S1_single_member_starts_with_documented_command(tmp_path: Path) -> None:
     """etcd --listen-client-urls=http://$IP:2379 --advertise-client-urls=http://$IP:2379"""
     ip = own_address()
     flags = [f"--listen-client-urls=http://{ip}:2379", f"--advertise-client-urls=http://{ip}:2379"]
@@ -31,7 +31,7 @@ def test_S1_a_single_member_starts_with_the_documented_command(tmp_path: Path) -
     assert (tmp_path / "default.etcd" / "member" / "wal").is_dir()
 
 
-def test_S2_a_member_listens_on_several_comma_separated_urls(tmp_path: Path) -> None:
+def test_S2_member_listens_on_several_urls(tmp_path: Path) -> None:
     one, other = own_address(), own_address()
     urls = f"http://{one}:2379,http://{other}:2379,http://{one}:4001"
     flags = [f"--listen-client-urls={urls}", f"--advertise-client-urls={urls}"]
@@ -46,9 +46,7 @@ def test_S2_a_member_listens_on_several_comma_separated_urls(tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize("way", ["flag", "variable", "file"])
-def test_S6_a_flag_can_also_be_a_variable_or_stand_in_a_config_file(
-    tmp_path: Path, way: str
-) -> None:
+def test_S6_settings_come_from_flag_variable_or_file(tmp_path: Path, way: str) -> None:
     """A number, a text and lists of URLs; each is seen to have its effect."""
     ip = own_address()
     settings = {
@@ -93,9 +91,7 @@ POD_FLAGS = {
 
 
 @pytest.mark.parametrize("image", POD_FLAGS)
-def test_S7_the_command_of_kubeadms_static_pod_starts_a_member_whose_probes_answer(
-    tmp_path: Path, image: str
-) -> None:
+def test_S7_kubeadm_command_line_starts_member_with_probes(tmp_path: Path, image: str) -> None:
     """All that kubeadm writes into /etc/kubernetes/manifests/etcd.yaml.
 
     `localhost` is an address of this test's own, as other members run on this machine.
@@ -141,7 +137,7 @@ def test_S7_the_command_of_kubeadms_static_pod_starts_a_member_whose_probes_answ
     assert list((tmp_path / "etcd" / "member" / "wal").glob("*.wal"))
 
 
-def test_systemd_is_told_when_the_member_serves(tmp_path: Path) -> None:
+def test_systemd_is_notified_when_ready(tmp_path: Path) -> None:
     """What `deploy/etcd.service` needs for `Type=notify`."""
     address = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:

@@ -31,7 +31,7 @@ def become(cluster, index, kind):
         ),
     ],
 )
-def test_the_rolling_upgrade_with_kvorum_in_each_position(old, new, position):
+def test_rolling_upgrade_works_with_kvorum_among_stock(old, new, position):
     names = ["kvorum" if index == position else "stock" for index in range(3)]
     with start_cluster([name + old for name in names]) as cluster:
         cluster.wait_version(0, old)
@@ -49,7 +49,7 @@ def test_the_rolling_upgrade_with_kvorum_in_each_position(old, new, position):
 
 
 @pytest.mark.extended
-def test_a_new_cluster_of_kvorum_and_stock_37_knows_all_names():
+def test_bootstrap_with_stock_37_publishes_all_names():
     with start_cluster(["kvorum3.7", "kvorum3.7", "stock3.7"]) as cluster:
         cluster.wait_version(2, "3.7")
         with Connection(cluster.members[2]) as stock:
@@ -59,7 +59,7 @@ def test_a_new_cluster_of_kvorum_and_stock_37_knows_all_names():
 
 @pytest.mark.extended
 @pytest.mark.parametrize("version", ["3.2", "3.3", "3.7"])
-def test_each_command_works_or_refuses_the_version_by_name(version, tmp_path):
+def test_commands_work_or_name_unsupported_version(version, tmp_path):
     store, is_old = f"--store={tmp_path / 'store'}", version != "3.7"
     (tmp_path / "store").mkdir()
     with start_cluster([f"stock{version}"]) as cluster:
@@ -93,6 +93,6 @@ def test_each_command_works_or_refuses_the_version_by_name(version, tmp_path):
 
 
 @pytest.mark.extended
-def test_the_doctor_compares_members_of_32_without_hash_kv():
+def test_doctor_compares_32_members_without_hash_kv():
     with start_cluster(["kvorum3.2", "stock3.2", "stock3.2"]) as cluster:
         assert "equal on 3 members (Range)" in kvorum("doctor", at(cluster), "--output=json").stdout

@@ -16,7 +16,7 @@ def at(cluster: Cluster) -> str:
     return f"--endpoints={','.join(cluster.endpoints)}"
 
 
-def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
+def test_upgrade_check_names_blockers(tmp_path: Path) -> None:
     with start_cluster(["stock3.5"], flags=["--enable-v2"]) as cluster:
         told = answer_of("upgrade", "check", at(cluster), code=FAILED)
         assert (told["to"], told["members"]) == ("3.6", ["m1"])
@@ -33,7 +33,7 @@ def test_what_is_in_the_way_is_named(tmp_path: Path) -> None:
         assert told["findings"][1]["problem"] == "3.5 to 3.7 skips a minor version"
 
 
-def test_version_2_data_is_found_in_snapshot_and_log() -> None:
+def test_upgrade_check_finds_v2_data_in_snapshot_and_wal() -> None:
     with start_cluster(["stock3.5"], flags=["--enable-v2", "--snapshot-count=5"]) as cluster:
         (member,) = cluster.members
         for key in "abcd":
@@ -74,7 +74,7 @@ def follow(run: Run, cluster: Cluster, version: str, count: int) -> list[str]:
     return moved
 
 
-def test_members_move_one_at_a_time_and_back(tmp_path: Path) -> None:
+def test_upgrade_run_moves_members_one_at_a_time_and_back(tmp_path: Path) -> None:
     with (
         start_cluster(["kvorum3.5"] * 3) as cluster,
         Writer(cluster.endpoints, follow_members=True) as writer,

@@ -63,7 +63,7 @@ def broken(tmp_path: Path) -> Path:
 
 
 @pytest.mark.extended
-def test_processes_are_exchanged_after_all_of_them_were_checked() -> None:
+def test_local_upgrade_checks_all_processes_before_replacing_them() -> None:
     with local_cluster(["kvorum3.4", "stock3.4", "stock3.4"]) as cluster:
         words, program = upgrade(cluster), f"--binary={require_stock_35().etcd}"
         for flags, told in (
@@ -90,7 +90,7 @@ def test_local_upgrade_restarts_kvorum_with_the_new_emulated_version() -> None:
 
 
 @pytest.mark.soak
-def test_a_process_that_fails_gets_its_old_program_again(broken: Path) -> None:
+def test_local_upgrade_rolls_back_failed_process(broken: Path) -> None:
     with local_cluster(["stock3.4"]) as cluster:
         done = kvorum(*upgrade(cluster), "--local", f"--binary={broken}", "--wait=3s")
         assert (done.returncode, "It was rolled back" in done.stderr) == (FAILED, True), done.stderr
@@ -99,7 +99,7 @@ def test_a_process_that_fails_gets_its_old_program_again(broken: Path) -> None:
 
 @pytest.mark.soak
 @pytest.mark.parametrize("kinds", UPGRADES.values(), ids=UPGRADES)
-def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_path: Path) -> None:
+def test_local_upgrade_kill_leaves_no_member_stopped(kinds: list[str], tmp_path: Path) -> None:
     """It is killed at the backup, and at each stop: one member goes up, back, and then all up."""
     old, new = ("3.5", "3.6") if kinds[0] == "kvorum3.5" else ("3.4", "3.5")
     with local_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
@@ -138,7 +138,9 @@ def test_a_run_that_is_killed_leaves_no_member_stopped(kinds: list[str], tmp_pat
         pytest.param("stock3.4", False, marks=pytest.mark.soak),
     ],
 )
-def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Path) -> None:
+def test_local_upgrade_rewrites_static_pod_manifest(
+    kind: str, starts: bool, tmp_path: Path
+) -> None:
     """The test plays the kubelet, and an image is a kind of member."""
     manifest = tmp_path / "etcd.yaml"
     with local_cluster([kind]) as cluster, background_runs(tmp_path) as begin:
@@ -161,7 +163,7 @@ def test_a_static_pod_gets_a_new_manifest(kind: str, starts: bool, tmp_path: Pat
 @pytest.mark.parametrize(
     "kind", ["stock3.4", "kvorum", pytest.param("broken", marks=pytest.mark.soak)]
 )
-def test_a_unit_gets_a_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
+def test_local_upgrade_adds_systemd_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
     old = (
         "/opt/kvorum/bin/etcd --emulated-version=3.4"
         if kind == "kvorum"
@@ -185,7 +187,7 @@ def test_a_unit_gets_a_drop_in(kind: str, broken: Path, tmp_path: Path) -> None:
 
 
 @pytest.mark.soak
-def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) -> None:
+def test_local_upgrade_as_root_keeps_process_user(tmp_path: Path) -> None:
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(
             f"cd /var/tmp; cp {require_stock_34().etcd} old; cp {require_stock_35().etcd} new\n"
@@ -197,7 +199,7 @@ def test_root_starts_the_new_process_as_the_user_of_the_old_one(tmp_path: Path) 
     assert {"77:78", "value"} <= set(done.stdout.splitlines()), done.stdout
 
 
-def test_a_command_of_the_operator_exchanges_a_member(tmp_path: Path) -> None:
+def test_upgrade_runs_restart_command(tmp_path: Path) -> None:
     with start_cluster(["kvorum3.4"]) as cluster, background_runs(tmp_path) as begin:
         done = kvorum(*upgrade(cluster), "--restart-command=exit 7")
         assert (done.returncode, "exited with 7 for m1" in done.stderr) == (FAILED, True)

@@ -76,7 +76,7 @@ def three_endpoints(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[s
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_U4_endpoint_health_tells_of_each_endpoint(three_endpoints: list[str], client: str) -> None:
+def test_U4_endpoint_health_reports_each_endpoint(three_endpoints: list[str], client: str) -> None:
     """etcdctl endpoint health --endpoints=…:2379,…:22379,…:32379"""
     endpoints = ",".join(three_endpoints)
     done = etcdctl("endpoint", "health", f"--endpoints={endpoints}", client=client)
@@ -94,7 +94,7 @@ def test_U4_endpoint_health_tells_of_each_endpoint(three_endpoints: list[str], c
         ("3.6", r"3\.6\.\d+", "3.6.0"),
     ],
 )
-def test_U5_version_tells_those_of_server_and_cluster(
+def test_U5_version_reports_server_and_cluster(
     emulated: str, server_version: str, cluster_version: str
 ) -> None:
     if under_test_is_stock():
@@ -118,7 +118,7 @@ def test_U8_health_is_a_string_and_not_a_boolean(server: Server) -> None:
     assert json.loads(text)["health"] == "true"
 
 
-def test_U10_a_write_over_max_request_bytes_is_too_large(server: Server) -> None:
+def test_U10_write_over_max_request_bytes_is_rejected(server: Server) -> None:
     """The default is 1.5 MiB, of the whole request."""
     with Calls(server.target) as calls:
         calls.put(b"u10", b"x" * (1_572_864 - 100))
@@ -127,7 +127,7 @@ def test_U10_a_write_over_max_request_bytes_is_too_large(server: Server) -> None
     assert status_of(caught.value) == (INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-def test_U10_a_message_over_the_transport_limit_is_refused_with_the_sizes(server: Server) -> None:
+def test_U10_message_over_transport_limit_is_rejected_with_sizes(server: Server) -> None:
     """The server takes max-request-bytes and 512 KiB; our raw client here has no limit."""
     with Calls(server.target) as calls, pytest.raises(grpc.RpcError) as caught:
         calls.put(b"u10", b"x" * (3 * MIB))
@@ -137,7 +137,7 @@ def test_U10_a_message_over_the_transport_limit_is_refused_with_the_sizes(server
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_U10_etcdctl_tells_both_limits(server: Server, client: str) -> None:
+def test_U10_etcdctl_reports_both_size_limits(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     assert output_of(at, "put", "u10/a", client=client, stdin=b"x" * 1_572_000) == "OK\n"
     over_request = etcdctl(at, "put", "u10/a", client=client, stdin=b"x" * 1_573_000)
@@ -166,7 +166,7 @@ def test_U10_max_request_bytes_can_be_set() -> None:
     ("emulated", "prefixes"),
     [("3.4", {"/v3", "/v3beta"}), ("3.5", {"/v3", "/v3beta"}), ("3.6", {"/v3", "/v3beta"})],
 )
-def test_U9_from_3_4_on_the_gateway_is_at_v3(emulated: str, prefixes: set[str]) -> None:
+def test_U9_gateway_is_at_v3_since_34(emulated: str, prefixes: set[str]) -> None:
     """3.2 and 3.3 are in the walk through the guide."""
     if under_test_is_stock():
         pytest.skip("stock etcd is the version that it is")
@@ -183,7 +183,7 @@ def test_U9_from_3_4_on_the_gateway_is_at_v3(emulated: str, prefixes: set[str]) 
         assert found == prefixes
 
 
-async def test_U11_a_snapshot_that_takes_too_long_raises_the_deadline_error(server: Server) -> None:
+async def test_U11_snapshot_timeout_raises_deadline_error(server: Server) -> None:
     with Calls(server.target) as calls:
         for number in range(8):
             calls.put(b"u11/%d" % number, b"x" * MIB)
@@ -193,7 +193,7 @@ async def test_U11_a_snapshot_that_takes_too_long_raises_the_deadline_error(serv
                 pass
 
 
-async def test_U11_a_snapshot_that_is_cancelled_raises_what_python_raises(server: Server) -> None:
+async def test_U11_snapshot_cancellation_raises_cancelled_error(server: Server) -> None:
     started = asyncio.Event()
 
     async def take(client: Client) -> None:
@@ -211,7 +211,7 @@ async def test_U11_a_snapshot_that_is_cancelled_raises_what_python_raises(server
         assert (await client.kv.put(b"u11", b"after")).header.revision > 0
 
 
-async def test_U11_a_dial_that_takes_too_long_is_a_deadline_error() -> None:
+async def test_U11_dial_timeout_raises_deadline_error() -> None:
     """Something listens there, and never says a word."""
     with socket.create_server(("127.0.0.1", 0)) as mute:
         endpoint = f"127.0.0.1:{mute.getsockname()[1]}"
@@ -222,7 +222,7 @@ async def test_U11_a_dial_that_takes_too_long_is_a_deadline_error() -> None:
     assert caught.value.maybe_done is False
 
 
-async def test_U11_a_client_that_was_closed_says_so(server: Server) -> None:
+async def test_U11_closed_client_raises_closed_error(server: Server) -> None:
     client = Client([server.target])
     await client.kv.get(b"k")
     await client.close()
@@ -231,7 +231,7 @@ async def test_U11_a_client_that_was_closed_says_so(server: Server) -> None:
 
 
 @pytest.mark.parametrize("client", CLIENTS)
-def test_U12_timetolive_of_an_expired_lease_says_so(server: Server, client: str) -> None:
+def test_U12_timetolive_reports_expired_lease(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
     granted = output_of(at, "lease", "grant", "1", client=client)
     match = re.fullmatch(r"lease ([0-9a-f]+) granted with TTL\(1s\)\n", granted)
@@ -297,7 +297,7 @@ def stock_of(version: str) -> str:
 
 
 @pytest.mark.parametrize("written_by", ["ours", *stock_versions("3.4", "3.5")])
-def test_U14_a_member_without_its_database_beside_a_snapshot_says_why_it_does_not_start(
+def test_U14_missing_database_beside_snapshot_fails_startup(
     written_by: str,
 ) -> None:
     kind = "kvorum" if written_by == "ours" else stock_of(written_by)
@@ -322,7 +322,7 @@ def test_U14_a_member_without_its_database_beside_a_snapshot_says_why_it_does_no
 
 
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
-def test_U15_version_2_data_is_recognised_named_and_never_silently_dropped(version: str) -> None:
+def test_U15_v2_data_is_reported_and_never_silently_dropped(version: str) -> None:
     """One key is in a raft snapshot by then, the other one in the log behind it."""
     flags = ["--snapshot-count=10", "--enable-v2=true"]
     with start_server(stock_of(version), extra_flags=flags) as server:

@@ -71,7 +71,7 @@ def key_of(key: bytes) -> dict[str, Any]:
     return {"key": base64.b64encode(key).decode()}
 
 
-def test_C5_the_gateway_takes_the_token_in_the_header_authorization(secured: Server) -> None:
+def test_C5_gateway_accepts_token_in_authorization_header(secured: Server) -> None:
     status, answer = ask(secured, "/v3/auth/authenticate", {"name": "reader", "password": PASSWORD})
     token = json.loads(answer)["token"]
     assert status == 200
@@ -86,7 +86,7 @@ def test_C5_the_gateway_takes_the_token_in_the_header_authorization(secured: Ser
     assert b"permission denied" in line
 
 
-async def test_C5_a_web_socket_takes_the_token_as_its_protocol(secured: Server) -> None:
+async def test_C5_websocket_accepts_token_as_subprotocol(secured: Server) -> None:
     """Web pages cannot set other headers there."""
     target = Target(secured.target)
     answers = {}
@@ -110,13 +110,13 @@ async def test_C5_a_web_socket_takes_the_token_as_its_protocol(secured: Server) 
     assert answers == {"reader": False, "nobody": True}
 
 
-def test_C5_probes_and_figures_stay_open(secured: Server) -> None:
+def test_C5_probes_and_metrics_need_no_login(secured: Server) -> None:
     """As stock's do: who may reach the port may see how the member is."""
     for path in ("/health", "/livez", "/readyz", "/version", "/metrics"):
         assert ask(secured, path)[0] == 200
 
 
-def test_C5_a_login_counts_at_every_member_at_once() -> None:
+def test_C5_token_is_valid_at_every_member_immediately() -> None:
     """Also at one that is behind: the client turns there with the token before its log does."""
     local = rpc.RangeRequest(key=b"a1", serializable=True)
     create = rpc.WatchCreateRequest(key=b"a1")
@@ -141,7 +141,7 @@ def test_C5_a_login_counts_at_every_member_at_once() -> None:
             target.close()
 
 
-def test_C5_logins_do_not_hold_up_other_requests() -> None:
+def test_C5_login_does_not_block_other_requests() -> None:
     """A password takes a quarter of a second here. Whoever has logged in is answered meanwhile."""
     with start_server(extra_flags=["--bcrypt-cost=4"]) as server:
         target = Target(server.target)
@@ -182,7 +182,7 @@ def test_C5_repeated_logins_are_faster_than_bcrypt() -> None:
         target.close()
 
 
-def test_C5_users_outlive_a_kill_and_tokens_that_are_signed_do_too(tmp_path: Path) -> None:
+def test_C5_users_and_jwts_survive_kill(tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"a secret of more than thirty-two bytes")
     signed = f"--auth-token=jwt,sign-method=HS256,priv-key={tmp_path}/key"
     with start_server(extra_flags=["--bcrypt-cost=4", signed]) as server:
@@ -209,7 +209,7 @@ def test_C5_users_outlive_a_kill_and_tokens_that_are_signed_do_too(tmp_path: Pat
         target.close()
 
 
-def test_C5_the_audit_log_says_who_it_was(tmp_path: Path) -> None:
+def test_C5_audit_log_names_user(tmp_path: Path) -> None:
     audit = tmp_path / "audit"
     with start_server(extra_flags=["--bcrypt-cost=4", f"--audit-log={audit}"]) as server:
         target = Target(server.target)
@@ -225,7 +225,7 @@ def test_C5_the_audit_log_says_who_it_was(tmp_path: Path) -> None:
     assert told == [("both", "OK"), ("reader", "PermissionDenied")]
 
 
-def test_C5_no_secret_is_told_anywhere() -> None:
+def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
     """CVE-2021-28235 and others: passwords and tokens in logs and on the pages for debugging."""
     secrets = {"first-secret", "second-secret", "third-secret"}
     flags = [
