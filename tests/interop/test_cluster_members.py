@@ -20,8 +20,11 @@ HEALTHY_S = 60.0
 """Strict checks want every member to have been connected for 5 s."""
 CALL_S = 20.0
 UNHEALTHY = "etcdserver: unhealthy cluster"
-UNUSED = "http://127.0.0.1:1", "http://127.0.0.1:3"
-"""Peer URLs of members that are never started."""
+UNUSED = ("url", "other", "third")
+"""Names of the peer URLs of members that are never started.
+
+A member ID is a hash of the peer URLs and the current second, and a removed ID is rejected. So no
+URL is added twice."""
 
 # Not compared: the JSON of a learner's update, which stock 3.5.1 makes a voter of in its list of
 # members (and not in raft). Ours stays a learner.
@@ -56,7 +59,7 @@ SCRIPT = (
     "member remove 12",
     "member remove {new} -w json",
     "member remove {new}",
-    "member add z --learner --peer-urls={url} -w json",
+    "member add z --learner --peer-urls={third} -w json",
     "member remove {new} -w fields",
     "member list",
     "move-leader {m2}",
@@ -100,8 +103,7 @@ def run(client: str, cluster: Cluster) -> list[tuple[str, int, str, str]]:
     values = {
         **names,
         "m1-url": cluster.members[0].peer_url,
-        "url": UNUSED[0],
-        "other": UNUSED[1],
+        **{name: f"http://127.0.0.1:{free_port()}" for name in UNUSED},
         "new": "fffffffffffffff1",  # nobody's
     }
     outcomes = []
@@ -129,6 +131,8 @@ def normal(text: str, cluster: Cluster, values: dict[str, str]) -> str:
         text = text.replace(member.peer_url, f"<peer{number}>")
         text = text.replace(member.client_url, f"<client{number}>")
         text = text.replace(member.target, f"<client{number}>")
+    for name in UNUSED:
+        text = text.replace(values[name], f"<{name}>")
     for name in ("m1", "m2", "m3", "new"):
         text = re.sub(rf"\b0*{values[name]}\b", f"<{name}>", text)
         text = re.sub(rf"\b{int(values[name], 16)}\b", f"<{name}>", text)
