@@ -18,13 +18,13 @@ _SCRIPTS = sorted((Path(__file__).parent / "scripts").glob("*.txt"))
 
 
 @pytest.mark.parametrize("path", [pytest.param(path, id=path.stem) for path in _SCRIPTS])
-def test_a_cluster_behaves_as_the_script_says(path: Path) -> None:
+def test_interaction_script_matches_expected_output(path: Path) -> None:
     if os.environ.get("KVORUM_REWRITE_SCENARIOS"):
         rewrite(path, Cluster().run)
     assert check(path, Cluster().run) > 0
 
 
-def test_a_difference_fails(tmp_path: Path) -> None:
+def test_script_mismatch_fails(tmp_path: Path) -> None:
     """The driver is no rubber stamp."""
     path = tmp_path / "script.txt"
     path.write_text("add-nodes 1 voters=(1) index=3\n----\nok\n\nraft-state\n----\nsomething\n")
@@ -32,7 +32,7 @@ def test_a_difference_fails(tmp_path: Path) -> None:
         check(path, Cluster().run)
 
 
-def test_log_lines_are_not_compared_and_everything_else_is() -> None:
+def test_comparison_ignores_only_log_lines() -> None:
     assert comparable(["INFO 1 became leader", "  DEBUG x"]) == ["ok"]
     assert comparable(["> 1 handling Ready", "  INFO x", "  Messages:"]) == [
         "> 1 handling Ready",
@@ -40,7 +40,7 @@ def test_log_lines_are_not_compared_and_everything_else_is() -> None:
     ]
 
 
-def test_a_script_is_parsed() -> None:
+def test_script_is_parsed() -> None:
     text = (
         "# comment\n\ncommitted cfg=(1, 2) idx=(_,7) x=true 5\nv1 v2\n----\nline\n\nother\n----\n"
     )

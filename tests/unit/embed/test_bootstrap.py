@@ -24,13 +24,13 @@ def no_names(host: str, port: int) -> str:
     raise OSError(f"lookup {host}: no such host")
 
 
-def test_the_default_member_has_stocks_ids() -> None:
+def test_default_member_has_stock_ids() -> None:
     founded, member = build_new_cluster(Config(initial_cluster="default=http://localhost:2380"))
     assert hex_id(member.id) == "8e9e05c52164694d"
     assert hex_id(founded.cluster_id) == "cdf818194e3a8c32"
 
 
-def test_without_an_initial_cluster_the_member_is_alone() -> None:
+def test_empty_initial_cluster_means_single_member() -> None:
     founded, member = build_new_cluster(config(name="a"))
     assert founded.members == (member,)
     assert (member.name, member.peer_urls) == ("a", (_PEER,))
@@ -84,7 +84,7 @@ def test_without_an_initial_cluster_the_member_is_alone() -> None:
         ),
     ],
 )
-def test_a_wrong_initial_cluster_is_refused_in_stocks_words(
+def test_invalid_initial_cluster_fails_with_stock_error_text(
     more: dict[str, Any], refusal: str
 ) -> None:
     with pytest.raises(ConfigError) as caught:
@@ -92,12 +92,12 @@ def test_a_wrong_initial_cluster_is_refused_in_stocks_words(
     assert str(caught.value) == refusal
 
 
-def test_a_name_and_its_address_are_the_same_member() -> None:
+def test_peer_url_matches_by_resolved_address() -> None:
     named = config(initial_cluster="default=http://node1.example:45971")
     _, member = build_new_cluster(named, lambda host, port: f"127.0.0.1:{port}")
     assert member.peer_urls == ("http://node1.example:45971",)
 
 
-def test_a_name_that_nobody_knows_is_told() -> None:
+def test_unresolvable_peer_host_is_reported() -> None:
     with pytest.raises(ConfigError, match=r"lookup node1\.example: no such host"):
         build_new_cluster(config(initial_cluster="default=http://node1.example:1"), no_names)

@@ -65,7 +65,7 @@ async def join(folder: Path, *, cluster_version: str, downgraded: bool | None) -
 
 
 @pytest.mark.parametrize("downgraded", [False, None])
-async def test_a_cluster_of_this_version_or_an_older_one_is_joined(
+async def test_join_accepts_cluster_of_same_or_older_version(
     tmp_path: Path, downgraded: bool | None
 ) -> None:
     """Members before 3.5 know no downgrades."""
@@ -73,7 +73,7 @@ async def test_a_cluster_of_this_version_or_an_older_one_is_joined(
         assert await join(tmp_path, cluster_version=version, downgraded=downgraded) == 0xC1
 
 
-async def test_a_newer_cluster_is_joined_only_on_its_way_down_to_this_version(
+async def test_join_accepts_newer_cluster_only_during_downgrade(
     tmp_path: Path,
 ) -> None:
     assert await join(tmp_path, cluster_version="3.6.0", downgraded=True) == 0xC1
@@ -82,7 +82,7 @@ async def test_a_newer_cluster_is_joined_only_on_its_way_down_to_this_version(
             await join(tmp_path, cluster_version=version, downgraded=downgraded)
 
 
-async def test_who_is_not_in_its_own_list_does_not_join(tmp_path: Path) -> None:
+async def test_join_rejects_name_missing_from_initial_cluster(tmp_path: Path) -> None:
     config = Config(
         name="b",
         data_dir=tmp_path,
@@ -116,7 +116,7 @@ async def test_bootstrap_queries_silent_peers_concurrently(
         assert idle_clock.now_s - started_s == pytest.approx(0.2, abs=0.1)
 
 
-async def test_a_founder_that_asks_the_others_answers_them_at_once(
+async def test_bootstrapping_member_answers_peers_with_503(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else all that start at the same moment would wait for each other."""

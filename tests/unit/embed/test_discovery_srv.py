@@ -42,7 +42,7 @@ def config(**more: str) -> Config:
 BOTH = [Target("one.example.com", 2380), Target("two.example.com", 2380)]
 
 
-def test_this_member_is_known_by_its_address_and_the_others_get_numbers() -> None:
+def test_srv_names_own_member_by_address_and_numbers_others() -> None:
     found = srv_cluster(
         config(), stdlib_logger(), lookup=records(etcd_server=BOTH), resolve=resolve
     )
@@ -52,7 +52,7 @@ def test_this_member_is_known_by_its_address_and_the_others_get_numbers() -> Non
     }
 
 
-def test_the_service_name_has_a_suffix() -> None:
+def test_srv_service_name_takes_suffix() -> None:
     found = srv_cluster(
         config(discovery_srv_name="prod"),
         stdlib_logger(),
@@ -62,20 +62,20 @@ def test_the_service_name_has_a_suffix() -> None:
     assert len(found) == 2
 
 
-def test_a_member_that_no_record_names_is_refused() -> None:
+def test_srv_without_own_record_is_rejected() -> None:
     others = records(etcd_server=[Target("two.example.com", 2380)])
     with pytest.raises(ConfigError, match='cannot find local etcd member "m1" in SRV records'):
         srv_cluster(config(), stdlib_logger(), lookup=others, resolve=resolve)
 
 
-def test_no_records_at_all_are_refused_with_both_names() -> None:
+def test_srv_without_records_reports_both_service_names() -> None:
     with pytest.raises(ConfigError) as caught:
         srv_cluster(config(), stdlib_logger(), lookup=records(), resolve=resolve)
     assert "error querying DNS SRV records for _etcd-server-ssl" in str(caught.value)
     assert "error querying DNS SRV records for _etcd-server " in str(caught.value)
 
 
-def test_a_record_with_tls_for_a_member_without_is_refused() -> None:
+def test_srv_tls_record_for_plaintext_member_is_rejected() -> None:
     secure = records(etcd_server_ssl=[Target("one.example.com", 2380)])
     with pytest.raises(
         ConfigError, match=r"scheme mismatch with expected peer http://10\.0\.0\.1:2380"
@@ -83,7 +83,7 @@ def test_a_record_with_tls_for_a_member_without_is_refused() -> None:
         srv_cluster(config(), stdlib_logger(), lookup=secure, resolve=resolve)
 
 
-def test_a_target_that_does_not_resolve_is_left_out() -> None:
+def test_srv_skips_unresolvable_target() -> None:
     targets = [Target("one.example.com", 2380), Target("nowhere.example.com", 2380)]
     found = srv_cluster(
         config(), stdlib_logger(), lookup=records(etcd_server=targets), resolve=resolve

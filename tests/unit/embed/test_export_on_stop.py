@@ -26,7 +26,7 @@ def is_stocks(data_dir: Path) -> bool:
     return is_bolt(data_dir / "member" / "snap" / "db")
 
 
-async def test_the_next_member_has_everything_of_a_directory_that_was_left_to_stock(
+async def test_restart_after_export_keeps_all_data(
     tmp_path: Path,
 ) -> None:
     wal_dir = tmp_path / "log"
@@ -40,7 +40,7 @@ async def test_the_next_member_has_everything_of_a_directory_that_was_left_to_st
     assert not is_stocks(tmp_path)
 
 
-async def test_a_member_that_is_stopped_while_it_waits_for_the_others_leaves_it_too(
+async def test_stop_while_waiting_for_quorum_exports(
     tmp_path: Path,
 ) -> None:
     url, other = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
@@ -64,7 +64,7 @@ async def test_a_member_that_is_stopped_while_it_waits_for_the_others_leaves_it_
     assert is_stocks(tmp_path)
 
 
-async def test_after_a_downgrade_was_allowed_kvorum_may_go_on_as_the_lower_version(
+async def test_restart_as_lower_version_works_after_downgrade(
     tmp_path: Path,
 ) -> None:
     """At once: the cluster's version has not fallen yet."""
@@ -76,7 +76,7 @@ async def test_after_a_downgrade_was_allowed_kvorum_may_go_on_as_the_lower_versi
         await put_and_get(member)
 
 
-async def test_a_start_that_fails_leaves_the_directory_as_it_was(tmp_path: Path) -> None:
+async def test_failed_start_leaves_directory_unchanged(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member:
         await put_and_get(member)
     with pytest.raises(DowngradeError):
@@ -84,7 +84,7 @@ async def test_a_start_that_fails_leaves_the_directory_as_it_was(tmp_path: Path)
     assert not is_stocks(tmp_path)
 
 
-async def test_without_room_the_directory_stays_ours_and_the_log_says_why(
+async def test_export_without_disk_space_keeps_format_and_logs_reason(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def no_room(*_: object, **__: object) -> None:
@@ -105,7 +105,7 @@ async def test_without_room_the_directory_stays_ours_and_the_log_says_why(
         assert member.server.state.store.revision == 2
 
 
-async def test_systemd_is_asked_for_more_time(
+async def test_export_extends_systemd_timeout(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It would kill the process after TimeoutStopSec, 90 s, else."""

@@ -37,7 +37,7 @@ async def ask(url: str, path: str) -> str:
         writer.close()
 
 
-async def test_grpc_and_http_share_a_port_unless_they_are_told_apart(tmp_path: Path) -> None:
+async def test_grpc_and_http_share_port_unless_configured_apart(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path / "one")) as member:
         assert '"health":"true"' in await ask(member.client_urls[0], "/health")
         assert member.http_urls == ()
@@ -50,7 +50,7 @@ async def test_grpc_and_http_share_a_port_unless_they_are_told_apart(tmp_path: P
         assert "etcd_mvcc_put_total 1\n" in await ask(member.http_urls[0], "/metrics")
 
 
-async def test_probes_and_metrics_have_ports_of_their_own(tmp_path: Path) -> None:
+async def test_metrics_port_serves_probes_and_metrics(tmp_path: Path) -> None:
     config = config_of(tmp_path, listen_metrics_urls=ANY_PORT, metrics="extensive")
     async with Member(config) as member:
         (url,) = member.metrics_urls
@@ -61,7 +61,7 @@ async def test_probes_and_metrics_have_ports_of_their_own(tmp_path: Path) -> Non
         await ask(url, "/livez")
 
 
-async def test_a_taken_metrics_port_is_told_before_anything_is_written(tmp_path: Path) -> None:
+async def test_metrics_port_in_use_fails_before_any_write(tmp_path: Path) -> None:
     taken = f"http://127.0.0.1:{free_port()}"
     async with Member(config_of(tmp_path / "one", listen_metrics_urls=(taken,))):
         other = Member(config_of(tmp_path / "two", listen_metrics_urls=(taken,)))
@@ -92,13 +92,15 @@ async def test_a_taken_metrics_port_is_told_before_anything_is_written(tmp_path:
         ),
     ],
 )
-def test_what_cannot_be_is_refused(tmp_path: Path, more: dict[str, Any], refusal: str) -> None:
+def test_invalid_listener_options_are_rejected(
+    tmp_path: Path, more: dict[str, Any], refusal: str
+) -> None:
     with pytest.raises(ConfigError) as caught:
         config_of(tmp_path, **more)
     assert str(caught.value) == refusal
 
 
-def test_feature_gates_are_told_with_their_state(tmp_path: Path) -> None:
+def test_feature_gates_are_exported_with_state(tmp_path: Path) -> None:
     values = feature_values(config_of(tmp_path, lease_checkpoint=True))
     told = values["etcd_server_feature_enabled"]
     assert told["LeaseCheckpoint", "ALPHA"] == 1

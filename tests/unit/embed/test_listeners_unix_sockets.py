@@ -36,7 +36,7 @@ def config_of(folder: Path, client_url: str) -> Config:
         ("unix://{}/a%20b", "a b", ["unix://{}/a%20b"]),
     ],
 )
-async def test_clients_reach_a_member_by_a_file(
+async def test_unix_socket_serves_clients(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, url: str, file: str, endpoints: list[str]
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -53,7 +53,7 @@ async def test_clients_reach_a_member_by_a_file(
     assert not (tmp_path / file).exists()
 
 
-def test_what_a_killed_member_leaves_is_replaced(tmp_path: Path) -> None:
+def test_stale_unix_socket_is_replaced(tmp_path: Path) -> None:
     path = tmp_path / "etcd.sock"
     flags = [f"--listen-metrics-urls=unix://{path}"]
     with start_server(extra_flags=flags) as server:
@@ -65,7 +65,7 @@ def test_what_a_killed_member_leaves_is_replaced(tmp_path: Path) -> None:
         assert not path.exists()
 
 
-async def test_a_socket_in_use_and_other_files_are_left_alone(tmp_path: Path) -> None:
+async def test_socket_in_use_and_regular_file_are_not_replaced(tmp_path: Path) -> None:
     """Stock removes both."""
     path = tmp_path / "taken"
     with socket.socket(socket.AF_UNIX) as other:
@@ -81,7 +81,7 @@ async def test_a_socket_in_use_and_other_files_are_left_alone(tmp_path: Path) ->
     assert path.read_text() == "letter"
 
 
-async def test_a_path_that_cannot_be_is_told(tmp_path: Path) -> None:
+async def test_invalid_socket_path_is_reported(tmp_path: Path) -> None:
     for path, reason in (
         (tmp_path / "missing" / "a", "no such file or directory"),
         (tmp_path / ("a" * 120), "path too long"),

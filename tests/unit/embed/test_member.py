@@ -58,7 +58,7 @@ def open_files_below(folder: Path) -> list[str]:
     return found
 
 
-async def test_a_member_serves_on_a_port_of_its_choice(tmp_path: Path) -> None:
+async def test_member_serves_on_ephemeral_port(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member:
         (url,) = member.client_urls
         assert url.startswith("http://127.0.0.1:")
@@ -66,14 +66,14 @@ async def test_a_member_serves_on_a_port_of_its_choice(tmp_path: Path) -> None:
         assert await put_and_get(member) == b"1"
 
 
-async def test_the_ports_that_were_bound_are_advertised(tmp_path: Path) -> None:
+async def test_member_advertises_bound_ports(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
         (listed,) = (await client.cluster.member_list()).members
         assert tuple(listed.clientURLs) == member.client_urls
         assert member.id == listed.ID
 
 
-async def test_data_is_there_for_the_next_member_on_the_directory(tmp_path: Path) -> None:
+async def test_restart_keeps_data(tmp_path: Path) -> None:
     """Two members in one program, one after the other."""
     async with Member(config_of(tmp_path)) as first, Client(first.client_urls) as client:
         written = await client.kv.put(b"a", b"1")
@@ -85,7 +85,7 @@ async def test_data_is_there_for_the_next_member_on_the_directory(tmp_path: Path
         assert (await client.kv.put(b"b", b"2")).header.revision == written.header.revision + 1
 
 
-async def test_two_members_run_side_by_side_in_one_program(tmp_path: Path) -> None:
+async def test_two_members_run_in_one_process(tmp_path: Path) -> None:
     async with (
         Member(config_of(tmp_path / "one")) as one,
         Member(config_of(tmp_path / "other")) as other,
@@ -95,7 +95,7 @@ async def test_two_members_run_side_by_side_in_one_program(tmp_path: Path) -> No
         assert (await client.kv.get(b"only-here")).count == 0
 
 
-async def test_a_stopped_member_leaves_nothing_open(tmp_path: Path) -> None:
+async def test_stop_closes_all_files(tmp_path: Path) -> None:
     member = Member(config_of(tmp_path))
     async with member:
         assert open_files_below(tmp_path)
@@ -104,7 +104,7 @@ async def test_a_stopped_member_leaves_nothing_open(tmp_path: Path) -> None:
     assert all(map(is_free, ports))
 
 
-async def test_stop_can_be_called_again_and_before_a_start(tmp_path: Path) -> None:
+async def test_stop_is_idempotent_and_works_before_start(tmp_path: Path) -> None:
     member = Member(config_of(tmp_path))
     await member.stop()
     await member.start()
@@ -114,12 +114,12 @@ async def test_stop_can_be_called_again_and_before_a_start(tmp_path: Path) -> No
     assert open_files_below(tmp_path) == []
 
 
-async def test_a_member_that_does_not_run_has_no_id(tmp_path: Path) -> None:
+async def test_stopped_member_has_no_id(tmp_path: Path) -> None:
     with pytest.raises(RuntimeError, match="not running"):
         _ = Member(config_of(tmp_path)).id
 
 
-async def test_a_stopped_member_can_be_started_again(tmp_path: Path) -> None:
+async def test_stopped_member_can_be_started_again(tmp_path: Path) -> None:
     member = Member(config_of(tmp_path))
     for _ in range(2):
         async with member:
@@ -134,7 +134,7 @@ def taken_port() -> Any:
         yield int(listener.getsockname()[1])
 
 
-async def test_a_client_port_in_use_leaves_nothing_behind(tmp_path: Path, taken_port: int) -> None:
+async def test_start_with_client_port_in_use_leaks_nothing(tmp_path: Path, taken_port: int) -> None:
     """Nothing has been written either: the ports come first."""
     peer_port = free_port()
     config = config_of(
@@ -148,7 +148,7 @@ async def test_a_client_port_in_use_leaves_nothing_behind(tmp_path: Path, taken_
     assert not (tmp_path / "data").exists()
 
 
-async def test_a_directory_in_use_is_refused_and_the_ports_are_free_again(
+async def test_start_with_locked_directory_fails_and_frees_ports(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     # It waits for ten seconds, on the loop: the one before may be on its way out.
@@ -170,7 +170,7 @@ async def test_a_directory_in_use_is_refused_and_the_ports_are_free_again(
         assert await put_and_get(member) == b"1"
 
 
-async def test_a_damaged_log_leaves_nothing_open(tmp_path: Path) -> None:
+async def test_start_with_corrupt_wal_closes_all_files(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member:
         for number in range(20):
             await put_and_get(member, b"%d" % number)
@@ -185,7 +185,7 @@ async def test_a_damaged_log_leaves_nothing_open(tmp_path: Path) -> None:
     await failing.stop()
 
 
-async def test_a_start_that_is_cancelled_leaves_nothing_open(tmp_path: Path) -> None:
+async def test_cancelled_start_closes_all_files(tmp_path: Path) -> None:
     starting = asyncio.ensure_future(Member(config_of(tmp_path)).start())
     await asyncio.sleep(0)
     starting.cancel()
@@ -196,7 +196,7 @@ async def test_a_start_that_is_cancelled_leaves_nothing_open(tmp_path: Path) -> 
         assert await put_and_get(member) == b"1"
 
 
-async def test_a_start_under_way_ends_when_the_member_is_stopped(tmp_path: Path) -> None:
+async def test_stop_ends_start_in_progress(tmp_path: Path) -> None:
     member = Member(config_of(tmp_path))
     starting = asyncio.ensure_future(member.start())
     while member._server is None:
@@ -216,7 +216,7 @@ def break_log(member: Member) -> None:
     os.close(null)
 
 
-async def test_wait_failed_tells_of_a_log_that_cannot_be_written(tmp_path: Path) -> None:
+async def test_wait_failed_raises_wal_write_error(tmp_path: Path) -> None:
     """The put that met it is not acknowledged, and nothing after it is."""
     async with Member(config_of(tmp_path)) as member:
         options = ClientOptions(timeout_s=DEADLINE_S)
@@ -237,7 +237,7 @@ async def test_wait_failed_tells_of_a_log_that_cannot_be_written(tmp_path: Path)
         assert (await client.kv.get(b"after")).count == 0
 
 
-async def test_a_log_that_fails_during_the_start_fails_the_start(
+async def test_wal_failure_during_start_fails_start(
     tmp_path: Path,
 ) -> None:
     """The disk breaks between opening the log and the first entry of this start."""
@@ -279,7 +279,7 @@ class Load:
                     self.under_way.set()
 
 
-async def test_a_stop_under_load_answers_or_fails_every_request(tmp_path: Path) -> None:
+async def test_stop_under_load_answers_or_fails_every_request(tmp_path: Path) -> None:
     """And what was acknowledged is there at the next start, at its revision."""
     member = Member(config_of(tmp_path))
     await member.start()
@@ -305,7 +305,7 @@ async def watched(tmp_path: Path) -> AsyncIterator[Member]:
     await member.stop()
 
 
-async def test_a_stop_ends_watches(watched: Member) -> None:
+async def test_stop_ends_watches(watched: Member) -> None:
     options = ClientOptions(timeout_s=DEADLINE_S)
     async with Client(watched.client_urls, options=options) as client:
         await client.kv.put(b"a", b"1")
@@ -320,7 +320,7 @@ async def test_a_stop_ends_watches(watched: Member) -> None:
     "flag",
     ["--frontend-workers=2", pytest.param("--front-processes=-1", marks=pytest.mark.integration)],
 )
-def test_the_flag_of_the_removed_frontend_workers_warns(flag: str) -> None:
+def test_removed_frontend_workers_flag_warns(flag: str) -> None:
     with start_server(extra_flags=[flag]) as server:
         assert "--frontend-workers has no effect" in server.log_text()
         assert server.pids() == [server.pid]

@@ -17,7 +17,7 @@ MANY = 100
 """Entries that such a log does not reach back over."""
 
 
-async def test_a_member_that_comes_back_to_a_snapshot_is_published_by_it(
+async def test_member_is_published_by_snapshot_after_rejoining(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Its own entry is in the snapshot, and never comes by itself. It served nobody for 7 s."""
@@ -33,7 +33,7 @@ async def test_a_member_that_comes_back_to_a_snapshot_is_published_by_it(
         assert "failed to publish local member to cluster" not in caplog.text
 
 
-async def test_a_learner_can_be_promoted_as_soon_as_it_has_started(tmp_path: Path) -> None:
+async def test_learner_can_be_promoted_right_after_start(tmp_path: Path) -> None:
     """Whether it needs the leader's snapshot to start, or only its log."""
     flags = {**SHORT_LOG, "strict_reconfig_check": False}  # which wants 5 s of connections
     async with cluster_of_three(tmp_path, **flags) as members:

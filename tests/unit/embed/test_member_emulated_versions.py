@@ -56,7 +56,7 @@ def answers(port: int) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("version", EMULATED_MINORS)
-async def test_a_member_shows_its_version_everywhere(tmp_path: Path, version: str) -> None:
+async def test_emulated_version_is_reported_everywhere(tmp_path: Path, version: str) -> None:
     config = Config(
         data_dir=tmp_path,
         listen_client_urls=ANY_PORT,
@@ -81,7 +81,7 @@ async def test_a_member_shows_its_version_everywhere(tmp_path: Path, version: st
 
 
 @pytest.mark.extended
-def test_what_plain_http_shows_of_34_is_what_stock_34_shows() -> None:
+def test_emulated_34_http_endpoints_match_stock() -> None:
     stock_34 = require_stock_34()
     with start_server(str(stock_34.etcd)) as stock:
         theirs = answers(stock.client_port)
@@ -102,7 +102,7 @@ def test_what_plain_http_shows_of_34_is_what_stock_34_shows() -> None:
         ("3.7", 10_000, True),
     ],
 )
-def test_defaults_are_those_of_the_version(
+def test_defaults_follow_emulated_version(
     version: str, snapshot_count: int, pre_vote: bool
 ) -> None:
     made = load([f"--emulated-version={version}"], {}, NO_LOG)

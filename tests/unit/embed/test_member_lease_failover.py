@@ -13,7 +13,7 @@ from tests.waiting import async_wait_until
 TTL_S = 600
 
 
-async def test_time_to_live_on_a_leader_that_is_deposed_meanwhile_asks_the_new_one(
+async def test_time_to_live_on_deposed_leader_is_forwarded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with cluster_of_three(tmp_path) as (leader, follower, _):

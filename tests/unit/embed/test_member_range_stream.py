@@ -30,7 +30,7 @@ def config_of(data_dir: Path, version: str = "3.7") -> Config:
     )
 
 
-async def test_a_stream_gives_what_a_range_gives_with_the_header_at_the_end(tmp_path: Path) -> None:
+async def test_range_stream_equals_range_and_ends_with_header(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
         for number in range(50):
             await client.kv.put(b"k%02d" % number, b"v")
@@ -42,7 +42,7 @@ async def test_a_stream_gives_what_a_range_gives_with_the_header_at_the_end(tmp_
         assert [piece.HasField("header") for piece in pieces] == [False, False, True]
 
 
-async def test_a_compaction_ends_a_stream_under_way(tmp_path: Path) -> None:
+async def test_compaction_ends_running_range_stream(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
         value = b"v" * MIB
         for number in range(40):
@@ -56,13 +56,13 @@ async def test_a_compaction_ends_a_stream_under_way(tmp_path: Path) -> None:
                     pass
 
 
-async def test_a_revision_of_the_future_is_refused(tmp_path: Path) -> None:
+async def test_range_stream_rejects_future_revision(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
         with pytest.raises(FutureRevisionError):
             await anext(client.kv.range_stream(RangeRequest(key=b"k", revision=9)))
 
 
-async def test_a_member_of_an_older_version_does_not_know_it(tmp_path: Path) -> None:
+async def test_range_stream_is_unimplemented_before_37(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path, "3.6")) as member, Client(member.client_urls) as client:
         with pytest.raises(StatusError) as caught:
             await anext(client.kv.range_stream(ALL))
@@ -70,7 +70,7 @@ async def test_a_member_of_an_older_version_does_not_know_it(tmp_path: Path) -> 
     assert caught.value.message == "unknown method RangeStream for service etcdserverpb.KV"
 
 
-def test_its_figures_are_shown_by_the_versions_that_have_it() -> None:
+def test_range_stream_metrics_exist_from_37() -> None:
     labels = ("RangeStream", "etcdserverpb.KV", "server_stream")
     for version, shown in ((Version(3, 6), False), (Version(3, 7), True)):
         started = CallMetrics(version=version).values()["grpc_server_started_total"]
@@ -86,7 +86,7 @@ def own_memory_bytes(server: Server) -> int:
 
 
 @pytest.mark.integration
-async def test_the_memory_of_a_member_stays_flat_however_much_is_streamed() -> None:
+async def test_range_stream_memory_stays_bounded() -> None:
     with start_server(extra_flags=["--emulated-version=3.7", "--unsafe-no-fsync"]) as server:
         async with Client([server.target]) as client:
             for number in range(120):

@@ -50,7 +50,7 @@ def _quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvorum.server.maintenance.maintenance.RECOVERY_POLL_INTERVAL_S", 0.2)
 
 
-async def test_a_full_cluster_makes_room_by_itself(tmp_path: Path) -> None:
+async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) -> None:
     options: dict[str, Any] = {
         "quota_backend_bytes": QUOTA,
         "auto_compaction_mode": "revision",
@@ -74,7 +74,7 @@ async def test_a_full_cluster_makes_room_by_itself(tmp_path: Path) -> None:
         assert all(one.server.state.backend.size() < 0.9 * QUOTA for one in members)
 
 
-async def test_a_cluster_full_of_data_stays_as_it_is_and_says_what_helps(tmp_path: Path) -> None:
+async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path: Path) -> None:
     options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}, unsafe_no_fsync=True, **options) as member,
@@ -123,7 +123,7 @@ def defragmented(members: Sequence[Member]) -> list[str]:
     return order
 
 
-async def test_members_defragment_one_after_the_other_the_leader_last(tmp_path: Path) -> None:
+async def test_defrag_round_is_sequential_with_leader_last(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
         order, leader = defragmented(members), members[0]
         rounds = leader.server.maintenance.defrag_rounds
@@ -140,7 +140,7 @@ async def test_members_defragment_one_after_the_other_the_leader_last(tmp_path: 
             assert len(order) == 3  # there is nothing more to gain
 
 
-async def test_nobody_begins_while_another_member_is_defragmented(tmp_path: Path) -> None:
+async def test_defrag_round_waits_for_running_defrag(tmp_path: Path) -> None:
     """By a client; or by the schedule, while a full cluster makes room."""
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
         order, leader = defragmented(members), members[0]

@@ -30,7 +30,7 @@ async def test_follower_forwards_put_while_its_wal_write_is_blocked(tmp_path: Pa
         await response
 
 
-async def test_a_lease_is_kept_by_a_leader_whose_disk_does_not_have_it_yet(tmp_path: Path) -> None:
+async def test_lease_renewal_succeeds_on_leader_with_slow_disk(tmp_path: Path) -> None:
     """The followers granted it. Told that it is over, its owner would give up what is still his."""
     async with cluster_of_three(tmp_path) as (leader, follower, _):
         slow_down(leader, 0.1)

@@ -25,7 +25,7 @@ def config_of(data_dir: Path, **more: Any) -> Config:
     return Config(data_dir=data_dir, unsafe_no_fsync=True, **(defaults | more))
 
 
-async def test_with_reuse_port_others_may_listen_on_the_same_port(tmp_path: Path) -> None:
+async def test_reuse_port_allows_second_listener(tmp_path: Path) -> None:
     client, peer = (f"http://127.0.0.1:{free_port()}" for _ in range(2))
     urls = {"listen_client_urls": (client,), "listen_peer_urls": (peer,)}
     both = config_of(tmp_path / "a", socket_reuse_port=True, **urls)
@@ -34,7 +34,7 @@ async def test_with_reuse_port_others_may_listen_on_the_same_port(tmp_path: Path
         assert second.client_urls == (client,)
 
 
-async def test_without_it_a_port_is_had_once(tmp_path: Path) -> None:
+async def test_port_is_exclusive_without_reuse_port(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path / "a")) as first:
         taken = config_of(tmp_path / "b", listen_client_urls=first.client_urls)
         with pytest.raises(ConfigError, match="bind: address already in use"):
@@ -49,7 +49,7 @@ def may_lock_memory() -> bool:
     return limit == resource.RLIM_INFINITY or bool(int(effective.split()[1], 16) >> 14 & 1)
 
 
-def test_memory_is_locked_or_the_start_refused_with_what_to_allow() -> None:
+def test_mlock_locks_memory_or_fails_with_remediation() -> None:
     with start_server(extra_flags=["--memory-mlock"], wait=False) as server:
         if may_lock_memory():
             server.wait_ready()
@@ -61,7 +61,7 @@ def test_memory_is_locked_or_the_start_refused_with_what_to_allow() -> None:
             assert "--memory-mlock: cannot lock memory: " in server.log_text()
 
 
-def test_timeouts_between_members_are_five_seconds_at_least_and_that_is_told() -> None:
+def test_peer_timeouts_are_raised_to_five_seconds_with_log() -> None:
     seen: list[Event] = []
     flags = ["--raft-read-timeout=1s", "--raft-write-timeout=8s"]
     made = load(flags, {}, Logger(seen.append))
@@ -78,16 +78,14 @@ def test_timeouts_between_members_are_five_seconds_at_least_and_that_is_told() -
         (("http://[::]:1", "http://[2001:db8::1]:1"), "2001:db8::1"),
     ],
 )
-def test_the_local_address_is_the_first_that_others_can_reach(
-    urls: tuple[str, ...], address: str
-) -> None:
+def test_local_address_is_first_routable_one(urls: tuple[str, ...], address: str) -> None:
     """URLs are kept sorted."""
     for gate, expected in ((False, ""), (True, address)):
         config = Config(initial_advertise_peer_urls=urls, set_member_local_addr=gate)
         assert config.local_address == expected
 
 
-async def test_connections_come_from_the_local_address() -> None:
+async def test_peer_connections_use_local_address() -> None:
     seen: list[str] = []
 
     async def accept(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

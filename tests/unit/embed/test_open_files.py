@@ -26,7 +26,7 @@ def limited(folder: Path, soft: int, hard: int) -> str:
     return str(script)
 
 
-def test_idle_connections_leave_the_member_the_files_that_it_needs(tmp_path: Path) -> None:
+def test_idle_connections_leave_descriptors_for_member(tmp_path: Path) -> None:
     with (
         start_server(limited(tmp_path, FILES_MAX, FILES_MAX)) as server,
         contextlib.ExitStack() as idle,
@@ -47,7 +47,7 @@ def test_idle_connections_leave_the_member_the_files_that_it_needs(tmp_path: Pat
         later.put(b"k", b"later")
 
 
-def test_a_member_takes_as_many_files_as_it_may_have(tmp_path: Path) -> None:
+def test_soft_file_limit_is_raised_to_hard_limit(tmp_path: Path) -> None:
     with start_server(limited(tmp_path, 100, 1000)) as server:
         limits = Path(f"/proc/{server.pid}/limits").read_text()
         (files,) = [line for line in limits.splitlines() if line.startswith("Max open files")]
@@ -55,7 +55,7 @@ def test_a_member_takes_as_many_files_as_it_may_have(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("files_max", [100, 150])
-def test_a_limit_that_leaves_clients_nothing_is_refused(tmp_path: Path, files_max: int) -> None:
+def test_too_low_file_limit_is_rejected(tmp_path: Path, files_max: int) -> None:
     with start_server(limited(tmp_path, files_max, files_max), wait=False) as server:
         assert server.wait_exit() == 1
         refusal = "file descriptor limit of etcd process is too low; please set higher"

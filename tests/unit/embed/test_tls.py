@@ -42,7 +42,7 @@ def warnings(log: SilentLog) -> int:
 @pytest.mark.parametrize(
     ("days", "days_left", "count"), [(365, 31, 0), (365, 29, 1), (40, 11, 0), (40, 9, 1)]
 )
-async def test_the_warning_comes_30_days_or_a_quarter_of_the_lifetime_before_the_end(
+async def test_expiry_warning_starts_30_days_or_quarter_lifetime_early(
     tmp_path: Path, days: int, days_left: int, count: int
 ) -> None:
     log = SilentLog()
@@ -53,7 +53,7 @@ async def test_the_warning_comes_30_days_or_a_quarter_of_the_lifetime_before_the
     assert warnings(log) == count
 
 
-async def test_the_warning_is_repeated_until_the_files_are_replaced(
+async def test_expiry_warning_repeats_until_certificate_is_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(tls, "EXPIRY_CHECK_INTERVAL_S", 0.001)
@@ -71,7 +71,7 @@ async def test_the_warning_is_repeated_until_the_files_are_replaced(
     assert warnings(log) == 0
 
 
-def test_a_member_tells_the_file_and_its_end_in_the_log_and_in_a_metric(tmp_path: Path) -> None:
+def test_certificate_expiry_is_logged_and_exported_as_metric(tmp_path: Path) -> None:
     pair = ending(tmp_path, 365, 1)
     end = read_certs(pair.cert)[0].not_valid_after_utc
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]

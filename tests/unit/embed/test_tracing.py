@@ -108,9 +108,7 @@ async def put(member: Member, headers: Mapping[str, str], key: bytes = b"k") -> 
         await call(PutRequest(key=key), metadata=tuple(headers.items()))
 
 
-async def test_a_call_makes_a_span_with_the_names_that_stocks_has(
-    tmp_path: Path, collector: Collector
-) -> None:
+async def test_span_has_stock_names(tmp_path: Path, collector: Collector) -> None:
     config = config_of(
         tmp_path,
         collector.address,
@@ -136,7 +134,7 @@ async def test_a_call_makes_a_span_with_the_names_that_stocks_has(
     assert collector.resource == {"service.name": "cluster-a", "service.instance.id": "m1"}
 
 
-async def test_only_calls_of_traced_callers_are_told_by_default(
+async def test_only_traced_callers_are_sampled_by_default(
     tmp_path: Path, collector: Collector
 ) -> None:
     async with Member(config_of(tmp_path, collector.address)) as member:
@@ -148,7 +146,7 @@ async def test_only_calls_of_traced_callers_are_told_by_default(
     assert span.parent_span_id.hex() == PARENT.split("-")[2]
 
 
-async def test_refusals_have_their_status(tmp_path: Path, collector: Collector) -> None:
+async def test_span_of_rejected_call_has_status(tmp_path: Path, collector: Collector) -> None:
     config = config_of(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
     async with Member(config) as member:
         with pytest.raises(grpc.aio.AioRpcError):
@@ -161,7 +159,7 @@ async def test_refusals_have_their_status(tmp_path: Path, collector: Collector) 
 @pytest.mark.parametrize(
     ("status", "failed"), [(0, False), (3, False), (5, False), (2, True), (13, True), (14, True)]
 )
-def test_a_fault_of_the_server_makes_a_failed_span(status: int, failed: bool) -> None:
+def test_server_error_marks_span_failed(status: int, failed: bool) -> None:
     kept = InMemorySpanExporter()
     provider = TracerProvider()
     provider.add_span_processor(SimpleSpanProcessor(kept))
@@ -173,9 +171,7 @@ def test_a_fault_of_the_server_makes_a_failed_span(status: int, failed: bool) ->
     assert span.attributes["net.sock.peer.addr"] == "::1"
 
 
-async def test_calls_that_stream_and_calls_of_the_gateway_are_told_too(
-    tmp_path: Path, collector: Collector
-) -> None:
+async def test_streaming_and_gateway_calls_are_traced(tmp_path: Path, collector: Collector) -> None:
     config = config_of(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
     async with Member(config) as member:
         async with Client(member.client_urls) as client:
@@ -193,7 +189,7 @@ async def test_calls_that_stream_and_calls_of_the_gateway_are_told_too(
     assert collector.named("etcdserverpb.KV/Range")
 
 
-async def test_a_collector_that_is_not_there_harms_nobody(tmp_path: Path) -> None:
+async def test_unreachable_collector_does_not_affect_calls(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
     config = config_of(tmp_path, address, distributed_tracing_sampling_rate=EVERY_CALL)
     member = Member(config)
@@ -212,14 +208,14 @@ async def test_a_collector_that_is_not_there_harms_nobody(tmp_path: Path) -> Non
         (1_000_001, "tracing sampling rate must be less than 1000000"),
     ],
 )
-def test_a_rate_that_cannot_be_is_refused_in_stocks_words(rate: int, reason: str) -> None:
+def test_invalid_sampling_rate_fails_with_stock_error_text(rate: int, reason: str) -> None:
     with pytest.raises(ConfigError) as caught:
         Config(enable_distributed_tracing=True, distributed_tracing_sampling_rate=rate)
     assert str(caught.value) == f"distributed tracing configurition is not valid: ({reason})"
     assert Config(distributed_tracing_sampling_rate=rate)
 
 
-async def test_without_its_packages_it_is_refused_with_what_to_install(
+async def test_tracing_without_packages_names_extra_to_install(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     real = builtins.__import__

@@ -29,7 +29,7 @@ from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 FROM_KEY = b"\0"
 
 
-def test_a_key_is_needed() -> None:
+def test_empty_key_is_rejected() -> None:
     for check, request in (
         (check_range, RangeRequest(range_end=b"z")),
         (check_put, PutRequest(value=b"v")),
@@ -44,7 +44,7 @@ def test_a_key_is_needed() -> None:
 
 
 @pytest.mark.parametrize("field", ["sort_order", "sort_target"])
-def test_sort_options_outside_of_their_enum_are_refused_from_3_6_on(field: str) -> None:
+def test_sort_options_outside_of_their_enum_are_rejected_from_3_6_on(field: str) -> None:
     request = RangeRequest(key=b"k", **{field: 9})
     with pytest.raises(InvalidSortOptionError):
         check_range(request)
@@ -54,13 +54,13 @@ def test_sort_options_outside_of_their_enum_are_refused_from_3_6_on(field: str) 
     check_txn(TxnRequest(success=[RequestOp(request_range=request)]), V3_5)
 
 
-def test_every_sort_option_of_the_enums_is_taken() -> None:
+def test_valid_sort_options_are_accepted() -> None:
     for order in range(3):
         for target in range(5):
             check_range(RangeRequest(key=b"k", sort_order=order, sort_target=target))
 
 
-def test_what_is_ignored_may_not_be_given() -> None:
+def test_ignored_value_or_lease_must_be_empty() -> None:
     with pytest.raises(ValueProvidedError):
         check_put(PutRequest(key=b"k", value=b"v", ignore_value=True))
     with pytest.raises(LeaseProvidedError):
@@ -68,7 +68,7 @@ def test_what_is_ignored_may_not_be_given() -> None:
     check_put(PutRequest(key=b"k", ignore_value=True, ignore_lease=True))
 
 
-def test_an_operation_that_is_none_is_refused() -> None:
+def test_empty_operation_is_rejected() -> None:
     with pytest.raises(KeyNotFoundError):
         check_txn(TxnRequest(failure=[RequestOp()]))
 
@@ -77,7 +77,7 @@ def ops(count: int) -> list[RequestOp]:
     return [range_op(b"k") for _ in range(count)]
 
 
-def test_the_longest_list_of_a_txn_is_bounded() -> None:
+def test_txn_operation_count_is_bounded() -> None:
     compares = [Compare(key=b"k")] * 128
     check_txn(TxnRequest(compare=compares, success=ops(128), failure=ops(128)))
     with pytest.raises(TooManyOpsError):
@@ -88,7 +88,7 @@ def test_the_longest_list_of_a_txn_is_bounded() -> None:
         check_txn(TxnRequest(failure=ops(3)), max_ops=2)
 
 
-def test_nested_txns_share_what_the_outer_one_leaves() -> None:
+def test_nested_txns_share_operation_limit() -> None:
     check_txn(TxnRequest(success=[*ops(99), txn_op(*ops(28))]))
     with pytest.raises(TooManyOpsError):
         check_txn(TxnRequest(success=[*ops(99), txn_op(*ops(29))]))
@@ -127,22 +127,22 @@ NO_DUPLICATES = {
 
 
 @pytest.mark.parametrize("operations", DUPLICATES.values(), ids=DUPLICATES)
-def test_two_changes_of_a_key_in_one_branch_are_refused(operations: list[RequestOp]) -> None:
+def test_duplicate_key_in_branch_is_rejected(operations: list[RequestOp]) -> None:
     for request in (TxnRequest(success=operations), TxnRequest(failure=operations)):
         with pytest.raises(DuplicateKeyError):
             check_txn(request)
 
 
 @pytest.mark.parametrize("operations", NO_DUPLICATES.values(), ids=NO_DUPLICATES)
-def test_what_changes_no_key_twice_passes(operations: list[RequestOp]) -> None:
+def test_txn_without_duplicate_keys_passes(operations: list[RequestOp]) -> None:
     check_txn(TxnRequest(success=operations))
 
 
-def test_the_success_and_failure_of_a_txn_may_change_the_same_key() -> None:
+def test_success_and_failure_of_txn_may_change_same_key() -> None:
     check_txn(TxnRequest(success=[put_op(b"x")], failure=[put_op(b"x")]))
 
 
-def test_checks_raise_errors_of_requests_alone() -> None:
+def test_checks_raise_only_request_errors() -> None:
     assert all(
         issubclass(error, RequestError)
         for error in (EmptyKeyError, DuplicateKeyError, TooManyOpsError, KeyNotFoundError)

@@ -32,7 +32,7 @@ def row_keys(client: Client) -> list[bytes]:
     return [row for row, _ in client.rows()]
 
 
-def test_reads_below_are_refused_as_soon_as_it_is_scheduled(client: Client) -> None:
+def test_scheduled_compaction_rejects_older_reads(client: Client) -> None:
     for _ in range(3):
         client.put(b"a")
     client.store.compact(3)
@@ -44,7 +44,7 @@ def test_reads_below_are_refused_as_soon_as_it_is_scheduled(client: Client) -> N
 
 
 @pytest.mark.parametrize("revision", [-5, 0, 1, 3])
-def test_a_revision_at_or_below_the_last_one_is_refused(client: Client, revision: int) -> None:
+def test_compaction_at_or_below_last_one_is_rejected(client: Client, revision: int) -> None:
     client.put(b"a")
     client.put(b"a")
     client.compact(3)
@@ -52,13 +52,13 @@ def test_a_revision_at_or_below_the_last_one_is_refused(client: Client, revision
         client.store.compact(revision)
 
 
-def test_a_revision_in_the_future_is_refused(client: Client) -> None:
+def test_compaction_at_future_revision_is_rejected(client: Client) -> None:
     with pytest.raises(FutureRevisionError):
         client.store.compact(2)
     assert stored(client) == (None, None)
 
 
-def test_a_store_that_was_never_compacted_can_be_at_0_as_in_stock(client: Client) -> None:
+def test_first_compaction_at_0_is_accepted_as_in_stock(client: Client) -> None:
     with pytest.raises(CompactedError):
         client.store.compact(-1)
     client.compact(0)
@@ -67,7 +67,7 @@ def test_a_store_that_was_never_compacted_can_be_at_0_as_in_stock(client: Client
     assert client.store.compact_revision == 0
 
 
-def test_what_is_scheduled_and_what_is_finished_is_stored(client: Client) -> None:
+def test_scheduled_and_finished_revisions_are_persisted(client: Client) -> None:
     for _ in range(4):
         client.put(b"a")
     client.store.compact(4)
@@ -76,7 +76,7 @@ def test_what_is_scheduled_and_what_is_finished_is_stored(client: Client) -> Non
     assert stored(client) == (revision_key(4, 0), revision_key(4, 0))
 
 
-def test_one_revision_of_each_key_alive_is_kept(client: Client) -> None:
+def test_compaction_keeps_one_revision_per_live_key(client: Client) -> None:
     client.put(b"a")  # 2
     client.put(b"b")  # 3
     client.put(b"a")  # 4
@@ -87,7 +87,7 @@ def test_one_revision_of_each_key_alive_is_kept(client: Client) -> None:
     assert row_keys(client) == [revision_key(4, 0), revision_key(6, 0), revision_key(7, 0)]
 
 
-def test_a_tombstone_at_the_compaction_revision_stays_until_the_next_one() -> None:
+def test_tombstone_at_compaction_revision_stays_until_next_one() -> None:
     with open_client() as client:
         client.put(b"a")
         client.delete(b"a")
@@ -98,7 +98,7 @@ def test_a_tombstone_at_the_compaction_revision_stays_until_the_next_one() -> No
         assert row_keys(client) == [revision_key(4, 0)]
 
 
-def test_older_versions_remove_such_a_tombstone_at_once() -> None:
+def test_older_versions_drop_tombstone_at_compact_revision() -> None:
     with open_client(rules=V3_5) as client:
         client.put(b"a")
         client.delete(b"a")
@@ -106,7 +106,7 @@ def test_older_versions_remove_such_a_tombstone_at_once() -> None:
         assert row_keys(client) == []
 
 
-def test_it_goes_on_in_steps_while_writers_write(client: Client) -> None:
+def test_compaction_steps_interleave_with_writes(client: Client) -> None:
     for n in range(100):
         client.put(b"k%d" % (n % 10), b"old")
     compaction = client.store.compact(101)
@@ -122,7 +122,7 @@ def test_it_goes_on_in_steps_while_writers_write(client: Client) -> None:
     assert len(client.rows()) == 10 + steps
 
 
-def test_compactions_are_done_one_after_another(client: Client) -> None:
+def test_compactions_run_sequentially(client: Client) -> None:
     finished = []
     for _ in range(9):
         client.put(b"a")
@@ -136,7 +136,7 @@ def test_compactions_are_done_one_after_another(client: Client) -> None:
     assert row_keys(client) == [revision_key(9, 0), revision_key(10, 0)]
 
 
-def test_a_restart_goes_on_with_what_was_scheduled(client: Client) -> None:
+def test_restart_resumes_scheduled_compaction(client: Client) -> None:
     for n in range(20):
         client.put(b"k%d" % (n % 4))
     client.store.compact(15)
@@ -150,7 +150,7 @@ def test_a_restart_goes_on_with_what_was_scheduled(client: Client) -> None:
     assert row_keys(client) == [revision_key(main, 0) for main in range(12, 22)]
 
 
-def test_a_compaction_without_anything_to_do_is_finished_at_once(client: Client) -> None:
+def test_empty_compaction_finishes_immediately(client: Client) -> None:
     client.put(b"a")
     compaction = client.store.compact(2)
     assert not client.store.step_compaction()
@@ -158,7 +158,7 @@ def test_a_compaction_without_anything_to_do_is_finished_at_once(client: Client)
     assert not client.store.step_compaction()
 
 
-def test_nothing_is_removed_under_a_hash_that_runs(client: Client) -> None:
+def test_running_hash_blocks_row_removal(client: Client) -> None:
     for _ in range(5):
         client.put(b"a")
     job = HashKV(client.store)
@@ -169,7 +169,7 @@ def test_nothing_is_removed_under_a_hash_that_runs(client: Client) -> None:
     assert client.store.step_compaction()
 
 
-def test_a_hash_that_began_later_does_not_hold_a_compaction_up(client: Client) -> None:
+def test_later_hash_does_not_block_compaction(client: Client) -> None:
     for number in range(5000):
         client.put(b"%d" % (number % 2000))
     client.backend.commit()  # rows of a batch come in one piece
@@ -201,7 +201,7 @@ def write_randomly(client: Client, random: Random, rows: dict[bytes, list[bytes]
             rows.setdefault(event.key, []).append(row)
 
 
-def test_sweeping_a_changing_index_leaves_the_rows_that_the_rule_keeps() -> None:
+def test_sweep_of_changing_index_keeps_expected_rows() -> None:
     for seed in seeds(12):
         random, rows = Random(seed), {}
         rules = random.choice([V3_6, V3_5])

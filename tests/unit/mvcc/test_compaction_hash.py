@@ -33,13 +33,13 @@ def write(client: Client, count: int = 9) -> None:
         client.put(b"k%d" % (number % 3), b"v%d" % number)
 
 
-def test_the_first_one_covers_all_rows_up_to_its_revision(client: Client) -> None:
+def test_first_compaction_hash_covers_all_rows(client: Client) -> None:
     write(client)
     rows = [row for row in client.rows() if int.from_bytes(row[0][:8], "big") <= 7]
     assert compacted(client, 7) == crc_of(rows)
 
 
-def test_the_next_one_covers_all_since_the_last_one_and_what_is_kept_of_before(
+def test_next_compaction_hash_covers_new_and_kept_rows(
     client: Client,
 ) -> None:
     write(client)
@@ -54,7 +54,7 @@ def test_the_next_one_covers_all_since_the_last_one_and_what_is_kept_of_before(
     assert compacted(client, 8) == crc_of(expected)
 
 
-def test_it_does_not_matter_how_far_the_last_one_has_got() -> None:
+def test_compaction_hash_ignores_progress_of_previous_compaction() -> None:
     """A member that has not removed the rows of the last compaction yet hashes as one that has."""
     values = []
     for finish_first in (True, False):
@@ -72,7 +72,7 @@ def test_it_does_not_matter_how_far_the_last_one_has_got() -> None:
     assert values[0] == values[1]
 
 
-def test_a_damaged_row_changes_it() -> None:
+def test_corrupt_row_changes_compaction_hash() -> None:
     values = []
     for damage in (False, True):
         with open_client() as client:
@@ -84,7 +84,7 @@ def test_a_damaged_row_changes_it() -> None:
     assert values[0] != values[1]
 
 
-def test_the_last_ten_are_kept(client: Client) -> None:
+def test_last_ten_compaction_hashes_are_kept(client: Client) -> None:
     write(client, 40)
     for revision in range(3, 3 + HASHES_KEPT + 2):
         compacted(client, revision)
@@ -93,14 +93,14 @@ def test_the_last_ten_are_kept(client: Client) -> None:
     assert hashes.at(4) is None
 
 
-def test_older_versions_make_none_unless_asked_for() -> None:
+def test_older_versions_hash_compactions_only_on_request() -> None:
     with open_client(rules=V3_5) as client:
         write(client)
         client.compact(7)
         assert client.store.compaction_hashes.newest_first() == []
 
 
-def test_none_is_made_of_a_compaction_that_a_restart_has_interrupted(client: Client) -> None:
+def test_interrupted_compaction_has_no_hash(client: Client) -> None:
     """A part of its rows is gone: nobody else could have the same hash."""
     write(client)
     client.store.compact(7)
@@ -110,9 +110,7 @@ def test_none_is_made_of_a_compaction_that_a_restart_has_interrupted(client: Cli
 
 
 @pytest.mark.parametrize("revision", [4, 8])
-def test_of_a_store_without_compactions_it_is_the_hash_of_its_keys(
-    client: Client, revision: int
-) -> None:
+def test_first_compaction_hash_equals_hash_kv(client: Client, revision: int) -> None:
     write(client)
     job = HashKV(client.store, revision)
     while not job.step():
@@ -131,7 +129,7 @@ def emptied(client: Client) -> None:
         client.put(b"n%04d" % number)
 
 
-def test_a_later_compaction_does_not_change_what_one_before_it_hashes() -> None:
+def test_later_compaction_does_not_change_earlier_hash() -> None:
     values = []
     for together in (True, False):
         with open_client(rules=V3_5) as client:
@@ -149,7 +147,7 @@ def test_a_later_compaction_does_not_change_what_one_before_it_hashes() -> None:
     assert values[0] == values[1]
 
 
-def test_a_compaction_does_not_change_what_a_hash_of_keys_goes_on_with() -> None:
+def test_compaction_does_not_change_running_hash_kv() -> None:
     values = []
     for meanwhile in (True, False):
         with open_client(rules=V3_5) as client:
@@ -164,7 +162,7 @@ def test_a_compaction_does_not_change_what_a_hash_of_keys_goes_on_with() -> None
     assert values[0] == values[1]
 
 
-def test_a_hash_of_rows_that_were_replaced_is_void(client: Client) -> None:
+def test_replaced_store_voids_running_hash(client: Client) -> None:
     write(client)
     job = HashKV(client.store)
     assert not job.is_void
@@ -173,7 +171,7 @@ def test_a_hash_of_rows_that_were_replaced_is_void(client: Client) -> None:
     job.close()
 
 
-def test_a_store_that_is_replaced_ends_its_compactions(client: Client) -> None:
+def test_replaced_store_ends_its_compactions(client: Client) -> None:
     """Who waits for the rows to be gone would wait for ever."""
     write(client)
     told: list[bool] = []

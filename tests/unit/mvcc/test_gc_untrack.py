@@ -15,7 +15,7 @@ def followed(start: object) -> int:
     return sum(1 + followed(one) for one in gc.get_referents(start))
 
 
-def test_the_collector_follows_no_keys_and_the_index_goes_on() -> None:
+def test_index_is_untracked_by_gc_and_still_works() -> None:
     filled = Filled()
     index = filled.index
     for folder in (b"a", b"b"):

@@ -31,12 +31,12 @@ def joined(client: Client) -> bytes:
     return b"".join(row + value for row, value in client.rows())
 
 
-def test_an_empty_store_has_the_hash_of_the_bucket_name(client: Client) -> None:
+def test_empty_store_has_hash_of_bucket_name(client: Client) -> None:
     assert client.store.hash_kv() == (EMPTY, -1, 1)
     assert crc(b"key") == EMPTY
 
 
-def test_it_covers_every_row_up_to_the_revision(client: Client) -> None:
+def test_hash_covers_rows_up_to_revision(client: Client) -> None:
     client.put(b"a")
     client.delete(b"a")
     up_to_3 = crc(b"key", joined(client))
@@ -46,7 +46,7 @@ def test_it_covers_every_row_up_to_the_revision(client: Client) -> None:
     assert client.store.hash_kv(4) == client.store.hash_kv(0)
 
 
-def test_it_does_not_matter_how_far_a_compaction_has_got(client: Client) -> None:
+def test_hash_ignores_compaction_progress(client: Client) -> None:
     for n in range(30):
         client.put(b"k%d" % (n % 7))
     client.delete(b"k3")
@@ -59,7 +59,7 @@ def test_it_does_not_matter_how_far_a_compaction_has_got(client: Client) -> None
     assert [client.store.hash_kv(revision)[0] for revision in range(25, 33)] == wanted
 
 
-def test_with_no_key_alive_it_is_not_settled_once_there_was_a_compaction(client: Client) -> None:
+def test_hash_without_live_keys_is_unsettled_after_compaction(client: Client) -> None:
     def settled(revision: int = 0) -> bool:
         job = HashKV(client.store, revision)
         while not job.step():
@@ -80,7 +80,7 @@ def test_with_no_key_alive_it_is_not_settled_once_there_was_a_compaction(client:
     assert settled()
 
 
-def test_a_tombstone_at_the_compaction_revision_does_not_count(client: Client) -> None:
+def test_tombstone_at_compaction_revision_does_not_count(client: Client) -> None:
     with open_client(rules=V3_5) as older:
         for each in (client, older):
             each.put(b"a")
@@ -92,7 +92,7 @@ def test_a_tombstone_at_the_compaction_revision_does_not_count(client: Client) -
         assert client.store.hash_kv(5) == older.store.hash_kv(5)
 
 
-def test_revisions_that_cannot_be_hashed(client: Client) -> None:
+def test_hash_rejects_unreadable_revisions(client: Client) -> None:
     for _ in range(4):
         client.put(b"a")
     client.compact(3)
@@ -114,7 +114,7 @@ def test_older_versions_do_not_hash_at_the_compaction_revision() -> None:
         assert client.store.hash_kv(4)[1] == 3
 
 
-def test_a_hash_in_steps_is_not_disturbed_by_writers(client: Client) -> None:
+def test_stepwise_hash_ignores_concurrent_writes(client: Client) -> None:
     txn = client.store.begin()
     for n in range(2 * HASH_CHUNK_ROWS):
         txn.put(b"%d" % n, b"v")
@@ -131,7 +131,7 @@ def test_a_hash_in_steps_is_not_disturbed_by_writers(client: Client) -> None:
     assert client.store.hash_kv(2)[0] == wanted
 
 
-def test_hash_of_everything_covers_names_keys_and_values(client: Client) -> None:
+def test_database_hash_covers_bucket_names_keys_and_values(client: Client) -> None:
     client.put(b"a", b"1")
     client.backend.put(LEASE, b"l" * 8, b"lease")
     client.backend.put(META, b"confState", b"{}")
@@ -146,7 +146,7 @@ def test_hash_of_everything_covers_names_keys_and_values(client: Client) -> None
     assert hash_all(client.backend, V3_6.hash_ignored_meta) == crc(expected)
 
 
-def test_what_differs_between_members_is_left_out_of_the_hash_by_version(client: Client) -> None:
+def test_database_hash_skips_member_local_keys_by_version(client: Client) -> None:
     before = hash_all(client.backend, frozenset())
     for name in (CONSISTENT_INDEX, TERM, STORAGE_VERSION):
         client.backend.put(META, name, b"12345678")
@@ -157,5 +157,5 @@ def test_what_differs_between_members_is_left_out_of_the_hash_by_version(client:
     assert len(hashes) == 4
 
 
-def test_buckets_may_come_from_anywhere() -> None:
+def test_database_hash_accepts_any_bucket_source() -> None:
     assert hash_buckets([(KEY, [[(b"k", b"v")], []]), (META, [])]) == crc(b"keykvmeta")

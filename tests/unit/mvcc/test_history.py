@@ -28,21 +28,21 @@ def fill(client: Client) -> None:
 
 
 @pytest.mark.parametrize("chunk_rows", [1, 2, 3, 1000])
-def test_history_tells_what_watchers_were_told(client: Client, chunk_rows: int) -> None:
+def test_history_equals_live_events(client: Client, chunk_rows: int) -> None:
     fill(client)
     assert told(client, 1, 5, chunk_rows) == live(client)
     assert told(client, 3, 4, chunk_rows) == live(client)[1:3]
     assert told(client, 0, 1 << 62, chunk_rows) == live(client)
 
 
-def test_events_know_the_numbers_of_their_key(client: Client) -> None:
+def test_events_carry_revisions_and_version(client: Client) -> None:
     client.put(b"a")
     client.put(b"a")
     ((_, (event,)),) = client.store.events_between(3, 3)
     assert (event.create_revision, event.mod_revision, event.version) == (2, 3, 2)
 
 
-def test_history_before_the_compaction_revision_is_refused_at_once(client: Client) -> None:
+def test_history_rejects_compacted_revision(client: Client) -> None:
     fill(client)
     client.store.compact(4)
     with pytest.raises(CompactedError):
@@ -50,7 +50,7 @@ def test_history_before_the_compaction_revision_is_refused_at_once(client: Clien
     assert [revision for revision, _ in told(client, 5, 5)] == [5]
 
 
-def test_a_compaction_that_overtakes_a_reader_is_not_passed_over(client: Client) -> None:
+def test_compaction_during_history_read_fails_reader(client: Client) -> None:
     fill(client)
     client.backend.commit()  # rows of a batch come in one piece
     reader = client.store.events_between(2, 5, 1)
@@ -60,6 +60,6 @@ def test_a_compaction_that_overtakes_a_reader_is_not_passed_over(client: Client)
         list(reader)
 
 
-def test_nothing_happened_in_the_future(client: Client) -> None:
+def test_history_of_future_revision_is_empty(client: Client) -> None:
     fill(client)
     assert told(client, 6, 10) == []

@@ -76,7 +76,7 @@ def test_versions_count_within_a_generation() -> None:
 
 @pytest.mark.parametrize("loose_max", [0, 100, 1000])
 @pytest.mark.parametrize("seed", range(SEED, SEED + 4))
-def test_reads_at_every_revision_find_what_was_newest_then(seed: int, loose_max: int) -> None:
+def test_historical_reads_find_newest_row_at_revision(seed: int, loose_max: int) -> None:
     random, filled = Random(seed), Filled()
     filled.index.loose_max = loose_max
     names = [b"k%03d" % n for n in range(300)]
@@ -102,7 +102,7 @@ def test_reads_at_every_revision_find_what_was_newest_then(seed: int, loose_max:
             assert index.count_at(start, end, main) == len(wanted)
 
 
-def test_a_walk_at_an_older_revision_passes_over_many_dead_keys() -> None:
+def test_historical_scan_skips_many_deleted_keys() -> None:
     filled = Filled()
     for n in range(3000):
         filled.put(b"%05d" % n)
@@ -119,7 +119,7 @@ def test_a_walk_at_an_older_revision_passes_over_many_dead_keys() -> None:
     assert index.count_at(b"", b"", before + 1) == 20
 
 
-def test_a_key_put_very_often_keeps_its_whole_history() -> None:
+def test_frequently_updated_key_keeps_history() -> None:
     filled = Filled()
     for _ in range(500):
         filled.put(b"hot")
@@ -134,7 +134,7 @@ def test_a_key_put_very_often_keeps_its_whole_history() -> None:
     assert filled.put(b"hot") == (2, 501)
 
 
-def test_a_key_alive_keeps_its_newest_row_and_its_numbers() -> None:
+def test_sweep_keeps_newest_row_of_live_key() -> None:
     filled = Filled()
     for _ in range(4):
         for key in (b"a", b"b"):
@@ -144,7 +144,7 @@ def test_a_key_alive_keeps_its_newest_row_and_its_numbers() -> None:
     assert filled.put(b"a") == (2, 5)
 
 
-def test_a_key_that_is_dead_is_forgotten_with_its_tombstone() -> None:
+def test_sweep_drops_deleted_key_with_tombstone() -> None:
     filled = Filled()
     filled.put(b"a")
     filled.delete(b"a", None)
@@ -159,7 +159,7 @@ def test_a_key_that_is_dead_is_forgotten_with_its_tombstone() -> None:
 
 
 @pytest.mark.parametrize("count", [2, 500])
-def test_a_key_put_again_behind_a_deletion_of_many_is_alive(count: int) -> None:
+def test_key_recreated_after_bulk_delete_is_live(count: int) -> None:
     filled = Filled()
     index, keys = filled.index, [b"k%04d" % n for n in range(count)]
     for key in keys:
@@ -178,7 +178,7 @@ def test_a_key_put_again_behind_a_deletion_of_many_is_alive(count: int) -> None:
     assert list(index.records) == list(index.live) == [keys[1]]
 
 
-def test_a_dead_key_put_again_loses_its_tombstone_before_that() -> None:
+def test_sweep_drops_old_tombstone_of_recreated_key() -> None:
     filled = Filled()
     filled.put(b"a")  # 2
     filled.delete(b"a", None)  # 3

@@ -29,7 +29,7 @@ def naive(changes: list[tuple[int, bytes, bool]], revision: int, start: bytes, e
 
 
 @pytest.mark.parametrize("count", [0, 1, 50, CHUNK_CHANGES, 3 * CHUNK_CHANGES + 17])
-def test_it_counts_births_less_deaths_since_a_revision(count: int) -> None:
+def test_net_count_is_creations_minus_deletions(count: int) -> None:
     changes, log = history(count, seed=count), KeyCountLog()
     for change in changes:
         log.add(*change)
@@ -40,7 +40,7 @@ def test_it_counts_births_less_deaths_since_a_revision(count: int) -> None:
             assert found == naive(changes, revision, start, end), (revision, start, end)
 
 
-def test_what_is_forgotten_is_not_needed_by_later_revisions() -> None:
+def test_forget_keeps_counts_of_later_revisions() -> None:
     changes, log = history(5 * CHUNK_CHANGES, seed=1), KeyCountLog()
     for change in changes:
         log.add(*change)
@@ -52,7 +52,7 @@ def test_what_is_forgotten_is_not_needed_by_later_revisions() -> None:
             assert log.net_after(revision, start, end) == naive(changes, revision, start, end)
 
 
-def test_forgetting_everything_leaves_a_log_that_works() -> None:
+def test_log_works_after_forgetting_everything() -> None:
     log = KeyCountLog()
     log.add(5, b"a", True)
     log.forget(9)

@@ -31,7 +31,7 @@ KEYS = st.one_of(st.binary(max_size=20), st.integers(120, 300).map(lambda n: b"k
 @example(0x4000)
 @example(0xFFFFFFF)
 @example(0x10000000)
-def test_varint_is_a_varint(value: int) -> None:
+def test_varint_matches_protobuf(value: int) -> None:
     assert varint(value) == varint(value)
 
 
@@ -43,7 +43,7 @@ def test_varint_is_a_varint(value: int) -> None:
     value=st.binary(max_size=200),
     lease=st.integers(-(1 << 63), (1 << 63) - 1),
 )
-def test_a_put_is_encoded_as_protobuf_encodes_it(
+def test_put_encoding_matches_protobuf(
     key: bytes, create: int, mod: int, version: int, value: bytes, lease: int
 ) -> None:
     stored = encode_put(key, create, mod_field(mod), version, value, lease)
@@ -64,17 +64,17 @@ def test_a_put_is_encoded_as_protobuf_encodes_it(
 
 
 @given(key=KEYS)
-def test_a_tombstone_holds_the_key_alone(key: bytes) -> None:
+def test_tombstone_holds_key_alone(key: bytes) -> None:
     assert encode_tombstone(key) == KeyValue(key=key).SerializeToString()
     assert key_of(encode_tombstone(key)) == key
 
 
-def test_the_row_that_a_revision_bump_leaves_has_an_empty_key() -> None:
+def test_row_that_revision_bump_leaves_has_empty_key() -> None:
     assert key_of(b"") == b""
 
 
 @given(key=KEYS, value=st.binary(max_size=20))
-def test_fields_in_another_order_are_read_too(key: bytes, value: bytes) -> None:
+def test_reordered_fields_are_parsed(key: bytes, value: bytes) -> None:
     stored = KeyValue(value=value, version=4).SerializeToString() + encode_tombstone(key)
     assert key_of(stored) == key
     assert value_of(stored) == value
@@ -82,7 +82,7 @@ def test_fields_in_another_order_are_read_too(key: bytes, value: bytes) -> None:
 
 
 @pytest.mark.parametrize("stored", [b"\x0a", b"\x0a\x05abc", b"\xff\xff", b"\x0a\xff"])
-def test_a_row_that_is_no_key_value_is_damage(stored: bytes) -> None:
+def test_malformed_row_is_corruption(stored: bytes) -> None:
     with pytest.raises(CorruptionError, match="is not a KeyValue"):
         key_of(stored)
     with pytest.raises(CorruptionError, match="is not a KeyValue"):

@@ -65,7 +65,7 @@ def filled() -> Any:
 )
 @pytest.mark.parametrize("filters", FILTERS, ids=str)
 @pytest.mark.parametrize("sort", SORTS, ids=str)
-def test_every_selection_is_that_of_a_range_in_one_go(
+def test_long_range_equals_inline_range(
     filled: Client,
     sort: dict[str, Any],
     filters: dict[str, Any],
@@ -80,7 +80,7 @@ def test_every_selection_is_that_of_a_range_in_one_go(
 
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(data=st.data())
-def test_what_happens_between_two_steps_does_not_show(data: st.DataObject) -> None:
+def test_long_range_is_isolated_from_concurrent_changes(data: st.DataObject) -> None:
     with open_client() as client:
         fill(client, 1200)
         revision = data.draw(st.sampled_from([0, client.store.revision - 100]))
@@ -106,7 +106,7 @@ def test_what_happens_between_two_steps_does_not_show(data: st.DataObject) -> No
         assert not client.store.compactions, "a read that has ended holds a compaction up"
 
 
-def test_a_compaction_waits_for_older_reads_alone(client: Client) -> None:
+def test_compaction_waits_only_for_older_reads(client: Client) -> None:
     fill(client, 600)
     older = long_range(client.store, RangeRequest(**ALL))
     next(older)
@@ -119,7 +119,7 @@ def test_a_compaction_waits_for_older_reads_alone(client: Client) -> None:
     assert client.store.step_compaction(), "the newer read wants none of them"
 
 
-def test_a_revision_that_cannot_be_read_is_refused_before_the_first_step(client: Client) -> None:
+def test_revision_that_cannot_be_read_is_rejected_before_first_step(client: Client) -> None:
     fill(client, 30)
     client.compact(10)
     with pytest.raises(CompactedError):
@@ -128,7 +128,7 @@ def test_a_revision_that_cannot_be_read_is_refused_before_the_first_step(client:
         long_range(client.store, RangeRequest(**ALL, revision=10_000))
 
 
-def test_a_step_reads_few_keys_and_few_bytes(client: Client) -> None:
+def test_step_reads_few_keys_and_few_bytes(client: Client) -> None:
     fill(client, 3000, b"short")
     for number in range(40):
         client.put(b"long%d" % number, b"v" * 400_000)
@@ -138,7 +138,7 @@ def test_a_step_reads_few_keys_and_few_bytes(client: Client) -> None:
     assert max(grown) <= long_reads.STEP_BYTES + 400_100
 
 
-def test_what_would_take_long_is_not_read_in_one_go(client: Client) -> None:
+def test_expensive_range_is_not_read_inline(client: Client) -> None:
     fill(client, 1500)
     whole = RangeRequest(**ALL)
     assert range_inline(client.store, whole, b"") is None
@@ -152,7 +152,7 @@ def test_what_would_take_long_is_not_read_in_one_go(client: Client) -> None:
     assert range_inline(client.store, few, b"") is None, "the values are long, but for the first"
 
 
-def test_a_walk_over_dead_keys_is_not_brief(client: Client) -> None:
+def test_scan_over_deleted_keys_is_not_inline(client: Client) -> None:
     fill(client, 3000)
     client.delete(b"k00000", b"k02990")
     revision = client.store.revision
@@ -175,7 +175,7 @@ def test_sort_keys_count_with_their_size(client: Client) -> None:
     assert held < 10_000, "the answer has the keys alone"
 
 
-def test_a_transaction_in_steps_answers_as_in_one_go(client: Client) -> None:
+def test_long_txn_equals_inline_txn(client: Client) -> None:
     fill(client, 1100)
     request = TxnRequest(
         compare=[Compare(key=b"k00001", target=Compare.VERSION, version=1)],
@@ -207,7 +207,7 @@ COMPARED: list[dict[str, Any]] = [
 
 
 @pytest.mark.parametrize("compared", COMPARED, ids=str)
-def test_compares_in_steps_hold_as_in_one_go(client: Client, compared: dict[str, Any]) -> None:
+def test_stepwise_compares_equal_inline_compares(client: Client, compared: dict[str, Any]) -> None:
     client.txn(*(put_op(b"k%03d" % number, b"5") for number in range(600)))
     client.put(b"k500", b"6", lease=7)
     found = set()
@@ -223,7 +223,7 @@ def test_compares_in_steps_hold_as_in_one_go(client: Client, compared: dict[str,
     assert len(found) > 1
 
 
-def test_a_transaction_that_compares_many_keys_is_done_in_steps(client: Client) -> None:
+def test_transaction_that_compares_many_keys_is_done_in_steps(client: Client) -> None:
     fill(client, 3000)
     created = Compare(key=b"k", range_end=b"l", target=Compare.CREATE, result=Compare.GREATER)
     request = TxnRequest(compare=[created], success=[range_op(b"k00001")])

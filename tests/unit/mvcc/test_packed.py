@@ -20,7 +20,7 @@ def some_record(random: Random, size: int) -> bytes:
 
 
 @pytest.mark.parametrize("shortest", [PUT_ROW_BYTES, LONGEST])
-def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
+def test_packed_records_behave_like_dict(shortest: int) -> None:
     random, packed, plain = Random(SEED + shortest), PackedRecords(), dict[bytes, bytes]()
     names = [b"%d" % n for n in range(3000)]
     for step in range(12_000):
@@ -45,7 +45,7 @@ def test_packed_records_tell_what_a_dictionary_tells(shortest: int) -> None:
     assert not packed.chunks
 
 
-def test_an_index_packs_the_keys_for_which_its_dictionary_has_no_room() -> None:
+def test_index_packs_keys_beyond_loose_limit() -> None:
     index = KeyIndex()
     index.loose_max = 10
     for main in range(1, 2001):

@@ -65,7 +65,7 @@ def fill(client: Client, count: int, value: bytes = b"v") -> None:
     ],
     ids=str,
 )
-def test_the_pieces_put_together_are_the_range(client: Client, options: dict[str, Any]) -> None:
+def test_chunks_concatenate_to_range(client: Client, options: dict[str, Any]) -> None:
     fill(client, 200)
     client.delete(b"k00010", b"k00020")
     request = ALL | options
@@ -74,12 +74,12 @@ def test_the_pieces_put_together_are_the_range(client: Client, options: dict[str
     assert [part.count for part in parts[:-1]] == [0] * (len(parts) - 1)
 
 
-def test_the_first_piece_is_small_and_the_next_ones_grow(client: Client) -> None:
+def test_chunk_size_starts_small_and_grows(client: Client) -> None:
     fill(client, 200)
     assert [len(part.kvs) for part in chunks(client, **ALL)] == [10, 20, 40, 80, 50]
 
 
-def test_pieces_of_long_values_stay_below_the_target_and_one_value(client: Client) -> None:
+def test_chunks_of_large_values_stay_near_target(client: Client) -> None:
     fill(client, 300, b"s")
     fill(client, 60, b"l" * 20 * KIB)
     parts = chunks(client, **ALL)
@@ -87,14 +87,14 @@ def test_pieces_of_long_values_stay_below_the_target_and_one_value(client: Clien
     assert max(part.ByteSize() for part in parts) < (64 + 21) * KIB
 
 
-def test_a_piece_has_a_highest_number_of_keys(client: Client) -> None:
+def test_chunk_key_count_is_bounded(client: Client) -> None:
     fill(client, 3 * KEYS_MAX, b"")
     sizes = [len(part.kvs) for part in chunks(client, bytes_target=1 << 30, **ALL)]
     assert max(sizes) == KEYS_MAX
     assert sum(sizes) == 3 * KEYS_MAX
 
 
-def test_what_is_written_meanwhile_is_not_seen(client: Client) -> None:
+def test_stream_excludes_concurrent_writes(client: Client) -> None:
     fill(client, 100)
     before = client.range(**ALL)
     writes = iter(range(1000))
@@ -110,14 +110,14 @@ def test_what_is_written_meanwhile_is_not_seen(client: Client) -> None:
     assert merged(parts) == before
 
 
-def test_the_newest_revision_is_told_as_of_the_beginning(client: Client) -> None:
+def test_stream_reports_revision_of_its_start(client: Client) -> None:
     fill(client, 20)
     stream = RangeChunks(client.store, RangeRequest(**ALL, revision=5), 64 * KIB)
     client.put(b"a")
     assert (stream.newest, len(list(stream))) == (21, 1)
 
 
-def test_a_compaction_meanwhile_ends_it(client: Client) -> None:
+def test_compaction_beyond_its_revision_ends_stream(client: Client) -> None:
     fill(client, 100)
     stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
     next(stream)
@@ -127,7 +127,7 @@ def test_a_compaction_meanwhile_ends_it(client: Client) -> None:
         next(stream)
 
 
-def test_a_compaction_up_to_its_own_revision_does_not(client: Client) -> None:
+def test_compaction_up_to_its_revision_keeps_stream(client: Client) -> None:
     fill(client, 100)
     before = client.range(**ALL)
     stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
@@ -137,7 +137,7 @@ def test_a_compaction_up_to_its_own_revision_does_not(client: Client) -> None:
     assert merged([first, *map(RangeResponse.FromString, stream)]) == before
 
 
-def test_revisions_that_are_not_there_are_refused(client: Client) -> None:
+def test_stream_rejects_unreadable_revisions(client: Client) -> None:
     fill(client, 10)
     client.compact(8)
     for revision, error in ((7, CompactedError), (12, FutureRevisionError)):
@@ -157,13 +157,13 @@ def test_revisions_that_are_not_there_are_refused(client: Client) -> None:
         ({"max_create_revision": 1}, "RangeStream does not support revision filters"),
     ],
 )
-def test_what_cannot_be_streamed_is_unimplemented(fields: dict[str, Any], text: str) -> None:
+def test_unsupported_options_are_unimplemented(fields: dict[str, Any], text: str) -> None:
     with pytest.raises(StatusError) as caught:
         check_range_stream(RangeRequest(key=b"k", **fields))
     assert (caught.value.status.name, caught.value.message) == ("UNIMPLEMENTED", text)
 
 
-def test_a_range_without_a_key_is_refused_as_ever() -> None:
+def test_stream_rejects_empty_key() -> None:
     with pytest.raises(EmptyKeyError):
         check_range_stream(RangeRequest(min_mod_revision=1))
 
@@ -178,7 +178,7 @@ def test_a_range_without_a_key_is_refused_as_ever() -> None:
     back=st.integers(0, 20),
     target=st.sampled_from([1, 40, 4096]),
 )
-def test_any_range_in_pieces_is_that_range(
+def test_random_stream_equals_range(
     keys: list[bytes],
     deleted: list[bytes],
     start: bytes,

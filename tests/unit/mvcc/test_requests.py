@@ -18,12 +18,12 @@ from tests.unit.mvcc.stores import Client
 ALL = (b"\0", b"\0")
 
 
-def test_a_put_answers_nothing_but_the_header(client: Client) -> None:
+def test_put_returns_only_header(client: Client) -> None:
     assert requests.apply_put(client.store, PutRequest(key=b"a", value=b"1")) == b""
     assert client.store.revision == 2
 
 
-def test_a_put_of_the_same_value_still_makes_a_revision(client: Client) -> None:
+def test_put_of_same_value_still_makes_revision(client: Client) -> None:
     client.put(b"a", b"1")
     client.put(b"a", b"1")
     kv = client.get(b"a")
@@ -31,13 +31,13 @@ def test_a_put_of_the_same_value_still_makes_a_revision(client: Client) -> None:
     assert (kv.create_revision, kv.mod_revision, kv.version) == (2, 3, 2)
 
 
-def test_a_put_gives_the_previous_value_back(client: Client) -> None:
+def test_put_returns_prev_kv(client: Client) -> None:
     assert not client.put(b"a", b"1", prev_kv=True).HasField("prev_kv")
     previous = client.get(b"a")
     assert client.put(b"a", b"2", prev_kv=True).prev_kv == previous
 
 
-def test_a_put_may_keep_the_value_or_the_lease(client: Client) -> None:
+def test_put_can_ignore_value_or_lease(client: Client) -> None:
     client.put(b"a", b"1", lease=7)
     client.put(b"a", lease=8, ignore_value=True)
     kv = client.get(b"a")
@@ -50,13 +50,13 @@ def test_a_put_may_keep_the_value_or_the_lease(client: Client) -> None:
 
 
 @pytest.mark.parametrize("option", ["ignore_value", "ignore_lease"])
-def test_nothing_can_be_kept_of_a_key_that_is_not_there(client: Client, option: str) -> None:
+def test_ignore_options_need_existing_key(client: Client, option: str) -> None:
     with pytest.raises(KeyNotFoundError):
         client.put(b"a", **{option: True})
     assert client.store.revision == 1
 
 
-def test_a_put_to_an_unknown_lease_is_refused_before_anything_else(client: Client) -> None:
+def test_put_to_unknown_lease_is_rejected_before_anything_else(client: Client) -> None:
     with pytest.raises(LeaseNotFoundError):
         client.put(b"a", lease=99, ignore_value=True)
     with pytest.raises(LeaseNotFoundError):
@@ -70,7 +70,7 @@ def fill(client: Client) -> None:
         client.put(key, b"%d" % (100 - client.store.revision))
 
 
-def test_range_ends(client: Client) -> None:
+def test_range_end_selects_keys(client: Client) -> None:
     fill(client)
     assert client.keys(b"b") == [b"b"]
     assert client.keys(b"b", b"d") == [b"b", b"c"]
@@ -81,7 +81,7 @@ def test_range_ends(client: Client) -> None:
     assert client.keys(b"x") == []
 
 
-def test_a_limit_leaves_the_count_as_it_is(client: Client) -> None:
+def test_limit_does_not_affect_count(client: Client) -> None:
     fill(client)
     response = client.range(*ALL, limit=2)
     assert [kv.key for kv in response.kvs] == [b"a", b"b"]
@@ -103,7 +103,7 @@ def test_count_only_and_keys_only(client: Client) -> None:
             assert kv == whole
 
 
-def test_sorting(client: Client) -> None:
+def test_range_sorts_by_target_and_order(client: Client) -> None:
     fill(client)
     down = {"sort_order": RangeRequest.DESCEND}
     assert client.keys(*ALL, **down) == [b"e", b"d", b"c", b"b", b"a"]
@@ -116,7 +116,7 @@ def test_sorting(client: Client) -> None:
     assert client.keys(*ALL, sort_target=RangeRequest.VERSION, **down)[0] == b"b"
 
 
-def test_a_limit_with_a_target_but_no_order_cuts_before_it_sorts(client: Client) -> None:
+def test_limit_without_sort_order_applies_before_sorting(client: Client) -> None:
     fill(client)
     by_creation = {"sort_target": RangeRequest.CREATE, "limit": 2}
     assert client.keys(*ALL, **by_creation) == [b"c", b"a"]
@@ -137,7 +137,7 @@ def test_filters_bound_revisions_but_not_the_count(client: Client) -> None:
     assert client.range(b"a", max_mod_revision=2) == RangeResponse(count=1)
 
 
-def test_a_range_at_an_older_revision(client: Client) -> None:
+def test_range_reads_older_revision(client: Client) -> None:
     fill(client)
     client.delete(b"c")
     assert client.keys(*ALL, revision=4) == [b"a", b"c", b"e"]
@@ -149,7 +149,7 @@ def test_a_range_at_an_older_revision(client: Client) -> None:
     assert kv.version == 1
 
 
-def test_a_delete_tells_how_many_and_what(client: Client) -> None:
+def test_delete_returns_count_and_prev_kvs(client: Client) -> None:
     fill(client)
     held = list(client.range(b"a", b"d").kvs)
     response = client.delete(b"a", b"d", prev_kv=True)
@@ -159,13 +159,13 @@ def test_a_delete_tells_how_many_and_what(client: Client) -> None:
     assert client.keys(*ALL) == [b"e"]
 
 
-def test_a_delete_of_nothing_changes_nothing(client: Client) -> None:
+def test_delete_of_missing_key_keeps_revision(client: Client) -> None:
     request = DeleteRangeRequest(key=b"a", range_end=b"b", prev_kv=True)
     assert requests.apply_delete_range(client.store, request) == b""
     assert client.store.revision == 1
 
 
-def test_a_delete_of_very_many_keys(client: Client) -> None:
+def test_delete_handles_very_many_keys(client: Client) -> None:
     txn = client.store.begin()
     for n in range(2000):
         txn.put(b"%04d" % n, b"")
@@ -176,7 +176,7 @@ def test_a_delete_of_very_many_keys(client: Client) -> None:
     assert client.range(*ALL, count_only=True, revision=2).count == 2000
 
 
-def test_a_compaction_request_starts_a_compaction(client: Client) -> None:
+def test_compaction_request_starts_compaction(client: Client) -> None:
     fill(client)
     compaction = requests.apply_compaction(client.store, CompactionRequest(revision=4))
     assert not compaction.done
@@ -184,7 +184,7 @@ def test_a_compaction_request_starts_a_compaction(client: Client) -> None:
     assert compaction.done
 
 
-def test_a_large_list_is_answered_whole(client: Client) -> None:
+def test_large_range_is_returned_whole(client: Client) -> None:
     txn = client.store.begin()
     for n in range(3000):
         txn.put(b"%04d" % n, b"v" * (n % 700))
@@ -195,7 +195,7 @@ def test_a_large_list_is_answered_whole(client: Client) -> None:
     assert not response.more
 
 
-def test_the_header_inside_of_a_txn_holds_the_revision_alone() -> None:
+def test_header_inside_of_txn_holds_revision_alone() -> None:
     encoded = requests.revision_header(20_000)
     assert RangeResponse.FromString(encoded).header.revision == 20_000
     assert encoded == RangeResponse(header={"revision": 20_000}).SerializeToString()

@@ -23,7 +23,7 @@ from tests.unit.mvcc.stores import Client
 ALL = (b"\0", b"\0")
 
 
-def test_a_restart_changes_nothing_that_can_be_asked(client: Client) -> None:
+def test_restart_preserves_all_observable_state(client: Client) -> None:
     client.put(b"a", b"1", lease=7)
     client.put(b"b", b"2")
     client.put(b"a", b"3", lease=8)
@@ -41,7 +41,7 @@ def test_a_restart_changes_nothing_that_can_be_asked(client: Client) -> None:
     assert counts == [0, 1, 2, 2, 1, 2]
 
 
-def test_a_key_goes_on_counting_after_its_first_revisions_were_compacted(client: Client) -> None:
+def test_version_continues_after_compaction_and_restart(client: Client) -> None:
     for _ in range(5):
         client.put(b"a")
     client.compact(5)
@@ -52,7 +52,7 @@ def test_a_key_goes_on_counting_after_its_first_revisions_were_compacted(client:
     assert (kv.create_revision, kv.mod_revision, kv.version) == (2, 7, 6)
 
 
-def test_a_lease_that_is_gone_does_not_stop_the_start(client: Client) -> None:
+def test_missing_lease_does_not_fail_restore(client: Client) -> None:
     client.put(b"a", lease=7)
     del client.book.keys[7]
     client.restart()
@@ -62,7 +62,7 @@ def test_a_lease_that_is_gone_does_not_stop_the_start(client: Client) -> None:
     assert kv.lease == 7
 
 
-def test_the_revision_is_at_least_that_of_the_compactions(client: Client) -> None:
+def test_revision_is_at_least_that_of_compactions(client: Client) -> None:
     """A compaction may have removed every row, the newest too."""
     client.backend.put(META, SCHEDULED_COMPACT_REV, revision_key(40, 0))
     client.restart()
@@ -73,7 +73,7 @@ def test_the_revision_is_at_least_that_of_the_compactions(client: Client) -> Non
     assert not client.store.compactions
 
 
-def test_the_row_of_a_bumped_revision_is_no_key_of_anybody(client: Client) -> None:
+def test_bumped_revision_row_is_not_indexed(client: Client) -> None:
     client.put(b"a")
     client.backend.put(KEY, revision_key(1_000_000_000, 0), b"")
     client.restart()
@@ -89,7 +89,7 @@ def test_the_row_of_a_bumped_revision_is_no_key_of_anybody(client: Client) -> No
     assert len(client.rows()) == 3
 
 
-def test_a_tombstone_whose_key_is_gone_is_removed_by_the_next_compaction(client: Client) -> None:
+def test_orphan_tombstone_is_removed_by_next_compaction(client: Client) -> None:
     client.backend.put(KEY, tombstone_key(5, 3), b"\x0a\x01a")
     client.restart()
     assert client.store.revision == 5
@@ -99,7 +99,7 @@ def test_a_tombstone_whose_key_is_gone_is_removed_by_the_next_compaction(client:
     assert [row for row, _ in client.rows()] == [revision_key(6, 0)]
 
 
-def test_a_tombstone_after_a_tombstone_is_lived_with(client: Client) -> None:
+def test_consecutive_tombstones_are_tolerated(client: Client) -> None:
     """No store writes one; a damaged one was seen to."""
     client.put(b"a")
     for main in (3, 4):
@@ -111,7 +111,7 @@ def test_a_tombstone_after_a_tombstone_is_lived_with(client: Client) -> None:
     assert [row for row, _ in client.rows()] == [revision_key(5, 0)]
 
 
-def test_rows_that_no_store_writes_are_damage(client: Client) -> None:
+def test_invalid_rows_are_corruption(client: Client) -> None:
     client.backend.put(KEY, b"junk", b"")
     with pytest.raises(CorruptionError, match="is not a revision"):
         client.restart()
@@ -121,7 +121,7 @@ def test_rows_that_no_store_writes_are_damage(client: Client) -> None:
         client.restart()
 
 
-def test_a_snapshot_of_another_member_replaces_everything(client: Client) -> None:
+def test_snapshot_of_another_member_replaces_everything(client: Client) -> None:
     client.put(b"mine")
     for row, _ in client.rows():
         client.backend.delete(KEY, row)
@@ -134,9 +134,7 @@ def test_a_snapshot_of_another_member_replaces_everything(client: Client) -> Non
     assert client.book.keys[8] == {b"theirs"}
 
 
-def test_reading_in_steps_gives_what_reading_at_once_gives(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_stepwise_restore_equals_one_pass(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(restore, "STEP_ROWS", 7)
     monkeypatch.setattr(restore, "STEP_KEYS", 32)
     rng = Random(SEED)
@@ -186,7 +184,7 @@ def all_steps(
         count += 1
 
 
-def test_an_index_that_is_taken_apart_holds_nothing(client: Client) -> None:
+def test_freed_index_is_empty(client: Client) -> None:
     for number in range(2500):
         client.put(b"%d" % number)
     restore.free_incrementally(client.store.index)

@@ -16,7 +16,7 @@ OUT_OF_RANGE = "--auto-compaction-retention must be from 0 to 292 years (set to 
 
 @pytest.mark.parametrize("mode", ["periodic", "revision", ""])
 @pytest.mark.parametrize("text", ["0", "0s", "0h", "", "-0", "00"])
-def test_a_retention_of_nothing_switches_compaction_off(mode: str, text: str) -> None:
+def test_zero_retention_disables_compaction(mode: str, text: str) -> None:
     assert parse_retention(mode, text) is None
 
 
@@ -37,7 +37,7 @@ def test_a_retention_of_nothing_switches_compaction_off(mode: str, text: str) ->
         ("10ms", 10**7),
     ],
 )
-def test_a_period_is_given_in_hours_or_as_a_duration(text: str, period_ns: int) -> None:
+def test_period_is_given_in_hours_or_as_duration(text: str, period_ns: int) -> None:
     retention = parse_retention("periodic", text)
     assert retention is not None
     assert (retention.mode, retention.amount) == ("periodic", period_ns)
@@ -76,7 +76,7 @@ def test_revisions_are_given_as_a_number(text: str, revisions: int) -> None:
         ("9" * 5000, PARSING + 'invalid duration "' + "9" * 5000 + '"'),
     ],
 )
-def test_what_is_no_retention_is_refused_in_stocks_words(mode: str, text: str, error: str) -> None:
+def test_malformed_retention_fails_with_stock_error_text(mode: str, text: str, error: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_retention(mode, text)
     assert str(caught.value) == error
@@ -96,13 +96,13 @@ def test_what_is_no_retention_is_refused_in_stocks_words(mode: str, text: str, e
         ("periodic", "1ns", "--auto-compaction-retention must be at least 10ms (set to 1ns)"),
     ],
 )
-def test_what_cannot_be_kept_is_refused(mode: str, text: str, error: str) -> None:
+def test_out_of_range_retention_is_rejected(mode: str, text: str, error: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_retention(mode, text)
     assert str(caught.value) == error
 
 
-def test_a_configuration_with_a_bad_retention_cannot_be_made() -> None:
+def test_config_rejects_invalid_retention() -> None:
     with pytest.raises(ConfigError, match='missing unit in duration "-1"'):
         Config(auto_compaction_retention="-1")
     assert Config().retention is None

@@ -22,7 +22,7 @@ SUBS = st.integers(0, (1 << 63) - 1)
 
 
 @given(main=MAINS, sub=SUBS)
-def test_row_keys_are_those_of_the_bucket_schema(main: int, sub: int) -> None:
+def test_row_keys_match_bucket_schema(main: int, sub: int) -> None:
     row = row_key(main, sub)
     assert row == revision_key(main, sub)
     assert row + TOMBSTONE_MARK == tombstone_key(main, sub)
@@ -39,7 +39,7 @@ def test_row_keys_sort_as_revisions_do(first: tuple[int, int], second: tuple[int
 
 
 @given(main=MAINS, sub=SUBS)
-def test_a_bound_parts_the_rows_of_a_revision_from_those_before(main: int, sub: int) -> None:
+def test_bound_separates_revision_from_earlier_rows(main: int, sub: int) -> None:
     assert first_row(main) < row_key(main, sub) + TOMBSTONE_MARK < first_row(main + 1)
 
 
@@ -56,17 +56,17 @@ def test_a_bound_parts_the_rows_of_a_revision_from_those_before(main: int, sub: 
         b"\n" * 8 + b"_" + b"\xff" * 8,
     ],
 )
-def test_what_is_no_row_key_is_refused_as_damage(row: bytes) -> None:
+def test_malformed_row_key_is_corruption(row: bytes) -> None:
     with pytest.raises(CorruptionError, match="is not a revision"):
         check_row(row)
 
 
-def test_a_row_key_with_line_feeds_in_its_numbers_is_one() -> None:
+def test_row_key_may_contain_newline_bytes() -> None:
     check_row(row_key(10, 0x0A0A))
 
 
 @pytest.mark.parametrize("first", [0, 1, 255, 256, 70_000])
 @pytest.mark.parametrize("count", [1, 255, 256, 257, 1_000])
-def test_rows_of_many_deletions_are_those_of_each(first: int, count: int) -> None:
+def test_bulk_tombstone_rows_equal_single_ones(first: int, count: int) -> None:
     wanted = [row_key(7, sub) + TOMBSTONE_MARK for sub in range(first, first + count)]
     assert tombstone_rows((7).to_bytes(8, "big"), first, count) == wanted

@@ -99,7 +99,7 @@ def assert_equal(found: StoredIndex, wanted: StoredIndex) -> None:
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
 )
 @given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]), loose_max=st.sampled_from([0, 2, 99]))
-def test_whatever_happens_a_start_finds_what_all_rows_tell(
+def test_saved_index_equals_rebuilt_index_after_random_actions(
     actions: list[tuple[Any, ...]], rules: Rules, loose_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(saved_index, "STEP_KEYS", 2)
@@ -121,7 +121,7 @@ def test_whatever_happens_a_start_finds_what_all_rows_tell(
 
 @pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.integration)])
 @pytest.mark.parametrize("rules", [V3_6, V3_5])
-def test_any_file_beside_any_copy_of_the_database_gives_what_its_rows_tell(
+def test_any_saved_index_with_any_database_copy_equals_rebuild(
     count: int, rules: Rules, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A crash takes back what was not committed, and people put old copies in place."""
@@ -190,7 +190,7 @@ def change(client: Client, random: Random, count: int) -> None:
 
 
 @pytest.mark.pure
-def test_only_the_rows_behind_a_saved_index_are_read(
+def test_start_reads_only_rows_after_saved_index(
     saver: Saver, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     starts = []
@@ -209,9 +209,7 @@ def test_only_the_rows_behind_a_saved_index_are_read(
     assert_equal(stored, build_index(saver.client.backend))
 
 
-def test_a_start_makes_records_of_those_keys_alone_that_are_wanted(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_start_unpacks_only_needed_records(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saved_index, "STEP_KEYS", 2)
     for number in range(10):
         client.put(b"%d" % number)
@@ -225,14 +223,14 @@ def test_a_start_makes_records_of_those_keys_alone_that_are_wanted(
     assert index.records.keys() == {b"2", b"3"}
 
 
-def test_a_compaction_since_then_is_made_up_for(saver: Saver) -> None:
+def test_later_compaction_is_replayed_on_saved_index(saver: Saver) -> None:
     saver.client.compact(2000)
     stored = saver.reopen()
     assert stored.saved > 2000
     assert_equal(stored, build_index(saver.client.backend))
 
 
-def test_a_compaction_that_was_broken_off_is_ended(saver: Saver) -> None:
+def test_interrupted_compaction_is_finished(saver: Saver) -> None:
     client = saver.client
     client.store.compact(2000)
     for _ in range(4):
@@ -246,7 +244,7 @@ def test_a_compaction_that_was_broken_off_is_ended(saver: Saver) -> None:
 
 
 @pytest.mark.parametrize("rules", [V3_6, V3_5])
-def test_an_index_saved_at_any_step_of_a_compaction_is_used(rules: Rules) -> None:
+def test_index_saved_at_any_step_of_compaction_is_used(rules: Rules) -> None:
     for seed in seeds(6):
         random = Random(seed)
         with open_client(7, 8, rules=rules) as client:
@@ -278,7 +276,7 @@ def sum_of_rows(saver: Saver) -> int:
     return saved_index.read_saved(saver.path, marks, keeps_tombstone=keeps).rows
 
 
-def test_an_index_from_all_rows_is_packed_beyond_the_loose_keys(saver: Saver) -> None:
+def test_rebuilt_index_is_packed_beyond_loose_limit(saver: Saver) -> None:
     saver.client.backend.commit()
     wanted, found = build_index(saver.client.backend), build_index(saver.client.backend)
     assert not list(pack(found.index))
@@ -288,7 +286,7 @@ def test_an_index_from_all_rows_is_packed_beyond_the_loose_keys(saver: Saver) ->
     assert_equal(found, wanted)
 
 
-def test_a_saved_index_behind_the_last_compaction_is_not_used(saver: Saver) -> None:
+def test_saved_index_behind_last_compaction_is_not_used(saver: Saver) -> None:
     client = saver.client
     client.compact(client.store.revision)
     stored = saver.reopen()
@@ -298,7 +296,7 @@ def test_a_saved_index_behind_the_last_compaction_is_not_used(saver: Saver) -> N
 
 
 @pytest.mark.parametrize("part", [0.0, 0.3, 0.7, 0.9999])
-def test_a_damaged_file_is_not_used(saver: Saver, part: float) -> None:
+def test_corrupt_file_is_not_used(saver: Saver, part: float) -> None:
     content = bytearray(saver.path.read_bytes())
     content[int(len(content) * part)] ^= 0x10
     saver.path.write_bytes(content)
@@ -306,12 +304,12 @@ def test_a_damaged_file_is_not_used(saver: Saver, part: float) -> None:
 
 
 @pytest.mark.parametrize("kept", [0, 5, 4000, -20])
-def test_a_file_without_its_end_is_not_used(saver: Saver, kept: int) -> None:
+def test_truncated_file_is_not_used(saver: Saver, kept: int) -> None:
     saver.path.write_bytes(saver.path.read_bytes()[:kept])
     assert not saver.reopen().saved
 
 
-def test_a_file_of_another_database_is_not_used(saver: Saver, tmp_path: Path) -> None:
+def test_file_of_another_database_is_not_used(saver: Saver, tmp_path: Path) -> None:
     """Not even with a database that has the same number of rows, up to the same revision."""
     other = tmp_path / "db"
     with Backend.open(other, fsync=False) as backend:
@@ -324,7 +322,7 @@ def test_a_file_of_another_database_is_not_used(saver: Saver, tmp_path: Path) ->
         assert not path.exists()
 
 
-def test_a_file_whose_mark_was_not_committed_is_not_used(saver: Saver, tmp_path: Path) -> None:
+def test_file_whose_mark_was_not_committed_is_not_used(saver: Saver, tmp_path: Path) -> None:
     """As after a power cut, or with an older copy of the database."""
     saver.client.backend.commit()
     older = Path(shutil.copy(saver.client.backend.path, tmp_path))
@@ -334,7 +332,7 @@ def test_a_file_whose_mark_was_not_committed_is_not_used(saver: Saver, tmp_path:
         assert not open_index(backend, V3_6, path, NO_LOG).saved
 
 
-def test_changes_that_a_crash_took_back_are_not_in_the_file(client: Client, tmp_path: Path) -> None:
+def test_saved_index_excludes_changes_lost_in_crash(client: Client, tmp_path: Path) -> None:
     """They are applied again from the log, and a revoked lease takes the keys it had then."""
     for key in (b"deleted", b"moved", b"freed", b"kept"):
         client.put(key, lease=7)
@@ -356,12 +354,12 @@ def test_changes_that_a_crash_took_back_are_not_in_the_file(client: Client, tmp_
         assert_equal(stored, build_index(backend))
 
 
-def test_rules_that_keep_other_tombstones_need_another_index(saver: Saver) -> None:
+def test_other_tombstone_rules_invalidate_saved_index(saver: Saver) -> None:
     saver.client.backend.commit()
     assert not open_index(saver.client.backend, V3_5, saver.path, NO_LOG).saved
 
 
-def test_a_store_that_was_replaced_is_told(saver: Saver) -> None:
+def test_replaced_store_is_detected(saver: Saver) -> None:
     store = saver.client.store
     saving = Saving(store, bytes(MARK_BYTES))
     assert not saving.is_void

@@ -10,12 +10,12 @@ from kvorum.storage.buckets import KEY, revision_key
 from tests.unit.mvcc.stores import Client
 
 
-def test_a_new_store_is_at_revision_1_and_never_compacted(client: Client) -> None:
+def test_new_store_is_at_revision_1_and_never_compacted(client: Client) -> None:
     assert client.store.revision == 1
     assert client.store.compact_revision == NEVER_COMPACTED == -1
 
 
-def test_all_changes_of_a_transaction_share_a_revision_and_count_subs(client: Client) -> None:
+def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None:
     txn = client.store.begin()
     assert txn.revision == 1
     assert txn.put(b"a", b"1") == 2
@@ -32,7 +32,7 @@ def test_all_changes_of_a_transaction_share_a_revision_and_count_subs(client: Cl
     ]
 
 
-def test_a_transaction_that_changes_nothing_makes_no_revision(client: Client) -> None:
+def test_transaction_that_changes_nothing_makes_no_revision(client: Client) -> None:
     txn = client.store.begin()
     assert txn.delete_range(b"a", b"") == 0
     txn.end()
@@ -41,7 +41,7 @@ def test_a_transaction_that_changes_nothing_makes_no_revision(client: Client) ->
     assert client.rows() == []
 
 
-def test_watchers_hear_of_a_revision_once_with_all_its_events(client: Client) -> None:
+def test_watchers_are_notified_once_per_revision(client: Client) -> None:
     txn = client.store.begin()
     txn.put(b"a", b"1")
     txn.put(b"b", b"2")
@@ -62,7 +62,7 @@ def test_watchers_hear_of_a_revision_once_with_all_its_events(client: Client) ->
     assert KeyValue.FromString(deletion.kv) == KeyValue(key=b"a", mod_revision=3)
 
 
-def test_a_store_nobody_watches_makes_no_events(client: Client) -> None:
+def test_unwatched_store_builds_no_events(client: Client) -> None:
     store = Store(client.backend, client.book)
     txn = store.begin()
     txn.put(b"a", b"1")
@@ -70,7 +70,7 @@ def test_a_store_nobody_watches_makes_no_events(client: Client) -> None:
     assert store.revision == 2
 
 
-def test_there_is_one_write_transaction_at_a_time(client: Client) -> None:
+def test_write_txn_is_exclusive(client: Client) -> None:
     txn = client.store.begin()
     with pytest.raises(AssertionError):
         client.store.begin()
@@ -78,7 +78,7 @@ def test_there_is_one_write_transaction_at_a_time(client: Client) -> None:
     client.store.begin().end()
 
 
-def test_a_key_moves_between_leases(client: Client) -> None:
+def test_key_moves_between_leases(client: Client) -> None:
     book = client.book.keys
     client.put(b"a", lease=7)
     client.put(b"b", lease=7)
@@ -93,14 +93,14 @@ def test_a_key_moves_between_leases(client: Client) -> None:
     assert client.store.leases == {}
 
 
-def test_a_lease_that_is_gone_is_told_nothing(client: Client) -> None:
+def test_missing_lease_is_not_detached(client: Client) -> None:
     client.put(b"a", lease=7)
     del client.book.keys[7]
     client.delete(b"a")
     assert client.store.leases == {}
 
 
-def test_kv_at_gives_what_a_key_held(client: Client) -> None:
+def test_kv_at_returns_historical_value(client: Client) -> None:
     client.put(b"a", b"1")
     client.put(b"a", b"2")
     client.delete(b"a")
@@ -113,7 +113,7 @@ def test_kv_at_gives_what_a_key_held(client: Client) -> None:
     assert client.store.kv_at(b"a", 3) is not None
 
 
-def test_revisions_that_cannot_be_read_are_refused(client: Client) -> None:
+def test_revisions_that_cannot_be_read_are_rejected(client: Client) -> None:
     client.put(b"a")
     client.put(b"a")
     client.store.compact(2)
@@ -124,7 +124,7 @@ def test_revisions_that_cannot_be_read_are_refused(client: Client) -> None:
     assert client.range(b"a", revision=2).count == 1
 
 
-def test_a_row_that_has_gone_is_damage_and_no_empty_answer(client: Client) -> None:
+def test_missing_row_is_corruption(client: Client) -> None:
     client.put(b"a")
     client.put(b"b")
     client.backend.delete(KEY, revision_key(2, 0))
@@ -134,7 +134,7 @@ def test_a_row_that_has_gone_is_damage_and_no_empty_answer(client: Client) -> No
         client.range(b"a", b"z")
 
 
-def test_the_counters_tell_what_was_done(client: Client) -> None:
+def test_counters_track_operations(client: Client) -> None:
     client.put(b"abc", b"12345")
     client.range(b"abc")
     client.delete(b"abc")

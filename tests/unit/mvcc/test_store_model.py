@@ -60,7 +60,7 @@ ACTIONS = st.lists(
 
 @settings(max_examples=150, suppress_health_check=[HealthCheck.too_slow])
 @given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]))
-def test_a_store_does_what_its_model_does(actions: list[tuple[Any, ...]], rules: Rules) -> None:
+def test_store_matches_model(actions: list[tuple[Any, ...]], rules: Rules) -> None:
     with open_client(*LEASES, rules=rules) as client:
         model = Model(rules)
         for action in actions:

@@ -36,7 +36,7 @@ def holds(client: Client, key: bytes, target: int, result: int, **fields: Any) -
     return client.txn(compare=[compare]).succeeded
 
 
-def test_an_empty_txn_succeeds_and_changes_nothing(client: Client) -> None:
+def test_empty_txn_succeeds_and_changes_nothing(client: Client) -> None:
     response = client.txn()
     assert response.succeeded
     assert not response.responses
@@ -52,7 +52,7 @@ def test_an_empty_txn_succeeds_and_changes_nothing(client: Client) -> None:
         (LEASE, "lease", 7),
     ],
 )
-def test_compares_of_numbers(client: Client, target: int, field: str, actual: int) -> None:
+def test_numeric_compares(client: Client, target: int, field: str, actual: int) -> None:
     client.put(b"a", b"m")
     client.put(b"a", b"m", lease=7)
     for wanted in (actual - 1, actual, actual + 1):
@@ -72,7 +72,7 @@ def test_compares_of_values_are_by_bytes(client: Client) -> None:
         assert holds(client, b"a", VALUE, NOT_EQUAL, value=wanted) == (wanted != b"m\x80")
 
 
-def test_a_missing_key_has_zeros_but_no_value(client: Client) -> None:
+def test_missing_key_has_zeros_but_no_value(client: Client) -> None:
     for target, field in ((VERSION, "version"), (CREATE, "create_revision"), (LEASE, "lease")):
         assert holds(client, b"x", target, EQUAL, **{field: 0})
         assert not holds(client, b"x", target, GREATER, **{field: 0})
@@ -82,7 +82,7 @@ def test_a_missing_key_has_zeros_but_no_value(client: Client) -> None:
         assert not holds(client, b"x", VALUE, result, value=b"z")
 
 
-def test_a_compare_of_a_range_is_of_every_key_in_it(client: Client) -> None:
+def test_compare_of_range_is_of_every_key_in_it(client: Client) -> None:
     client.put(b"a")
     client.put(b"b")
     client.put(b"b")
@@ -94,14 +94,14 @@ def test_a_compare_of_a_range_is_of_every_key_in_it(client: Client) -> None:
     assert not holds(client, b"x", VALUE, NOT_EQUAL, value=b"v", range_end=b"z")
 
 
-def test_a_compare_with_the_value_of_another_target_compares_with_zero(client: Client) -> None:
+def test_compare_with_mismatched_target_uses_zero(client: Client) -> None:
     client.put(b"a", b"v")
     assert not holds(client, b"a", VERSION, EQUAL, value=b"v")
     assert holds(client, b"a", VERSION, GREATER, value=b"v")
     assert holds(client, b"a", VALUE, GREATER, version=5)
 
 
-def test_a_compare_outside_of_the_enums(client: Client) -> None:
+def test_compare_handles_unknown_enum_values(client: Client) -> None:
     client.put(b"a", b"v")
     assert holds(client, b"a", 9, EQUAL, version=5)
     assert not holds(client, b"a", 9, NOT_EQUAL, version=5)
@@ -124,9 +124,7 @@ def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[bytes]:
 
 
 @pytest.mark.pure
-def test_equal_compares_of_a_range_are_looked_at_once(
-    client: Client, looked_at: list[bytes]
-) -> None:
+def test_equal_range_compares_are_evaluated_once(client: Client, looked_at: list[bytes]) -> None:
     """A request of 2 kB with 128 of them held a member for 44 s."""
     client.txn(*(put_op(b"k%d" % number) for number in range(9)))
     created = Compare(key=b"k", range_end=b"l", target=CREATE, result=GREATER)
@@ -137,9 +135,7 @@ def test_equal_compares_of_a_range_are_looked_at_once(
 
 
 @pytest.mark.pure
-def test_the_first_key_that_is_not_as_a_compare_says_ends_it(
-    client: Client, looked_at: list[bytes]
-) -> None:
+def test_range_compare_stops_at_first_mismatch(client: Client, looked_at: list[bytes]) -> None:
     client.txn(*(put_op(b"k%d" % number) for number in range(9)))
     client.put(b"k2")
     compare = Compare(key=b"k", range_end=b"l", target=VERSION, version=1)
@@ -156,7 +152,7 @@ def test_the_first_key_that_is_not_as_a_compare_says_ends_it(
     ],
     ids=["compares", "puts", "deletion"],
 )
-def test_other_threads_get_turns_during_a_transaction(client: Client, txn: TxnRequest) -> None:
+def test_txn_lets_other_threads_run(client: Client, txn: TxnRequest) -> None:
     """Or no heartbeat goes out, and a long one costs a compiled member the lead."""
     client.txn(*(put_op(b"k%d" % number) for number in range(100)))
     called: list[tuple[str, str]] = []
@@ -177,7 +173,7 @@ def test_all_compares_must_hold(client: Client) -> None:
     assert client.keys(b"\0", b"\0") == [b"a", b"no"]
 
 
-def test_operations_see_what_earlier_ones_did(client: Client) -> None:
+def test_operations_see_earlier_operations(client: Client) -> None:
     response = client.txn(
         range_op(b"a"),
         put_op(b"a", b"1"),
@@ -205,7 +201,7 @@ def test_sub_headers_hold_the_revision_alone(client: Client) -> None:
     assert [field.name for field, _ in header.ListFields()] == ["revision"]
 
 
-def test_a_nested_compare_looks_at_what_was_before_the_txn(client: Client) -> None:
+def test_nested_compare_sees_state_before_txn(client: Client) -> None:
     exists = Compare(key=b"a", target=VERSION, result=GREATER, version=0)
     response = client.txn(
         put_op(b"a"),
@@ -216,7 +212,7 @@ def test_a_nested_compare_looks_at_what_was_before_the_txn(client: Client) -> No
     assert nested.responses[0].response_delete_range.deleted == 1
 
 
-def test_an_older_revision_inside_of_a_txn_does_not_see_its_writes(client: Client) -> None:
+def test_older_revision_inside_of_txn_does_not_see_its_writes(client: Client) -> None:
     client.put(b"a", b"old")
     response = client.txn(put_op(b"a", b"new"), range_op(b"a", revision=2), range_op(b"a"))
     assert response.responses[1].response_range.kvs[0].value == b"old"
@@ -235,7 +231,7 @@ def test_an_older_revision_inside_of_a_txn_does_not_see_its_writes(client: Clien
         (put_op(b"b", ignore_value=True, lease=99), KeyNotFoundError),
     ],
 )
-def test_a_txn_that_cannot_run_whole_is_refused_whole(
+def test_failing_txn_is_rejected_atomically(
     client: Client, operation: RequestOp, error: type[Exception]
 ) -> None:
     client.put(b"a")
@@ -255,7 +251,7 @@ def test_puts_are_checked_before_ranges(client: Client) -> None:
         client.txn(range_op(b"a", revision=99), put_op(b"b", lease=99))
 
 
-def test_a_negative_revision_is_the_newest_until_there_was_a_compaction(client: Client) -> None:
+def test_negative_revision_is_newest_until_there_was_compaction(client: Client) -> None:
     client.put(b"a")
     assert client.txn(range_op(b"a", revision=-1)).responses[0].response_range.count == 1
     with pytest.raises(CompactedError):
@@ -279,7 +275,7 @@ def test_quirk_a_key_deleted_and_put_again_in_one_txn(client: Client) -> None:
     assert (kv.create_revision, kv.version, kv.value) == (3, 1, b"2")
 
 
-def test_nothing_can_be_kept_of_a_key_that_the_txn_has_deleted(client: Client) -> None:
+def test_ignore_options_fail_on_key_deleted_in_txn(client: Client) -> None:
     """Stock panics here."""
     client.put(b"a", b"1")
     for nested in (False, True):
@@ -289,14 +285,14 @@ def test_nothing_can_be_kept_of_a_key_that_the_txn_has_deleted(client: Client) -
     assert client.store.revision == 2
 
 
-def test_an_operation_that_is_none_gets_a_response_that_is_none(client: Client) -> None:
+def test_empty_operation_gets_empty_response(client: Client) -> None:
     """It cannot come from a client, but an entry of the log must have an answer."""
     response = client.txn(RequestOp(), put_op(b"a"))
     assert response.responses[0].WhichOneof("response") is None
     assert response.responses[1].response_put.header.revision == 2
 
 
-def test_a_txn_of_ranges_alone_does_not_write() -> None:
+def test_range_only_txn_is_read_only() -> None:
     reads = TxnRequest(success=[range_op(b"a", serializable=True)], failure=[range_op(b"b")])
     assert not check_txn(reads)
     assert not is_serializable(reads)
@@ -308,7 +304,7 @@ def test_a_txn_of_ranges_alone_does_not_write() -> None:
 
 
 @pytest.mark.parametrize("limit", [2**63 - 1, 2**62, 3])
-def test_a_range_has_no_limit_where_nothing_reaches_it(client: Client, limit: int) -> None:
+def test_unreached_range_has_no_limit(client: Client, limit: int) -> None:
     """Stock adds one to the limit of such a range. A number that cannot be one must not end every
     member that finds it in its log."""
     for key in (b"a", b"b"):
@@ -320,7 +316,7 @@ def test_a_range_has_no_limit_where_nothing_reaches_it(client: Client, limit: in
     assert (found.count, found.more) == (3, False)
 
 
-def test_a_transaction_may_be_nested_deeper_than_python_goes(client: Client) -> None:
+def test_txn_nesting_may_exceed_recursion_limit(client: Client) -> None:
     depth = 3000
     request = strict.parse(TxnRequest, nested_txn(depth, b"\x0a\x01k"))
     response = strict.parse(TxnResponse, apply_txn(client.store, request))
@@ -332,9 +328,7 @@ def test_a_transaction_may_be_nested_deeper_than_python_goes(client: Client) -> 
 
 
 @pytest.mark.parametrize("nested", [False, True])
-def test_a_write_whose_answer_is_too_large_is_done_all_the_same(
-    client: Client, nested: bool
-) -> None:
+def test_write_with_oversized_response_is_still_applied(client: Client, nested: bool) -> None:
     """Members that make no answer must come to the same state."""
     client.txn(*(put_op(b"k%d" % number, b"v" * 1000) for number in range(9)))
     operations = [
@@ -354,7 +348,7 @@ def test_a_write_whose_answer_is_too_large_is_done_all_the_same(
 
 
 @pytest.mark.pure
-def test_previous_values_count_in_the_answer(
+def test_prev_kvs_count_toward_response_size(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.txn(*(put_op(b"k%d" % number, b"v" * 1000) for number in range(9)))
@@ -392,7 +386,7 @@ OPERATIONS = st.recursive(
 
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(OPERATIONS, max_size=4), max_size=6))
-def test_who_wants_no_answer_makes_the_same_changes_and_refusals(
+def test_unawaited_txn_has_same_effects_and_errors(
     txns: list[list[RequestOp]],
 ) -> None:
     """One member answers, the others do not, and all must come to the same state."""

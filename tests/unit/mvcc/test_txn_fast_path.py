@@ -28,7 +28,7 @@ WRITES = st.builds(
 
 @settings(max_examples=30)
 @given(steps=st.lists(st.tuples(WRITES, st.none() | KEYS), min_size=10, max_size=30))
-def test_it_does_what_any_transaction_does(steps: list[tuple[TxnRequest, bytes | None]]) -> None:
+def test_fast_path_equals_general_txn(steps: list[tuple[TxnRequest, bytes | None]]) -> None:
     with open_client(LEASE) as quick, open_client(LEASE) as usual:
         for request, deleted in steps:
             parts = parse_fast_txn(request.SerializeToString())
@@ -43,7 +43,7 @@ def test_it_does_what_any_transaction_does(steps: list[tuple[TxnRequest, bytes |
         assert quick.store.counters.puts == usual.store.counters.puts
 
 
-def test_a_lease_that_is_not_there_is_refused_before_anything_changes() -> None:
+def test_fast_path_rejects_unknown_lease_before_any_change() -> None:
     with open_client() as client:
         parts = parse_fast_txn(kube_txn(lease=LEASE).SerializeToString())
         assert parts is not None

@@ -36,7 +36,7 @@ def measure(client: Client, request: TxnRequest) -> DryRun:
     return DryRun(client.store, request, looks_of(request))
 
 
-def test_what_is_looked_at_is_counted(client: Client) -> None:
+def test_dry_run_counts_visited_keys(client: Client) -> None:
     client.txn(*(put_op(b"k%d" % number) for number in range(10)))
 
     def keys(*looks: Lookup) -> int:
@@ -59,7 +59,7 @@ def test_what_is_looked_at_is_counted(client: Client) -> None:
     assert keys(RangeRequest(key=b"k", range_end=b"l", revision=2)) > 10 * VALUE_WORK
 
 
-def test_a_write_that_looks_at_too_many_keys_is_refused(
+def test_write_visiting_too_many_keys_is_rejected(
     client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client.txn(*(put_op(b"k%d" % number) for number in range(10)))
@@ -74,7 +74,7 @@ def test_a_write_that_looks_at_too_many_keys_is_refused(
     assert not client.store.revisions_read
 
 
-def test_reach_of_many_value_compares_on_a_large_key_is_refused_in_steps(client: Client) -> None:
+def test_many_value_compares_on_large_key_are_rejected_in_steps(client: Client) -> None:
     client.put(b"k", b"v" * 1_400_000)
     compare = Compare(key=b"k", target=Compare.VALUE, result=Compare.NOT_EQUAL, value=b"x")
     check = measure(client, TxnRequest(success=[txn_op(compare=[compare] * 64)] * 64))
@@ -84,7 +84,7 @@ def test_reach_of_many_value_compares_on_a_large_key_is_refused_in_steps(client:
         finished(check)
 
 
-def test_reach_covers_the_work_of_apply_for_random_transactions() -> None:
+def test_dry_run_bounds_apply_work_of_random_txns() -> None:
     for seed in seeds(12):
         rng = random.Random(seed)
         with open_client() as client:
@@ -119,7 +119,7 @@ def test_reach_covers_the_work_of_apply_for_random_transactions() -> None:
             assert client.store.work - before <= measured
 
 
-def test_reach_starts_again_when_a_snapshot_replaces_the_store(client: Client) -> None:
+def test_dry_run_restarts_after_snapshot_restore(client: Client) -> None:
     client.txn(*(put_op(b"k%04d" % number) for number in range(3000)))
     request = TxnRequest(compare=[VALUES], success=[put_op(b"a")])
     check = measure(client, request)
@@ -130,9 +130,7 @@ def test_reach_starts_again_when_a_snapshot_replaces_the_store(client: Client) -
 
 
 @pytest.mark.parametrize("ahead", [-1, 0, 1])
-def test_reach_counts_the_deleted_keys_that_a_range_at_a_revision_visits(
-    client: Client, ahead: int
-) -> None:
+def test_dry_run_counts_deleted_keys_of_historical_range(client: Client, ahead: int) -> None:
     client.txn(*(put_op(b"k%04d" % number) for number in range(3000)))
     client.delete(b"k", b"l")
     client.put(b"z")

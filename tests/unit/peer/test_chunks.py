@@ -25,7 +25,7 @@ def coded(parts: list[bytes], *, ended: bool) -> bytes:
 @given(
     parts=st.lists(st.binary(max_size=40), max_size=6), size=st.integers(1, 60), ended=st.booleans()
 )
-def test_a_body_comes_out_as_it_went_in(parts: list[bytes], size: int, ended: bool) -> None:
+def test_chunked_body_round_trips(parts: list[bytes], size: int, ended: bool) -> None:
     data, decoder = coded(parts, ended=ended), ChunkDecoder()
     found = [decoder.feed(data[at : at + size]) for at in range(0, len(data), size)]
     assert b"".join(found) == b"".join(parts)
@@ -37,7 +37,7 @@ def feed_all(decoder: ChunkDecoder, data: bytes, size: int) -> None:
         decoder.feed(data[at : at + size])
 
 
-def test_extensions_are_passed_over() -> None:
+def test_chunk_extensions_are_ignored() -> None:
     decoder = ChunkDecoder()
     assert decoder.feed(b"3;name=value\r\nabc\r\n0\r\n\r\n") == b"abc"
     assert decoder.ended
@@ -60,13 +60,13 @@ def test_extensions_are_passed_over() -> None:
     ],
 )
 @pytest.mark.parametrize("size", [1, 2, 5000])
-def test_what_is_no_chunk_is_refused(data: bytes, size: int) -> None:
+def test_malformed_chunk_is_rejected(data: bytes, size: int) -> None:
     with pytest.raises(DecodeError):
         feed_all(ChunkDecoder(), data, size)
 
 
 @given(data=st.binary(max_size=200))
-def test_any_bytes_are_read_or_refused(data: bytes) -> None:
+def test_arbitrary_bytes_decode_or_are_rejected(data: bytes) -> None:
     decoder = ChunkDecoder()
     try:
         assert len(decoder.feed(data)) <= len(data)

@@ -57,25 +57,21 @@ def pieces(data: bytes, size: int) -> list[bytes]:
 
 
 @given(sent=st.lists(messages, max_size=4), size=st.integers(1, 50), legacy=st.booleans())
-def test_a_message_stream_gives_back_what_was_sent(
-    sent: list[Message], size: int, legacy: bool
-) -> None:
+def test_message_stream_round_trips(sent: list[Message], size: int, legacy: bool) -> None:
     encoder, decoder = MessageEncoder(legacy=legacy), MessageDecoder()
     data = b"".join(encoder.encode(m) + encoder.heartbeat() for m in sent)
     assert [m for piece in pieces(data, size) for m in decoder.feed(piece)] == sent
 
 
 @given(sent=appends(), size=st.integers(1, 50), legacy=st.booleans())
-def test_a_msgapp_stream_gives_back_what_was_sent(
-    sent: list[Message], size: int, legacy: bool
-) -> None:
+def test_msgapp_stream_round_trips(sent: list[Message], size: int, legacy: bool) -> None:
     encoder = MsgAppEncoder(legacy=legacy)
     decoder = MsgAppDecoder(remote=REMOTE, local=LOCAL)
     data = b"".join(encoder.encode(m) + encoder.heartbeat() for m in sent)
     assert [m for piece in pieces(data, size) for m in decoder.feed(piece)] == sent
 
 
-def test_entries_behind_the_last_ones_are_sent_without_their_frame() -> None:
+def test_consecutive_entries_use_short_encoding() -> None:
     """Message by message as stock 3.5.1 writes them: in full, then the short form."""
     encoder = MsgAppEncoder(legacy=True)
     first = Message(MessageType.APP, LOCAL, REMOTE, 2, 2, 7, [Entry(term=2, index=8)], 7)
@@ -88,7 +84,7 @@ def test_entries_behind_the_last_ones_are_sent_without_their_frame() -> None:
     )  # fmt: skip
 
 
-def test_the_heartbeat_of_a_link_is_what_stock_sends() -> None:
+def test_link_heartbeat_matches_stock() -> None:
     assert MessageEncoder(legacy=True).heartbeat().hex() == (
         "000000000000001e" + "08081000180020002800300040004a0a12080a0228001000180050005800"
     )
@@ -105,14 +101,14 @@ def test_the_heartbeat_of_a_link_is_what_stock_sends() -> None:
         pytest.param((2).to_bytes(8, "big") + b"\x08\x80", id="cut-varint"),
     ],
 )
-def test_what_is_no_message_is_refused(data: bytes) -> None:
+def test_malformed_message_is_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         MessageDecoder().feed(data)
     with pytest.raises(DecodeError):
         MsgAppDecoder(remote=REMOTE, local=LOCAL).feed(b"\x02" + data)
 
 
-def test_an_unknown_form_and_too_many_entries_are_refused() -> None:
+def test_unknown_type_and_too_many_entries_are_rejected() -> None:
     with pytest.raises(DecodeError, match="form 3"):
         MsgAppDecoder(remote=REMOTE, local=LOCAL).feed(b"\x03")
     with pytest.raises(DecodeError, match="entries were announced"):

@@ -97,7 +97,7 @@ async def asking(**limits: int) -> AsyncIterator[tuple[Leader, HttpPeerApiClient
         await server.wait_closed()
 
 
-async def test_questions_about_leases_share_a_connection() -> None:
+async def test_lease_requests_reuse_connection() -> None:
     async with asking() as (leader, requests):
         for _ in range(20):
             assert await requests.lease_renew([leader.url], 1) == TTL_S
@@ -106,7 +106,7 @@ async def test_questions_about_leases_share_a_connection() -> None:
         assert (leader.questions, leader.connections) == (40, 1)
 
 
-async def test_questions_at_the_same_time_have_connections_of_their_own() -> None:
+async def test_concurrent_requests_use_separate_connections() -> None:
     count = IDLE_MAX + 8
     async with asking(together=count) as (leader, requests):
         renewals = [requests.lease_renew([leader.url], 1) for _ in range(count)]
@@ -117,14 +117,14 @@ async def test_questions_at_the_same_time_have_connections_of_their_own() -> Non
         assert leader.connections == count
 
 
-async def test_a_connection_that_the_leader_has_closed_is_made_anew() -> None:
+async def test_closed_connection_is_redialed() -> None:
     async with asking(lasts=1) as (leader, requests):
         for _ in range(10):
             assert await requests.lease_renew([leader.url], 1) == TTL_S
         assert (leader.questions, leader.connections) == (10, 10)
 
 
-async def test_what_is_asked_after_the_end_is_answered_and_not_kept() -> None:
+async def test_request_after_close_is_not_pooled() -> None:
     async with asking() as (leader, requests):
         requests.close()
         for _ in range(3):
@@ -135,7 +135,7 @@ async def test_what_is_asked_after_the_end_is_answered_and_not_kept() -> None:
 @pytest.mark.parametrize(
     "url", ["http://[abc]:2380", "http://a\u2100b:80", "http://h:99999999999", "http://[]:1"]
 )
-async def test_a_url_that_cannot_be_reached_is_told_as_such(url: str) -> None:
+async def test_unusable_url_is_reported(url: str) -> None:
     """`member add` takes these, as stock does: they must not break what asks all members."""
     assert check_urls([url]) == (url,)
     async with asking() as (leader, requests):
@@ -144,7 +144,7 @@ async def test_a_url_that_cannot_be_reached_is_told_as_such(url: str) -> None:
         assert await requests.lease_renew([url, leader.url], 1) == TTL_S
 
 
-async def test_an_answer_that_never_ends_is_given_up() -> None:
+async def test_endless_response_times_out() -> None:
     async def drips(_: bytes, __: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(answer_head("200 OK", ["Content-Length: 1000000"]))
         while True:

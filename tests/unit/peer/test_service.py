@@ -44,7 +44,7 @@ def told_of(side: Side, text: str) -> list[str]:
     return [line for line in side.log.told if text in line]
 
 
-async def test_a_sender_of_another_cluster_is_told_in_the_log_until_it_is_let_in() -> None:
+async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
     line = "request sent was ignored due to cluster ID mismatch"
     async with Side(A) as a:
         for _ in range(3):
@@ -60,7 +60,7 @@ async def test_a_sender_of_another_cluster_is_told_in_the_log_until_it_is_let_in
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "ftp://127.0.0.1:1", "http://127.0.0.1", "x"])
-async def test_a_sender_that_tells_no_url_is_not_remembered(url: str) -> None:
+async def test_sender_without_url_is_not_added_as_remote(url: str) -> None:
     async with Side(A) as a:
         assert await post(a, ("X-PeerURLs", url), body=b"\xff") == 400
         assert a.transport._remotes == {}
@@ -69,7 +69,7 @@ async def test_a_sender_that_tells_no_url_is_not_remembered(url: str) -> None:
 
 
 @pytest.mark.parametrize("body", [b"[" * 60_000, b'{"revision":' + b"9" * 50_000, b"\xff", b"NaN"])
-async def test_a_question_that_is_no_json_is_refused(body: bytes) -> None:
+async def test_invalid_json_request_is_rejected(body: bytes) -> None:
     async with Side(A) as a:
         connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
         answer = await connection.request("GET", "/members/hashkv", body=body)
@@ -104,7 +104,7 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
         assert shown(a)["known_peers"] == {("a", "a"): 1}
 
 
-async def test_what_went_by_a_stream_counts_when_another_has_taken_its_place() -> None:
+async def test_sent_bytes_survive_stream_replacement() -> None:
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
         b.knows(a)
@@ -122,9 +122,7 @@ async def test_what_went_by_a_stream_counts_when_another_has_taken_its_place() -
         assert all(later > earlier + 1000 for earlier, later in pairwise(told))
 
 
-async def test_the_log_tells_in_stocks_words_who_comes_and_goes_and_why_one_is_not_reached() -> (
-    None
-):
+async def test_peer_status_logs_match_stock() -> None:
     dead, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
     async with Side(A) as a:
         a.transport.add_peer(B, [dead])

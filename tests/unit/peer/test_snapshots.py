@@ -39,7 +39,7 @@ def snapshot(to: int = B) -> Message:
     return Message(MessageType.SNAP, to, A, 1, snapshot=data)
 
 
-async def test_a_snapshot_arrives_with_its_database() -> None:
+async def test_snapshot_arrives_with_its_database() -> None:
     async with Side(A) as a, Side(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
@@ -52,7 +52,7 @@ async def test_a_snapshot_arrives_with_its_database() -> None:
         assert b.files() == []
 
 
-async def test_a_snapshot_that_fails_is_reported_and_leaves_nothing() -> None:
+async def test_failed_snapshot_is_reported_and_removed() -> None:
     async with Side(A) as a, Side(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [b"data"]
@@ -63,7 +63,7 @@ async def test_a_snapshot_that_fails_is_reported_and_leaves_nothing() -> None:
         assert b.files() == []
 
 
-async def test_a_snapshot_that_breaks_off_leaves_nothing() -> None:
+async def test_aborted_snapshot_is_removed() -> None:
     async with Side(B) as b:
         _, writer = await begin_snapshot(b)
         await async_wait_until(b.files)
@@ -73,7 +73,7 @@ async def test_a_snapshot_that_breaks_off_leaves_nothing() -> None:
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
+async def test_snapshot_of_silent_sender_times_out() -> None:
     """Nothing tells so but silence: a machine that is gone closes no connection."""
     async with Side(B, timeout_s=0.1) as b:
         reader, writer = await begin_snapshot(b)
@@ -86,7 +86,7 @@ async def test_a_snapshot_whose_sender_has_vanished_is_given_up() -> None:
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> None:
+async def test_snapshot_timeout_applies_to_idle_time_only() -> None:
     async with Side(B, timeout_s=0.2) as b:
         reader, writer = await begin_snapshot(b)
         for _ in range(25):
@@ -100,7 +100,7 @@ async def test_a_snapshot_may_take_longer_than_its_sender_may_be_silent() -> Non
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
-async def test_a_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) -> None:
+async def test_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) -> None:
     random = Random(seed)
     async with Side(B) as b:
         for _ in range(20):
@@ -146,7 +146,7 @@ async def begin_snapshot(side: Side) -> tuple[asyncio.StreamReader, asyncio.Stre
     return reader, writer
 
 
-async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
+async def test_newer_snapshot_replaces_running_one() -> None:
     begun: list[str] = []
 
     async def silent(head: bytes, reader: asyncio.StreamReader, to: asyncio.StreamWriter) -> None:
@@ -166,7 +166,7 @@ async def test_a_newer_snapshot_takes_the_place_of_one_under_way() -> None:
         assert a.port.snapshots == []
 
 
-async def test_a_database_that_cannot_be_copied_as_lmdb_is_sent_as_bbolt() -> None:
+async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
     async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
         a.knows(b)
         for count, leaked in enumerate((False, True, True), 1):
@@ -188,7 +188,7 @@ async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
         assert [ok for _, ok in a.port.snapshots] == [False, False, True, True]
 
 
-async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
+async def test_failed_snapshot_is_reported_after_retry_delay() -> None:
     """Raft sends the next one as soon as it hears that the last has not arrived."""
     async with Side(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:
         a.transport.add_remote(B, [DEAD_URL])
@@ -200,7 +200,7 @@ async def test_a_snapshot_that_failed_is_not_sent_again_at_once() -> None:
         assert a.port.unreachable == [B]
 
 
-async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
+async def test_slow_disk_applies_backpressure_off_loop(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The disk takes 64 KiB in a millisecond or two, and no more than the limit waits for it."""
@@ -230,7 +230,7 @@ async def test_a_slow_disk_holds_the_sender_of_a_snapshot_and_nobody_else(
     assert download.UNWRITTEN_BYTES_MAX / 2 < max(waiting) < 2 * download.UNWRITTEN_BYTES_MAX
 
 
-async def test_a_full_disk_is_told_to_the_sender_of_a_snapshot(
+async def test_full_disk_is_reported_to_sender(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     def full(fd: int, data: memoryview) -> int:

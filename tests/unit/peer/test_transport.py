@@ -68,7 +68,7 @@ async def test_without_streams_messages_are_posted() -> None:
         await async_wait_until(lambda: a.port.messages == [vote(1, to=A, from_=B)])
 
 
-async def test_of_acknowledgements_in_one_batch_only_the_last_is_sent() -> None:
+async def test_batch_sends_only_last_acknowledgement() -> None:
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
         b.knows(a)
@@ -80,7 +80,7 @@ async def test_of_acknowledgements_in_one_batch_only_the_last_is_sent() -> None:
         assert b.port.messages == [refusal, batch[-1]]
 
 
-async def test_a_peer_that_is_away_is_reported_for_each_message() -> None:
+async def test_unreachable_peer_is_reported_per_message() -> None:
     async with Side(A) as a:
         a.transport.add_peer(B, [DEAD_URL])
         a.transport.send([vote(1), vote(2)])
@@ -88,7 +88,7 @@ async def test_a_peer_that_is_away_is_reported_for_each_message() -> None:
         assert a.transport.active_since(B) is None
 
 
-async def test_what_waits_for_a_peer_that_does_not_answer_is_bounded() -> None:
+async def test_pipeline_queue_is_bounded() -> None:
     async def silent(head: bytes, reader: asyncio.StreamReader, _: asyncio.StreamWriter) -> None:
         await reader.read()
 
@@ -104,7 +104,7 @@ async def test_what_waits_for_a_peer_that_does_not_answer_is_bounded() -> None:
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_stream_that_nobody_reads_drops_and_is_closed_in_time() -> None:
+async def test_unread_stream_drops_messages_and_is_closed() -> None:
     limits = PeerLimits(stream_bytes_max=200_000)
     async with Side(B, limits=limits, timeout_s=0.5) as b:
         b.transport.add_peer(A, [DEAD_URL])
@@ -126,7 +126,7 @@ async def test_a_stream_that_nobody_reads_drops_and_is_closed_in_time() -> None:
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_silent_stream_is_dialled_again() -> None:
+async def test_silent_stream_is_redialed() -> None:
     dials: list[bytes] = []
 
     async def silent(
@@ -162,7 +162,7 @@ async def test_heartbeats_keep_idle_streams() -> None:
         assert a.transport.active_since(B) == since
 
 
-async def test_a_peer_that_refuses_is_dialled_ten_times_a_second_at_most() -> None:
+async def test_redial_is_rate_limited() -> None:
     dials: list[float] = []
 
     async def refuses(head: bytes, _: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -192,7 +192,7 @@ async def test_a_peer_that_refuses_is_dialled_ten_times_a_second_at_most() -> No
         ("204 No Content", False),
     ],
 )
-async def test_only_410_on_a_stream_says_that_we_were_removed(status: str, removed: bool) -> None:
+async def test_only_410_on_stream_means_removed(status: str, removed: bool) -> None:
     dials = []
 
     async def answers(head: bytes, _: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -221,7 +221,7 @@ async def test_only_410_on_a_stream_says_that_we_were_removed(status: str, remov
         ("200 OK", "", False),
     ],
 )
-async def test_only_a_403_that_says_so_to_a_post_means_that_we_were_removed(
+async def test_only_matching_403_on_post_means_removed(
     status: str, text: str, removed: bool
 ) -> None:
     """A proxy on the way has a 403 too, and so has the new member at the URL of an old one."""
@@ -238,7 +238,7 @@ async def test_only_a_403_that_says_so_to_a_post_means_that_we_were_removed(
         assert bool(a.port.was_removed) is removed
 
 
-async def test_a_peer_that_closes_before_it_answers_is_told_of_in_a_word() -> None:
+async def test_early_close_by_peer_is_logged_briefly() -> None:
     async def closes(_: bytes, __: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.close()
 
@@ -248,7 +248,7 @@ async def test_a_peer_that_closes_before_it_answers_is_told_of_in_a_word() -> No
             await connection.request("GET", "/members")
 
 
-async def test_a_newer_stream_takes_the_place_of_the_older() -> None:
+async def test_newer_stream_replaces_older() -> None:
     async with Side(B) as b:
         b.transport.add_peer(A, [DEAD_URL])
         older, first = await open_stream(b, "message")
@@ -283,7 +283,7 @@ def message_frames(*messages: Message) -> bytes:
 
 
 @pytest.mark.parametrize("size", [1, 3, 1000])
-async def test_streams_are_read_however_they_are_cut_into_chunks(size: int) -> None:
+async def test_stream_is_decoded_however_it_is_chunked(size: int) -> None:
     """Chunks need not be messages; a chunk may even end in the middle of a length."""
     sent = [append(number, to=A, from_=B) for number in range(1, 30)]
     encoder = MsgAppEncoder(legacy=True)
@@ -312,7 +312,7 @@ async def test_streams_are_read_however_they_are_cut_into_chunks(size: int) -> N
         b"\0" * 7 + b"\x02" + b"\x08\x80",  # one that is cut short
     ],
 )
-async def test_a_frame_that_cannot_be_read_ends_the_stream_and_it_is_dialled_again(
+async def test_undecodable_frame_redials_stream(
     data: bytes,
 ) -> None:
     dials = 0
@@ -336,7 +336,7 @@ async def test_a_frame_that_cannot_be_read_ends_the_stream_and_it_is_dialled_aga
 @pytest.mark.parametrize(
     "head", [answer_head("200 OK", ["Transfer-Encoding: chunked"]), b"junk\r\n\r\n"]
 )
-async def test_a_stream_of_somebody_who_is_no_etcd_is_refused(head: bytes) -> None:
+async def test_stream_without_server_version_is_rejected(head: bytes) -> None:
     dials = 0
 
     async def streams(_: bytes, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -352,7 +352,7 @@ async def test_a_stream_of_somebody_who_is_no_etcd_is_refused(head: bytes) -> No
         assert a.transport.active_since(B) is None
 
 
-async def test_a_broken_invariant_of_the_member_does_not_stop_the_stream_silently() -> None:
+async def test_stream_reader_crash_is_logged() -> None:
     """What the member raises for a message is told, and the stream goes on."""
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
@@ -366,7 +366,7 @@ async def test_a_broken_invariant_of_the_member_does_not_stop_the_stream_silentl
         await async_wait_until(lambda: b.port.messages == [vote(2)])
 
 
-async def test_a_peer_with_new_urls_is_reached_there() -> None:
+async def test_updated_peer_urls_are_used() -> None:
     async with Side(A) as a, Side(B) as b:
         b.knows(a)
         a.transport.add_peer(B, [DEAD_URL])
@@ -376,14 +376,14 @@ async def test_a_peer_with_new_urls_is_reached_there() -> None:
         await async_wait_until(lambda: b.port.messages == [vote(3)])
 
 
-async def test_of_several_urls_one_that_works_is_found() -> None:
+async def test_peer_fails_over_to_working_url() -> None:
     async with Side(A) as a, Side(B) as b:
         b.knows(a)
         a.transport.add_peer(B, [DEAD_URL, b.url])
         await until_active(a, b)
 
 
-async def test_a_removed_peer_is_left_alone() -> None:
+async def test_removed_peer_is_not_contacted() -> None:
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
         b.knows(a)
@@ -396,14 +396,14 @@ async def test_a_removed_peer_is_left_alone() -> None:
         assert b.port.was_removed == 0
 
 
-async def test_members_that_are_known_by_their_own_word_only_are_bounded() -> None:
+async def test_remotes_are_bounded() -> None:
     async with Side(A, limits=PeerLimits(remotes_max=3)) as a:
         for number in range(100):
             a.transport.add_remote(1000 + number, [DEAD_URL])
         assert len(a.transport._remotes) == 3
 
 
-async def test_messages_leave_before_the_turn_of_the_loop_ends() -> None:
+async def test_messages_are_flushed_within_loop_iteration() -> None:
     async with Side(A) as a, Side(B) as b:
         a.knows(b)
         b.knows(a)
@@ -414,7 +414,7 @@ async def test_messages_leave_before_the_turn_of_the_loop_ends() -> None:
         await async_wait_until(lambda: len(b.port.messages) == 2)
 
 
-async def test_another_thread_can_send_while_the_loop_is_held() -> None:
+async def test_send_from_thread_works_without_loop() -> None:
     beat = Message(MessageType.HEARTBEAT, B, A, 3, commit=5)
 
     async def say(transport: PeerTransport) -> None:

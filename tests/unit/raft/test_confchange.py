@@ -63,17 +63,15 @@ def config(*voters: int, learners: set[int] | None = None) -> Configuration:
         ([(REMOVE, 0)], THREE),
     ],
 )
-def test_one_change_is_made_in_one_step(
-    singles: list[tuple[int, int]], expected: Configuration
-) -> None:
+def test_single_change_is_simple(singles: list[tuple[int, int]], expected: Configuration) -> None:
     assert changed(THREE, change(*singles)) == expected
 
 
-def test_a_learner_is_promoted_by_adding_it() -> None:
+def test_learner_is_promoted_by_adding_it() -> None:
     assert changed(config(1, 2, learners={3}), change((ADD, 3))) == config(1, 2, 3)
 
 
-def test_the_old_kind_of_change_means_the_same() -> None:
+def test_v1_change_equals_v2_change() -> None:
     old = ConfChange(id=7, type=LEARN, node_id=4, context=b"x")
     assert changed(THREE, old.as_v2()) == config(1, 2, 3, learners={4})
 
@@ -81,7 +79,7 @@ def test_the_old_kind_of_change_means_the_same() -> None:
 @pytest.mark.parametrize(
     ("transition", "auto_leave"), [(AUTO, True), (IMPLICIT, True), (EXPLICIT, False)]
 )
-def test_two_changes_join_the_configurations(transition: int, auto_leave: bool) -> None:
+def test_two_changes_enter_joint_configuration(transition: int, auto_leave: bool) -> None:
     joint = changed(THREE, change((REMOVE, 3), (ADD, 4), transition=transition))
     assert joint.voters == {1, 2, 4}
     assert joint.outgoing == {1, 2, 3}
@@ -89,11 +87,11 @@ def test_two_changes_join_the_configurations(transition: int, auto_leave: bool) 
     assert changed(joint, change()) == config(1, 2, 4)
 
 
-def test_one_change_joins_when_asked_to() -> None:
+def test_single_change_enters_joint_configuration_on_request() -> None:
     assert changed(THREE, change((ADD, 4), transition=EXPLICIT)).is_joint
 
 
-def test_a_demoted_voter_learns_only_after_the_joint_configuration_is_left() -> None:
+def test_demoted_voter_becomes_learner_after_leaving_joint() -> None:
     joint = changed(THREE, change((LEARN, 3), transition=EXPLICIT))
     assert joint.learners_next == {3}
     assert not joint.learners
@@ -114,7 +112,7 @@ def test_a_demoted_voter_learns_only_after_the_joint_configuration_is_left() -> 
         (lambda: changed(JOINT, change(transition=EXPLICIT)), "config is already joint"),
     ],
 )
-def test_a_change_that_cannot_be_made_is_refused(make, text: str) -> None:  # type: ignore[no-untyped-def]
+def test_invalid_change_is_rejected(make, text: str) -> None:  # type: ignore[no-untyped-def]
     with pytest.raises(ConfChangeError, match=text):
         make()
 
@@ -132,14 +130,14 @@ def test_a_change_that_cannot_be_made_is_refused(make, text: str) -> None:  # ty
         (THREE, change((ADD, 4), transition=8), "unknown transition 8"),
     ],
 )
-def test_a_leader_knows_what_not_to_take(
+def test_leader_detects_unacceptable_changes(
     before: Configuration, what: ConfChangeV2, text: str | None
 ) -> None:
     assert refusal(before, what) == text
 
 
 @given(first=_singles, second=_singles, third=_singles)
-def test_any_row_of_changes_keeps_the_configuration_sound(
+def test_random_changes_keep_configuration_valid(
     first: list[ConfChangeSingle], second: list[ConfChangeSingle], third: list[ConfChangeSingle]
 ) -> None:
     """`Configuration` asserts its invariants; and what a conf state says, it gives back."""
@@ -153,7 +151,7 @@ def test_any_row_of_changes_keeps_the_configuration_sound(
 
 
 @given(singles=_singles)
-def test_old_and_new_configuration_share_a_member_of_every_quorum(
+def test_old_and_new_quorums_intersect(
     singles: list[ConfChangeSingle],
 ) -> None:
     """What makes a change safe: no majority of the old and one of the new without overlap."""
@@ -176,12 +174,12 @@ def test_old_and_new_configuration_share_a_member_of_every_quorum(
         ConfState(voters=[0, 1]),
     ],
 )
-def test_a_configuration_that_contradicts_itself_is_refused(state: ConfState) -> None:
+def test_inconsistent_configuration_is_rejected(state: ConfState) -> None:
     with pytest.raises(ConfChangeError, match="impossible configuration"):
         configuration_of(state)
 
 
-def test_changes_survive_the_way_through_an_entry() -> None:
+def test_changes_round_trip_through_entry() -> None:
     old = ConfChange(id=3, type=ADD, node_id=5, context=b"c")
     entry = encode_change(old)
     assert entry.type == EntryType.CONF_CHANGE
@@ -192,16 +190,16 @@ def test_changes_survive_the_way_through_an_entry() -> None:
     assert decode_change(entry) == new
 
 
-def test_an_entry_without_data_leaves_the_joint_configuration() -> None:
+def test_entry_without_data_leaves_joint_configuration() -> None:
     assert leaves_joint(decode_change(Entry(EntryType.CONF_CHANGE_V2)))
 
 
-def test_bytes_that_are_no_change_are_refused() -> None:
+def test_malformed_change_is_rejected() -> None:
     with pytest.raises(DecodeError):
         decode_change(Entry(EntryType.CONF_CHANGE_V2, data=b"\xff"))
 
 
-def test_a_configuration_reads_like_etcds() -> None:
+def test_configuration_text_matches_etcd() -> None:
     full = Configuration(
         voters=frozenset({2, 10, 3}),
         outgoing=frozenset({1, 3}),

@@ -34,11 +34,11 @@ def config(**options: Any) -> Config:
         ({"read_only_lease_based": True}, "needs check_quorum"),
     ],
 )
-def test_a_value_that_cannot_be_is_refused(options: dict[str, Any], text: str) -> None:
+def test_invalid_config_value_is_rejected(options: dict[str, Any], text: str) -> None:
     with pytest.raises(ConfigError, match=text):
         config(**options)
 
 
-def test_what_is_out_to_be_applied_is_limited_like_a_message_unless_said_otherwise() -> None:
+def test_apply_size_limit_defaults_to_message_size() -> None:
     assert config(max_size_per_msg=77).apply_bytes_max == 77
     assert config(max_size_per_msg=77, max_committed_size_per_ready=5).apply_bytes_max == 5

@@ -48,7 +48,7 @@ def node(*terms: int, **options: Any) -> Node:
 
 
 @given(seed=st.integers(0, 2**64), ticks=st.integers(2, 60))
-def test_a_follower_without_a_leader_campaigns_within_two_election_timeouts(
+def test_follower_without_leader_campaigns_within_two_election_timeouts(
     seed: int, ticks: int
 ) -> None:
     """5.2, thesis 3.4. Also every later time."""
@@ -63,7 +63,7 @@ def test_a_follower_without_a_leader_campaigns_within_two_election_timeouts(
         member.work()
 
 
-def test_the_timeout_is_drawn_anew_for_every_term() -> None:
+def test_election_timeout_is_randomized_per_term() -> None:
     """Thesis 3.4: members that once drew the same would split every vote."""
     member, drawn = node(), set()
     for _ in range(40):
@@ -92,32 +92,32 @@ def ticks_until_campaign(member: Node) -> int:
     return ticks
 
 
-def test_those_who_lost_the_connection_to_the_leader_campaign_in_turn() -> None:
+def test_disconnected_followers_campaign_in_turn() -> None:
     """Not before the others give votes, and not both at once."""
     members = followers_of_1(2, 3)
     waited = [ticks_until_campaign(members[id_]) for id_ in (2, 3)]
     assert waited == [ELECTION_TICKS + 1, ELECTION_TICKS + 3]
 
 
-def test_a_turn_is_never_later_than_the_timeout() -> None:
+def test_campaign_turn_is_never_after_timeout() -> None:
     members = followers_of_1(3)
     members[3].raft.randomized_election_timeout = ELECTION_TICKS
     assert ticks_until_campaign(members[3]) == ELECTION_TICKS
 
 
-def test_only_the_leaders_connection_counts() -> None:
+def test_only_disconnect_from_leader_triggers_campaign() -> None:
     members = followers_of_1()
     members[2].report_disconnected(3)
     assert ticks_until_campaign(members[2]) == 2 * ELECTION_TICKS - 1
 
 
-def test_a_leader_that_is_heard_again_is_not_lost() -> None:
+def test_leader_contact_clears_disconnect() -> None:
     members = followers_of_1(2)
     members[2].step(Message(MessageType.HEARTBEAT, 2, 1, members[2].term))
     assert ticks_until_campaign(members[2]) == 2 * ELECTION_TICKS - 1
 
 
-def test_who_has_had_its_turn_in_vain_waits_for_its_timeout() -> None:
+def test_failed_turn_falls_back_to_election_timeout() -> None:
     member = followers_of_1(2, pre_vote=True)[2]
     assert ticks_until_campaign(member) == ELECTION_TICKS + 1
     member.events.clear()
@@ -128,7 +128,7 @@ def test_who_has_had_its_turn_in_vain_waits_for_its_timeout() -> None:
     assert ticks == 2 * ELECTION_TICKS - 1
 
 
-def test_a_leader_that_is_heard_is_not_challenged() -> None:
+def test_heartbeats_prevent_campaign() -> None:
     group = Group.of(3)
     group.elect(1)
     for _ in range(10 * ELECTION_TICKS):
@@ -139,7 +139,7 @@ def test_a_leader_that_is_heard_is_not_challenged() -> None:
     assert group[1].term == 1
 
 
-def test_a_candidate_asks_everybody_with_its_log_and_the_next_term() -> None:
+def test_candidate_requests_votes_with_next_term_and_last_entry() -> None:
     """5.2."""
     member = node(1, 2)
     member.campaign()
@@ -151,7 +151,7 @@ def test_a_candidate_asks_everybody_with_its_log_and_the_next_term() -> None:
     assert (member.role, member.raft.vote, member.lead) == (StateRole.CANDIDATE, 1, 0)
 
 
-def test_a_majority_of_votes_makes_a_leader_who_begins_with_an_empty_entry() -> None:
+def test_elected_leader_appends_empty_entry() -> None:
     """5.2, 5.4.2."""
     member = node(1, 2)
     member.campaign()
@@ -166,7 +166,7 @@ def test_a_majority_of_votes_makes_a_leader_who_begins_with_an_empty_entry() -> 
     assert sent[0].entries[0].data is None
 
 
-def test_a_majority_of_refusals_makes_a_follower_of_the_same_term() -> None:
+def test_majority_of_rejections_reverts_to_follower() -> None:
     member = node()
     member.campaign()
     member.work()
@@ -176,7 +176,7 @@ def test_a_majority_of_refusals_makes_a_follower_of_the_same_term() -> None:
     assert (member.role, member.term) == (StateRole.FOLLOWER, 1)
 
 
-def test_a_vote_counts_once() -> None:
+def test_vote_counts_once() -> None:
     member = Node(storage_of(voters=(1, 2, 3, 4, 5)))
     member.campaign()
     member.work()
@@ -185,7 +185,7 @@ def test_a_vote_counts_once() -> None:
     assert member.role is StateRole.CANDIDATE
 
 
-def test_one_voter_elects_itself_but_only_when_its_vote_is_stored() -> None:
+def test_single_voter_wins_after_vote_is_durable() -> None:
     member = Node(storage_of(voters=(1,)))
     member.campaign()
     ready = member.ready()
@@ -209,7 +209,7 @@ def test_election_won_before_the_own_vote_is_durable_waits_for_it() -> None:
     assert member.role is StateRole.LEADER
 
 
-def test_a_member_votes_for_one_candidate_in_a_term() -> None:
+def test_member_votes_for_one_candidate_in_term() -> None:
     """5.2: also when it is asked again, and after a restart."""
     member = node()
     assert [m.reject for m in member.answer(vote(2, 1))] == [False]
@@ -221,7 +221,7 @@ def test_a_member_votes_for_one_candidate_in_a_term() -> None:
     assert [m.reject for m in again.answer(vote(3, 2))] == [False]
 
 
-def test_a_vote_is_not_told_before_it_is_stored() -> None:
+def test_vote_is_sent_only_after_it_is_durable() -> None:
     member = node(async_storage_writes=True)
     member.step(vote(2, 1))
     (write,) = member.ready().messages
@@ -234,7 +234,7 @@ def test_a_vote_is_not_told_before_it_is_stored() -> None:
     ("last", "granted"), [((1, 9), False), ((2, 2), False), ((2, 3), True), ((3, 1), True)]
 )
 @pytest.mark.parametrize("kind", [VOTE, PRE_VOTE])
-def test_a_candidate_needs_a_log_that_is_as_new(
+def test_vote_requires_up_to_date_log(
     last: tuple[int, int], granted: bool, kind: MessageType
 ) -> None:
     """5.4.1."""
@@ -242,7 +242,7 @@ def test_a_candidate_needs_a_log_that_is_as_new(
     assert answer.reject is not granted
 
 
-def test_a_vote_puts_the_own_campaign_off() -> None:
+def test_granting_vote_resets_election_timer() -> None:
     member = node()
     member.ticks(ELECTION_TICKS - 1)
     member.answer(vote(2, 1))
@@ -250,7 +250,7 @@ def test_a_vote_puts_the_own_campaign_off() -> None:
     assert member.role is StateRole.FOLLOWER
 
 
-def test_a_candidate_follows_whoever_won_the_term() -> None:
+def test_candidate_follows_leader_of_its_term() -> None:
     """5.2."""
     member = node()
     member.campaign()
@@ -259,7 +259,7 @@ def test_a_candidate_follows_whoever_won_the_term() -> None:
     assert (member.role, member.lead, member.raft.vote) == (StateRole.FOLLOWER, 3, 1)
 
 
-def test_whoever_sees_a_higher_term_follows_in_it() -> None:
+def test_higher_term_converts_to_follower() -> None:
     """5.1."""
     group = Group.of(3)
     group.elect(1)
@@ -279,7 +279,7 @@ def test_messages_of_lower_terms_have_no_effect() -> None:
 
 @pytest.mark.parametrize("kind", [MessageType.APP, MessageType.HEARTBEAT])
 @pytest.mark.parametrize("option", ["check_quorum", "pre_vote"])
-def test_an_old_leader_is_told_of_the_higher_term(kind: MessageType, option: str) -> None:
+def test_stale_leader_gets_higher_term_in_response(kind: MessageType, option: str) -> None:
     """Thesis 9.6: a member that came back with a higher term would otherwise never be heard."""
     member = node(1, 2, 3, **{option: True})
     (answer,) = member.answer(Message(kind, 1, 2, 1))
@@ -295,7 +295,7 @@ def test_learners_vote_when_asked() -> None:
 @pytest.mark.parametrize(
     "storage", [storage_of(voters=(2, 3), learners=(1,)), storage_of(voters=(2, 3))]
 )
-def test_learners_and_strangers_do_not_campaign(storage: Any) -> None:
+def test_learners_and_non_members_do_not_campaign(storage: Any) -> None:
     member = Node(storage)
     member.lose_patience()
     member.campaign()
@@ -303,7 +303,7 @@ def test_learners_and_strangers_do_not_campaign(storage: Any) -> None:
     assert member.traced(TraceKind.CAMPAIGN_REFUSED)
 
 
-def test_nobody_campaigns_while_a_snapshot_is_being_stored() -> None:
+def test_pending_snapshot_blocks_campaign() -> None:
     member = node(1)
     member.step(Message(MessageType.SNAP, 1, 2, 2, snapshot=snapshot_at(9, 2, [1, 2, 3])))
     member.campaign()
@@ -313,7 +313,7 @@ def test_nobody_campaigns_while_a_snapshot_is_being_stored() -> None:
     assert member.role is StateRole.CANDIDATE
 
 
-def test_nobody_campaigns_before_a_committed_change_is_applied() -> None:
+def test_unapplied_conf_change_blocks_campaign() -> None:
     storage = storage_of(1, 1, voters=(1, 2, 3))
     change = ConfChange(type=ConfChangeType.REMOVE_NODE, node_id=1)
     storage.append([Entry(EntryType.CONF_CHANGE, 1, 3, change.encode())])
@@ -328,7 +328,7 @@ def test_nobody_campaigns_before_a_committed_change_is_applied() -> None:
 # -- pre-vote and check-quorum ---------------------------------------------------------------
 
 
-def test_a_pre_vote_changes_neither_term_nor_vote() -> None:
+def test_pre_vote_changes_neither_term_nor_vote() -> None:
     """Thesis 9.6."""
     member = node(1, pre_vote=True)
     member.campaign()
@@ -341,7 +341,7 @@ def test_a_pre_vote_changes_neither_term_nor_vote() -> None:
     assert (other.term, other.raft.vote) == (1, 0)
 
 
-def test_a_won_pre_vote_is_followed_by_an_election() -> None:
+def test_won_pre_vote_is_followed_by_election() -> None:
     member = node(1, pre_vote=True)
     member.campaign()
     member.work()
@@ -350,7 +350,7 @@ def test_a_won_pre_vote_is_followed_by_an_election() -> None:
     assert (member.role, member.term) == (StateRole.CANDIDATE, 2)
 
 
-def test_a_late_pre_vote_does_not_count_in_the_election() -> None:
+def test_late_pre_vote_does_not_count_in_election() -> None:
     member = Node(storage_of(voters=(1, 2, 3)), pre_vote=True)
     member.campaign()
     member.work()
@@ -360,7 +360,7 @@ def test_a_late_pre_vote_does_not_count_in_the_election() -> None:
     assert member.role is StateRole.CANDIDATE
 
 
-def test_a_refused_pre_vote_brings_the_higher_term() -> None:
+def test_rejected_pre_vote_brings_higher_term() -> None:
     member = node(1, pre_vote=True)
     member.campaign()
     member.work()
@@ -368,12 +368,12 @@ def test_a_refused_pre_vote_brings_the_higher_term() -> None:
     assert (member.role, member.term) == (StateRole.FOLLOWER, 8)
 
 
-def test_a_pre_vote_of_a_lower_term_is_refused_with_the_own_term() -> None:
+def test_pre_vote_of_lower_term_is_rejected_with_own_term() -> None:
     (answer,) = node(1, 5).answer(vote(2, 3, (9, 9), kind=PRE_VOTE))
     assert (answer.type, answer.term, answer.reject) == (PRE_VOTE_RESP, 5, True)
 
 
-def test_a_member_that_was_cut_off_does_not_disturb_when_it_comes_back() -> None:
+def test_pre_vote_prevents_disruption_by_rejoining_member() -> None:
     """Thesis 9.6, with check-quorum as everywhere in etcd."""
     group = Group.of(3, pre_vote=True, check_quorum=True)
     group.elect(1)
@@ -410,7 +410,7 @@ def test_without_pre_vote_a_member_that_comes_back_forces_one_election() -> None
 
 
 @pytest.mark.parametrize("kind", [VOTE, PRE_VOTE])
-def test_votes_are_withheld_while_the_leader_was_heard(kind: MessageType) -> None:
+def test_votes_are_withheld_during_leader_lease(kind: MessageType) -> None:
     """Thesis 4.2.3."""
     member = node(check_quorum=True)
     member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
@@ -422,7 +422,7 @@ def test_votes_are_withheld_while_the_leader_was_heard(kind: MessageType) -> Non
     assert not answer.reject
 
 
-def test_a_vote_that_the_leader_asked_for_is_not_withheld() -> None:
+def test_transfer_vote_ignores_leader_lease() -> None:
     """Thesis 3.10; docs/facts/peer.md, "Raft messages"."""
     member = node(check_quorum=True)
     member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
@@ -430,7 +430,7 @@ def test_a_vote_that_the_leader_asked_for_is_not_withheld() -> None:
     assert (answer.term, answer.reject) == (2, False)
 
 
-def test_a_leader_without_a_quorum_steps_down_within_two_election_timeouts() -> None:
+def test_leader_without_quorum_steps_down_within_two_election_timeouts() -> None:
     """Thesis 6.2."""
     group = Group.of(3, check_quorum=True)
     leader = group.elect(1)
@@ -440,7 +440,7 @@ def test_a_leader_without_a_quorum_steps_down_within_two_election_timeouts() -> 
     assert (leader.role, leader.lead, leader.term) == (StateRole.FOLLOWER, 0, 1)
 
 
-def test_a_leader_of_one_voter_needs_nobody() -> None:
+def test_single_voter_leader_never_steps_down() -> None:
     member = Node(storage_of(voters=(1,), learners=(2,)), check_quorum=True)
     member.campaign()
     member.work()
@@ -451,7 +451,7 @@ def test_a_leader_of_one_voter_needs_nobody() -> None:
 # -- forgetting the leader -------------------------------------------------------------------
 
 
-def test_a_forgotten_leader_no_longer_keeps_votes_back() -> None:
+def test_forget_leader_allows_votes() -> None:
     member = node(check_quorum=True)
     member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
     member.ticks(3)
@@ -461,7 +461,7 @@ def test_a_forgotten_leader_no_longer_keeps_votes_back() -> None:
     assert not answer.reject
 
 
-def test_the_leader_is_not_forgotten_where_reads_trust_its_lease() -> None:
+def test_forget_leader_is_ignored_with_lease_reads() -> None:
     member = node(check_quorum=True, read_only_lease_based=True)
     member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
     member.forget_leader()
@@ -470,7 +470,7 @@ def test_the_leader_is_not_forgotten_where_reads_trust_its_lease() -> None:
 
 
 @pytest.mark.parametrize("campaigning", [False, True])
-def test_only_followers_forget(campaigning: bool) -> None:
+def test_forget_leader_applies_only_to_followers(campaigning: bool) -> None:
     member = Node(storage_of(voters=(1, 2) if campaigning else (1,)))
     member.campaign()
     member.work()
@@ -479,7 +479,7 @@ def test_only_followers_forget(campaigning: bool) -> None:
     assert (member.role, member.lead) == before
 
 
-def test_a_leader_does_not_campaign() -> None:
+def test_leader_does_not_campaign() -> None:
     member = Node(storage_of(voters=(1,)))
     member.campaign()
     member.work()

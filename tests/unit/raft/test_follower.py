@@ -24,7 +24,7 @@ def node(*terms: int, **options: Any) -> Node:
     return Node(storage_of(*terms), **options)
 
 
-def test_entries_that_follow_are_stored_before_they_are_acknowledged() -> None:
+def test_entries_are_durable_before_acknowledgement() -> None:
     member = node(1, async_storage_writes=True)
     member.step(app(2, 1, (1, 1), entries_of(1, 1, first=2), commit=1))
     ready = member.ready()
@@ -35,7 +35,7 @@ def test_entries_that_follow_are_stored_before_they_are_acknowledged() -> None:
     assert ready.must_sync
 
 
-def test_entries_without_what_is_before_them_are_refused_with_a_hint() -> None:
+def test_append_without_matching_prefix_is_rejected_with_hint() -> None:
     """5.3, and etcd's hint: the last index that can agree, and its term."""
     (answer,) = node(1, 1, 3, 3).answer(app(2, 5, (4, 9), entries_of(5, first=10)))
     assert (answer.reject, answer.index) == (True, 9)
@@ -54,7 +54,7 @@ def test_entries_without_what_is_before_them_are_refused_with_a_hint() -> None:
         ((1, 2, 2), (1, 1), (2,), [1, 2, 2]),
     ],
 )
-def test_a_conflict_drops_what_follows_and_nothing_else_does(
+def test_only_conflict_truncates_log(
     own: tuple[int, ...], previous: tuple[int, int], new: tuple[int, ...], expected: list[int]
 ) -> None:
     """5.3: a late message must not cut off what came with a newer one."""
@@ -64,7 +64,7 @@ def test_a_conflict_drops_what_follows_and_nothing_else_does(
     assert [term for term, _ in member.log] == expected
 
 
-def test_a_conflict_is_traced() -> None:
+def test_conflict_is_traced() -> None:
     member = node(1, 2)
     member.answer(app(2, 4, (1, 1), entries_of(3, first=2)))
     (event,) = member.traced(TraceKind.LOG_CONFLICT)
@@ -72,9 +72,7 @@ def test_a_conflict_is_traced() -> None:
 
 
 @pytest.mark.parametrize(("commit", "expected"), [(1, 1), (2, 2), (3, 2), (9, 2)])
-def test_nothing_is_committed_behind_what_the_message_has_shown_to_agree(
-    commit: int, expected: int
-) -> None:
+def test_commit_is_limited_to_last_matched_entry(commit: int, expected: int) -> None:
     """The entry at 3 is an old leader's; the new one has committed its own there."""
     member = node(1, 1, 1)
     member.answer(app(2, 2, (1, 1), [Entry(0, 1, 2, b"2")], commit=commit))
@@ -84,14 +82,14 @@ def test_nothing_is_committed_behind_what_the_message_has_shown_to_agree(
     assert member.committed == expected
 
 
-def test_what_is_behind_the_commit_index_is_answered_with_it() -> None:
+def test_append_below_commit_index_returns_commit_index() -> None:
     member = node(1, 1, 1)
     member.answer(app(2, 1, (1, 3), [], commit=3))
     (answer,) = member.answer(app(2, 1, (1, 1), entries_of(1, first=2)))
     assert (answer.reject, answer.index) == (False, 3)
 
 
-def test_a_leader_that_contradicts_the_committed_log_stops_the_member() -> None:
+def test_conflict_with_committed_entry_is_fatal() -> None:
     """Only the log itself sees it: what begins behind the commit index is not looked at."""
     member = node(1, 1, 1)
     member.answer(app(2, 1, (1, 3), [], commit=3))
@@ -101,7 +99,7 @@ def test_a_leader_that_contradicts_the_committed_log_stops_the_member() -> None:
         member.raft.log.append(entries_of(2, first=2))
 
 
-def test_a_leader_that_knows_more_to_be_committed_than_there_is_stops_the_member() -> None:
+def test_commit_beyond_last_index_is_fatal() -> None:
     """The member has acknowledged what it does not have: its disk has lost it."""
     with pytest.raises(LogDamagedError, match="9 is committed but the log ends at 3"):
         node(1, 1, 1).step(Message(MessageType.HEARTBEAT, 1, 2, 1, commit=9))
@@ -125,7 +123,7 @@ def test_a_leader_that_knows_more_to_be_committed_than_there_is_stops_the_member
         Message(MessageType.READ_INDEX_RESP, 1, 2, 1),
     ],
 )
-def test_a_message_that_contradicts_itself_is_refused_without_effect(message: Message) -> None:
+def test_inconsistent_message_is_rejected_without_effect(message: Message) -> None:
     member = node(1, 1, 1)
     with pytest.raises(MalformedMessageError):
         member.step(message)
@@ -136,13 +134,13 @@ def test_a_message_that_contradicts_itself_is_refused_without_effect(message: Me
 @pytest.mark.parametrize(
     "kind", [MessageType.APP, MessageType.SNAP, MessageType.HEARTBEAT, MessageType.TIMEOUT_NOW]
 )
-def test_a_leaders_message_without_a_term_is_ignored(kind: MessageType) -> None:
+def test_leaders_message_without_term_is_ignored(kind: MessageType) -> None:
     member = node()
     assert member.answer(Message(kind, 1, 2)) == []
     assert (member.lead, member.term) == (0, 0)
 
 
-def test_a_heartbeat_commits_and_its_context_is_echoed() -> None:
+def test_heartbeat_commits_and_its_context_is_echoed() -> None:
     member = node(1, 1)
     (answer,) = member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1, commit=1, context=b"read"))
     assert (answer.type, answer.context) == (MessageType.HEARTBEAT_RESP, b"read")
@@ -156,7 +154,7 @@ def snap(index: int, term: int, voters: list[int], learners: list[int] | None = 
     return Message(MessageType.SNAP, 1, 2, 7, snapshot=snapshot_at(index, term, voters, learners))
 
 
-def test_a_snapshot_takes_the_place_of_log_and_configuration() -> None:
+def test_snapshot_replaces_log_and_configuration() -> None:
     member = node(1, 1)
     member.step(snap(9, 5, [1, 2], [3]))
     ready = member.ready()
@@ -180,9 +178,7 @@ def test_a_snapshot_takes_the_place_of_log_and_configuration() -> None:
         (snap(3, 1, [1, 2, 3]), 3),
     ],
 )
-def test_a_snapshot_that_is_not_needed_or_not_meant_for_us_is_not_taken(
-    message: Message, committed: int
-) -> None:
+def test_obsolete_or_foreign_snapshot_is_ignored(message: Message, committed: int) -> None:
     """Older; other members' only; the log reaches it already (then it is committed that far)."""
     member = node(1, 1, 1)
     member.answer(app(2, 1, (1, 2), [], commit=2))
@@ -191,14 +187,14 @@ def test_a_snapshot_that_is_not_needed_or_not_meant_for_us_is_not_taken(
     assert (member.committed, member.raft.log.last_index) == (committed, 3)
 
 
-def test_a_learner_takes_a_snapshot_that_makes_it_one() -> None:
+def test_learner_restores_snapshot_listing_it_as_learner() -> None:
     member = Node(storage_of(voters=()))
     member.answer(snap(9, 5, [2], [1]))
     assert member.raft.is_learner
     assert member.role is StateRole.FOLLOWER
 
 
-def test_a_candidate_that_gets_a_snapshot_of_its_term_follows() -> None:
+def test_candidate_that_gets_snapshot_of_its_term_follows() -> None:
     member = node(1)
     member.campaign()
     message = snap(9, 2, [1, 2, 3])
@@ -216,7 +212,7 @@ def following(**options: Any) -> Node:
     return member
 
 
-def test_proposals_are_sent_on_to_the_leader_in_one_message() -> None:
+def test_proposals_are_forwarded_in_one_message() -> None:
     member = following()
     member.propose_batch([b"a", b"b"])
     (sent,) = member.work()
@@ -224,7 +220,7 @@ def test_proposals_are_sent_on_to_the_leader_in_one_message() -> None:
     assert [entry.data for entry in sent.entries] == [b"a", b"b"]
 
 
-def test_a_proposal_that_was_sent_on_keeps_who_made_it() -> None:
+def test_forwarded_proposal_keeps_origin() -> None:
     member = following()
     (sent,) = member.answer(Message(MessageType.PROP, 1, 3, entries=[Entry(data=b"x")]))
     assert (sent.to, sent.from_) == (2, 3)
@@ -236,7 +232,7 @@ def test_without_a_leader_proposals_are_dropped() -> None:
     assert caught.value.reason is DropReason.NO_LEADER
 
 
-def test_a_candidate_drops_proposals() -> None:
+def test_candidate_drops_proposals() -> None:
     member = node()
     member.campaign()
     with pytest.raises(ProposalDroppedError) as caught:
@@ -244,13 +240,13 @@ def test_a_candidate_drops_proposals() -> None:
     assert caught.value.reason is DropReason.CAMPAIGNING
 
 
-def test_proposals_are_not_sent_on_where_that_is_off() -> None:
+def test_disabled_forwarding_drops_proposals() -> None:
     with pytest.raises(ProposalDroppedError) as caught:
         following(disable_proposal_forwarding=True).propose(b"a")
     assert caught.value.reason is DropReason.FORWARDING_DISABLED
 
 
-def test_reads_and_transfers_are_sent_on() -> None:
+def test_reads_and_transfers_are_forwarded() -> None:
     member = following()
     member.read_index(b"ctx")
     member.transfer_leader(3)
@@ -266,7 +262,7 @@ def test_without_a_leader_reads_and_transfers_are_lost() -> None:
     assert member.work() == []
 
 
-def test_the_answer_to_a_read_comes_out_of_a_ready() -> None:
+def test_read_index_response_appears_in_ready() -> None:
     member = following()
     member.answer(
         Message(MessageType.READ_INDEX_RESP, 1, 2, 1, index=17, entries=[Entry(data=b"ctx")])
@@ -274,13 +270,13 @@ def test_the_answer_to_a_read_comes_out_of_a_ready() -> None:
     assert member.reads() == {b"ctx": 17}
 
 
-def test_what_a_leader_did_before_is_answered_by_nobody() -> None:
+def test_follower_ignores_responses_meant_for_leader() -> None:
     member = following()
     assert member.answer(Message(APP_RESP, 1, 2, 1, index=5)) == []
     assert member.answer(Message(MessageType.HEARTBEAT_RESP, 1, 2, 1)) == []
 
 
-def test_a_member_that_is_asked_to_campaign_does_so_without_pre_vote() -> None:
+def test_timeout_now_campaigns_without_pre_vote() -> None:
     """Thesis 3.10."""
     member = following(pre_vote=True, check_quorum=True)
     sent = member.answer(Message(MessageType.TIMEOUT_NOW, 1, 2, 1))

@@ -66,7 +66,7 @@ def apps(messages: list[Message], to: int) -> list[Message]:
 # -- proposals and commit --------------------------------------------------------------------
 
 
-def test_a_batch_is_committed_in_order_by_a_single_voter() -> None:
+def test_batch_is_committed_in_order_by_single_voter() -> None:
     node = single()
     node.propose_batch([b"a", b"b", b"c"])
     node.propose(b"d")
@@ -74,7 +74,7 @@ def test_a_batch_is_committed_in_order_by_a_single_voter() -> None:
     assert node.data == [b"a", b"b", b"c", b"d"]
 
 
-def test_entries_go_to_everybody_before_they_are_stored_here() -> None:
+def test_entries_are_sent_before_local_write() -> None:
     """Thesis 10.2.1."""
     node = replicating(1, 2, 3, async_storage_writes=False)
     node.propose_batch([b"a", b"b"])
@@ -83,7 +83,7 @@ def test_entries_go_to_everybody_before_they_are_stored_here() -> None:
     assert [entry.data for entry in ready.entries] == [b"a", b"b"]
 
 
-def test_an_entry_is_committed_when_a_majority_has_stored_it() -> None:
+def test_entry_is_committed_when_majority_has_stored_it() -> None:
     """5.3. The leader counts only once it has stored it itself."""
     node = replicating(1, 2, 3, 4, 5)
     node.propose(b"a")
@@ -112,7 +112,7 @@ def test_followers_learn_what_is_committed() -> None:
     assert [group[member].data for member in (1, 2, 3)] == [[b"a"]] * 3
 
 
-def test_a_follower_with_a_different_log_gets_the_leaders() -> None:
+def test_divergent_follower_log_is_overwritten() -> None:
     """5.3, figure 7: what is missing is sent, what contradicts is replaced."""
     logs = {1: (1, 1, 1, 4, 4, 5, 5, 6, 6, 6), 2: (1, 1, 1, 4), 3: (1, 1, 1, 2, 2, 2, 3, 3, 3)}
     nodes = [Node(storage_of(*terms), member) for member, terms in logs.items()]
@@ -125,14 +125,14 @@ def test_a_follower_with_a_different_log_gets_the_leaders() -> None:
     assert len(group.sent(APP)) < 12, "the hints skip whole terms"
 
 
-def test_acknowledging_what_does_not_exist_has_no_effect() -> None:
+def test_acknowledgement_beyond_log_is_ignored() -> None:
     node = replicating(1, 2, 3)
     node.answer(Message(APP_RESP, 1, 2, 1, index=99))
     node.answer(Message(APP_RESP, 1, 3, 1, index=99))
     assert node.committed == 1
 
 
-def test_too_much_uncommitted_is_refused_but_one_proposal_is_always_taken() -> None:
+def test_uncommitted_size_limit_admits_at_least_one_proposal() -> None:
     node = replicating(1, 2, 3, max_uncommitted_entries_size=10)
     node.propose(b"x" * 50)
     with pytest.raises(ProposalDroppedError) as caught:
@@ -145,7 +145,7 @@ def test_too_much_uncommitted_is_refused_but_one_proposal_is_always_taken() -> N
     assert node.raft.uncommitted_bytes == 10
 
 
-def test_a_refused_change_does_not_count_as_uncommitted_for_ever() -> None:
+def test_rejected_conf_change_releases_uncommitted_size() -> None:
     """Its entry is emptied: what was reserved must be what comes back (found by seed)."""
     node = single(max_uncommitted_entries_size=20)
     change = ConfChange(type=REMOVE, node_id=9, context=b"x" * 100)
@@ -155,7 +155,7 @@ def test_a_refused_change_does_not_count_as_uncommitted_for_ever() -> None:
     assert node.raft.uncommitted_bytes == 0
 
 
-def test_a_batch_is_taken_whole_or_not_at_all() -> None:
+def test_batch_is_accepted_atomically() -> None:
     node = single(max_uncommitted_entries_size=10)
     node.propose(b"123456")
     with pytest.raises(ProposalDroppedError):
@@ -168,7 +168,7 @@ def test_a_batch_is_taken_whole_or_not_at_all() -> None:
     "entries",
     [[], [Entry(type=7, data=b"x")], [Entry(data=b"x"), Entry(type=2, data=b"\xff\xff")]],
 )
-def test_what_cannot_be_proposed_is_refused_before_it_is_in_the_log(entries: list[Entry]) -> None:
+def test_invalid_proposal_is_rejected_before_append(entries: list[Entry]) -> None:
     node = single()
     with pytest.raises(ProposalDroppedError) as caught:
         node.step(Message(MessageType.PROP, 1, 2, entries=entries))
@@ -176,7 +176,7 @@ def test_what_cannot_be_proposed_is_refused_before_it_is_in_the_log(entries: lis
     assert not node.has_ready()
 
 
-def test_the_entries_of_a_message_are_not_made_part_of_the_log() -> None:
+def test_message_entries_are_not_aliased_by_log() -> None:
     """A message that is delivered twice must make two entries."""
     node = single()
     message = Message(MessageType.PROP, 1, 2, entries=[Entry(data=b"x")])
@@ -190,7 +190,7 @@ def test_the_entries_of_a_message_are_not_made_part_of_the_log() -> None:
 # -- flow control ----------------------------------------------------------------------------
 
 
-def test_messages_are_cut_to_size() -> None:
+def test_appends_respect_message_size_limit() -> None:
     node = replicating(1, 2, 3, max_size_per_msg=2 * (ENTRY_OVERHEAD_BYTES + 4))
     node.propose_batch([b"data"] * 5)
     assert [len(m.entries) for m in apps(node.work(), 2)] == [2], "the rest follows the answer"
@@ -202,7 +202,7 @@ def test_messages_are_cut_to_size() -> None:
     "options",
     [{"max_inflight_msgs": 2}, {"max_inflight_bytes": 8, "max_size_per_msg": 4}],
 )
-def test_the_stream_pauses_when_the_window_is_full(options: dict[str, Any]) -> None:
+def test_full_inflight_window_pauses_replication(options: dict[str, Any]) -> None:
     node = replicating(1, 2, 3, **options)
     for _ in range(5):
         node.propose(b"data")
@@ -214,7 +214,7 @@ def test_the_stream_pauses_when_the_window_is_full(options: dict[str, Any]) -> N
     assert [m.index for m in sent if m.entries] == [3]
 
 
-def test_an_answered_heartbeat_probes_a_full_window() -> None:
+def test_answered_heartbeat_probes_full_window() -> None:
     """The messages in it may all be lost; without this nothing would ever be sent again."""
     node = replicating(1, 2, 3, max_inflight_msgs=1)
     node.propose_batch([b"data"])
@@ -224,13 +224,13 @@ def test_an_answered_heartbeat_probes_a_full_window() -> None:
     assert [(m.index, len(m.entries)) for m in sent] == [(2, 0)]
 
 
-def test_a_late_refusal_has_no_effect() -> None:
+def test_late_rejection_has_no_effect() -> None:
     node = replicating(1, 2, 3)
     assert node.answer(Message(APP_RESP, 1, 2, 1, index=1, reject=True)) == []
     assert node.status().progress[2].state is ProgressState.REPLICATE
 
 
-def test_a_refusal_while_streaming_goes_back_to_probing() -> None:
+def test_rejection_in_replicate_state_returns_to_probe() -> None:
     """The member has lost what was sent, or a message overtook another."""
     node = replicating(1, 2, 3)
     node.propose(b"a")
@@ -242,7 +242,7 @@ def test_a_refusal_while_streaming_goes_back_to_probing() -> None:
     assert node.status().progress[2].state is ProgressState.PROBE
 
 
-def test_an_unreachable_member_is_probed_with_one_message_at_a_time() -> None:
+def test_unreachable_member_is_probed_with_one_message_at_time() -> None:
     node = replicating(1, 2, 3)
     node.report_unreachable(2)
     assert node.status().progress[2].state is ProgressState.PROBE
@@ -254,7 +254,7 @@ def test_an_unreachable_member_is_probed_with_one_message_at_a_time() -> None:
     assert [len(m.entries) for m in sent] == [1]
 
 
-def test_a_heartbeat_commits_only_what_the_member_is_known_to_have() -> None:
+def test_heartbeat_commit_is_limited_to_match_index() -> None:
     node = replicating(1, 2, 3)
     node.propose(b"a")
     node.work()
@@ -278,7 +278,7 @@ def compacted_leader(**options: Any) -> Node:
 REFUSED = Message(APP_RESP, 1, 3, 1, index=0, reject=True, reject_hint=0)
 
 
-def test_a_member_that_is_too_far_behind_gets_a_snapshot() -> None:
+def test_member_that_is_too_far_behind_gets_snapshot() -> None:
     node = compacted_leader()
     (sent,) = [m for m in node.answer(REFUSED) if m.to == 3]
     assert (sent.type, sent.snapshot) == (MessageType.SNAP, node.storage.snapshot())
@@ -288,14 +288,14 @@ def test_a_member_that_is_too_far_behind_gets_a_snapshot() -> None:
     assert apps(node.work(), 3) == [], "nothing else is sent meanwhile"
 
 
-def test_a_member_that_is_not_heard_gets_no_snapshot() -> None:
+def test_inactive_follower_gets_no_snapshot() -> None:
     node = compacted_leader()
     node.raft.tracker.progress[3].waiting = False
     node.propose(b"a")
     assert [m for m in node.work() if m.to == 3] == []
 
 
-def test_a_snapshot_that_is_not_ready_is_asked_for_again() -> None:
+def test_unavailable_snapshot_is_retried() -> None:
     class Busy(MemoryStorage):
         busy = True
 
@@ -331,7 +331,7 @@ def test_after_a_snapshot_was_reported_the_member_is_probed(ok: bool, next_index
     assert node.status().progress[3] == progress
 
 
-def test_a_member_that_took_a_snapshot_is_streamed_to() -> None:
+def test_replication_resumes_after_snapshot() -> None:
     node = compacted_leader()
     node.answer(REFUSED)
     node.propose(b"a")
@@ -344,7 +344,7 @@ def test_a_member_that_took_a_snapshot_is_streamed_to() -> None:
 # -- reads -----------------------------------------------------------------------------------
 
 
-def test_a_single_voter_answers_a_read_at_once() -> None:
+def test_single_voter_answers_read_at_once() -> None:
     node = single()
     node.propose(b"a")
     node.work()
@@ -353,7 +353,7 @@ def test_a_single_voter_answers_a_read_at_once() -> None:
     assert node.read_index_now() == 2
 
 
-def test_a_single_voter_answers_no_read_before_it_has_committed_in_its_term() -> None:
+def test_single_voter_answers_no_read_before_it_has_committed_in_its_term() -> None:
     """It may have told clients of entries whose commit index it had not stored when it stopped."""
     storage = storage_of(1, 1, 1, voters=(1,))
     storage.set_hard_state(HardState(term=1, commit=1))
@@ -376,7 +376,7 @@ def echo(heartbeat: Message) -> Message:
     return Message(HEARTBEAT_RESP, 1, heartbeat.to, heartbeat.term, context=heartbeat.context)
 
 
-def test_a_read_is_answered_when_a_quorum_has_confirmed_the_leader() -> None:
+def test_read_is_answered_when_quorum_has_confirmed_leader() -> None:
     """Thesis 6.4."""
     node = replicating(1, 2, 3, 4, 5)
     node.read_index(b"ctx")
@@ -390,7 +390,7 @@ def test_a_read_is_answered_when_a_quorum_has_confirmed_the_leader() -> None:
     assert node.read_index_now() is None
 
 
-def test_one_confirmation_answers_all_reads_before_it() -> None:
+def test_read_confirmation_covers_earlier_reads() -> None:
     node = replicating(1, 2, 3)
     for context in (b"a", b"b", b"c"):
         node.read_index(context)
@@ -412,7 +412,7 @@ def test_read_index_late_echo_of_repeated_request_confirms_no_newer_read() -> No
     assert node.reads() == {}
 
 
-def test_a_lost_round_is_made_up_for_by_the_next_heartbeat() -> None:
+def test_lost_read_round_is_repeated_by_next_heartbeat() -> None:
     node = replicating(1, 2, 3)
     node.read_index(b"ctx")
     node.work()
@@ -432,7 +432,7 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     assert node.reads() == {b"ctx": 3}
 
 
-def test_a_followers_read_is_answered_to_it() -> None:
+def test_follower_read_index_gets_response() -> None:
     group = Group.of(3)
     group.elect(1)
     group[2].read_index(b"ctx")
@@ -442,7 +442,7 @@ def test_a_followers_read_is_answered_to_it() -> None:
     assert (answer.to, answer.index, answer.entries[0].data) == (2, 1, b"ctx")
 
 
-def test_a_learners_echo_confirms_nothing() -> None:
+def test_learners_echo_confirms_nothing() -> None:
     node = Node(storage_of(voters=(1, 2), learners=(3,)))
     node.campaign()
     node.work()
@@ -454,7 +454,7 @@ def test_a_learners_echo_confirms_nothing() -> None:
     assert node.reads() == {}
 
 
-def test_a_lease_answers_without_a_round() -> None:
+def test_lease_read_needs_no_heartbeat_round() -> None:
     node = replicating(1, 2, 3, check_quorum=True, read_only_lease_based=True)
     node.read_index(b"ctx")
     assert node.work() == []
@@ -462,7 +462,7 @@ def test_a_lease_answers_without_a_round() -> None:
     assert node.read_index_now() == 1
 
 
-def test_reads_that_wait_are_bounded() -> None:
+def test_pending_reads_are_bounded() -> None:
     node = replicating(1, 2, 3)
     early = leader_of(1, 2, 3)
     for number in range(READS_MAX + 5):
@@ -473,7 +473,7 @@ def test_reads_that_wait_are_bounded() -> None:
     assert len(early.traced(TraceKind.READ_DROPPED)) == 5
 
 
-def test_reads_are_forgotten_with_the_leadership() -> None:
+def test_step_down_drops_pending_reads() -> None:
     node = replicating(1, 2, 3)
     node.read_index(b"ctx")
     node.work()
@@ -481,7 +481,7 @@ def test_reads_are_forgotten_with_the_leadership() -> None:
     assert len(node.raft.reads) == 0
 
 
-def test_a_waiting_read_is_answered_when_the_configuration_shrinks_to_its_quorum() -> None:
+def test_waiting_read_is_answered_when_configuration_shrinks_to_its_quorum() -> None:
     """Nobody is left who could echo it."""
     group = Group.of(2)
     leader = group.elect(1)
@@ -500,7 +500,7 @@ def test_a_waiting_read_is_answered_when_the_configuration_shrinks_to_its_quorum
 # -- configuration changes -------------------------------------------------------------------
 
 
-def test_a_member_that_is_added_gets_the_log() -> None:
+def test_member_that_is_added_gets_log() -> None:
     group = Group([Node(storage_of(voters=(1,))), Node(storage_of(voters=()), 2)])
     leader = group.elect(1)
     leader.propose(b"a")
@@ -514,7 +514,7 @@ def test_a_member_that_is_added_gets_the_log() -> None:
     assert leader.status().progress[2].match == leader.committed
 
 
-def test_only_one_change_is_on_its_way() -> None:
+def test_only_one_conf_change_is_pending() -> None:
     node = replicating(1, 2, 3)
     node.propose_conf_change(ConfChange(type=ADD, node_id=4))
     node.propose_conf_change(ConfChange(type=ADD, node_id=5))
@@ -525,14 +525,14 @@ def test_only_one_change_is_on_its_way() -> None:
     assert event.details["reason"] == "possible unapplied conf change at index 2 (applied to 1)"
 
 
-def test_a_new_leader_takes_no_change_before_its_log_is_applied() -> None:
+def test_new_leader_takes_no_change_before_its_log_is_applied() -> None:
     """A change may stand in it."""
     node = leader_of(1, 2, 3, stored=(1,))
     node.propose_conf_change(ConfChange(type=ADD, node_id=4))
     assert node.traced(TraceKind.CONF_CHANGE_REFUSED)
 
 
-def test_changes_are_taken_unchecked_where_the_check_is_off() -> None:
+def test_disabled_validation_accepts_any_conf_change() -> None:
     node = replicating(1, 2, 3, disable_conf_change_validation=True)
     node.propose_conf_change(ConfChange(type=ADD, node_id=4))
     node.propose_conf_change(ConfChangeV2())
@@ -541,7 +541,7 @@ def test_changes_are_taken_unchecked_where_the_check_is_off() -> None:
     assert kinds == [EntryType.CONF_CHANGE, EntryType.CONF_CHANGE_V2]
 
 
-def test_a_joint_configuration_is_left_by_itself_when_asked_for() -> None:
+def test_joint_configuration_auto_leaves_on_request() -> None:
     group = Group.of(4)
     leader = group.elect(1)
     singles = [ConfChangeSingle(REMOVE, 4), ConfChangeSingle(ADD, 1), ConfChangeSingle(REMOVE, 3)]
@@ -552,7 +552,7 @@ def test_a_joint_configuration_is_left_by_itself_when_asked_for() -> None:
     assert leader.traced(TraceKind.AUTO_LEAVE_STARTED)
 
 
-def test_a_new_leader_leaves_the_joint_configuration_that_the_old_one_entered() -> None:
+def test_new_leader_leaves_joint_configuration_that_old_one_entered() -> None:
     group = Group.of(4)
     leader = group.elect(1)
     change = ConfChangeV2(
@@ -587,7 +587,7 @@ def test_leaving_a_joint_configuration_waits_until_a_transfer_is_given_up() -> N
 
 
 @pytest.mark.parametrize("step_down", [False, True])
-def test_a_leader_that_is_removed_stays_or_steps_down_as_told(step_down: bool) -> None:
+def test_removed_leader_steps_down_if_configured(step_down: bool) -> None:
     group = Group.of(3, step_down_on_removal=step_down)
     leader = group.elect(1)
     leader.propose_conf_change(ConfChange(type=REMOVE, node_id=1))
@@ -598,7 +598,7 @@ def test_a_leader_that_is_removed_stays_or_steps_down_as_told(step_down: bool) -
     assert caught.value.reason is (DropReason.NO_LEADER if step_down else DropReason.REMOVED)
 
 
-def test_a_removed_leader_does_not_answer_reads_for_the_voter_that_is_left() -> None:
+def test_removed_leader_does_not_answer_reads_for_voter_that_is_left() -> None:
     group = Group.of(2)
     leader = group.elect(1)
     leader.propose_conf_change(ConfChange(type=REMOVE, node_id=1))
@@ -609,7 +609,7 @@ def test_a_removed_leader_does_not_answer_reads_for_the_voter_that_is_left() -> 
     assert leader.reads() == {}
 
 
-def test_removing_a_member_can_commit_what_waited_for_it() -> None:
+def test_member_removal_can_advance_commit() -> None:
     node = replicating(1, 2, 3, 4)
     node.propose_conf_change(ConfChange(type=REMOVE, node_id=4))
     node.propose(b"a")
@@ -624,7 +624,7 @@ def test_removing_a_member_can_commit_what_waited_for_it() -> None:
 # -- handing over ----------------------------------------------------------------------------
 
 
-def test_leadership_is_handed_to_a_member_that_is_up_to_date() -> None:
+def test_transfer_to_up_to_date_follower_succeeds() -> None:
     """Thesis 3.10. At once, also while votes are withheld."""
     group = Group.of(3, pre_vote=True, check_quorum=True)
     leader = group.elect(1)
@@ -634,7 +634,7 @@ def test_leadership_is_handed_to_a_member_that_is_up_to_date() -> None:
     assert group[2].term == 2
 
 
-def test_a_member_that_is_behind_is_brought_up_to_date_first() -> None:
+def test_transfer_catches_up_lagging_follower_first() -> None:
     group = Group.of(3)
     leader = group.elect(1)
     group.lost = lambda message: message.to == 3
@@ -650,7 +650,7 @@ def test_a_member_that_is_behind_is_brought_up_to_date_first() -> None:
     assert group[3].data == [b"a"]
 
 
-def test_proposals_are_refused_while_leadership_is_handed_over() -> None:
+def test_transfer_drops_proposals() -> None:
     group = Group.of(3)
     leader = group.elect(1)
     group.cut(2)
@@ -664,7 +664,7 @@ def test_proposals_are_refused_while_leadership_is_handed_over() -> None:
     assert leader.status().lead_transferee == 0
 
 
-def test_another_member_can_be_named_meanwhile() -> None:
+def test_transfer_target_can_be_changed() -> None:
     group = Group.of(3)
     leader = group.elect(1)
     group.cut(2)
@@ -676,7 +676,7 @@ def test_another_member_can_be_named_meanwhile() -> None:
 
 
 @pytest.mark.parametrize("to", [1, 3, 9])
-def test_leadership_is_not_handed_to_oneself_a_learner_or_a_stranger(to: int) -> None:
+def test_transfer_to_self_learner_or_non_member_is_ignored(to: int) -> None:
     group = Group([Node(storage_of(voters=(1, 2), learners=(3,)), member) for member in (1, 2, 3)])
     leader = group.elect(1)
     leader.transfer_leader(to)
@@ -685,7 +685,7 @@ def test_leadership_is_not_handed_to_oneself_a_learner_or_a_stranger(to: int) ->
     leader.propose(b"a")
 
 
-def test_handing_over_ends_when_the_member_is_removed() -> None:
+def test_transfer_aborts_when_target_is_removed() -> None:
     node = replicating(1, 2, 3)
     node.propose_conf_change(ConfChange(type=REMOVE, node_id=3))
     node.work()
@@ -697,7 +697,7 @@ def test_handing_over_ends_when_the_member_is_removed() -> None:
     node.propose(b"a")
 
 
-def test_a_follower_passes_the_wish_on() -> None:
+def test_follower_forwards_transfer_request() -> None:
     group = Group.of(3)
     group.elect(1)
     group[2].transfer_leader(2)
@@ -708,13 +708,13 @@ def test_a_follower_passes_the_wish_on() -> None:
 # -- others ----------------------------------------------------------------------------------
 
 
-def test_a_second_leader_of_the_term_is_not_believed() -> None:
+def test_leader_ignores_other_leader_of_same_term() -> None:
     node = replicating(1, 2, 3)
     assert node.answer(Message(HEARTBEAT, 1, 3, 1, commit=1)) == []
     assert node.role is StateRole.LEADER
 
 
-def test_answers_of_strangers_are_ignored() -> None:
+def test_responses_of_non_members_are_ignored() -> None:
     node = replicating(1, 2, 3)
     node.raft.step(Message(APP_RESP, 1, 9, 1, index=1))
     assert [event.details["reason"] for event in node.traced(TraceKind.MESSAGE_IGNORED)] == [

@@ -39,13 +39,13 @@ def terms(log: RaftLog) -> list[int]:
     return [entry.term for entry in entries]
 
 
-def test_a_log_begins_where_the_storage_does() -> None:
+def test_log_begins_where_storage_does() -> None:
     log = log_of((2, 2), first=11)
     assert (log.first_index(), log.last_index, log.last_term) == (11, 12, 2)
     assert (log.committed, log.applying, log.applied) == (10, 10, 10)
 
 
-def test_entries_are_read_across_the_border_of_what_is_stored() -> None:
+def test_entries_span_stable_and_unstable_log() -> None:
     log = log_of((1, 2), (3, 4))
     assert terms(log) == [1, 2, 3, 4]
     assert [entry.index for entry in log.slice(2, 4, NO_LIMIT)] == [2, 3]
@@ -54,7 +54,7 @@ def test_entries_are_read_across_the_border_of_what_is_stored() -> None:
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 4])
-def test_a_slice_is_cut_to_the_bytes_asked_for_on_both_sides_of_the_border(count: int) -> None:
+def test_slice_respects_size_limit_across_stable_and_unstable_log(count: int) -> None:
     log = log_of((1, 2), (3, 4))
     limit = count * (ENTRY_OVERHEAD_BYTES + 1)
     assert len(log.slice(1, 5, limit)) == count
@@ -63,7 +63,7 @@ def test_a_slice_is_cut_to_the_bytes_asked_for_on_both_sides_of_the_border(count
     assert sum(len(page) for page in log.pages(1, 5, limit)) == 4
 
 
-def test_what_is_compacted_or_not_there_is_told_apart() -> None:
+def test_compacted_and_unavailable_entries_are_distinguished() -> None:
     log = log_of((2, 2), first=11)
     assert log.term(10) == 1
     with pytest.raises(CompactedLogError):
@@ -82,9 +82,7 @@ def test_what_is_compacted_or_not_there_is_told_apart() -> None:
     ("index", "term", "newer"),
     [(3, 3, True), (4, 3, True), (2, 3, False), (1, 4, True), (9, 2, False)],
 )
-def test_a_log_is_newer_by_its_last_term_then_by_its_length(
-    index: int, term: int, newer: bool
-) -> None:
+def test_up_to_date_compares_term_then_index(index: int, term: int, newer: bool) -> None:
     """Raft paper 5.4.1."""
     assert log_of((1, 2, 3)).is_up_to_date(index, term) is newer
 
@@ -101,13 +99,13 @@ def test_a_log_is_newer_by_its_last_term_then_by_its_length(
         (9, 1, (9, 0)),
     ],
 )
-def test_the_way_back_skips_entries_of_higher_terms(
+def test_conflict_search_skips_higher_terms(
     index: int, term: int, expected: tuple[int, int]
 ) -> None:
     assert log_of((1, 1, 1, 3, 3, 5)).find_agreement(index, term) == expected
 
 
-def test_the_way_back_ends_at_what_is_compacted() -> None:
+def test_conflict_search_stops_at_compacted_entries() -> None:
     assert log_of((3, 3), first=11).find_agreement(12, 0) == (9, 0)
 
 
@@ -115,13 +113,13 @@ def test_the_way_back_ends_at_what_is_compacted() -> None:
     ("first", "new", "position"),
     [(4, (4,), 0), (2, (2, 2), None), (2, (2, 3), 1), (3, (2, 2), 1), (1, (1, 2, 2, 9), 3)],
 )
-def test_a_conflict_is_the_first_entry_that_the_log_does_not_have(
+def test_conflict_is_first_entry_that_log_does_not_have(
     first: int, new: tuple[int, ...], position: int | None
 ) -> None:
     assert log_of((1, 2, 2)).find_conflict(entries_of(*new, first=first)) == position
 
 
-def test_appending_replaces_what_stands_behind() -> None:
+def test_append_truncates_later_entries() -> None:
     log = log_of((1, 1, 1), (1,))
     log.append(entries_of(2, first=2))
     assert terms(log) == [1, 2]
@@ -136,7 +134,7 @@ def test_committed_entries_are_never_replaced() -> None:
     assert terms(log) == [1, 1, 1]
 
 
-def test_the_commit_index_never_goes_back_nor_beyond_the_log() -> None:
+def test_commit_index_is_monotonic_and_within_log() -> None:
     log = log_of((1, 1, 1))
     log.commit_to(2)
     log.commit_to(1)
@@ -145,7 +143,7 @@ def test_the_commit_index_never_goes_back_nor_beyond_the_log() -> None:
         log.commit_to(4)
 
 
-def test_a_snapshot_takes_the_place_of_the_log() -> None:
+def test_snapshot_replaces_log() -> None:
     log = log_of((1, 1), (1,))
     log.commit_to(1)
     log.restore(snapshot_at(20, 4, [1]))
@@ -181,7 +179,7 @@ def test_entries_wait_until_they_are_stored_when_storage_is_asynchronous() -> No
     assert [entry.index for entry in log.hand_out_committed()] == [2]
 
 
-def test_no_more_bytes_are_out_to_be_applied_than_the_limit() -> None:
+def test_applying_bytes_are_bounded() -> None:
     one = ENTRY_OVERHEAD_BYTES + 1
     log = log_of((1,) * 6, apply_bytes_max=2 * one)
     log.commit_to(6)
@@ -193,7 +191,7 @@ def test_no_more_bytes_are_out_to_be_applied_than_the_limit() -> None:
     assert [entry.index for entry in log.hand_out_committed()] == [4, 5]
 
 
-def test_an_entry_above_the_limit_is_handed_out_alone() -> None:
+def test_entry_over_limit_is_handed_out_alone() -> None:
     log = log_of((1, 1), apply_bytes_max=1)
     log.commit_to(2)
     assert [entry.index for entry in log.hand_out_committed()] == [1]
@@ -201,7 +199,7 @@ def test_an_entry_above_the_limit_is_handed_out_alone() -> None:
     assert [entry.index for entry in log.hand_out_committed()] == [2]
 
 
-def test_crumbs_do_not_follow_what_the_limit_cut_off() -> None:
+def test_size_limit_pauses_further_small_entries() -> None:
     """Otherwise a Ready with one entry would follow each big one."""
     one = ENTRY_OVERHEAD_BYTES + 1
     log = log_of((1,) * 4, apply_bytes_max=3 * one - 1)
@@ -216,7 +214,7 @@ def test_crumbs_do_not_follow_what_the_limit_cut_off() -> None:
     other=st.lists(st.integers(1, 4), max_size=8).map(sorted),
     start=st.integers(0, 8),
 )
-def test_the_hint_never_skips_a_place_where_two_logs_agree(
+def test_conflict_hint_never_skips_matching_index(
     own: list[int], other: list[int], start: int
 ) -> None:
     """Both sides go back by the other's term; the last common entry stays reachable."""

@@ -17,7 +17,7 @@ def progress(match: int = 0, next_index: int = 1, count_max: int = 10) -> Progre
     return made
 
 
-def test_the_window_is_full_by_count() -> None:
+def test_window_is_full_by_count() -> None:
     window = Inflights(2, NO_LIMIT)
     window.add(5, 100)
     assert not window.full
@@ -28,7 +28,7 @@ def test_the_window_is_full_by_count() -> None:
     assert not window.full
 
 
-def test_the_window_is_full_by_bytes_and_may_be_passed_by_one_message() -> None:
+def test_inflight_byte_limit_may_be_exceeded_by_one_message() -> None:
     window = Inflights(100, 1000)
     window.add(1, 999)
     assert not window.full
@@ -48,7 +48,7 @@ def test_nothing_is_added_to_a_full_window() -> None:
         window.add(2, 1)
 
 
-def test_a_probe_waits_for_its_answer() -> None:
+def test_probe_waits_for_its_answer() -> None:
     known = progress(next_index=5)
     known.sent(0, 0, commit=3)
     assert not known.paused, "an empty message is no probe"
@@ -71,7 +71,7 @@ def test_replication_runs_ahead_until_the_window_is_full() -> None:
     assert not known.paused
 
 
-def test_a_message_into_a_full_window_pauses_again() -> None:
+def test_message_into_full_window_pauses_again() -> None:
     known = progress(match=4, next_index=5, count_max=1)
     known.become_replicate()
     known.sent(1, 10, commit=3)
@@ -80,7 +80,7 @@ def test_a_message_into_a_full_window_pauses_again() -> None:
     assert known.paused
 
 
-def test_a_late_acknowledgement_changes_nothing() -> None:
+def test_late_acknowledgement_changes_nothing() -> None:
     known = progress(match=7, next_index=9)
     assert not known.acknowledge(7)
     assert not known.acknowledge(3)
@@ -93,7 +93,7 @@ def test_a_late_acknowledgement_changes_nothing() -> None:
     ("rejected", "hint", "accepted", "next_index"),
     [(9, 5, True, 6), (9, 8, True, 9), (9, 2, True, 5), (8, 5, False, 10), (10, 5, False, 10)],
 )
-def test_a_refused_probe_goes_back_by_the_hint_but_not_below_what_matched(
+def test_rejected_probe_goes_back_by_hint_but_not_below_what_matched(
     rejected: int, hint: int, accepted: bool, next_index: int
 ) -> None:
     known = progress(match=4, next_index=10)
@@ -103,7 +103,7 @@ def test_a_refused_probe_goes_back_by_the_hint_but_not_below_what_matched(
     assert known.waiting is not accepted
 
 
-def test_a_refusal_while_replicating_goes_back_to_what_matched() -> None:
+def test_rejection_while_replicating_goes_back_to_what_matched() -> None:
     known = progress(match=4, next_index=5)
     known.become_replicate()
     known.sent(5, 10, commit=9)
@@ -113,7 +113,7 @@ def test_a_refusal_while_replicating_goes_back_to_what_matched() -> None:
     assert known.sent_commit == 4
 
 
-def test_a_refusal_does_not_disturb_a_snapshot() -> None:
+def test_rejection_does_not_disturb_snapshot() -> None:
     known = progress(match=0, next_index=5)
     known.become_snapshot(10)
     assert not known.refuse(10, 3)
@@ -135,7 +135,7 @@ def test_after_a_failed_snapshot_the_probe_starts_at_what_matched() -> None:
     assert (known.state, known.next, known.pending_snapshot) == (PROBE, 4, 0)
 
 
-def test_the_commit_index_is_worth_a_message_only_when_it_says_something_new() -> None:
+def test_commit_is_sent_only_when_it_advances() -> None:
     known = progress(match=4, next_index=5)
     known.become_replicate()
     known.sent(3, 10, commit=5)
@@ -145,7 +145,7 @@ def test_the_commit_index_is_worth_a_message_only_when_it_says_something_new() -
     assert not known.can_learn_commit(9), "it has no entries that far"
 
 
-def test_a_new_term_forgets_everything() -> None:
+def test_new_term_resets_progress() -> None:
     known = progress(match=4, next_index=5)
     known.become_snapshot(9)
     known.match = 4
@@ -155,7 +155,7 @@ def test_a_new_term_forgets_everything() -> None:
     assert not known.recent_active
 
 
-def test_window_after_a_change_of_state_has_all_its_bytes_again() -> None:
+def test_state_change_resets_inflight_bytes() -> None:
     known = Progress(1, Inflights(10, 100), is_learner=False, recent_active=True)
     known.become_replicate()
     known.sent(1, 100, 0)

@@ -30,12 +30,12 @@ def _majority_has(voters: set[int], acked: dict[int, int], index: int) -> bool:
 
 
 @given(voters=_ids.filter(bool), acked=_acked)
-def test_a_majority_has_what_more_than_half_have(voters: set[int], acked: dict[int, int]) -> None:
+def test_majority_committed_index(voters: set[int], acked: dict[int, int]) -> None:
     assert majority_index(voters, acked) == naive_index(voters, acked)
 
 
 @given(first=_ids, second=_ids, acked=_acked)
-def test_a_joint_quorum_has_what_both_majorities_have(
+def test_joint_committed_index_needs_both_majorities(
     first: set[int], second: set[int], acked: dict[int, int]
 ) -> None:
     expected = min(
@@ -45,7 +45,7 @@ def test_a_joint_quorum_has_what_both_majorities_have(
 
 
 @given(voters=_ids.filter(bool), votes=_votes)
-def test_a_vote_is_decided_exactly_when_no_outstanding_vote_can_change_it(
+def test_vote_is_decided_exactly_when_no_outstanding_vote_can_change_it(
     voters: set[int], votes: dict[int, bool]
 ) -> None:
     open_voters = [voter for voter in voters if voter not in votes]
@@ -59,7 +59,7 @@ def test_a_vote_is_decided_exactly_when_no_outstanding_vote_can_change_it(
 
 
 @given(first=_ids, second=_ids, votes=_votes)
-def test_a_joint_vote_needs_both_and_is_lost_with_either(
+def test_joint_vote_needs_both_and_is_lost_with_either(
     first: set[int], second: set[int], votes: dict[int, bool]
 ) -> None:
     results = {majority_vote(first, votes), majority_vote(second, votes)}
@@ -68,6 +68,6 @@ def test_a_joint_vote_needs_both_and_is_lost_with_either(
     assert (result is VoteResult.LOST) == (VoteResult.LOST in results)
 
 
-def test_an_empty_majority_agrees_to_everything() -> None:
+def test_empty_majority_agrees_to_everything() -> None:
     assert majority_index((), {1: 5}) == EVERY_INDEX
     assert majority_vote((), {1: False}) is VoteResult.WON

@@ -52,20 +52,20 @@ ANSWERS = [
 
 
 @pytest.mark.parametrize("kind", LOCAL)
-def test_what_never_leaves_a_member_is_not_taken_from_another(kind: MessageType) -> None:
+def test_local_message_types_are_rejected_from_peers(kind: MessageType) -> None:
     with pytest.raises(LocalMessageError, match="cannot step raft local message"):
         Node(storage_of()).step(Message(kind, 1, 2))
 
 
 @pytest.mark.parametrize("kind", ANSWERS)
-def test_answers_are_taken_from_members_only(kind: MessageType) -> None:
+def test_responses_are_accepted_only_from_members(kind: MessageType) -> None:
     with pytest.raises(PeerNotFoundError, match="cannot step as peer not found"):
         Node(storage_of()).step(Message(kind, 1, 9, 1))
 
 
 @pytest.mark.parametrize("kind", [*range(-1, 26), 1000])
 @pytest.mark.parametrize("role", list(StateRole))
-def test_no_message_of_a_member_trips_the_core(kind: int, role: StateRole) -> None:
+def test_random_peer_messages_never_crash_core(kind: int, role: StateRole) -> None:
     """Any type, in any role, with hardly anything in it: taken, ignored or refused."""
     node = in_role(role)
     refusals = (LocalMessageError, ProposalDroppedError, MalformedMessageError)
@@ -91,7 +91,7 @@ def in_role(role: StateRole) -> Node:
 # -- Ready -----------------------------------------------------------------------------------
 
 
-def test_a_fresh_member_has_nothing_to_do() -> None:
+def test_new_node_has_no_ready() -> None:
     node = Node(storage_of())
     assert not node.has_ready()
     ready = node.ready()
@@ -99,7 +99,7 @@ def test_a_fresh_member_has_nothing_to_do() -> None:
     node.advance(ready)
 
 
-def test_a_ready_tells_what_changed_once() -> None:
+def test_ready_reports_each_change_once() -> None:
     node = Node(storage_of(voters=(1,)))
     node.campaign()
     first = node.ready()
@@ -120,7 +120,7 @@ def test_a_ready_tells_what_changed_once() -> None:
     assert not node.has_ready()
 
 
-def test_a_ready_must_be_advanced_before_the_next() -> None:
+def test_ready_must_be_advanced_before_next() -> None:
     node = single()
     node.propose(b"a")
     ready = node.ready()
@@ -134,7 +134,7 @@ def test_a_ready_must_be_advanced_before_the_next() -> None:
         node.advance(ready)
 
 
-def test_a_ready_does_not_change_when_the_member_goes_on() -> None:
+def test_ready_is_immutable_after_later_steps() -> None:
     node = single()
     node.propose_batch([b"a", b"b"])
     ready = node.ready()
@@ -147,7 +147,7 @@ def test_a_ready_does_not_change_when_the_member_goes_on() -> None:
     assert node.data == [b"a", b"b", b"c"]
 
 
-def test_proposing_nothing_is_a_mistake() -> None:
+def test_empty_proposal_is_error() -> None:
     with pytest.raises(AssertionError):
         single().propose_batch([])
 
@@ -243,7 +243,7 @@ def test_several_proposals_before_a_ready_make_one_write_with_one_answer() -> No
     ]
 
 
-def test_a_write_of_the_commit_index_alone_has_nobody_waiting() -> None:
+def test_commit_only_write_has_no_responses() -> None:
     threads = led()
     threads.node.propose(b"a")
     threads.take()
@@ -253,7 +253,7 @@ def test_a_write_of_the_commit_index_alone_has_nobody_waiting() -> None:
     assert (work.commit, work.entries, work.responses) == (2, [], [])
 
 
-def test_a_late_answer_for_overwritten_entries_is_ignored() -> None:
+def test_late_answer_for_overwritten_entries_is_ignored() -> None:
     """The ABA case: stored with term 1, replaced by term 2, whose write is still under way."""
     node = Node(storage_of(), async_storage_writes=True)
     writes = []
@@ -272,7 +272,7 @@ def test_a_late_answer_for_overwritten_entries_is_ignored() -> None:
     assert node.raft.log.unstable.entries == []
 
 
-def test_a_write_after_a_change_of_term_stands_in_for_the_lost_answer() -> None:
+def test_write_after_term_change_replaces_lost_response() -> None:
     """The first write's answer is of an old term; nothing else would say it is stored."""
     node = Node(storage_of(), async_storage_writes=True)
     node.step(app(2, 1, (0, 0), entries_of(1)))
@@ -287,7 +287,7 @@ def test_a_write_after_a_change_of_term_stands_in_for_the_lost_answer() -> None:
     assert node.raft.log.unstable.entries == []
 
 
-def test_a_snapshot_is_applied_when_the_append_thread_says_so() -> None:
+def test_snapshot_is_applied_after_append_response() -> None:
     node = Node(storage_of(), async_storage_writes=True)
     snapshot = snapshot_at(9, 2, [1, 2])
     node.step(Message(MessageType.SNAP, 1, 2, 2, snapshot=snapshot))
@@ -305,7 +305,7 @@ def test_a_snapshot_is_applied_when_the_append_thread_says_so() -> None:
     assert node.raft.log.unstable.snapshot is None
 
 
-def test_a_snapshot_may_overtake_entries_that_are_being_applied() -> None:
+def test_snapshot_may_overtake_entries_that_are_being_applied() -> None:
     node = Node(storage_of(1, 1, 1), async_storage_writes=True)
     node.step(app(2, 1, (1, 3), [], commit=3))
     apply = node.ready().messages[-1]
@@ -320,7 +320,7 @@ def test_a_snapshot_may_overtake_entries_that_are_being_applied() -> None:
     assert node.raft.log.applied == 9
 
 
-def test_an_answer_to_oneself_after_the_own_removal_is_not_an_error() -> None:
+def test_self_response_after_removal_is_ignored() -> None:
     threads = led()
     node = threads.node
     node.raft.tracker.progress.pop(1)
@@ -328,7 +328,7 @@ def test_an_answer_to_oneself_after_the_own_removal_is_not_an_error() -> None:
     assert not node.has_ready()
 
 
-def test_with_asynchronous_storage_nothing_is_advanced() -> None:
+def test_async_storage_does_not_use_advance() -> None:
     threads = led()
     threads.node.propose(b"a")
     with pytest.raises(AssertionError):
@@ -338,7 +338,7 @@ def test_with_asynchronous_storage_nothing_is_advanced() -> None:
 # -- start -----------------------------------------------------------------------------------
 
 
-def test_a_member_goes_on_where_it_stopped() -> None:
+def test_restart_resumes_from_stored_state() -> None:
     storage = storage_of(1, 1, 2)
     storage.set_hard_state(HardState(term=3, vote=2, commit=2))
     node = Node(storage, applied=1)
@@ -348,7 +348,7 @@ def test_a_member_goes_on_where_it_stopped() -> None:
     assert node.data == [b"2"]
 
 
-def test_what_was_applied_counts_as_committed() -> None:
+def test_applied_index_implies_committed() -> None:
     """The commit index is stored without waiting for the disk, so it may be behind."""
     storage = storage_of(1, 1, 2)
     storage.set_hard_state(HardState(term=2, commit=1))
@@ -358,7 +358,7 @@ def test_what_was_applied_counts_as_committed() -> None:
     assert node.data == []
 
 
-def test_a_member_after_a_snapshot_begins_behind_it() -> None:
+def test_restart_from_snapshot_starts_after_it() -> None:
     storage = storage_of()
     storage.apply_snapshot(snapshot_at(9, 2, [1, 2]))
     storage.set_hard_state(HardState(term=2, commit=5))
@@ -368,14 +368,14 @@ def test_a_member_after_a_snapshot_begins_behind_it() -> None:
 
 
 @pytest.mark.parametrize("state", [HardState(term=1, commit=4), HardState(term=1, commit=9)])
-def test_a_commit_index_beyond_the_log_stops_the_start(state: HardState) -> None:
+def test_commit_index_beyond_log_fails_start(state: HardState) -> None:
     storage = storage_of(1, 1, 1)
     storage.set_hard_state(state)
     with pytest.raises(LogDamagedError, match="the log ends at 3"):
         Node(storage)
 
 
-def test_a_stored_configuration_that_cannot_be_stops_the_start() -> None:
+def test_invalid_stored_configuration_fails_start() -> None:
     storage = storage_of()
     storage.apply_snapshot(snapshot_at(9, 2, [1], [1]))
     with pytest.raises(ConfChangeError):
@@ -385,7 +385,7 @@ def test_a_stored_configuration_that_cannot_be_stops_the_start() -> None:
 # -- others ----------------------------------------------------------------------------------
 
 
-def test_a_change_that_cannot_be_made_leaves_everything_as_it_is() -> None:
+def test_invalid_conf_change_has_no_effect() -> None:
     node = single()
     with pytest.raises(ConfChangeError, match="removed all voters"):
         node.apply_conf_change(ConfChange(type=ConfChangeType.REMOVE_NODE, node_id=1))
@@ -394,7 +394,7 @@ def test_a_change_that_cannot_be_made_leaves_everything_as_it_is() -> None:
     assert state == ConfState(voters=[1])
 
 
-def test_the_status_is_a_copy() -> None:
+def test_status_is_copy() -> None:
     node = single()
     status = node.status()
     node.propose(b"a")
@@ -404,7 +404,7 @@ def test_the_status_is_a_copy() -> None:
     assert Node(storage_of()).status().progress == {}
 
 
-def test_the_cheap_attributes_agree_with_the_status() -> None:
+def test_cheap_attributes_agree_with_status() -> None:
     node = single()
     status = node.status()
     assert (node.id, node.term, node.lead, node.role, node.committed) == (
@@ -416,17 +416,17 @@ def test_the_cheap_attributes_agree_with_the_status() -> None:
     )
 
 
-def test_a_dropped_proposal_says_so_in_etcds_words() -> None:
+def test_dropped_proposal_has_etcd_error_text() -> None:
     with pytest.raises(ProposalDroppedError, match=r"^raft proposal dropped$"):
         Node(storage_of()).propose(b"a")
 
 
-def test_the_public_names_are_there() -> None:
+def test_public_names_are_exported() -> None:
     assert sorted(kvorum.raft.__all__, key=str) == sorted(set(kvorum.raft.__all__), key=str)
     assert all(hasattr(kvorum.raft, name) for name in kvorum.raft.__all__)
 
 
-def test_the_same_input_gives_the_same_output() -> None:
+def test_core_is_deterministic() -> None:
     """No clock, no randomness of its own."""
 
     def run() -> list[str]:

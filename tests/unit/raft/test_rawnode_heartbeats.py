@@ -16,7 +16,7 @@ def led_by_1() -> Group:
     return group
 
 
-def test_they_are_what_the_member_would_say_itself() -> None:
+def test_heartbeat_messages_equal_regular_ones() -> None:
     group = led_by_1()
     group.cut(3)
     group[1].propose(b"b")  # committed with 2; nobody knows what 3 has
@@ -28,12 +28,12 @@ def test_they_are_what_the_member_would_say_itself() -> None:
     assert group[2].heartbeat_messages() == group[2].answer(signs[0])
 
 
-def test_who_knows_no_leader_has_nothing_to_say() -> None:
+def test_leaderless_member_has_no_heartbeat_messages() -> None:
     assert Group.of(3)[1].heartbeat_messages() == []
 
 
 @pytest.mark.parametrize("copies", [1, 50])
-def test_those_of_a_leader_that_was_deposed_depose_nobody(copies: int) -> None:
+def test_stale_heartbeats_do_not_depose_new_leader(copies: int) -> None:
     group = led_by_1()
     old: list[Message] = [
         sign for node in group.nodes.values() for sign in node.heartbeat_messages()

@@ -24,7 +24,7 @@ def filled(*terms: int, first: int = 1) -> MemoryStorage:
     return storage
 
 
-def test_an_empty_storage_stands_before_the_first_entry() -> None:
+def test_empty_storage_starts_before_first_entry() -> None:
     storage = MemoryStorage(ConfState(voters=[1]))
     assert (storage.first_index(), storage.last_index(), storage.term(0)) == (1, 0, 0)
     assert storage.initial_state() == (HardState(), ConfState(voters=[1]))
@@ -38,7 +38,7 @@ def test_entries_are_read_by_index() -> None:
 
 
 @pytest.mark.parametrize(("lo", "hi"), [(3, 6), (4, 5)])
-def test_what_is_compacted_cannot_be_read(lo: int, hi: int) -> None:
+def test_compacted_entries_cannot_be_read(lo: int, hi: int) -> None:
     storage = filled(3, 4, 5, first=5)
     with pytest.raises(CompactedLogError):
         storage.entries(lo, hi, NO_LIMIT)
@@ -46,7 +46,7 @@ def test_what_is_compacted_cannot_be_read(lo: int, hi: int) -> None:
         storage.term(3)
 
 
-def test_what_is_not_there_yet_cannot_be_read() -> None:
+def test_future_entries_cannot_be_read() -> None:
     storage = filled(3, 4, 5, first=5)
     with pytest.raises(UnavailableLogError):
         storage.entries(6, 9, NO_LIMIT)
@@ -73,12 +73,12 @@ def test_appended_entries_replace_what_follows_and_skip_what_is_compacted(
     assert [(e.term, e.index) for e in storage.entries(5, last + 1, NO_LIMIT)] == expected
 
 
-def test_a_gap_is_refused() -> None:
+def test_gap_is_rejected() -> None:
     with pytest.raises(UnavailableLogError):
         filled(3, 4, 5, first=5).append(entries_of(9, first=9))
 
 
-def test_the_callers_list_is_not_kept() -> None:
+def test_append_copies_entry_list() -> None:
     storage, batch = MemoryStorage(), entries_of(1, 1)
     storage.append(batch)
     batch.clear()
@@ -100,7 +100,7 @@ def test_compaction_keeps_the_term_below_the_first_entry() -> None:
     assert (storage.first_index(), storage.last_index(), storage.term(7)) == (8, 7, 5)
 
 
-def test_a_snapshot_from_the_leader_replaces_the_log() -> None:
+def test_snapshot_from_leader_replaces_log() -> None:
     storage = filled(3, 4, 5, first=5)
     storage.apply_snapshot(snapshot_at(20, 6, [1, 2]))
     assert (storage.first_index(), storage.last_index(), storage.term(20)) == (21, 20, 6)
@@ -109,7 +109,7 @@ def test_a_snapshot_from_the_leader_replaces_the_log() -> None:
         storage.apply_snapshot(snapshot_at(20, 6, [1, 2]))
 
 
-def test_an_own_snapshot_leaves_the_log_until_it_is_compacted() -> None:
+def test_local_snapshot_keeps_log_until_compaction() -> None:
     storage = filled(3, 4, 5, first=5)
     made = storage.create_snapshot(6, ConfState(voters=[7]), b"data")
     assert (made.metadata.index, made.metadata.term) == (6, 4)
@@ -124,7 +124,7 @@ def test_an_own_snapshot_leaves_the_log_until_it_is_compacted() -> None:
 
 
 @given(sizes=st.lists(st.integers(0, 300), min_size=1, max_size=20), bytes_max=st.integers(0, 2000))
-def test_a_run_is_cut_to_the_longest_prefix_that_fits(sizes: list[int], bytes_max: int) -> None:
+def test_size_limit_returns_longest_fitting_prefix(sizes: list[int], bytes_max: int) -> None:
     entries = [Entry(0, 1, index, b"x" * size) for index, size in enumerate(sizes, 1)]
     cut = limit_bytes(entries, bytes_max)
     assert cut == entries[: len(cut)]
@@ -133,13 +133,13 @@ def test_a_run_is_cut_to_the_longest_prefix_that_fits(sizes: list[int], bytes_ma
         assert encoded_bytes(entries[: len(cut) + 1]) > bytes_max
 
 
-def test_entries_without_data_weigh_only_what_is_around_it() -> None:
+def test_empty_entries_count_only_overhead() -> None:
     entries = [Entry(0, 1, 1), Entry(0, 1, 2, b""), Entry(0, 1, 3, b"abc")]
     assert payload_bytes(entries) == 3
     assert encoded_bytes(entries) == 3 + 3 * ENTRY_OVERHEAD_BYTES
 
 
-def test_the_allowance_covers_what_an_entry_really_takes() -> None:
+def test_entry_overhead_covers_encoded_size() -> None:
     """Up to a term of five bytes and an index of six: beyond that by a few bytes an entry."""
     entry = Entry(2, 2**32, 2**40, b"x" * 5000)
     assert len(entry.encode()) + 4 <= 5000 + ENTRY_OVERHEAD_BYTES

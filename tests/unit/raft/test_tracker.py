@@ -11,7 +11,7 @@ def tracker(self_id: int = 1, **parts: set[int]) -> Tracker:
     return made
 
 
-def test_there_is_a_progress_for_every_member_and_no_other() -> None:
+def test_progress_exists_exactly_for_members() -> None:
     made = tracker(voters={1, 2}, outgoing={1, 3}, learners={4})
     assert set(made.progress) == {1, 2, 3, 4}
     assert [member for member, _ in made.peers] == [2, 3, 4]
@@ -30,28 +30,28 @@ def test_progress_survives_a_change_of_the_configuration() -> None:
     assert not made.progress[2].is_learner
 
 
-def test_a_new_member_is_probed_from_the_end_of_the_log() -> None:
+def test_new_member_is_probed_from_end_of_log() -> None:
     made = tracker(voters={1})
     made.install(Configuration(voters=frozenset({1, 2})), 17)
     assert made.progress[2].next == 17
     assert made.progress[2].recent_active, "it must not count against the quorum at once"
 
 
-def test_a_quorum_commits() -> None:
+def test_quorum_commits() -> None:
     made = tracker(voters={1, 2, 3}, learners={4})
     for member, index in ((1, 9), (2, 7), (3, 3), (4, 9)):
         made.progress[member].acknowledge(index)
     assert made.committed_index() == 7
 
 
-def test_a_single_voter_commits_alone() -> None:
+def test_single_voter_commits_alone() -> None:
     made = tracker(voters={1}, learners={2})
     made.progress[1].acknowledge(8)
     assert made.committed_index() == 8
     assert made.is_singleton
 
 
-def test_a_removed_leader_is_no_quorum_although_one_voter_is_left() -> None:
+def test_removed_leader_is_not_singleton() -> None:
     """It would answer reads by itself while the voter elects itself and goes on (found by seed)."""
     made = tracker(self_id=3, voters={2})
     made.progress[2].acknowledge(4)
@@ -59,11 +59,11 @@ def test_a_removed_leader_is_no_quorum_although_one_voter_is_left() -> None:
     assert made.committed_index() == 4
 
 
-def test_a_joint_configuration_is_no_single_voter() -> None:
+def test_joint_configuration_is_not_singleton() -> None:
     assert not tracker(voters={1}, outgoing={1}).is_singleton
 
 
-def test_the_quorum_is_active_when_enough_were_heard_since_the_last_question() -> None:
+def test_quorum_active_counts_contact_since_last_check() -> None:
     made = tracker(voters={1, 2, 3, 4, 5})
     assert made.quorum_active(), "new members count as heard"
     assert not made.quorum_active()
@@ -73,7 +73,7 @@ def test_the_quorum_is_active_when_enough_were_heard_since_the_last_question() -
     assert not made.quorum_active()
 
 
-def test_the_first_vote_of_a_voter_stands_and_others_do_not_count() -> None:
+def test_only_first_vote_of_voters_counts() -> None:
     made = tracker(voters={1, 2, 3}, learners={4})
     made.record_vote(2, True)
     made.record_vote(2, False)
@@ -84,7 +84,7 @@ def test_the_first_vote_of_a_voter_stands_and_others_do_not_count() -> None:
     assert made.tally() == (2, 0, VoteResult.WON)
 
 
-def test_a_new_term_keeps_only_what_this_member_has_itself() -> None:
+def test_reset_keeps_only_own_match_index() -> None:
     made = tracker(voters={1, 2, 3})
     made.progress[2].acknowledge(5)
     made.record_vote(2, True)

@@ -24,7 +24,7 @@ def test_entries_are_handed_out_once() -> None:
     assert [entry.index for entry in made.next_entries()] == [7]
 
 
-def test_stored_entries_leave() -> None:
+def test_stable_entries_are_dropped() -> None:
     made = tail(1, 1, 2)
     made.hand_out()
     assert made.stored_to(6, 1)
@@ -33,7 +33,7 @@ def test_stored_entries_leave() -> None:
     assert shape(made) == (8, [], 8)
 
 
-def test_an_answer_for_what_was_replaced_is_ignored() -> None:
+def test_stable_to_ignores_replaced_entries() -> None:
     """The entry at 6 was stored with term 1; the one with term 2 is still on its way."""
     made = tail(1, 1)
     made.hand_out()
@@ -44,7 +44,7 @@ def test_an_answer_for_what_was_replaced_is_ignored() -> None:
     assert made.stored_to(6, 2)
 
 
-def test_an_answer_for_what_is_not_here_is_ignored() -> None:
+def test_stable_to_ignores_unknown_entries() -> None:
     made = tail(1, 1)
     assert not made.stored_to(4, 1)
     assert not made.stored_to(7, 1)
@@ -65,7 +65,7 @@ def test_stored_entries_can_be_replaced_too() -> None:
     assert shape(made) == (4, [3, 3], 4)
 
 
-def test_the_callers_list_is_not_kept() -> None:
+def test_append_copies_entry_list() -> None:
     batch = entries_of(1, 1, first=5)
     made = Unstable(5)
     made.append(batch)
@@ -76,7 +76,7 @@ def test_the_callers_list_is_not_kept() -> None:
     assert shape(made) == (5, [2], 5)
 
 
-def test_a_snapshot_is_handed_out_once_and_leaves_when_stored() -> None:
+def test_snapshot_is_handed_out_once_and_leaves_when_stored() -> None:
     made = tail(1, 1)
     snapshot = snapshot_at(20, 3, [1])
     made.restore(snapshot)
@@ -93,7 +93,7 @@ def test_a_snapshot_is_handed_out_once_and_leaves_when_stored() -> None:
     assert made.term(20) is None
 
 
-def test_terms_are_known_only_of_what_is_here() -> None:
+def test_term_is_known_only_for_unstable_entries() -> None:
     made = tail(1, 2)
     assert [made.term(index) for index in (4, 5, 6, 7)] == [None, 1, 2, None]
     assert [entry.term for entry in made.slice(6, 7)] == [2]

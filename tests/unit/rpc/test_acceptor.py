@@ -65,7 +65,7 @@ async def two_ports(connections_max: int) -> AsyncIterator[tuple[list[socket.soc
         assert not listener.connections
 
 
-async def test_clients_above_the_limit_wait_until_others_leave() -> None:
+async def test_connections_over_limit_are_queued() -> None:
     async with two_ports(connections_max=3) as (ports, events):
         served = [Client(ports[0]), Client(ports[1]), Client(ports[0])]
         for client in served:
@@ -101,7 +101,7 @@ def no_file_left() -> Iterator[None]:
             os.close(file)
 
 
-async def test_a_process_without_files_tries_again_after_a_while(
+async def test_accept_retries_after_descriptor_exhaustion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(module, "RETRY_S", 0.2)

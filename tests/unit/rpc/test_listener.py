@@ -113,7 +113,7 @@ async def greet(connect: Callable[[], object]) -> Client:
     return client
 
 
-async def test_every_probe_of_the_bandwidth_is_answered() -> None:
+async def test_every_bdp_ping_is_acknowledged() -> None:
     async with serving() as (_, _, connect):
         client = await greet(connect)
         for stream in (1, 3, 5, 7):
@@ -122,7 +122,7 @@ async def test_every_probe_of_the_bandwidth_is_answered() -> None:
             assert await client.read_until(PING) == (PING, 1, 0, said)
 
 
-async def test_a_connection_leaves_memory_when_its_client_has_gone() -> None:
+async def test_closed_connection_is_freed() -> None:
     async with serving() as (_, listener, connect):
         client = await greet(connect)
         (place,) = map(id, listener.connections)
@@ -141,7 +141,7 @@ async def test_a_connection_leaves_memory_when_its_client_has_gone() -> None:
             gc.enable()
 
 
-async def test_both_kinds_of_http_share_the_port() -> None:
+async def test_http1_and_http2_share_port() -> None:
     async with serving() as (_, _, connect):
         client = await greet(connect)
         client.send(client.raw.request(1, ECHO, b"echoed"))
@@ -152,7 +152,7 @@ async def test_both_kinds_of_http_share_the_port() -> None:
             assert (await other.reader.readline()).startswith(b"HTTP/1.1 200")
 
 
-async def test_the_first_bytes_may_come_one_by_one() -> None:
+async def test_preface_may_arrive_bytewise() -> None:
     async with serving() as (_, _, connect):
         client: Client = await connect()  # type: ignore[misc]
         for byte in PREFACE + http2_frame(SETTINGS, 0, 0):
@@ -162,7 +162,7 @@ async def test_the_first_bytes_may_come_one_by_one() -> None:
         assert (await client.frame())[0] == SETTINGS
 
 
-async def test_a_plain_request_may_come_by_http2() -> None:
+async def test_plain_request_may_come_by_http2() -> None:
     async with serving() as (methods, _, connect):
         client = await greet(connect)
         for stream, path, status in ((1, "/version", 200), (3, "/bug", 500), (5, "/a", 200)):
@@ -176,7 +176,7 @@ async def test_a_plain_request_may_come_by_http2() -> None:
         assert [str(error) for error in methods.log.errors] == ["bug"]
 
 
-async def test_a_silent_client_is_asked_and_given_up() -> None:
+async def test_idle_client_is_pinged_and_dropped() -> None:
     flags = {"grpc_keepalive_interval_s": 0.05, "grpc_keepalive_timeout_s": 0.05}
     async with serving(**flags) as (methods, listener, connect):
         client = await greet(connect)
@@ -189,7 +189,7 @@ async def test_a_silent_client_is_asked_and_given_up() -> None:
         assert methods.calls[0].closes == 1
 
 
-async def test_stopping_answers_what_is_under_way() -> None:
+async def test_stop_drains_running_calls() -> None:
     async with serving() as (methods, listener, connect):
         client = await greet(connect)
         client.send(client.raw.request(1, LATER) + client.raw.open(3, STREAM))
@@ -207,7 +207,7 @@ async def test_stopping_answers_what_is_under_way() -> None:
         await stopping
 
 
-async def test_stopping_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stop_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "DRAIN_S_MAX", 0.05)
     async with serving() as (methods, listener, connect):
         client = await greet(connect)
@@ -219,7 +219,7 @@ async def test_stopping_does_not_wait_for_ever(monkeypatch: pytest.MonkeyPatch) 
         assert methods.futures[0].cancelled()
 
 
-async def test_a_client_that_breaks_the_rules_is_told_and_disconnected() -> None:
+async def test_protocol_error_sends_goaway_and_closes() -> None:
     async with serving() as (_, listener, connect):
         client = await greet(connect)
         client.send(http2_frame(DATA, 0, 0))
@@ -228,7 +228,7 @@ async def test_a_client_that_breaks_the_rules_is_told_and_disconnected() -> None
         await async_wait_until(lambda: not listener.connections)
 
 
-async def test_a_client_that_says_nothing_is_disconnected(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_incomplete_preface_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "PREFACE_S_MAX", 0.05)
     async with serving() as (_, _, connect):
         client: Client = await connect()  # type: ignore[misc]
@@ -237,7 +237,7 @@ async def test_a_client_that_says_nothing_is_disconnected(monkeypatch: pytest.Mo
         assert client.reader.at_eof()
 
 
-async def test_a_socket_that_is_not_read_makes_its_streams_wait() -> None:
+async def test_unread_socket_pauses_streams() -> None:
     """Windows of 2 GB do not help: the sender is told, and called when the client reads."""
     async with serving(Limits(stream_buffer_bytes=1 << 20)) as (methods, listener, connect):
         client = await greet(connect)
@@ -261,7 +261,7 @@ async def test_a_socket_that_is_not_read_makes_its_streams_wait() -> None:
         assert methods.calls[0].writables == 1
 
 
-def test_an_address_that_is_taken_is_refused() -> None:
+def test_address_in_use_is_rejected() -> None:
     with bind("127.0.0.1", 0) as taken:
         port = taken.getsockname()[1]
         with pytest.raises(
@@ -270,12 +270,12 @@ def test_an_address_that_is_taken_is_refused() -> None:
             bind("127.0.0.1", port)
 
 
-def test_a_port_that_no_machine_has_is_refused() -> None:
+def test_invalid_port_is_rejected() -> None:
     with pytest.raises(ConfigError, match="listen tcp: address 99999: invalid port"):
         bind("127.0.0.1", 99_999)
 
 
-def test_an_ipv6_address_is_shown_in_brackets() -> None:
+def test_ipv6_address_is_shown_in_brackets() -> None:
     try:
         bind("::1", 0).close()
     except ConfigError as error:

@@ -31,7 +31,7 @@ def open_at(folder: Path) -> OpenedMember:
     return open_member(options_of(folder), founding, NO_LOG)
 
 
-async def test_a_new_directory_gets_the_founding_entries(tmp_path: Path) -> None:
+async def test_new_directory_gets_bootstrap_entries(tmp_path: Path) -> None:
     opened = open_at(tmp_path)
     try:
         assert opened.is_new
@@ -42,14 +42,14 @@ async def test_a_new_directory_gets_the_founding_entries(tmp_path: Path) -> None
         opened.close()
 
 
-async def test_directories_that_are_made_are_for_the_member_alone(tmp_path: Path) -> None:
+async def test_created_directories_are_private(tmp_path: Path) -> None:
     folder = tmp_path / "a" / "b"
     open_at(folder).close()
     made = [tmp_path / "a", folder, folder / "member", folder / "member" / "snap"]
     assert [stat.S_IMODE(one.stat().st_mode) for one in made] == [0o700] * len(made)
 
 
-async def test_the_version_of_the_cluster_is_decided_when_a_first_start_returns(
+async def test_first_start_sets_cluster_version(
     tmp_path: Path,
 ) -> None:
     for _ in range(2):
@@ -57,7 +57,7 @@ async def test_the_version_of_the_cluster_is_decided_when_a_first_start_returns(
             assert str(server.state.cluster.version) == "3.6.0"
 
 
-async def test_a_member_keeps_its_identity_and_its_attributes(tmp_path: Path) -> None:
+async def test_restart_keeps_identity_and_attributes(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         identity = (server.member_id, server.state.cluster.id)
     opened = open_at(tmp_path)
@@ -69,7 +69,7 @@ async def test_a_member_keeps_its_identity_and_its_attributes(tmp_path: Path) ->
         opened.close()
 
 
-async def test_a_first_start_that_got_no_further_than_the_log_is_completed(tmp_path: Path) -> None:
+async def test_interrupted_first_start_is_completed(tmp_path: Path) -> None:
     """Killed between making the log and its first entries."""
     member = PLAN.members[0]
     metadata = Metadata(NodeID=member.id, ClusterID=PLAN.cluster_id).SerializeToString()
@@ -80,7 +80,7 @@ async def test_a_first_start_that_got_no_further_than_the_log_is_completed(tmp_p
         await put(server, b"a")
 
 
-async def test_a_log_without_a_database_is_applied_from_its_beginning(tmp_path: Path) -> None:
+async def test_wal_without_database_is_replayed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 30)
         before = rows(server)
@@ -89,7 +89,7 @@ async def test_a_log_without_a_database_is_applied_from_its_beginning(tmp_path: 
         assert rows(server) == before
 
 
-async def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
+async def test_database_without_wal_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
     shutil.rmtree(tmp_path / "member" / "wal")
@@ -97,7 +97,7 @@ async def test_a_database_without_its_log_is_refused(tmp_path: Path) -> None:
         open_at(tmp_path)
 
 
-async def test_a_database_ahead_of_its_log_is_refused(tmp_path: Path) -> None:
+async def test_database_ahead_of_wal_is_rejected(tmp_path: Path) -> None:
     """The log is an older one, say from a backup of half the directory."""
     async with running(tmp_path / "d") as server:
         await put(server, b"a")
@@ -109,7 +109,7 @@ async def test_a_database_ahead_of_its_log_is_refused(tmp_path: Path) -> None:
         open_at(copy)
 
 
-async def test_a_refused_directory_can_be_opened_once_it_is_mended(tmp_path: Path) -> None:
+async def test_rejected_directory_opens_after_repair(tmp_path: Path) -> None:
     """Nothing stays locked behind a refusal."""
     async with running(tmp_path, backend_batch_interval_s=NEVER_S) as server:
         await put(server, b"a")
@@ -122,7 +122,7 @@ async def test_a_refused_directory_can_be_opened_once_it_is_mended(tmp_path: Pat
         assert list(rows(server)) == [b"a"]
 
 
-async def test_the_directory_of_a_running_member_is_not_touched(
+async def test_locked_directory_is_not_modified(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also what only looks as if a crash had left it: the member may be writing it just now."""
@@ -139,7 +139,7 @@ async def test_the_directory_of_a_running_member_is_not_touched(
         await put(server, b"b")
 
 
-async def test_names_that_a_killed_process_has_left_are_made_durable(
+async def test_directory_entries_left_by_crash_are_synced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It was killed between renaming a file and flushing the directory."""
@@ -153,7 +153,7 @@ async def test_names_that_a_killed_process_has_left_are_made_durable(
 
 
 @pytest.mark.parametrize("fsync", [True, False])
-async def test_whether_to_flush_is_kept_over_a_restart(tmp_path: Path, fsync: bool) -> None:
+async def test_fsync_setting_survives_restart(tmp_path: Path, fsync: bool) -> None:
     for _ in range(2):
         opened = open_member(options_of(tmp_path, unsafe_no_fsync=not fsync), founding, NO_LOG)
         assert opened.wal._fsync is fsync

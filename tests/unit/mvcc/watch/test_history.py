@@ -18,7 +18,7 @@ def texts(of: HistoryWindow, group: WatchGroup, from_revision: int) -> list[str]
     return [text(WatchResponse.FromString(message)) for message in messages]
 
 
-def test_a_window_gives_each_group_its_events_in_order() -> None:
+def test_window_gives_each_group_its_events_in_order() -> None:
     with member() as m:
         m.txn([(b"b", b"1"), (b"a", b"1"), (b"c", b"1")])
         m.delete(b"a")
@@ -34,14 +34,14 @@ def test_a_window_gives_each_group_its_events_in_order() -> None:
         assert texts(w, WatchGroup(b"d", ONE_KEY, 0), 2) == []
 
 
-def test_a_window_ends_after_its_count_of_revisions() -> None:
+def test_window_ends_after_its_count_of_revisions() -> None:
     with member() as m:
         for _ in range(9):
             m.put(b"k")
         assert window(m, 3, revisions_per_round_max=4).last_revision == 6
 
 
-def test_a_window_ends_early_when_it_holds_much() -> None:
+def test_window_ends_at_byte_limit() -> None:
     with member() as m:
         for _ in range(9):
             m.put(b"k", bytes(1_000))
@@ -50,7 +50,7 @@ def test_a_window_ends_early_when_it_holds_much() -> None:
         assert texts(w, WatchGroup(b"k", ONE_KEY, 0), 2) == ["0: +k@2 +k@3 +k@4 at 10"]
 
 
-def test_a_window_ends_with_the_revision_that_reaches_its_count_of_events() -> None:
+def test_window_ends_at_revision_that_reaches_event_limit() -> None:
     with member() as m:
         for _ in range(20):
             m.txn([(b"%d" % number, b"") for number in range(128)])
@@ -60,7 +60,7 @@ def test_a_window_ends_with_the_revision_that_reaches_its_count_of_events() -> N
         assert part.response.events_count == 8 * 128
 
 
-def test_responses_are_cut_between_revisions_only() -> None:
+def test_responses_are_split_only_between_revisions() -> None:
     with member() as m:
         m.put(b"a", bytes(600))
         m.txn([(key, bytes(600)) for key in (b"a", b"b", b"c")])
@@ -70,7 +70,7 @@ def test_responses_are_cut_between_revisions_only() -> None:
         assert texts(w, group, 2) == ["0: +a@2 +a@3 +b@3 +c@3 at 4", "0: +b@4 at 4"]
 
 
-def test_a_revision_is_cut_for_who_asked_for_fragments() -> None:
+def test_revision_is_split_for_fragment_watchers() -> None:
     with member() as m:
         m.txn([(key, bytes(600)) for key in (b"a", b"b", b"c")])
         w = window(m, 2, fragment_bytes_max=1_000)
@@ -89,7 +89,7 @@ def test_members_of_a_group_share_the_encoded_responses() -> None:
         assert w.parts(group, 2) is w.parts(group, 2)
 
 
-def test_no_previous_value_is_given_where_it_was_compacted() -> None:
+def test_compacted_prev_kv_is_omitted() -> None:
     """Checked on 3.5.1: read at the compaction revision it is still there, below it is not."""
     with member() as m:
         for value in (b"1", b"2", b"3"):

@@ -24,7 +24,7 @@ def synced(m: Member, key: bytes = b"k", end: bytes = b"", **fields: object) -> 
 # --- creating and cancelling
 
 
-def test_ids_count_up_over_those_the_client_chose() -> None:
+def test_generated_ids_skip_client_chosen_ids() -> None:
     """Checked on 3.5.1, the order of these requests included."""
     with member() as m:
         client = m.client()
@@ -35,7 +35,7 @@ def test_ids_count_up_over_those_the_client_chose() -> None:
         assert [r.watch_id for r in client.take()] == [0, 1, 5, -7, 2, 3, 4, 0, 6]
 
 
-def test_an_id_that_is_taken_is_refused() -> None:
+def test_duplicate_watch_id_is_rejected() -> None:
     with member() as m:
         client = m.client()
         client.create(b"k", watch_id=5)
@@ -49,7 +49,7 @@ def test_an_id_that_is_taken_is_refused() -> None:
 
 
 @pytest.mark.parametrize("end", [b"a", b"z"])
-def test_an_empty_range_is_refused(end: bytes) -> None:
+def test_empty_range_is_rejected(end: bytes) -> None:
     with member() as m:
         client = m.client()
         client.create(b"z", end)
@@ -57,7 +57,7 @@ def test_an_empty_range_is_refused(end: bytes) -> None:
         assert m.hub.statistics().watchers == 0
 
 
-def test_an_empty_key_stands_for_the_first_one() -> None:
+def test_empty_key_means_first_key() -> None:
     with member() as m:
         client = m.client()
         client.create(b"")
@@ -70,7 +70,7 @@ def test_an_empty_key_stands_for_the_first_one() -> None:
         assert sorted(r.watch_id for r in client.take()) == [1, 2]
 
 
-def test_a_stream_has_a_bound_of_watchers() -> None:
+def test_watchers_per_stream_are_bounded() -> None:
     with member(WatchLimits(watchers_per_stream_max=2)) as m:
         client = m.client()
         for _ in range(3):
@@ -83,7 +83,7 @@ def test_a_stream_has_a_bound_of_watchers() -> None:
         assert client.take_texts() == ["0: canceled at 1", "2: created at 1"]
 
 
-def test_a_watch_with_too_many_filters_is_refused() -> None:
+def test_watch_with_too_many_filters_is_rejected() -> None:
     with member() as m:
         client = m.client()
         client.create(b"k", filters=[0] * 1_001)
@@ -94,7 +94,7 @@ def test_a_watch_with_too_many_filters_is_refused() -> None:
         ]
 
 
-def test_a_cancelled_watcher_gets_nothing_more() -> None:
+def test_cancelled_watcher_gets_nothing_more() -> None:
     with member() as m:
         client = synced(m)
         client.cancel(0)
@@ -106,7 +106,7 @@ def test_a_cancelled_watcher_gets_nothing_more() -> None:
         assert m.hub.statistics().groups == 0
 
 
-def test_a_request_of_no_known_kind_is_passed_over() -> None:
+def test_unknown_request_type_is_ignored() -> None:
     with member() as m:
         client = m.client()
         client.stream.handle(WatchRequest())
@@ -114,7 +114,7 @@ def test_a_request_of_no_known_kind_is_passed_over() -> None:
         assert client.take_texts() == ["0: created at 1"]
 
 
-def test_a_closed_stream_leaves_nothing_behind() -> None:
+def test_closed_stream_leaves_nothing_behind() -> None:
     with member() as m:
         m.put(b"k")
         client = m.client(room=3)
@@ -141,7 +141,7 @@ def test_a_closed_stream_leaves_nothing_behind() -> None:
 # --- events as they happen
 
 
-def test_a_watcher_of_one_key_hears_of_that_key() -> None:
+def test_single_key_watcher_gets_only_its_key() -> None:
     with member() as m:
         client = synced(m)
         m.put(b"k")
@@ -150,7 +150,7 @@ def test_a_watcher_of_one_key_hears_of_that_key() -> None:
         assert client.take_texts() == ["0: +k@2 at 2", "0: -k@4 at 4"]
 
 
-def test_a_deletion_has_key_and_revision_alone() -> None:
+def test_deletion_has_key_and_revision_alone() -> None:
     with member() as m:
         client = synced(m)
         m.put(b"k")
@@ -161,7 +161,7 @@ def test_a_deletion_has_key_and_revision_alone() -> None:
         assert (deletion.create_revision, deletion.version, deletion.value) == (0, 0, b"")
 
 
-def test_ranges_end_before_their_end() -> None:
+def test_range_end_is_exclusive() -> None:
     with member() as m:
         client = synced(m, b"b", b"d")
         for key in (b"a", b"b", b"c", b"d"):
@@ -169,7 +169,7 @@ def test_ranges_end_before_their_end() -> None:
         assert client.take_texts() == ["0: +b@3 at 3", "0: +c@4 at 4"]
 
 
-def test_a_transaction_is_one_response_in_the_order_of_its_changes() -> None:
+def test_txn_is_one_response_with_ordered_events() -> None:
     with member() as m:
         m.put(b"x")
         client = synced(m, b"a", TO_LAST_KEY)
@@ -179,7 +179,7 @@ def test_a_transaction_is_one_response_in_the_order_of_its_changes() -> None:
         assert sorted(client.take_texts()) == ["0: +b@3 -x@3 +a@3 at 3", "1: +b@3 at 3"]
 
 
-def test_filters_keep_events_back_and_unknown_ones_do_nothing() -> None:
+def test_filters_drop_events_and_unknown_filters_are_ignored() -> None:
     with member() as m:
         client = m.client()
         for filters in ([NOPUT], [NODELETE], [NOPUT, NODELETE], [9]):
@@ -191,7 +191,7 @@ def test_filters_keep_events_back_and_unknown_ones_do_nothing() -> None:
         assert sorted(client.take_texts()) == ["0: -k@3 at 3", "3: -k@3 at 3"]
 
 
-def test_previous_values_come_when_asked_for() -> None:
+def test_prev_kv_is_sent_on_request() -> None:
     """Checked on 3.5.1, down to the put that follows a deletion in its own transaction."""
     with member() as m:
         client = synced(m, b"a", TO_LAST_KEY, prev_kv=True)
@@ -207,7 +207,7 @@ def test_previous_values_come_when_asked_for() -> None:
         ]
 
 
-def test_a_start_in_the_future_waits_for_it() -> None:
+def test_future_start_revision_waits() -> None:
     with member() as m:
         client = synced(m, start_revision=4)
         m.put(b"k")
@@ -218,7 +218,7 @@ def test_a_start_in_the_future_waits_for_it() -> None:
         assert client.take_texts() == ["0: +k@4 at 4", "0: +k@5 at 5"]
 
 
-def test_an_event_is_encoded_once_however_many_watch_it() -> None:
+def test_event_is_encoded_once_for_all_watchers() -> None:
     with member() as m:
         clients = [synced(m) for _ in range(3)]
         m.put(b"k")
@@ -226,7 +226,7 @@ def test_an_event_is_encoded_once_however_many_watch_it() -> None:
         assert all(message is first for message in others)
 
 
-def test_a_large_revision_is_cut_for_who_asked_for_fragments() -> None:
+def test_large_revision_is_fragmented_on_request() -> None:
     with member(WatchLimits(fragment_bytes_max=1_000)) as m:
         whole, parts = synced(m, b"a", b"z"), synced(m, b"a", b"z", fragment=True)
         m.txn([(key, bytes(600)) for key in (b"a", b"b", b"c")])
@@ -239,7 +239,7 @@ def test_a_large_revision_is_cut_for_who_asked_for_fragments() -> None:
 
 
 @given(size=st.integers(440, 480), watch_id=st.sampled_from([1, 1_000, -7]))
-def test_a_revision_around_the_bound_is_cut_when_it_must_be(size: int, watch_id: int) -> None:
+def test_revision_near_size_limit_is_fragmented_only_if_needed(size: int, watch_id: int) -> None:
     with member(WatchLimits(fragment_bytes_max=1_000)) as m:
         client = m.client()
         client.create(b"a", b"z", fragment=True, watch_id=watch_id)
@@ -253,7 +253,7 @@ def test_a_revision_around_the_bound_is_cut_when_it_must_be(size: int, watch_id:
 # --- catching up from history
 
 
-def test_a_start_in_the_past_is_read_from_history() -> None:
+def test_past_start_revision_is_read_from_history() -> None:
     with member() as m:
         for key in (b"a", b"b", b"a"):
             m.put(key)
@@ -269,7 +269,7 @@ def test_a_start_in_the_past_is_read_from_history() -> None:
         assert client.take_texts() == ["0: +a@6 at 6"]
 
 
-def test_a_start_at_the_compaction_revision_is_allowed() -> None:
+def test_start_at_compaction_revision_is_allowed() -> None:
     with member() as m:
         for _ in range(4):
             m.put(b"k")
@@ -280,7 +280,7 @@ def test_a_start_at_the_compaction_revision_is_allowed() -> None:
         assert client.take_texts() == ["0: created at 5", "0: +k@3 +k@4 +k@5 at 5"]
 
 
-def test_a_start_below_the_compaction_revision_is_cancelled() -> None:
+def test_start_below_compaction_revision_is_cancelled() -> None:
     """Checked on 3.5.1: header revision 0, no reason, and the id stays taken until a cancel."""
     with member() as m:
         for _ in range(4):
@@ -299,14 +299,14 @@ def test_a_start_below_the_compaction_revision_is_cancelled() -> None:
         assert client.take_texts() == ["77: canceled at 6", "77: created at 6"]
 
 
-def test_a_negative_start_is_refused_as_3_6_does() -> None:
+def test_negative_start_is_rejected_in_36() -> None:
     with member() as m:
         client = m.client()
         client.create(b"k", start_revision=-1)
         assert client.take_texts() == [f"-1: created canceled ({COMPACTED}) at 1"]
 
 
-def test_a_negative_start_is_compacted_as_3_5_has_it() -> None:
+def test_negative_start_is_compacted_in_35() -> None:
     with member(refuses_negative_start=False) as m:
         m.put(b"k")
         client = m.client()
@@ -321,7 +321,7 @@ def test_a_negative_start_is_compacted_as_3_5_has_it() -> None:
         ]
 
 
-def test_a_round_is_bounded_and_nobody_starves() -> None:
+def test_round_is_bounded_and_nobody_starves() -> None:
     """One watcher has far to go; one that comes later and has little to do is not kept waiting."""
     with member(WatchLimits(revisions_per_round_max=10, unsynced_per_round_max=4)) as m:
         for _ in range(100):
@@ -339,7 +339,7 @@ def test_a_round_is_bounded_and_nobody_starves() -> None:
         assert [e.kv.mod_revision for r in far.take() for e in r.events] == list(range(12, 102))
 
 
-def test_one_round_serves_all_who_are_equally_far_behind() -> None:
+def test_sync_round_serves_equally_lagging_watchers_together() -> None:
     with member() as m:
         for _ in range(50):
             m.put(b"k")
@@ -351,7 +351,7 @@ def test_one_round_serves_all_who_are_equally_far_behind() -> None:
         assert all(len(client.take()[-1].events) == 50 for client in clients)
 
 
-def test_a_watcher_that_is_cancelled_while_behind_is_forgotten() -> None:
+def test_cancelled_unsynced_watcher_is_removed() -> None:
     with member() as m:
         m.put(b"k")
         client = m.client()
@@ -366,7 +366,7 @@ def test_a_watcher_that_is_cancelled_while_behind_is_forgotten() -> None:
 # --- slow clients
 
 
-def test_a_full_sink_is_sent_no_events_until_it_has_room() -> None:
+def test_full_sink_is_sent_no_events_until_it_has_room() -> None:
     with member() as m:
         client = synced(m)
         client.room = 1
@@ -385,7 +385,7 @@ def test_a_full_sink_is_sent_no_events_until_it_has_room() -> None:
         assert m.hub.statistics().stalled == 0
 
 
-def test_a_full_sink_holds_back_its_own_stream_alone() -> None:
+def test_full_sink_blocks_only_its_stream() -> None:
     with member() as m:
         slow, quick = synced(m), synced(m)
         slow.room = 1
@@ -395,7 +395,7 @@ def test_a_full_sink_holds_back_its_own_stream_alone() -> None:
         assert len(quick.take()) == 3
 
 
-def test_a_sink_that_fills_up_in_history_goes_on_where_it_stopped() -> None:
+def test_full_sink_resumes_history_where_it_stopped() -> None:
     with member(WatchLimits(response_bytes_max=1)) as m:
         for _ in range(6):
             m.put(b"k")
@@ -412,7 +412,7 @@ def test_a_sink_that_fills_up_in_history_goes_on_where_it_stopped() -> None:
         assert client.take_texts() == ["0: +k@8 at 8"]
 
 
-def test_a_slow_client_that_compaction_overtakes_is_cancelled() -> None:
+def test_compacted_slow_watcher_is_cancelled() -> None:
     with member() as m:
         client = synced(m)
         client.room = 1
@@ -427,7 +427,7 @@ def test_a_slow_client_that_compaction_overtakes_is_cancelled() -> None:
         assert client.take() == []
 
 
-def test_a_slow_client_costs_the_same_however_far_it_falls_behind() -> None:
+def test_slow_watcher_cost_is_independent_of_lag() -> None:
     with member() as m:
         client = synced(m)
         client.room = 1
@@ -490,7 +490,7 @@ def test_progress_waits_for_a_full_sink() -> None:
         assert client.take_texts() == ["0: +k@3 at 3", "-1: at 3"]
 
 
-def test_progress_is_not_told_before_a_start_in_the_future() -> None:
+def test_progress_is_withheld_before_future_start() -> None:
     with member() as m:
         client = synced(m, start_revision=3)
         client.request_progress()
@@ -511,7 +511,7 @@ def test_progress_waits_no_longer_for_a_watcher_that_was_cancelled() -> None:
         assert client.take_texts() == ["0: canceled at 1", "-1: at 1"]
 
 
-def test_a_closed_stream_is_owed_no_progress() -> None:
+def test_closed_stream_gets_no_progress() -> None:
     with member() as m:
         m.put(b"k")
         client = m.client()
@@ -524,14 +524,14 @@ def test_a_closed_stream_is_owed_no_progress() -> None:
         assert client.take() == []
 
 
-def test_a_stream_with_no_watchers_is_told_the_revision() -> None:
+def test_progress_without_watchers_returns_revision() -> None:
     with member() as m:
         client = m.client()
         client.request_progress()
         assert client.take_texts() == ["-1: at 1"]
 
 
-def test_quiet_watchers_that_asked_are_told_where_we_are() -> None:
+def test_idle_watchers_get_periodic_progress() -> None:
     with member() as m:
         client = m.client()
         client.create(b"busy", progress_notify=True)
@@ -551,7 +551,7 @@ def test_quiet_watchers_that_asked_are_told_where_we_are() -> None:
         assert sorted(client.take_texts()) == ["0: at 2", "1: at 2"]
 
 
-def test_events_from_history_count_as_news_for_periodic_progress() -> None:
+def test_history_events_suppress_periodic_progress() -> None:
     with member() as m:
         m.put(b"k")
         client = m.client()
@@ -565,7 +565,7 @@ def test_events_from_history_count_as_news_for_periodic_progress() -> None:
         assert client.take_texts() == ["0: at 2"]
 
 
-def test_periodic_progress_passes_over_who_is_behind_or_full_or_early() -> None:
+def test_periodic_progress_skips_unsynced_blocked_and_future_watchers() -> None:
     with member() as m:
         full, future = (
             synced(m, progress_notify=True),
@@ -586,7 +586,7 @@ def test_periodic_progress_passes_over_who_is_behind_or_full_or_early() -> None:
         assert behind.take_texts() == ["0: +k@2 +k@3 at 3", "0: at 3"]
 
 
-def test_periodic_progress_goes_out_a_bounded_number_at_a_time() -> None:
+def test_periodic_progress_is_sent_in_bounded_batches() -> None:
     with member(WatchLimits(progress_per_round_max=4)) as m:
         client = m.client()
         for _ in range(10):
@@ -600,7 +600,7 @@ def test_periodic_progress_goes_out_a_bounded_number_at_a_time() -> None:
         assert [*counts, len(client.take())] == [4, 4, 2]
 
 
-def test_statistics_count_what_is_there() -> None:
+def test_statistics_count_streams_and_watchers() -> None:
     with member() as m:
         m.put(b"k")
         client = m.client()
@@ -616,7 +616,7 @@ def test_statistics_count_what_is_there() -> None:
         assert m.hub.statistics().events_total == 4
 
 
-def test_the_text_form_of_a_response_names_its_parts() -> None:
+def test_text_form_of_response_names_its_parts() -> None:
     """The tests above compare this form, so it must tell responses apart."""
     with member() as m:
         client = synced(m, prev_kv=True)

@@ -29,7 +29,7 @@ def holds(group: WatchGroup, key: bytes) -> bool:
 
 
 @given(changes=st.lists(st.tuples(st.booleans(), interests), max_size=40))
-def test_the_groups_that_watch_a_key_are_found_once_each(
+def test_matching_returns_each_group_once(
     changes: list[tuple[bool, tuple[bytes, bytes, int]]],
 ) -> None:
     index = WatchIndex()

@@ -29,7 +29,7 @@ def check_node(node: _Node[int] | None) -> list[tuple[bytes, bytes]]:
     changes=st.lists(st.tuples(st.booleans(), intervals, st.integers(0, 3)), max_size=60),
     probes=st.lists(keys, max_size=10),
 )
-def test_the_intervals_that_hold_a_key_are_found(
+def test_stab_finds_containing_intervals(
     seed: int, changes: list[tuple[bool, tuple[bytes, bytes], int]], probes: list[bytes]
 ) -> None:
     tree: IntervalMap[int] = IntervalMap(Random(seed))
@@ -65,7 +65,7 @@ class CountingKey(bytes):
         return bytes.__ge__(self, other)
 
 
-def test_one_of_ten_thousand_prefixes_is_found_without_looking_at_all() -> None:
+def test_stab_among_many_prefixes_visits_few_nodes() -> None:
     tree: IntervalMap[int] = IntervalMap(Random(SEED))
     order = list(range(10_000))
     Random(SEED + 1).shuffle(order)

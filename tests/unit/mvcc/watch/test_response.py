@@ -25,7 +25,7 @@ def fragments(header: bytes, id_part: bytes, frames: list[bytes], size_max: int)
 
 
 @given(watch_id=watch_ids, revision=st.integers(1, 2**62))
-def test_each_kind_of_response_is_what_protobuf_would_write(watch_id: int, revision: int) -> None:
+def test_responses_match_protobuf_encoding(watch_id: int, revision: int) -> None:
     header, id_part = header_of(9), response.id_field(watch_id)
     common = {
         "header": ResponseHeader(cluster_id=7, member_id=8, revision=9, raft_term=2),
@@ -42,7 +42,7 @@ def test_each_kind_of_response_is_what_protobuf_would_write(watch_id: int, revis
         assert written == expected.SerializeToString()
 
 
-def test_a_refusal_has_no_id_and_says_why() -> None:
+def test_rejection_has_reason_and_no_id() -> None:
     refusal = WatchResponse.FromString(response.refused(header_of(4), "because"))
     assert (refusal.watch_id, refusal.created, refusal.canceled) == (-1, True, True)
     assert refusal.cancel_reason == "because"
@@ -68,14 +68,14 @@ def test_fragments_hold_all_events_in_order_and_stay_below_the_bound(
         assert len(message) < size_max or len(part.events) == 1
 
 
-def test_fragments_are_cut_where_stock_cuts_them() -> None:
+def test_fragment_boundaries_match_stock() -> None:
     """Checked on 3.5.1 with --max-request-bytes 100000: 30 events of 50,000 bytes."""
     frames = [frame(2 + number, 50_000) for number in range(30)]
     messages = fragments(header_of(31), b"", frames, 100_000 + 524_288)
     assert [len(WatchResponse.FromString(m).events) for m in messages] == [12, 12, 6]
 
 
-def test_the_message_of_a_watch_id_is_made_once() -> None:
+def test_watch_id_field_is_encoded_once() -> None:
     events = response.EventResponse([frame(4, 10), frame(5, 10)], None)
     ((first,),) = events.messages(header_of(5), response.id_field(1))
     assert events.messages(header_of(5), response.id_field(1))[0][0] is first

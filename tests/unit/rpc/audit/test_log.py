@@ -56,7 +56,7 @@ class Lines:
         self.log.report(path, call)
 
 
-def test_a_write_is_told_with_who_what_and_how_it_ended() -> None:
+def test_write_is_logged_with_user_request_and_status() -> None:
     told = Lines()
     told.log.user_of = lambda client: b"alice" if client.common_name == b"laptop" else b""
     told.report(PUT, PutRequest(key=b"/a", value=b"secret"))
@@ -74,7 +74,7 @@ def test_a_write_is_told_with_who_what_and_how_it_ended() -> None:
     }
 
 
-def test_of_reads_a_share_is_told_and_every_refused_one() -> None:
+def test_reads_are_sampled_unless_denied() -> None:
     told = Lines()
     told.report(RANGE, RangeRequest(key=b"/a"))
     told.report(TXN, TxnRequest(success=[RequestOp(request_range=RangeRequest(key=b"/a"))]))
@@ -91,7 +91,7 @@ def test_of_reads_a_share_is_told_and_every_refused_one() -> None:
     assert 800 < len(some.lines) < 1200
 
 
-def test_a_list_of_alarms_is_a_read() -> None:
+def test_alarm_list_counts_as_read() -> None:
     told = Lines()
     for action in (rpc_pb2.AlarmRequest.GET, rpc_pb2.AlarmRequest.DEACTIVATE):
         told.report("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest(action=action))
@@ -99,14 +99,14 @@ def test_a_list_of_alarms_is_a_read() -> None:
 
 
 @pytest.mark.parametrize(("kind", "shown"), [(0, "read"), (2, "readwrite"), (9, 9)])
-def test_a_grant_tells_what_it_permits(kind: int, shown: object) -> None:
+def test_grant_logs_permission(kind: int, shown: object) -> None:
     told = Lines()
     grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="app", perm={"permType": kind, "key": b"a"})
     told.report("/etcdserverpb.Auth/RoleGrantPermission", grant)
     assert told.lines[0]["request"] == {"name": "app", "permission": shown}
 
 
-def test_with_prefixes_only_keys_with_them_are_told_and_what_is_not_about_keys() -> None:
+def test_prefix_filter_applies_to_key_requests_only() -> None:
     told = Lines(prefixes=(b"/registry/secrets/", b"/b/"))
     told.report(PUT, PutRequest(key=b"/registry/pods/x"))
     told.report(PUT, PutRequest(key=b"/registry/secrets/x"))
@@ -124,7 +124,7 @@ def test_with_prefixes_only_keys_with_them_are_told_and_what_is_not_about_keys()
     assert [line["request"] for line in told.lines[2:]] == [{"ID": "1f"}, {"revision": 5}]
 
 
-def test_a_failed_login_is_told_without_its_password() -> None:
+def test_failed_login_is_logged_without_password() -> None:
     told = Lines()
     request = raft_auth_pb2.InternalAuthenticateRequest(name=b"alice", password=b"secret")
     told.report("/etcdserverpb.Auth/Authenticate", request, Code.INVALID_ARGUMENT)
@@ -133,7 +133,7 @@ def test_a_failed_login_is_told_without_its_password() -> None:
     assert "secret" not in str(line)
 
 
-def test_a_line_has_a_limit() -> None:
+def test_line_length_is_bounded() -> None:
     told = Lines()
     puts = [RequestOp(request_put=PutRequest(key=b"k")) for _ in range(TOUCHES_MAX + 5)]
     told.report(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
@@ -218,7 +218,7 @@ def test_locks_and_elections_list_the_key_that_they_write(request_, listed) -> N
 
 
 @pytest.mark.parametrize("response", [b"", b"\x12\x00"])
-def test_a_response_without_a_header_has_no_revision(response: bytes) -> None:
+def test_response_without_header_has_no_revision(response: bytes) -> None:
     told = Lines()
     call = EndedCall(0.1, Client(), PutRequest, b"", response)
     told.log.report(PUT, call)

@@ -83,7 +83,7 @@ class Client:
         )
 
 
-async def test_an_alarm_makes_a_member_unhealthy_unless_it_is_excluded() -> None:
+async def test_alarm_makes_member_unhealthy_unless_it_is_excluded() -> None:
     client = Client()
     client.port.alarms = ["NOSPACE"]
     assert await client.health() == (503, b'{"health":"false","reason":"ALARM NOSPACE"}\n')
@@ -112,7 +112,7 @@ async def test_without_a_leader_only_a_serializable_member_is_healthy() -> None:
     assert await client.health("?serializable=true") == (200, b'{"health":"true","reason":""}')
 
 
-async def test_a_failed_read_is_told_with_its_reason() -> None:
+async def test_health_reports_reason_of_failed_read() -> None:
     client = Client()
     client.port.readable = False
     status, body = await client.health()
@@ -120,14 +120,14 @@ async def test_a_failed_read_is_told_with_its_reason() -> None:
     assert json.loads(body)["reason"] == f"RANGE ERROR:{NoLeaderError.text}"
 
 
-async def test_up_to_3_4_there_is_no_reason() -> None:
+async def test_health_has_no_reason_up_to_34() -> None:
     client = Client(V3_4)
     assert await client.health() == (200, b'{"health":"true"}')
     client.port.alarms = ["NOSPACE"]
     assert await client.health() == (503, b'{"health":"false"}\n')
 
 
-async def test_answers_of_health_are_counted_and_bad_ones_logged() -> None:
+async def test_health_results_are_counted_and_failures_logged() -> None:
     client = Client()
     await client.health()
     client.port.leader = False
@@ -141,7 +141,7 @@ async def test_answers_of_health_are_counted_and_bad_ones_logged() -> None:
     ] * 2
 
 
-async def test_a_failed_check_is_told_line_by_line() -> None:
+async def test_failed_check_is_listed_per_line() -> None:
     client = Client()
     client.port.alarms = ["CORRUPT"]
     client.port.learner = True
@@ -164,7 +164,7 @@ async def test_a_failed_check_is_told_line_by_line() -> None:
     assert await client.value('etcd_server_healthcheck{name="non_learner",type="readyz"}') == "0"
 
 
-async def test_a_member_without_a_leader_lives_but_is_not_ready() -> None:
+async def test_leaderless_member_is_live_but_not_ready() -> None:
     client = Client()
     client.port.leader = client.port.readable = False
     assert (await client.ask("/livez")).status == 200
@@ -184,13 +184,11 @@ async def test_a_member_without_a_leader_lives_but_is_not_ready() -> None:
         (V3_6, "/livez/serializable_read/x", 404),
     ],
 )
-async def test_checks_have_their_versions_and_names(
-    version: Version, path: str, status: int
-) -> None:
+async def test_checks_depend_on_version(version: Version, path: str, status: int) -> None:
     assert (await Client(version).ask(path)).status == status
 
 
-async def test_the_metrics_port_has_probes_and_metrics_alone() -> None:
+async def test_metrics_port_serves_only_probes_and_metrics() -> None:
     endpoints = Client(pprof=True).endpoints
     for path, status in (
         ("/health", 200),
@@ -218,16 +216,14 @@ async def test_the_metrics_port_has_probes_and_metrics_alone() -> None:
         (b"xx", 400, b'{"message":"Invalid json body"}'),
     ],
 )
-async def test_the_level_of_the_log_is_changed_as_in_3_4(
-    body: bytes, status: int, answer: bytes
-) -> None:
+async def test_log_level_endpoint_matches_34(body: bytes, status: int, answer: bytes) -> None:
     client = Client(V3_4)
     response = await client.ask("/config/local/log", "PUT", body)
     assert (response.status, response.body) == (status, answer)
     assert client.log.level is (Level.DEBUG if status == 204 else Level.INFO)
 
 
-async def test_the_level_can_be_changed_up_to_3_4_and_with_pprof() -> None:
+async def test_log_level_endpoint_needs_34_or_pprof() -> None:
     body = b'{"Level":"ERROR"}'
     assert (await Client(V3_5).ask("/config/local/log", "PUT", body)).status == 404
     client = Client(V3_6, pprof=True)
@@ -239,12 +235,12 @@ async def test_the_level_can_be_changed_up_to_3_4_and_with_pprof() -> None:
 # Insight.
 
 
-async def test_without_its_flag_there_is_no_pprof() -> None:
+async def test_pprof_is_off_by_default() -> None:
     for path in ("/debug/pprof", "/debug/pprof/", "/debug/pprof/profile", "/debug/requests"):
         assert (await Client().ask(path)).status == 404
 
 
-async def test_stacks_of_threads_and_tasks_are_shown() -> None:
+async def test_pprof_shows_thread_and_task_stacks() -> None:
     async def waiting_for_nothing() -> None:
         await asyncio.Event().wait()
 
@@ -257,7 +253,7 @@ async def test_stacks_of_threads_and_tasks_are_shown() -> None:
     assert b"waiting_for_nothing" in response.body
 
 
-async def test_a_profile_counts_stacks_and_there_is_one_at_a_time() -> None:
+async def test_profile_samples_stacks_and_is_exclusive() -> None:
     client = Client(pprof=True)
     first = asyncio.create_task(client.ask("/debug/pprof/profile?seconds=0.2"))
     await asyncio.sleep(0)
@@ -270,12 +266,12 @@ async def test_a_profile_counts_stacks_and_there_is_one_at_a_time() -> None:
 
 
 @pytest.mark.parametrize("seconds", ["x", "0", "-1", "nan", "301", ""])
-async def test_a_profile_of_no_time_is_refused(seconds: str) -> None:
+async def test_profile_rejects_invalid_duration(seconds: str) -> None:
     response = await Client(pprof=True).ask(f"/debug/pprof/profile?seconds={seconds}")
     assert response.status == 400
 
 
-async def test_what_python_cannot_tell_is_refused_with_the_reason() -> None:
+async def test_unsupported_profile_is_rejected_with_reason() -> None:
     client = Client(pprof=True)
     for name in ("heap", "allocs", "mutex", "block", "threadcreate", "trace", "symbol"):
         response = await client.ask(f"/debug/pprof/{name}")
@@ -286,7 +282,7 @@ async def test_what_python_cannot_tell_is_refused_with_the_reason() -> None:
     assert (await client.ask("/debug/pprof/cmdline")).status == 200
 
 
-async def test_metrics_are_packed_for_who_asks() -> None:
+async def test_metrics_are_gzipped_on_request() -> None:
     client = Client()
     request = HttpRequest("GET", "/metrics", ((b"accept-encoding", b"gzip"),))
     packed = await client.endpoints.client(request)

@@ -66,7 +66,7 @@ async def in_short_turns(work: Awaitable[T]) -> T:
     ],
     ids=["unary 3.5", "unary 3.6", "client stream", "server stream"],
 )
-async def test_a_large_bad_body_is_rejected_in_short_turns(
+async def test_large_invalid_body_is_rejected_in_bounded_steps(
     version: Version, path: str, body: str, status: int
 ) -> None:
     async with serve(version) as server:
@@ -75,7 +75,7 @@ async def test_a_large_bad_body_is_rejected_in_short_turns(
         assert server.gateway.budget.held_bytes == 0
 
 
-async def test_a_body_of_one_byte_chunks_is_read_in_short_turns() -> None:
+async def test_one_byte_chunks_are_read_in_bounded_steps() -> None:
     async with serve() as server:
         client = await server.connect()
         client.head(RANGE, "transfer-encoding: chunked")
@@ -83,7 +83,7 @@ async def test_a_body_of_one_byte_chunks_is_read_in_short_turns() -> None:
         assert (await in_short_turns(client.answer()))[0] == 400
 
 
-async def test_a_websocket_is_read_in_short_turns() -> None:
+async def test_websocket_is_read_in_bounded_steps() -> None:
     async with serve(V3_6) as server:
         socket = await opened(server, WATCH)
         socket.writer.write(b"\x81\x80\0\0\0\0" * 5_000)  # empty text messages
@@ -103,7 +103,7 @@ async def test_small_and_large_messages_of_a_stream_keep_their_order() -> None:
 
 
 @pytest.mark.parametrize("version", [V3_5, V3_6])
-async def test_the_worker_answers_as_the_event_loop_does(
+async def test_worker_decodes_like_event_loop(
     version: Version, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     large = base64.b64encode(b"k" * (SIZE_MAX + 1)).decode()
@@ -132,7 +132,7 @@ async def test_the_worker_answers_as_the_event_loop_does(
             assert answers[0] == answers[1]
 
 
-async def test_a_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     body = '{"key":"a2V5"}' + " " * decoder.MAX_INLINE_BYTES
     async with serve() as server:
         client = await server.connect()
@@ -146,7 +146,7 @@ async def test_a_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.Mon
         assert (await client.ask(RANGE, body))[0] == 200
 
 
-async def test_a_stream_that_yields_after_every_message_answers_all(
+async def test_stream_that_yields_after_every_message_answers_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(stream, "TIME_SLICE_S", -1)
@@ -158,7 +158,7 @@ async def test_a_stream_that_yields_after_every_message_answers_all(
             assert await socket.line() == {"result": {"ID": str(number // 2), "TTL": "60"}}
 
 
-def test_values_are_the_same_whatever_is_scanned_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_values_do_not_depend_on_scan_size(monkeypatch: pytest.MonkeyPatch) -> None:
     def split(body: bytes, scan_bytes: int) -> list[bytes]:
         monkeypatch.setattr(values, "SCAN_BYTES", scan_bytes)
         reader, found = ValueReader(1000), []
@@ -175,13 +175,13 @@ def test_values_are_the_same_whatever_is_scanned_at_once(monkeypatch: pytest.Mon
 
 @pytest.mark.parametrize("version", [V3_5, V3_6])
 @pytest.mark.parametrize("body", ['{"limit":%s}', '{"x":%s,"key":1}', '{"limit":"%s"}'])
-async def test_a_number_of_5000_digits_is_a_bad_request(version: Version, body: str) -> None:
+async def test_number_of_5000_digits_is_bad_request(version: Version, body: str) -> None:
     async with serve(version) as server:
         status, answer = await (await server.connect()).ask(RANGE, body % ("9" * 5000))
         assert (status, json.loads(answer)["code"]) == (400, 3)
 
 
-async def test_a_large_request_right_after_a_response_is_served(
+async def test_large_request_right_after_response_is_served(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(stream, "monotonic_s", lambda: 0.0)  # the first is answered at once

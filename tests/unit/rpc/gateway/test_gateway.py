@@ -45,7 +45,7 @@ async def server() -> AsyncIterator[GatewayServer]:
 # Unary methods.
 
 
-async def test_a_method_is_called_and_its_answer_is_json(server: GatewayServer) -> None:
+async def test_unary_call_returns_json(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(RANGE, f'{{"key":"{KEY}","limit":"2"}}')
     status, headers, body = await client.answer()
@@ -66,7 +66,7 @@ async def test_large_response_is_converted_to_json_in_steps(
         assert in_steps.call_count == calls
 
 
-async def test_a_connection_serves_request_after_request(server: GatewayServer) -> None:
+async def test_connection_is_kept_alive(server: GatewayServer) -> None:
     client = await server.connect()
     for n in range(3):
         assert (await client.ask(RANGE, f'{{"key":"{KEY}","limit":{n}}}'))[0] == 200
@@ -77,7 +77,7 @@ async def test_a_connection_serves_request_after_request(server: GatewayServer) 
     assert [request.limit for request in server.methods.ranges] == [0, 1, 2]
 
 
-async def test_a_body_may_come_in_pieces(server: GatewayServer) -> None:
+async def test_body_may_be_fragmented(server: GatewayServer) -> None:
     client = await server.connect()
     client.head(RANGE, "transfer-encoding: chunked")
     for piece in (b'{"key":"a2', b'V5","li', b'mit":1}'):
@@ -88,7 +88,7 @@ async def test_a_body_may_come_in_pieces(server: GatewayServer) -> None:
     assert (await client.answer())[0] == 200
 
 
-async def test_a_client_that_waits_for_leave_to_send_gets_it(server: GatewayServer) -> None:
+async def test_expect_header_gets_100_continue(server: GatewayServer) -> None:
     client = await server.connect()
     body = f'{{"key":"{KEY}"}}'
     client.head(RANGE, f"content-length: {len(body)}", "expect: 100-continue")
@@ -104,7 +104,7 @@ async def test_a_client_that_waits_for_leave_to_send_gets_it(server: GatewayServ
         (BUG, 500, {"code": 13, "message": "internal error; see the server log"}),
     ],
 )
-async def test_a_failure_has_its_status_and_body(
+async def test_error_has_status_and_body(
     server: GatewayServer, key: str, status: int, body: dict[str, object]
 ) -> None:
     client = await server.connect()
@@ -112,7 +112,7 @@ async def test_a_failure_has_its_status_and_body(
     assert (found, json.loads(answer)) == (status, body | {"error": body["message"]})
 
 
-async def test_an_answer_may_take_its_time_and_fail(server: GatewayServer) -> None:
+async def test_deferred_response_may_fail(server: GatewayServer) -> None:
     client = await server.connect()
     for end in ("answer", "fail", "cancel"):
         client.post(RANGE, f'{{"key":"{LATER}"}}')
@@ -133,7 +133,7 @@ async def test_an_answer_may_take_its_time_and_fail(server: GatewayServer) -> No
         assert (status, body) == expected
 
 
-async def test_a_client_that_leaves_hears_nothing_and_harms_nothing(
+async def test_client_disconnect_cancels_call(
     server: GatewayServer,
 ) -> None:
     client = await server.connect()
@@ -147,7 +147,7 @@ async def test_a_client_that_leaves_hears_nothing_and_harms_nothing(
     assert not server.methods.log.errors
 
 
-async def test_the_client_may_set_a_deadline(server: GatewayServer) -> None:
+async def test_timeout_header_sets_deadline(server: GatewayServer) -> None:
     client = await server.connect()
     status, body = await client.ask(RANGE, f'{{"key":"{LATER}"}}', "grpc-timeout: 10m")
     assert (status, json.loads(body)["code"]) == (504, 4)
@@ -155,7 +155,7 @@ async def test_the_client_may_set_a_deadline(server: GatewayServer) -> None:
     assert (status, json.loads(body)["message"]) == (400, "invalid grpc-timeout: soon")
 
 
-async def test_a_method_that_is_not_served_is_unimplemented(server: GatewayServer) -> None:
+async def test_method_that_is_not_served_is_unimplemented(server: GatewayServer) -> None:
     client = await server.connect()
     for path, text in (
         ("/v3/kv/put", "unknown method Put for service etcdserverpb.KV"),
@@ -166,7 +166,7 @@ async def test_a_method_that_is_not_served_is_unimplemented(server: GatewayServe
         assert (status, json.loads(body)["message"]) == (501, text)
 
 
-async def test_a_request_for_a_leader_is_refused_without_one(server: GatewayServer) -> None:
+async def test_require_leader_fails_without_leader(server: GatewayServer) -> None:
     client = await server.connect()
     server.methods.has_leader = False
     header = "Grpc-Metadata-hasleader: true"
@@ -176,7 +176,7 @@ async def test_a_request_for_a_leader_is_refused_without_one(server: GatewayServ
     assert (await client.ask(RANGE, f'{{"key":"{KEY}"}}'))[0] == 200
 
 
-async def test_a_message_nested_too_deeply_is_refused(server: GatewayServer) -> None:
+async def test_message_nested_too_deeply_is_rejected(server: GatewayServer) -> None:
     client = await server.connect()
     for depth in (3_000, 30_000):
         status, body = await client.ask(RANGE, '{"x":' * depth)
@@ -187,7 +187,7 @@ async def test_a_message_nested_too_deeply_is_refused(server: GatewayServer) -> 
 # Bodies that are too large, and that do not come.
 
 
-async def test_a_message_above_the_limit_is_refused_with_its_size(server: GatewayServer) -> None:
+async def test_message_over_limit_is_rejected_with_its_size(server: GatewayServer) -> None:
     client = await server.connect()
     key = base64.b64encode(b"x" * (SIZE_MAX + 1)).decode()
     status, body = await client.ask(RANGE, f'{{"key":"{key}"}}')
@@ -196,9 +196,7 @@ async def test_a_message_above_the_limit_is_refused_with_its_size(server: Gatewa
 
 
 @pytest.mark.parametrize("path", [RANGE, WATCH, KEEP_ALIVE, SNAPSHOT])
-async def test_a_body_above_the_limit_is_refused_before_its_end(
-    server: GatewayServer, path: str
-) -> None:
+async def test_body_over_limit_is_rejected_before_its_end(server: GatewayServer, path: str) -> None:
     client = await server.connect()
     client.head(path, "content-length: 1000000000")
     client.send(b'{"x":"' + b"x" * 2 * SIZE_MAX)
@@ -211,7 +209,7 @@ async def test_a_body_above_the_limit_is_refused_before_its_end(
     assert server.gateway.budget.held_bytes == 0
 
 
-async def test_all_bodies_together_have_a_limit(server: GatewayServer) -> None:
+async def test_total_body_size_is_bounded(server: GatewayServer) -> None:
     server.gateway.budget.held_bytes_max = 13_500
     clients = [await server.connect() for _ in range(3)]
     for client in clients[:2]:
@@ -228,7 +226,7 @@ async def test_all_bodies_together_have_a_limit(server: GatewayServer) -> None:
 
 
 @pytest.mark.parametrize("path", [RANGE, WATCH, SNAPSHOT])
-async def test_a_body_that_does_not_come_is_not_waited_for(
+async def test_missing_body_times_out(
     server: GatewayServer, path: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http1, "REQUEST_S_MAX", 0.1)
@@ -240,9 +238,7 @@ async def test_a_body_that_does_not_come_is_not_waited_for(
 
 
 @pytest.mark.parametrize("header", ["accept: */*", "connection: upgrade\r\nupgrade: other"])
-async def test_a_client_that_goes_on_before_it_is_answered_has_a_limit(
-    server: GatewayServer, header: str
-) -> None:
+async def test_pipelined_input_is_bounded(server: GatewayServer, header: str) -> None:
     client = await server.connect()
     client.post(RANGE, f'{{"key":"{LATER}"}}', header)
     await async_wait_until(lambda: server.methods.futures)
@@ -251,7 +247,7 @@ async def test_a_client_that_goes_on_before_it_is_answered_has_a_limit(
     await async_wait_until(server.methods.futures[0].cancelled)
 
 
-async def test_a_body_that_nobody_wants_is_counted(server: GatewayServer) -> None:
+async def test_discarded_body_counts_toward_limit(server: GatewayServer) -> None:
     client = await server.connect()
     client.post("/v3/nope", b"x" * 1000)
     assert (await client.answer())[0] == 404
@@ -264,7 +260,7 @@ async def test_a_body_that_nobody_wants_is_counted(server: GatewayServer) -> Non
 # Streams.
 
 
-async def test_each_message_of_a_stream_is_answered_by_a_line(server: GatewayServer) -> None:
+async def test_stream_responds_with_line_per_message(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(KEEP_ALIVE, '{"ID":1} {"ID":"2"}\n{"id":3}')
     status, headers = await client.answer_head()
@@ -274,7 +270,7 @@ async def test_each_message_of_a_stream_is_answered_by_a_line(server: GatewaySer
     assert await client.answer_chunk() == b""
 
 
-async def test_a_stream_goes_both_ways_at_the_same_time(server: GatewayServer) -> None:
+async def test_stream_is_full_duplex(server: GatewayServer) -> None:
     client = await server.connect()
     client.head(KEEP_ALIVE, "transfer-encoding: chunked")
     client.chunk(b'{"ID":1')
@@ -288,7 +284,7 @@ async def test_a_stream_goes_both_ways_at_the_same_time(server: GatewayServer) -
     assert (await client.ask(RANGE, f'{{"key":"{KEY}"}}'))[0] == 200
 
 
-async def test_messages_sent_at_once_are_lines_and_chunks_of_their_own(
+async def test_batched_messages_get_separate_lines_and_chunks(
     server: GatewayServer,
 ) -> None:
     client = await server.connect()
@@ -299,7 +295,7 @@ async def test_messages_sent_at_once_are_lines_and_chunks_of_their_own(
     assert await client.answer_chunk() == b""
 
 
-async def test_a_watch_goes_on_when_the_request_has_ended(server: GatewayServer) -> None:
+async def test_watch_outlives_request_body(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(WATCH, CREATE)
     assert (await client.answer_head())[0] == 200
@@ -322,7 +318,7 @@ async def test_a_watch_goes_on_when_the_request_has_ended(server: GatewayServer)
         ("x ", 500, "invalid character 'x' looking for beginning of value"),
     ],
 )
-async def test_a_first_message_that_is_none_refuses_the_stream(
+async def test_invalid_first_message_rejects_stream(
     server: GatewayServer, body: str, status: int, message: str
 ) -> None:
     client = await server.connect()
@@ -331,7 +327,7 @@ async def test_a_first_message_that_is_none_refuses_the_stream(
     assert not server.methods.watches
 
 
-async def test_a_later_message_that_is_none_ends_the_requests(server: GatewayServer) -> None:
+async def test_invalid_later_message_ends_request_stream(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(WATCH, CREATE + "{]}" + CREATE)
     assert (await client.answer_head())[0] == 200
@@ -339,7 +335,7 @@ async def test_a_later_message_that_is_none_ends_the_requests(server: GatewaySer
     assert (len(watching.requests), watching.halves, watching.closes) == (1, 1, 0)
 
 
-async def test_a_stream_that_fails_at_once_has_a_status(server: GatewayServer) -> None:
+async def test_early_stream_error_sets_http_status(server: GatewayServer) -> None:
     client = await server.connect()
     status, body = await client.ask(WATCH, f'{{"create_request":{{"key":"{FAIL}"}}}}')
     assert status == 400
@@ -353,7 +349,7 @@ async def test_a_stream_that_fails_at_once_has_a_status(server: GatewayServer) -
     }
 
 
-async def test_a_stream_that_fails_later_says_so_in_its_last_line(server: GatewayServer) -> None:
+async def test_late_stream_error_is_last_line(server: GatewayServer) -> None:
     client = await server.connect()
     client.head(WATCH, "transfer-encoding: chunked")
     client.chunk(CREATE.encode())
@@ -368,7 +364,7 @@ async def test_a_stream_that_fails_later_says_so_in_its_last_line(server: Gatewa
     assert server.methods.watches[0].closes == 1
 
 
-async def test_the_end_of_the_server_ends_its_streams(server: GatewayServer) -> None:
+async def test_server_stop_ends_streams(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(WATCH, CREATE)
     assert (await client.answer_head())[0] == 200
@@ -380,7 +376,7 @@ async def test_the_end_of_the_server_ends_its_streams(server: GatewayServer) -> 
     assert await client.is_closed()
 
 
-async def test_a_client_that_does_not_read_stops_the_stream(server: GatewayServer) -> None:
+async def test_slow_client_pauses_stream(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(WATCH, CREATE)
     await async_wait_until(lambda: server.methods.watches)
@@ -400,7 +396,7 @@ async def test_a_client_that_does_not_read_stops_the_stream(server: GatewayServe
     assert watching.call.has_room(1000)
 
 
-async def test_the_metadata_of_a_call_is_made_of_headers(server: GatewayServer) -> None:
+async def test_headers_become_call_metadata(server: GatewayServer) -> None:
     client = await server.connect()
     client.post(
         WATCH,
@@ -435,7 +431,7 @@ async def test_the_metadata_of_a_call_is_made_of_headers(server: GatewayServer) 
         (Version(3, 6), ["/v3", "/v3beta"], ["/v3alpha"]),
     ],
 )
-async def test_prefixes_go_by_the_version(
+async def test_path_prefixes_depend_on_version(
     version: Version, served: list[str], elsewhere: list[str]
 ) -> None:
     async with serve(version) as server:
@@ -457,7 +453,7 @@ async def test_prefixes_go_by_the_version(
         (Version(3, 6), b'{"code":3,"message":"%b"}'),
     ],
 )
-async def test_failures_are_worded_by_the_version(version: Version, body: bytes) -> None:
+async def test_error_format_depends_on_version(version: Version, body: bytes) -> None:
     async with serve(version) as server:
         client = await server.connect()
         prefix = "/v3beta"
@@ -486,7 +482,7 @@ async def test_only_post_is_allowed(version: Version, status: int, body: bytes) 
     ("path", "location"),
     [("/v3", "/v3/"), ("/v3//kv/range?x=1", "/v3/kv/range?x=1"), ("/v3/./kv/", "/v3/kv/")],
 )
-async def test_an_untidy_path_is_moved(server: GatewayServer, path: str, location: str) -> None:
+async def test_unclean_path_is_redirected(server: GatewayServer, path: str, location: str) -> None:
     client = await server.connect()
     client.post(path)
     status, headers, _ = await client.answer()

@@ -98,7 +98,7 @@ async def client(server: GatewayServer) -> Client:
     return Client(connected.reader, connected.writer)
 
 
-async def test_unary_requests_run_side_by_side(server: GatewayServer, client: Client) -> None:
+async def test_unary_requests_are_multiplexed(server: GatewayServer, client: Client) -> None:
     slow = client.open(RANGE, f'{{"key":"{LATER}"}}'.encode())
     good = client.open(RANGE, f'{{"key":"{KEY}"}}'.encode())
     bad = client.open(RANGE, f'{{"key":"{FAIL}"}}'.encode())
@@ -111,7 +111,7 @@ async def test_unary_requests_run_side_by_side(server: GatewayServer, client: Cl
     assert await client.data(slow) == b"{}"
 
 
-async def test_a_stream_goes_both_ways(client: Client) -> None:
+async def test_stream_is_full_duplex(client: Client) -> None:
     stream = client.open(KEEP_ALIVE, b'{"ID":1}', end=False)
     assert await client.status(stream) == 200
     assert json.loads(await client.data(stream))["result"]["ID"] == "1"
@@ -120,7 +120,7 @@ async def test_a_stream_goes_both_ways(client: Client) -> None:
     await client.event(stream, h2.events.StreamEnded)
 
 
-async def test_a_reset_cancels_the_call(server: GatewayServer, client: Client) -> None:
+async def test_reset_cancels_call(server: GatewayServer, client: Client) -> None:
     stream = client.open(WATCH, CREATE)
     assert await client.status(stream) == 200
     assert server.methods.metadata[0][b"authorization"] == b"secret"
@@ -130,9 +130,7 @@ async def test_a_reset_cancels_the_call(server: GatewayServer, client: Client) -
     assert not server.methods.app.open_calls
 
 
-async def test_a_client_that_does_not_read_stops_the_stream(
-    server: GatewayServer, client: Client
-) -> None:
+async def test_slow_client_pauses_stream(server: GatewayServer, client: Client) -> None:
     stream = client.open(WATCH, CREATE)
     assert await client.status(stream) == 200
     client.reads = False
@@ -148,7 +146,7 @@ async def test_a_client_that_does_not_read_stops_the_stream(
     await async_wait_until(lambda: watching.writables == 1)
 
 
-async def test_a_body_that_does_not_come_is_not_waited_for(
+async def test_missing_body_times_out(
     server: GatewayServer, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(plain, "REQUEST_S_MAX", 0.1)
@@ -157,7 +155,7 @@ async def test_a_body_that_does_not_come_is_not_waited_for(
     assert server.gateway.budget.held_bytes == 0
 
 
-async def test_the_end_of_all_calls_ends_the_stream(server: GatewayServer, client: Client) -> None:
+async def test_server_stop_ends_stream(server: GatewayServer, client: Client) -> None:
     stream = client.open(WATCH, CREATE)
     assert await client.status(stream) == 200
     await client.data(stream)
@@ -167,7 +165,7 @@ async def test_the_end_of_all_calls_ends_the_stream(server: GatewayServer, clien
     await client.event(stream, h2.events.StreamEnded)
 
 
-async def test_a_stream_of_large_messages_gets_its_window_back(client: Client) -> None:
+async def test_large_messages_replenish_stream_window(client: Client) -> None:
     count = 40  # more than the stream's window
     body = b"".join(b'{"ID":%d,"x":"%b"}' % (n + 1, b"x" * 100_000) for n in range(count))
     stream = client.open(KEEP_ALIVE, end=False)

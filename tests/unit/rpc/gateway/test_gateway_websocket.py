@@ -87,7 +87,7 @@ async def server() -> AsyncIterator[GatewayServer]:
         yield running
 
 
-async def test_messages_are_the_requests_and_lines_the_answers(server: GatewayServer) -> None:
+async def test_messages_carry_requests_and_responses(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     socket.send(TextMessage(CREATE))
     assert await socket.line() == {"result": {"created": True}}
@@ -100,7 +100,7 @@ async def test_messages_are_the_requests_and_lines_the_answers(server: GatewaySe
     assert watching.halves == 0
 
 
-async def test_a_message_may_come_in_fragments(server: GatewayServer) -> None:
+async def test_message_may_come_in_fragments(server: GatewayServer) -> None:
     socket = await opened(server, KEEP_ALIVE)
     socket.send(TextMessage('{"ID":', message_finished=False))
     socket.send(Ping(b"x"))
@@ -109,7 +109,7 @@ async def test_a_message_may_come_in_fragments(server: GatewayServer) -> None:
     assert await socket.line() == {"result": {"ID": "7", "TTL": "60"}}
 
 
-async def test_closing_it_cancels_the_call(server: GatewayServer) -> None:
+async def test_close_frame_cancels_call(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     socket.send(TextMessage(CREATE))
     await socket.line()
@@ -121,7 +121,7 @@ async def test_closing_it_cancels_the_call(server: GatewayServer) -> None:
     assert not server.methods.app.open_calls
 
 
-async def test_losing_it_cancels_the_call(server: GatewayServer) -> None:
+async def test_lost_connection_cancels_call(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     socket.send(TextMessage(CREATE))
     await socket.line()
@@ -131,7 +131,7 @@ async def test_losing_it_cancels_the_call(server: GatewayServer) -> None:
     await async_wait_until(lambda: not server.listener.connections)
 
 
-async def test_the_end_of_the_call_closes_it(server: GatewayServer) -> None:
+async def test_finished_call_closes_websocket(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     socket.send(TextMessage(CREATE))
     await socket.line()
@@ -142,7 +142,7 @@ async def test_the_end_of_the_call_closes_it(server: GatewayServer) -> None:
     assert isinstance(await socket.event(), CloseConnection)
 
 
-async def test_a_refusal_is_a_message_too(server: GatewayServer) -> None:
+async def test_error_is_sent_as_message(server: GatewayServer) -> None:
     socket = await opened(server, "/v3/nope")
     event = await socket.event()
     assert isinstance(event, TextMessage)
@@ -156,7 +156,7 @@ async def test_a_refusal_is_a_message_too(server: GatewayServer) -> None:
     assert isinstance(await socket.event(), CloseConnection)
 
 
-async def test_a_message_above_the_limit_is_refused(server: GatewayServer) -> None:
+async def test_message_over_limit_is_rejected(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     size = server.gateway.budget.body_bytes_max
     for _ in range(3):
@@ -168,7 +168,7 @@ async def test_a_message_above_the_limit_is_refused(server: GatewayServer) -> No
     assert server.gateway.budget.held_bytes == 0
 
 
-async def test_bad_frames_end_it(server: GatewayServer) -> None:
+async def test_invalid_frame_closes_websocket(server: GatewayServer) -> None:
     socket = await opened(server, WATCH)
     socket.writer.write(b"\xff\xff\xff")
     event = await socket.event()
@@ -177,7 +177,7 @@ async def test_bad_frames_end_it(server: GatewayServer) -> None:
     await async_wait_until(lambda: not server.listener.connections)
 
 
-async def test_a_client_that_does_not_close_its_side_is_not_waited_for(
+async def test_close_handshake_times_out(
     server: GatewayServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(websocket, "CLOSE_S_MAX", 0.1)
@@ -196,7 +196,7 @@ async def test_a_client_that_does_not_close_its_side_is_not_waited_for(
         ({"authorization": "secret"}, None),
     ],
 )
-async def test_the_token_comes_by_protocol_or_cookie(
+async def test_token_comes_by_protocol_or_cookie(
     server: GatewayServer, headers: dict[str, str], expected: bytes | None
 ) -> None:
     client = await server.connect()
@@ -224,7 +224,9 @@ async def test_the_token_comes_by_protocol_or_cookie(
 
 
 @pytest.mark.parametrize("wrong", [{"sec-websocket-key": "short"}, {"sec-websocket-version": "8"}])
-async def test_a_malformed_opening_is_refused(server: GatewayServer, wrong: dict[str, str]) -> None:
+async def test_malformed_handshake_is_rejected(
+    server: GatewayServer, wrong: dict[str, str]
+) -> None:
     client = await server.connect()
     headers = {
         "upgrade": "websocket",
@@ -236,12 +238,12 @@ async def test_a_malformed_opening_is_refused(server: GatewayServer, wrong: dict
     assert (await client.answer())[0] == 400
 
 
-async def test_there_are_none_outside_of_the_gateway(server: GatewayServer) -> None:
+async def test_upgrade_is_limited_to_gateway_paths(server: GatewayServer) -> None:
     socket = await connect(server, "/health")
     assert isinstance(await socket.event(), RejectConnection)
 
 
-async def test_none_for_a_name_that_is_not_ours() -> None:
+async def test_upgrade_rejects_unknown_host() -> None:
     async with serve(hosts=["good.example"]) as server:
         socket = await connect(server, WATCH)
         event = await socket.event()

@@ -81,14 +81,14 @@ def test_strings_are_escaped_as_go_does(text: str, written: str) -> None:
 
 
 @given(TEXT)
-def test_a_string_that_was_written_reads_as_itself(text: str) -> None:
+def test_strings_round_trip(text: str) -> None:
     assert json.loads(string_to_json(text)) == text
 
 
 # Reading.
 
 
-def test_both_styles_of_names_are_taken_and_the_camel_one_wins() -> None:
+def test_both_name_styles_are_accepted_and_camel_case_wins() -> None:
     assert read(rpc.RangeRequest, '{"range_end":"YQ=="}').range_end == b"a"
     assert read(rpc.RangeRequest, '{"rangeEnd":"YQ=="}').range_end == b"a"
     both = read(rpc.RangeRequest, '{"rangeEnd":"Yg==","range_end":"YQ=="}')
@@ -99,7 +99,7 @@ def test_both_styles_of_names_are_taken_and_the_camel_one_wins() -> None:
 @pytest.mark.parametrize(
     "text", ["", "  ", "null", "{}", '{"KEY":"YQ==","x":[{}]}', '{"key":null}']
 )
-def test_what_says_nothing_is_an_empty_message(text: str) -> None:
+def test_empty_input_is_empty_message(text: str) -> None:
     assert read(rpc.RangeRequest, text) == rpc.RangeRequest()
 
 
@@ -121,12 +121,12 @@ def test_bytes_may_be_a_list_of_numbers() -> None:
     assert read(rpc.RangeRequest, '{"key":[0,255,null]}').key == b"\0\xff\0"
 
 
-def test_the_last_field_of_a_oneof_wins() -> None:
+def test_last_field_of_oneof_wins() -> None:
     op = read(rpc.RequestOp, '{"request_put":{"key":"YQ=="},"request_range":{"key":"Yg=="}}')
     assert op == rpc.RequestOp(request_put=rpc.PutRequest(key=b"a"))
 
 
-def test_a_oneof_set_to_its_default_is_set() -> None:
+def test_oneof_set_to_its_default_is_set() -> None:
     compare = read(rpc.Compare, '{"version":"0"}')
     assert compare.WhichOneof("target_union") == "version"
 
@@ -165,7 +165,7 @@ def test_bytes_that_are_no_utf8_are_replaced_one_by_one() -> None:
         ),
     ],
 )
-def test_a_wrong_value_is_refused_in_gos_words(fields: str, text: str) -> None:
+def test_invalid_value_fails_with_go_error_text(fields: str, text: str) -> None:
     assert refusal(rpc.RangeRequest, f"{{{fields}}}") == text
 
 
@@ -200,11 +200,11 @@ def test_enums_of_older_versions_have_other_names() -> None:
         ('{"a":' * 5_000, "exceeded max depth"),
     ],
 )
-def test_what_is_no_json_is_refused_in_gos_words(text: str, reason: str) -> None:
+def test_invalid_json_fails_with_go_error_text(text: str, reason: str) -> None:
     assert refusal(rpc.RangeRequest, text) == reason
 
 
-def test_a_long_text_that_is_no_json_is_refused_quickly() -> None:
+def test_long_invalid_json_is_rejected() -> None:
     assert refusal(rpc.RangeRequest, "[" + "1," * 1_000_000) == "invalid JSON"
 
 
@@ -227,7 +227,7 @@ def _texts(values: Any) -> Any:
         },
     )
 )
-def test_it_reads_what_the_library_reads(fields: dict[str, Any]) -> None:
+def test_decoder_matches_protobuf_library(fields: dict[str, Any]) -> None:
     text = json.dumps(fields)
     assert read(rpc.RangeRequest, text) == json_format.Parse(text, rpc.RangeRequest())
 
@@ -242,7 +242,7 @@ def test_it_reads_what_the_library_reads(fields: dict[str, Any]) -> None:
         isLearner=st.booleans(),
     )
 )
-def test_what_it_writes_the_library_reads(message: Any) -> None:
+def test_encoder_output_parses_with_protobuf_library(message: Any) -> None:
     assert json_format.Parse(to_json(message), rpc.StatusResponse()) == message
     assert read(rpc.StatusResponse, to_json(message).decode()) == message
 
@@ -257,7 +257,7 @@ def test_what_it_writes_the_library_reads(message: Any) -> None:
         ),
     )
 )
-def test_messages_within_messages_read_as_they_were_written(message: Any) -> None:
+def test_nested_messages_round_trip(message: Any) -> None:
     assert read(auth.Role, to_json(message).decode()) == message
 
 
@@ -265,7 +265,7 @@ def test_messages_within_messages_read_as_they_were_written(message: Any) -> Non
 
 
 @given(st.binary(max_size=40), st.data())
-def test_line_breaks_in_base64_are_passed_over(data: bytes, cuts: st.DataObject) -> None:
+def test_base64_ignores_line_breaks(data: bytes, cuts: st.DataObject) -> None:
     text = base64.b64encode(data).decode()
     at = cuts.draw(st.integers(0, len(text)))
     assert from_base64(text[:at] + "\r\n" + text[at:]) == data
@@ -287,13 +287,13 @@ def test_line_breaks_in_base64_are_passed_over(data: bytes, cuts: st.DataObject)
         ("\u00e9", 0),
     ],
 )
-def test_bad_base64_is_pointed_at(text: str, at: int) -> None:
+def test_invalid_base64_reports_offset(text: str, at: int) -> None:
     with pytest.raises(ValueError, match=f"illegal base64 data at input byte {at}$"):
         from_base64(text)
 
 
 @pytest.mark.parametrize("counts", [[], [0], [1], [3, 0, 2]])
-def test_a_range_in_parts_is_encoded_as_a_whole_one_but_never_built(counts: list[int]) -> None:
+def test_range_in_parts_is_encoded_without_joining(counts: list[int]) -> None:
     messages = [
         rpc.RangeResponse(header=rpc.ResponseHeader(revision=7)),
         *(rpc.RangeResponse(kvs=[kv.KeyValue(version=n) for n in range(c)]) for c in counts),

@@ -31,9 +31,7 @@ def all_of(reader: ValueReader, *, ended: bool = False) -> list[str]:
     space=st.sampled_from([" ", "\n", " \r\n\t"]),
     size=st.integers(1, 20),
 )
-def test_the_values_are_the_same_wherever_the_body_is_cut(
-    values: list[Any], space: str, size: int
-) -> None:
+def test_values_do_not_depend_on_body_split(values: list[Any], space: str, size: int) -> None:
     body = space.join(map(json.dumps, values)).encode()
     reader = ValueReader(1000)
     found = []
@@ -44,7 +42,7 @@ def test_the_values_are_the_same_wherever_the_body_is_cut(
     assert [json.loads(text) for text in found] == values
 
 
-def test_a_value_is_there_with_its_last_byte() -> None:
+def test_value_is_returned_with_its_last_byte() -> None:
     reader = ValueReader(100)
     body = b'{"a":"}\\"]","b":[{}]}'
     for byte in body[:-1]:
@@ -61,7 +59,7 @@ def test_objects_need_no_space_between_them() -> None:
     assert all_of(reader) == ['{"a":1}', '{"b":2}', "[3]", '"x"']
 
 
-def test_what_is_left_at_the_end_is_a_value_to_be_refused() -> None:
+def test_trailing_input_is_returned_as_value() -> None:
     reader = ValueReader(100)
     reader.feed(b'{} {"a":')
     assert all_of(reader) == ["{}"]
@@ -69,13 +67,13 @@ def test_what_is_left_at_the_end_is_a_value_to_be_refused() -> None:
 
 
 @pytest.mark.parametrize("junk", ["}", "]", "}{", ",", "x x"])
-def test_junk_does_not_wait_for_more(junk: str) -> None:
+def test_junk_is_returned_immediately(junk: str) -> None:
     reader = ValueReader(100)
     reader.feed(junk.encode() + b" ")
     assert reader.take() is not None
 
 
-def test_a_value_above_the_limit_is_refused_before_its_end() -> None:
+def test_value_over_limit_is_rejected_before_its_end() -> None:
     reader = ValueReader(100)
     reader.feed(b'{"a":"' + b"x" * 90)
     assert reader.take() is None
@@ -84,7 +82,7 @@ def test_a_value_above_the_limit_is_refused_before_its_end() -> None:
         reader.take()
 
 
-def test_values_that_were_taken_are_not_kept() -> None:
+def test_consumed_values_are_released() -> None:
     reader = ValueReader(100)
     for _ in range(1000):
         reader.feed(b'{"a":1} {"b"')

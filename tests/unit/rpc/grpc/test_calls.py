@@ -41,7 +41,7 @@ async def later(client: H2Client, *more: tuple[str, str]) -> tuple[int, asyncio.
     return stream, client.server.methods.futures[-1]
 
 
-async def test_an_answer_may_come_later() -> None:
+async def test_unary_response_may_be_deferred() -> None:
     client = H2Client()
     stream, future = await later(client)
     wakes = client.server.wakes
@@ -52,7 +52,7 @@ async def test_an_answer_may_come_later() -> None:
     assert messages_in(client.responses[stream].body) == [b"late"]
 
 
-async def test_only_an_answer_that_no_other_can_join_is_hurried() -> None:
+async def test_response_is_flushed_early_only_when_alone() -> None:
     client, hurried = H2Client(), list[None]()
     client.server.connection.flush_now = lambda: hurried.append(None)
     calls = [await later(client) for _ in range(3)]
@@ -65,7 +65,7 @@ async def test_only_an_answer_that_no_other_can_join_is_hurried() -> None:
     assert len(hurried) == 1
 
 
-async def test_an_error_may_come_later() -> None:
+async def test_unary_error_may_be_deferred() -> None:
     client = H2Client()
     stream, future = await later(client)
     other, bug = await later(client)
@@ -81,7 +81,7 @@ async def test_an_error_may_come_later() -> None:
     assert [str(error) for error in client.server.methods.log.errors] == ["bug"]
 
 
-async def test_a_deadline_ends_a_call() -> None:
+async def test_deadline_ends_call() -> None:
     client = H2Client()
     unary, future = await later(client, ("grpc-timeout", "1m"))
     stream = client.open(STREAM, ("grpc-timeout", "1000u"))
@@ -100,7 +100,7 @@ async def test_a_deadline_ends_a_call() -> None:
     assert client.server.output() == b""
 
 
-async def test_an_answer_in_time_stops_the_clock() -> None:
+async def test_response_cancels_deadline() -> None:
     client = H2Client()
     stream, future = await later(client, ("grpc-timeout", "1H"))
     future.set_result(b"soon")
@@ -116,7 +116,7 @@ async def test_an_answer_in_time_stops_the_clock() -> None:
     assert len(loop_timers) <= 1  # the one that looks through all calls, once more
 
 
-async def test_a_client_that_leaves_is_answered_nothing() -> None:
+async def test_cancelled_call_gets_no_response() -> None:
     client = H2Client()
     calls = [await later(client, ("grpc-timeout", "1H")) for _ in range(4)]
     for stream, _ in calls:
@@ -137,25 +137,25 @@ async def test_a_client_that_leaves_is_answered_nothing() -> None:
     ("value", "seconds"),
     [("1H", 3600), ("2M", 120), ("5S", 5), ("5m", 0.005), ("99999999u", 99.999999), ("7n", 7e-9)],
 )
-def test_a_timeout_is_read_in_its_unit(value: str, seconds: float) -> None:
+def test_timeout_is_read_in_its_unit(value: str, seconds: float) -> None:
     assert parse_timeout_s(value.encode()) == pytest.approx(seconds)
 
 
 @pytest.mark.parametrize("value", ["", "S", "5", "-5S", "5s", "1.5S", "123456789S", "²S", "\xffS"])
-def test_a_malformed_timeout_is_refused(value: str) -> None:
+def test_malformed_timeout_is_rejected(value: str) -> None:
     with pytest.raises(StatusError, match="malformed grpc-timeout"):
         parse_timeout_s(value.encode("latin-1"))
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_a_call_with_a_malformed_timeout_is_refused(path: str) -> None:
+def test_call_with_malformed_timeout_is_rejected(path: str) -> None:
     client = H2Client()
     response = client.call(path, ("grpc-timeout", "soon"))
     assert response.status == ("13", 'malformed grpc-timeout: "soon"')
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_a_call_that_wants_a_leader_is_refused_without_one(path: str) -> None:
+def test_require_leader_fails_without_leader(path: str) -> None:
     client = H2Client()
     assert client.call(path, ("hasleader", "true")).status == ("0", "")
     client.server.methods.has_leader = False
@@ -163,7 +163,7 @@ def test_a_call_that_wants_a_leader_is_refused_without_one(path: str) -> None:
     assert client.call(path, ("hasleader", "false")).status == ("0", "")
 
 
-def test_a_bug_of_a_method_is_told_to_the_log_and_ends_one_call() -> None:
+def test_handler_exception_is_logged_and_fails_one_call() -> None:
     client = H2Client()
     assert client.call(BUG).status == BUG_TOLD
     assert client.call("/t.T/Watch").status == BUG_TOLD
@@ -173,7 +173,7 @@ def test_a_bug_of_a_method_is_told_to_the_log_and_ends_one_call() -> None:
     assert client.call(ECHO, key=b"a").body == grpc_frame(b"a")
 
 
-def test_a_bug_in_the_end_of_one_call_leaves_the_others_their_end() -> None:
+def test_close_handler_exception_does_not_affect_other_calls() -> None:
     client = RawClient()
     client.receive(client.open(1, STREAM) + client.open(3, STREAM))
     first, second = client.server.methods.calls
@@ -187,7 +187,7 @@ def test_a_bug_in_the_end_of_one_call_leaves_the_others_their_end() -> None:
     assert len(client.server.methods.log.errors) == 1
 
 
-def test_a_stream_that_fails_at_once_ends_with_its_status() -> None:
+def test_early_stream_error_sets_status() -> None:
     client = H2Client()
     assert client.call("/t.T/KeepAlive").status == ("3", "etcdserver: key is not provided")
     assert not client.server.methods.app.open_calls
@@ -211,7 +211,7 @@ def test_all_streams_can_be_ended() -> None:
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
 @pytest.mark.parametrize("size", [1, 3, 5, 6, 9])
-def test_a_message_may_come_in_parts(path: str, size: int) -> None:
+def test_message_may_span_frames(path: str, size: int) -> None:
     client = H2Client()
     stream = client.open(path)
     body = grpc_frame(b"\x0a\x03key")
@@ -234,9 +234,7 @@ def test_a_message_may_come_in_parts(path: str, size: int) -> None:
         (STREAM, grpc_frame(b"\x0a\x03key")[:-1], ("13", "unexpected EOF")),
     ],
 )
-def test_a_request_that_is_cut_short_is_refused(
-    path: str, body: bytes, status: tuple[str, str]
-) -> None:
+def test_truncated_request_is_rejected(path: str, body: bytes, status: tuple[str, str]) -> None:
     client = H2Client()
     stream = client.open(path)
     client.h2.send_data(stream, body, end_stream=True)
@@ -245,7 +243,7 @@ def test_a_request_that_is_cut_short_is_refused(
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_a_compressed_message_is_unpacked(path: str) -> None:
+def test_compressed_message_is_decompressed(path: str) -> None:
     client = H2Client()
     stream = client.open(path, ("grpc-encoding", "gzip"))
     packed = gzip.compress(b"\x0a\x03key")
@@ -256,13 +254,13 @@ def test_a_compressed_message_is_unpacked(path: str) -> None:
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_an_unknown_compression_is_refused(path: str) -> None:
+def test_unknown_compression_is_rejected(path: str) -> None:
     status, text = H2Client().call(path, ("grpc-encoding", "br")).status
     assert status == "12"
     assert text == 'grpc: Decompressor is not installed for grpc-encoding "br"'
 
 
-def test_a_second_message_of_a_unary_call_changes_nothing() -> None:
+def test_second_message_of_unary_call_is_ignored() -> None:
     client = RawClient()
     body = grpc_frame(b"\x0a\x01a")
     found = client.receive(
@@ -271,13 +269,13 @@ def test_a_second_message_of_a_unary_call_changes_nothing() -> None:
     assert [kind for kind, *_ in found] == [1, 0, 1, RST]
 
 
-def test_a_failed_call_has_one_header_block() -> None:
+def test_failed_call_is_trailers_only() -> None:
     client = RawClient()
     found = client.receive(client.request(1, FAIL))
     assert [(kind, flags) for kind, flags, *_ in found] == [(1, 5)]
 
 
 @pytest.mark.parametrize("timeout", ["0S", "1n"])
-def test_deadline_that_has_passed_is_not_answered(timeout: str) -> None:
+def test_expired_deadline_gets_no_response(timeout: str) -> None:
     response = H2Client().call(ECHO, ("grpc-timeout", timeout))
     assert (response.status[0], response.body) == ("4", b"")

@@ -22,7 +22,7 @@ class Waiting:
         self.ended.set_result(monotonic_s())
 
 
-async def test_each_call_ends_after_its_own_deadline_and_never_before() -> None:
+async def test_calls_expire_in_deadline_order_and_never_early() -> None:
     deadlines, begun_s = Deadlines(), monotonic_s()
     calls = [Waiting() for _ in range(3)]
     for call, after_s in zip(calls, (0.12, 0.0, 0.06), strict=True):
@@ -34,7 +34,7 @@ async def test_each_call_ends_after_its_own_deadline_and_never_before() -> None:
     assert len(deadlines) == 0
 
 
-async def test_a_call_that_was_answered_is_left_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_discarded_call_does_not_expire(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SWEEP_S", 0.001)
     deadlines, answered, late = Deadlines(), Waiting(), Waiting()
     deadlines.add(answered, monotonic_s())
@@ -44,7 +44,7 @@ async def test_a_call_that_was_answered_is_left_alone(monkeypatch: pytest.Monkey
     assert not answered.ended.done()
 
 
-async def test_one_call_may_take_another_out(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_expiring_call_may_discard_another(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "SWEEP_S", 0.001)
     deadlines, second = Deadlines(), Waiting()
 

@@ -13,7 +13,7 @@ from kvorum.rpc.grpc.frames import FrameReader, check_encoding, frame
 
 
 @given(st.lists(st.tuples(st.binary(max_size=300), st.booleans())), st.integers(1, 50))
-def test_messages_come_out_as_they_went_in(messages: list[tuple[bytes, bool]], cut: int) -> None:
+def test_frames_round_trip(messages: list[tuple[bytes, bool]], cut: int) -> None:
     body = b""
     for message, packed in messages:
         data = gzip.compress(message) if packed else message
@@ -39,7 +39,7 @@ def packed(data: bytes) -> bytes:
     return b"\1" + len(data).to_bytes(4, "big") + data
 
 
-def test_a_message_that_is_too_large_is_refused_by_its_first_bytes() -> None:
+def test_oversized_message_is_rejected_by_prefix() -> None:
     expected = (
         Code.RESOURCE_EXHAUSTED,
         "grpc: received message larger than max (1001 vs. 1000)",
@@ -50,7 +50,7 @@ def test_a_message_that_is_too_large_is_refused_by_its_first_bytes() -> None:
     assert reader.take() == b"x" * 1000
 
 
-def test_the_limit_counts_what_comes_out_of_gzip() -> None:
+def test_size_limit_applies_after_decompression() -> None:
     body = packed(gzip.compress(b"\0" * 5000, mtime=0))
     code, text = refusal(body, b"gzip")
     assert (code, text) == (
@@ -79,15 +79,13 @@ def test_the_limit_counts_what_comes_out_of_gzip() -> None:
         ),
     ],
 )
-def test_a_message_that_cannot_be_unpacked_is_refused(
-    body: bytes, encoding: bytes, reason: str
-) -> None:
+def test_corrupt_gzip_is_rejected(body: bytes, encoding: bytes, reason: str) -> None:
     code, text = refusal(body, encoding)
     assert code == Code.INTERNAL
     assert reason in text
 
 
-def test_only_known_encodings_are_taken() -> None:
+def test_unknown_encoding_is_rejected() -> None:
     for known in (b"", b"identity", b"gzip"):
         check_encoding(known)
     with pytest.raises(StatusError, match='Decompressor is not installed for grpc-encoding "br"'):

@@ -43,7 +43,7 @@ class Asked:
         self.held_bytes -= size
 
 
-async def test_a_client_that_reads_gets_it_whole() -> None:
+async def test_reading_client_gets_whole_response() -> None:
     asked = Asked(reads=True)
     await asked.answer()
     response = asked.client.responses[asked.stream]
@@ -53,7 +53,7 @@ async def test_a_client_that_reads_gets_it_whole() -> None:
     assert not asked.client.server.methods.app.deadlines
 
 
-async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
+async def test_slow_client_has_bounded_buffer() -> None:
     asked = Asked(reads=False)
     await asked.answer()
     connection = asked.client.server.connection
@@ -66,7 +66,7 @@ async def test_for_a_client_that_reads_slowly_little_is_taken_out() -> None:
     assert asked.held_bytes == 0
 
 
-async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stalled_client_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
@@ -76,7 +76,7 @@ async def test_a_client_that_takes_nothing_loses_it(monkeypatch: pytest.MonkeyPa
     assert asked.client.server.connection.unsent_bytes == 0
 
 
-async def test_a_slow_client_loses_it_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_slow_client_is_reset_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
     asked = Asked(reads=False)
     await asked.answer()
@@ -97,7 +97,7 @@ async def test_a_slow_client_loses_it_when_others_wait(monkeypatch: pytest.Monke
     assert asked.held_bytes == 0
 
 
-async def test_a_client_that_hangs_up_gives_the_memory_back() -> None:
+async def test_disconnect_releases_memory() -> None:
     asked = Asked(reads=False)
     await asked.answer()
     asked.client.h2.reset_stream(asked.stream)

@@ -20,7 +20,7 @@ def answer(request: Any, raw: bytes) -> bytes:
 
 
 @pytest.mark.parametrize("request_", [StatusRequest(), RangeRequest(serializable=True)])
-def test_a_learner_tells_its_status_and_what_it_has(request_: Any) -> None:
+def test_learner_serves_status_and_serializable_reads(request_: Any) -> None:
     guard = LearnerGuard(lambda: True, Version(3, 6))
     assert guard.unary(answer)(request_, b"") == b"answered"
 
@@ -30,14 +30,14 @@ def test_a_learner_tells_its_status_and_what_it_has(request_: Any) -> None:
     ("version", "code"),
     [(Version(3, 5), Code.UNAVAILABLE), (Version(3, 6), Code.FAILED_PRECONDITION)],
 )
-def test_a_learner_refuses_everything_else(request_: Any, version: Version, code: Code) -> None:
+def test_learner_rejects_everything_else(request_: Any, version: Version, code: Code) -> None:
     guard = LearnerGuard(lambda: True, version)
     with pytest.raises(WireError, match=TEXT) as caught:
         guard.unary(answer)(request_, b"")
     assert status_of(caught.value) == code
 
 
-def test_of_streams_a_learner_has_only_its_database() -> None:
+def test_learner_serves_only_snapshot_stream() -> None:
     guard = LearnerGuard(lambda: True, Version(3, 6))
     opened: Any = object()
     assert guard.stream(SNAPSHOT, lambda call: call)(opened) is opened  # type: ignore[arg-type, return-value]
@@ -45,7 +45,7 @@ def test_of_streams_a_learner_has_only_its_database() -> None:
         guard.stream("/etcdserverpb.Watch/Watch", lambda call: call)(opened)  # type: ignore[arg-type, return-value]
 
 
-def test_the_guard_is_dropped_when_the_member_votes() -> None:
+def test_guard_is_removed_on_promotion() -> None:
     guard = LearnerGuard(lambda: False, Version(3, 6))
     dropped: list[bool] = []
     guard.on_voter = lambda: dropped.append(True)

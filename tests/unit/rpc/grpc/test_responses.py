@@ -54,7 +54,7 @@ def check(client: H2Client, kind: str, stream: int) -> None:
 
 @settings(max_examples=150)
 @given(STEPS, st.sampled_from([0, 1, 30, 65_535, 1 << 20]), st.sampled_from([0, 60, 4096, 65_536]))
-def test_calls_in_any_order_are_answered_to_the_letter(
+def test_interleaved_calls_get_exact_frames(
     steps: list[tuple[str, bool, int | None, bool]], window: int, table: int
 ) -> None:
     """Also when answers wait for windows, so that their last header block comes much later."""
@@ -78,7 +78,7 @@ def test_calls_in_any_order_are_answered_to_the_letter(
     assert client.server.connection.unsent_bytes == 0
 
 
-def test_the_first_response_of_all_may_wait_for_a_window() -> None:
+def test_first_response_waits_for_flow_control_window() -> None:
     """Its trailers must not count on, or change, a header table that others use meanwhile."""
     client = H2Client(window=0)
     waiting = client.open(ECHO)
@@ -91,7 +91,7 @@ def test_the_first_response_of_all_may_wait_for_a_window() -> None:
         check(client, "echo", stream)
 
 
-def test_a_message_of_a_refusal_may_be_longer_than_a_frame() -> None:
+def test_status_message_may_exceed_frame_size() -> None:
     client = H2Client()
     client.h2.max_inbound_frame_size = 16_384
     stream = client.open("/t.T/" + "%" * 20_000)
@@ -111,7 +111,7 @@ def test_a_message_of_a_refusal_may_be_longer_than_a_frame() -> None:
         ("", b""),
     ],
 )
-def test_a_status_message_travels_percent_encoded(text: str, encoded: bytes) -> None:
+def test_status_message_travels_percent_encoded(text: str, encoded: bytes) -> None:
     assert percent_encode(text) == encoded
     assert encoded in status_block(StatusError(Code.INTERNAL, text))
 
@@ -125,7 +125,7 @@ def test_a_status_message_travels_percent_encoded(text: str, encoded: bytes) -> 
         ("", 'malformed method name: ""'),
     ],
 )
-def test_a_path_without_method_is_refused_as_stock_words_it(path: str, text: str) -> None:
+def test_path_without_method_fails_with_stock_error_text(path: str, text: str) -> None:
     client = H2Client()
     client.h2.config.validate_outbound_headers = False
     stream = client.open(path)
@@ -133,7 +133,7 @@ def test_a_path_without_method_is_refused_as_stock_words_it(path: str, text: str
     assert client.responses[stream].status == ("12", text)
 
 
-def test_a_message_above_the_limit_is_refused() -> None:
+def test_message_over_limit_is_rejected() -> None:
     client = H2Client()
     response = client.call(ECHO, key=b"x" * 16_000)
     assert response.status == ("0", "")

@@ -29,7 +29,7 @@ def request(**headers: str) -> HttpRequest:
         ("", ""),
     ],
 )
-def test_a_host_is_known_by_its_name(host: str, name: str) -> None:
+def test_host_is_matched_by_name(host: str, name: str) -> None:
     assert host_name(host) == name
 
 
@@ -38,7 +38,7 @@ def test_every_host_is_allowed_by_default(hosts: list[str]) -> None:
     assert Access((), hosts).refusal(request(host="evil.example")) is None
 
 
-def test_an_unknown_host_is_refused_in_stocks_words() -> None:
+def test_unknown_host_fails_with_stock_error_text() -> None:
     access = Access((), ["good.example"])
     assert access.refusal(request(host="good.example:2379")) is None
     refusal = access.refusal(request(host='e"vil:1'))
@@ -50,14 +50,14 @@ def test_an_unknown_host_is_refused_in_stocks_words() -> None:
     assert text.endswith("(CVE-2018-5702).\n\n")
 
 
-def test_with_tls_names_do_not_matter() -> None:
+def test_host_check_is_skipped_with_tls() -> None:
     access = Access((), ["good.example"])
     asked = request(host="evil.example")
     assert access.refusal(asked) is not None
     assert access.refusal(replace(asked, is_secure=True)) is None
 
 
-def test_origins_are_named_to_those_that_are_listed() -> None:
+def test_cors_header_is_sent_to_listed_origins() -> None:
     assert dict(Access().headers(request()))[f"{ALLOW}origin"] == "*"
     access = Access(["http://a.example:80"])
     assert access.headers(request(origin="http://b.example:80")) == ()
@@ -69,7 +69,7 @@ def test_origins_are_named_to_those_that_are_listed() -> None:
     }
 
 
-async def test_a_preflight_request_is_answered_anywhere() -> None:
+async def test_preflight_request_is_answered_anywhere() -> None:
     async with serve(cors=["http://a.example:80"]) as server:
         client = await server.connect()
         for path in (RANGE, "/health", "/nope"):
@@ -84,7 +84,7 @@ async def test_a_preflight_request_is_answered_anywhere() -> None:
         assert not server.methods.ranges
 
 
-async def test_a_refused_host_reaches_nothing() -> None:
+async def test_rejected_host_reaches_no_handler() -> None:
     async with serve(hosts=["good.example"]) as server:
         client = await server.connect()
         for path in (RANGE, "/version"):

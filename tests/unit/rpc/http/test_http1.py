@@ -82,7 +82,7 @@ def get(target: str, method: str = "GET", more: str = "") -> bytes:
     return f"{method} {target} HTTP/1.1\r\nHost: x\r\n{more}\r\n".encode()
 
 
-async def test_requests_may_come_before_the_answers() -> None:
+async def test_requests_may_be_pipelined() -> None:
     async with serving() as (_, _, client):
         client.writer.write(b"".join(get(f"/{n}?a=b") for n in range(20)))
         for n in range(20):
@@ -95,7 +95,7 @@ async def test_requests_may_come_before_the_answers() -> None:
             )
 
 
-async def test_a_head_request_gets_the_head_only() -> None:
+async def test_head_request_gets_head_only() -> None:
     async with serving() as (_, _, client):
         client.writer.write(get("/a", "HEAD") + get("/b"))
         status, headers, _ = await client.read(with_body=False)
@@ -103,7 +103,7 @@ async def test_a_head_request_gets_the_head_only() -> None:
         assert (await client.read())[2] == b"GET /b"
 
 
-async def test_a_body_is_passed_over() -> None:
+async def test_unused_body_is_skipped() -> None:
     async with serving() as (_, _, client):
         client.writer.write(get("/a", "POST", "Transfer-Encoding: chunked\r\n"))
         client.writer.write(b"3\r\nabc\r\n10\r\n" + b"x" * 16 + b"\r\n0\r\n\r\n")
@@ -113,20 +113,20 @@ async def test_a_body_is_passed_over() -> None:
         assert (await client.read())[2] == b"GET /c"
 
 
-async def test_a_body_above_the_limit_ends_the_connection() -> None:
+async def test_body_over_limit_ends_connection() -> None:
     async with serving() as (_, _, client):
         client.writer.write(get("/a", "POST", "Content-Length: 2000000\r\n") + b"x" * 2_000_000)
         answer = await client.ends()
         assert answer.startswith(b"HTTP/1.1 413 ") or not answer  # reset: our bytes were unread
 
 
-async def test_a_head_above_the_limit_ends_the_connection() -> None:
+async def test_head_over_limit_ends_connection() -> None:
     async with serving() as (_, _, client):
         client.writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"a" * 70_000)
         assert (await client.ends()).startswith(b"HTTP/1.1 431 ")
 
 
-async def test_a_client_may_end_its_side_before_the_answer() -> None:
+async def test_half_close_still_gets_response() -> None:
     async with serving() as (app, _, client):
         client.writer.write(get("/slow"))
         await app.started.wait()
@@ -136,14 +136,14 @@ async def test_a_client_may_end_its_side_before_the_answer() -> None:
         assert await client.ends() == b""
 
 
-async def test_a_connection_that_is_to_close_is_closed() -> None:
+async def test_connection_close_header_is_honored() -> None:
     async with serving() as (_, _, client):
         client.writer.write(get("/a", more="Connection: close\r\n"))
         assert (await client.read())[2] == b"GET /a"
         assert await client.ends() == b""
 
 
-async def test_an_answer_nobody_waits_for_is_given_up() -> None:
+async def test_disconnect_cancels_handler() -> None:
     async with serving() as (app, _, client):
         client.writer.write(get("/slow"))
         await app.started.wait()
@@ -154,14 +154,14 @@ async def test_an_answer_nobody_waits_for_is_given_up() -> None:
             await app.cancelled.wait()
 
 
-async def test_a_bug_is_told_to_the_log() -> None:
+async def test_handler_exception_is_logged() -> None:
     async with serving() as (_, log, client):
         client.writer.write(get("/bug"))
         assert (await client.read())[0] == 500
         assert [str(error) for error in log.errors] == ["bug"]
 
 
-async def test_what_comes_while_an_answer_is_made_is_bounded() -> None:
+async def test_pipelined_input_is_bounded() -> None:
     async with serving() as (app, _, client):
         client.writer.write(get("/slow"))
         await app.started.wait()
@@ -170,7 +170,7 @@ async def test_what_comes_while_an_answer_is_made_is_bounded() -> None:
 
 
 @pytest.mark.parametrize(("data", "name"), [(b"", "IDLE_S_MAX"), (b"GET / HT", "REQUEST_S_MAX")])
-async def test_a_client_that_is_too_slow_is_disconnected(
+async def test_client_that_is_too_slow_is_disconnected(
     data: bytes, name: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http1, name, 0.05)

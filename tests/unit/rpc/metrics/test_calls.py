@@ -37,7 +37,7 @@ def call(client: H2Client, path: str, *more: tuple[str, str]) -> int:
     return stream
 
 
-def test_methods_of_etcd_are_shown_before_they_are_used() -> None:
+def test_etcd_methods_are_exported_before_first_use() -> None:
     started = rows(CallMetrics(), "grpc_server_started_total")
     assert started["Put", "etcdserverpb.KV", "unary"] == 0
     assert started["Watch", "etcdserverpb.Watch", "bidi_stream"] == 0
@@ -60,7 +60,7 @@ def test_calls_are_counted_by_their_status() -> None:
     assert sum(handled(client, "Fail").values()) == 1
 
 
-async def test_a_call_that_the_client_gives_up_is_canceled_and_counted_once() -> None:
+async def test_call_that_client_gives_up_is_canceled_and_counted_once() -> None:
     client = H2Client()
     stream = call(client, LATER)
     client.h2.reset_stream(stream)
@@ -73,7 +73,7 @@ async def test_a_call_that_the_client_gives_up_is_canceled_and_counted_once() ->
     assert handled(client, "Later") == {"Canceled": 1}
 
 
-async def test_an_error_that_comes_later_is_counted() -> None:
+async def test_deferred_error_is_counted() -> None:
     client = H2Client()
     call(client, LATER)
     client.server.methods.futures[-1].set_exception(StatusError(Code.ABORTED, "no"))
@@ -95,7 +95,7 @@ async def test_messages_of_streams_are_counted_in_both_directions() -> None:
     assert figures.received_bytes > 0
 
 
-def test_versions_of_clients_are_told_apart() -> None:
+def test_client_versions_are_counted_separately() -> None:
     client = H2Client()
     call(client, ECHO, ("client-api-version", "3.5"))
     call(client, ECHO, ("client-api-version", "3.5"))
@@ -127,7 +127,7 @@ async def test_calls_of_the_gateway_are_counted_like_others() -> None:
     assert app.metrics.method(ECHO).sent_bytes == 1
 
 
-def test_a_client_cannot_fill_the_memory_with_versions() -> None:
+def test_client_version_labels_are_bounded() -> None:
     figures = CallMetrics()
     for number in range(1000):
         figures.count_version(figures.unary_versions, b"%d" % number)
@@ -144,7 +144,7 @@ def test_with_extensive_metrics_every_call_is_timed() -> None:
     assert rows(CallMetrics(), "grpc_server_handling_seconds") == {}
 
 
-def test_a_slow_call_is_told_with_what_it_was_about() -> None:
+def test_slow_call_is_logged_with_request_details() -> None:
     events: list[Event] = []
     figures = CallMetrics(warning_s=0.3, slow=SlowCalls(Logger(events.append), 0.3))
     method = figures.method("/etcdserverpb.KV/Put")
@@ -171,7 +171,7 @@ def test_a_slow_call_is_told_with_what_it_was_about() -> None:
     }
 
 
-def test_at_level_debug_every_call_is_told() -> None:
+def test_debug_level_logs_every_call() -> None:
     events: list[Event] = []
     log = Logger(events.append)
     figures = CallMetrics(warning_s=0.3, slow=SlowCalls(log, 0.3))
@@ -195,7 +195,7 @@ def test_at_level_debug_every_call_is_told() -> None:
     assert len(events) == 2
 
 
-def test_a_slow_call_that_failed_keeps_its_content_to_itself() -> None:
+def test_failed_slow_call_omits_request_content() -> None:
     events: list[Event] = []
     tell = SlowCalls(Logger(events.append), 0.3)
     tell("/etcdserverpb.KV/Txn", EndedCall(1, Client(), TxnRequest, b"", None))

@@ -11,7 +11,7 @@ from kvorum.rpc.metrics.families import ALIASES, FAMILIES
 from kvorum.server.metrics.family import Family, Kind, Summary, counter, gauge, histogram
 
 
-def test_what_is_written_can_be_read() -> None:
+def test_exposition_parses_with_prometheus_client() -> None:
     seen = Histogram((0.5, 1.0))
     for value in (0.25, 0.75, 3.0):
         seen.observe(value)
@@ -73,11 +73,11 @@ def test_what_is_written_can_be_read() -> None:
         (0.00001, "1e-05"),
     ],
 )
-def test_numbers_are_written_as_go_writes_them(value: float, text: str) -> None:
+def test_numbers_are_formatted_as_in_go(value: float, text: str) -> None:
     assert number(value) == text
 
 
-def test_no_name_stands_for_two_metrics() -> None:
+def test_metric_names_are_unique() -> None:
     names = [family.name for family in FAMILIES]
     assert names == sorted(set(names))
 

@@ -31,14 +31,14 @@ from kvorum.rpc.metrics.requests import (
 SECRET = "s3cret"
 
 
-def test_permissions_are_told_of_both_classes_that_their_requests_have() -> None:
+def test_permission_is_logged_for_both_request_classes() -> None:
     for module in (rpc_pb2, raft_auth_pb2):
         request = module.AuthRoleGrantPermissionRequest()
         request.perm.key = b"a"
         assert list(touched(request)) == [Touch("grant", b"a")]
 
 
-def test_all_keys_of_a_nested_transaction_are_told() -> None:
+def test_nested_txn_lists_all_keys() -> None:
     inner = TxnRequest(failure=[RequestOp(request_put=PutRequest(key=b"d"))])
     request = TxnRequest(
         compare=[rpc_pb2.Compare(key=b"a")],
@@ -51,7 +51,7 @@ def test_all_keys_of_a_nested_transaction_are_told() -> None:
     assert not any(touch.is_write for touch in found[:2])
 
 
-def test_a_watch_tells_its_keys() -> None:
+def test_watch_lists_its_keys() -> None:
     request = WatchCreateRequest(key=b"a", range_end=b"b")
     assert list(touched(request)) == [Touch("watch", b"a", b"b")]
 
@@ -73,9 +73,7 @@ def test_a_watch_tells_its_keys() -> None:
         (from_key_range(b"/b"), False),
     ],
 )
-def test_a_range_is_found_by_the_prefixes_it_meets(
-    touch: tuple[bytes, bytes], expected: bool
-) -> None:
+def test_range_matches_overlapping_prefixes(touch: tuple[bytes, bytes], expected: bool) -> None:
     assert Touch("range", *touch).overlaps(b"/a/") is expected
 
 
@@ -89,7 +87,7 @@ def filled(kind: Any) -> Any:
     return request
 
 
-def test_values_passwords_and_tokens_are_never_told() -> None:
+def test_values_passwords_and_tokens_are_never_logged() -> None:
     """Of every request there is, so of those too that will be added."""
     public = {"name", "user", "role", "version", "key", "range_end"}
     for file in (rpc_pb2, lock_pb2, election_pb2):
@@ -103,7 +101,7 @@ def test_values_passwords_and_tokens_are_never_told() -> None:
                 assert SECRET not in told, method.full_name
 
 
-def test_names_and_numbers_are_told_as_etcdctl_shows_them() -> None:
+def test_names_and_ids_are_formatted_as_in_etcdctl() -> None:
     assert loggable_fields(LeaseGrantRequest(TTL=60, ID=0x1F)) == {"TTL": 60, "ID": "1f"}
     assert loggable_fields(rpc_pb2.MemberAddRequest(peerURLs=["http://a"])) == {
         "peerURLs": ["http://a"]
@@ -114,12 +112,12 @@ def test_names_and_numbers_are_told_as_etcdctl_shows_them() -> None:
     }
 
 
-def test_methods_that_only_read_are_methods() -> None:
+def test_read_only_methods_exist() -> None:
     names = {path.rpartition(".")[2] for path in (*known_methods(), BUSIEST.path)}
     assert names >= READS
 
 
-def test_a_key_is_text_and_not_longer_than_it_may_be() -> None:
+def test_key_is_logged_as_bounded_text() -> None:
     assert text_of(b"/a\xff") == "/a\\xff"
     long = text_of(b"x" * (KEY_BYTES_MAX + 1))
     assert long == "x" * KEY_BYTES_MAX + f"… ({KEY_BYTES_MAX + 1} bytes)"

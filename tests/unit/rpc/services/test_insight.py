@@ -39,7 +39,7 @@ async def busiest_under_load(
             return await client.maintenance.busiest(PERIOD_S, prefix)
 
 
-async def test_a_member_tells_what_is_busy_to_root_alone(tmp_path: Path) -> None:
+async def test_busiest_reports_hot_keys_to_root_only(tmp_path: Path) -> None:
     async with member_of(tmp_path, "m1", {"m1": new_url()}, bcrypt_cost=4) as member:
         async with Client(member.client_urls) as anybody:
             await anybody.auth.user_add("root", "pw")
@@ -70,7 +70,7 @@ async def test_a_member_tells_what_is_busy_to_root_alone(tmp_path: Path) -> None
             assert not (await busiest_under_load(member, root, b"/cold/")).keys
 
 
-def test_a_busy_member_looks_at_some_calls_and_estimates_the_rest() -> None:
+def test_busiest_samples_and_extrapolates_under_load() -> None:
     calls = [
         EndedCall(0, Caller("[::1]:5"), PutRequest, PutRequest(key=key).SerializeToString(), b"")
         for key in (b"a/1", b"a/1", b"a/1", b"b/2")

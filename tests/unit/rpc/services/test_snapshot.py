@@ -108,7 +108,7 @@ async def read_to_the_end(stream: Any) -> None:
 
 
 @pytest.mark.parametrize("version", ["", "3.6.0"])
-async def test_the_messages_are_stocks(version: str) -> None:
+async def test_snapshot_messages_match_stock(version: str) -> None:
     """Blobs with what remains behind each; last the checksum; no header."""
     server = Server(Source(7), version)
     async with calling(server) as call:
@@ -122,7 +122,7 @@ async def test_the_messages_are_stocks(version: str) -> None:
     assert server.source.closed
 
 
-async def test_a_client_that_does_not_read_is_waited_for() -> None:
+async def test_slow_client_pauses_snapshot() -> None:
     server = Server(Source(1000))
     async with calling(server) as call:
         stream = call()
@@ -139,7 +139,7 @@ async def test_a_client_that_does_not_read_is_waited_for() -> None:
         assert count == 1001
 
 
-async def test_a_client_that_leaves_ends_the_work() -> None:
+async def test_client_cancel_closes_source() -> None:
     server = Server(Source(100_000))
     async with calling(server) as call:
         stream = call()
@@ -150,7 +150,7 @@ async def test_a_client_that_leaves_ends_the_work() -> None:
         assert server.source.given_count < 1000
 
 
-async def test_a_deadline_ends_the_work(idle_clock: IdleClock) -> None:
+async def test_deadline_closes_source(idle_clock: IdleClock) -> None:
     server = Server(Source(100_000))
     async with calling(server) as call:
         stream = call(timeout=3600)
@@ -169,7 +169,7 @@ async def test_a_deadline_ends_the_work(idle_clock: IdleClock) -> None:
         (KeyError("bug"), "INTERNAL", "internal error"),
     ],
 )
-async def test_a_failure_is_no_end(error: Exception, code: str, words: str) -> None:
+async def test_source_error_fails_stream(error: Exception, code: str, words: str) -> None:
     server = Server(Source(3, error))
     async with calling(server) as call:
         stream = call(iter([SnapshotRequest()]))
@@ -180,7 +180,7 @@ async def test_a_failure_is_no_end(error: Exception, code: str, words: str) -> N
     assert server.source.closed
 
 
-async def test_a_call_without_a_request_is_refused() -> None:
+async def test_call_without_request_is_rejected() -> None:
     async with calling(Server(Source(1))) as call:
         with pytest.raises(grpc.aio.AioRpcError, match="EOF"):
             [response async for response in call(iter([]))]

@@ -80,7 +80,7 @@ async def test_batches_keep_the_order_and_are_bounded_for_a_slow_client() -> Non
         assert b"".join(call.writes) == sent
 
 
-def test_a_batched_watch_loses_nothing_to_compactions_or_to_a_stop() -> None:
+def test_batched_watch_loses_nothing_to_compactions_or_to_stop() -> None:
     with start_server() as server, Calls(server.target) as calls:
         create = WatchRequest(create_request=WatchCreateRequest(key=b"key"))
         watch = calls.watch_call(iter([create]), metadata=[("kvorum-batch", "true")], timeout=60)

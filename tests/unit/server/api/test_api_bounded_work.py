@@ -46,7 +46,7 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, k
         assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
 
 
-async def test_txn_of_huge_compares_is_refused_in_bounded_steps(tmp_path: Path) -> None:
+async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(tmp_path: Path) -> None:
     compare = Compare(key=b"k", target=Compare.VALUE, result=Compare.NOT_EQUAL, value=b"x")
     request = TxnRequest(success=[txn_op(compare=[compare] * 64)] * 64)
     async with running(tmp_path) as server:

@@ -27,7 +27,7 @@ def log_of(folder: Path) -> bytes:
     return b"".join(path.read_bytes() for path in (folder / "member" / "wal").glob("*.wal"))
 
 
-async def test_the_log_never_has_a_password(tmp_path: Path) -> None:
+async def test_raft_log_never_contains_password(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
         await api.user_add(AuthUserAddRequest(name=b"ann", password=PASSWORD))
@@ -43,21 +43,21 @@ async def test_the_log_never_has_a_password(tmp_path: Path) -> None:
     assert PASSWORD[::-1] not in log_of(tmp_path)
 
 
-async def test_members_of_3_4_find_the_password_that_they_hash(tmp_path: Path) -> None:
+async def test_password_is_proposed_in_clear_for_34_members(tmp_path: Path) -> None:
     """They know no other field, and would make a user whom an empty password lets in."""
     async with running(tmp_path, emulated_version="3.4") as server:
         await server.api.user_add(AuthUserAddRequest(name=b"ann", password=PASSWORD))
     assert PASSWORD in log_of(tmp_path)
 
 
-async def test_a_password_that_bcrypt_would_cut_is_refused(tmp_path: Path) -> None:
+async def test_password_over_bcrypt_limit_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         with pytest.raises(StatusError, match="exceeds 72 bytes"):
             await server.api.user_add(AuthUserAddRequest(name=b"ann", password=b"x" * 73))
         assert not server.state.auth.user_names()
 
 
-async def test_too_many_passwords_at_once_are_refused(
+async def test_password_hashing_queue_is_bounded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(credentials, "HASHES_MAX", 1)
@@ -71,7 +71,7 @@ async def test_too_many_passwords_at_once_are_refused(
         assert server.state.auth.user_names() == [b"0", b"1"]
 
 
-async def test_what_would_end_a_stock_member_does_not_get_into_the_log(tmp_path: Path) -> None:
+async def test_auth_request_that_panics_stock_is_not_proposed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
         longest, longer = b"n" * 32768, b"n" * 32769

@@ -359,7 +359,7 @@ async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(tmp_
             await api.lease_time_to_live(1, with_keys=True)
 
 
-async def test_denied_lock_waiter_keeps_its_place_as_in_stock(tmp_path, monkeypatch):
+async def test_denied_lock_waiter_keeps_its_position_as_in_stock(tmp_path, monkeypatch):
     async with member_with(tmp_path, monkeypatch) as member:
         token, request = await member.log_in(b"bob"), {"name": b"held", "lease": 1}
         async with member.stalled():

@@ -35,14 +35,14 @@ class Work:
             return await asyncio.gather(*self.tasks, return_exceptions=True)
 
 
-async def test_who_waits_for_many_delays_only_himself() -> None:
+async def test_semaphore_serves_users_round_robin() -> None:
     work = Work(100)
     await work.add(*([b"eve"] * 5), b"ann", b"bob", b"ann")
     assert await work.go_on() == [None] * 8
     assert b"".join(one[:1] for one in work.had) == b"eeabeaee"
 
 
-async def test_at_the_limit_one_of_the_many_goes() -> None:
+async def test_full_queue_evicts_user_with_most_waiters() -> None:
     work = Work(4)
     await work.add(*([b"eve"] * 5), b"ann", b"bob", b"eve")
     told = await work.go_on()
@@ -53,7 +53,7 @@ async def test_at_the_limit_one_of_the_many_goes() -> None:
 
 
 @pytest.mark.parametrize("has_come", [True, False])
-async def test_a_turn_that_nobody_wants_any_more_goes_to_the_next(has_come: bool) -> None:
+async def test_cancelled_waiter_passes_slot_on(has_come: bool) -> None:
     work = Work(100)
     await work.add(b"ann", b"bob", b"eve")
     if has_come:

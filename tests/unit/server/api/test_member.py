@@ -26,7 +26,7 @@ def put_and_read(revision: int) -> TxnRequest:
     return TxnRequest(success=[put, read])
 
 
-async def test_a_write_that_reads_at_a_lost_revision_is_rejected_whole(tmp_path: Path) -> None:
+async def test_txn_reading_compacted_revision_is_rejected_whole(tmp_path: Path) -> None:
     """`tests/interop/test_mixed_differential.py` shows that stock members reject it too."""
     async with running(tmp_path) as server:
         api = server.api

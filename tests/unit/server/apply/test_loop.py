@@ -63,7 +63,7 @@ async def raise_alarm(server: EtcdServer) -> None:
     await response
 
 
-async def test_a_refusal_is_an_answer_and_takes_a_place_in_the_log(tmp_path: Path) -> None:
+async def test_rejected_request_consumes_raft_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")  # behind what the member says of itself at its start
         index, revision = server.state.applied.index, server.state.store.revision
@@ -75,7 +75,7 @@ async def test_a_refusal_is_an_answer_and_takes_a_place_in_the_log(tmp_path: Pat
         )
 
 
-async def test_a_write_is_forgotten_when_it_is_answered(tmp_path: Path) -> None:
+async def test_applied_proposal_leaves_pending_table(tmp_path: Path) -> None:
     """Each may hold a megabyte, and Python looks for garbage after thousands of them."""
 
     class Caller:
@@ -107,7 +107,7 @@ async def test_a_write_is_forgotten_when_it_is_answered(tmp_path: Path) -> None:
             gc.enable()
 
 
-async def test_a_replay_comes_to_the_same_state(tmp_path: Path) -> None:
+async def test_replay_reaches_same_state(tmp_path: Path) -> None:
     """Nothing of it had reached the database; refused entries are refused again."""
     async with running(tmp_path / "d", backend_batch_interval_s=NEVER_S) as server:
         for number in range(20):
@@ -125,7 +125,7 @@ async def test_a_replay_comes_to_the_same_state(tmp_path: Path) -> None:
 
 
 @pytest.mark.pure
-async def test_nothing_is_read_for_an_answer_that_nobody_here_waits_for(
+async def test_unawaited_response_is_not_built(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Else one short request that asks for much ends all members, and again after each restart."""
@@ -169,7 +169,7 @@ async def test_nothing_is_read_for_an_answer_that_nobody_here_waits_for(
         assert rows(server) == before
 
 
-async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_the_log(
+async def test_write_scanning_too_many_keys_is_not_proposed(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """One that another member let into the log is applied like any other."""
@@ -188,7 +188,7 @@ async def test_a_write_that_looks_at_too_many_keys_is_refused_before_it_is_in_th
         assert b"a" in rows(server)
 
 
-async def test_a_transaction_that_reads_long_values_is_answered_in_steps(tmp_path: Path) -> None:
+async def test_txn_reading_large_values_runs_in_steps(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         for number in range(5):
             await put(server, b"k%d" % number, b"v" * 1_000_000)
@@ -199,7 +199,7 @@ async def test_a_transaction_that_reads_long_values_is_answered_in_steps(tmp_pat
         assert len(answer.responses[0].response_range.kvs) == 5
 
 
-async def test_an_alarm_survives_a_restart_until_it_is_taken_back(tmp_path: Path) -> None:
+async def test_alarm_survives_restart_until_disarmed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a", b"1")
         await raise_alarm(server)
@@ -218,14 +218,14 @@ async def test_an_alarm_survives_a_restart_until_it_is_taken_back(tmp_path: Path
         await put(server, b"c")
 
 
-async def test_the_quota_raises_the_alarm(tmp_path: Path) -> None:
+async def test_exceeded_quota_raises_alarm(tmp_path: Path) -> None:
     async with running(tmp_path, quota_backend_bytes=1) as server:
         with pytest.raises(NoSpaceError):
             await put(server, b"a")
         assert server.state.alarms.active() == [(server.member_id, NOSPACE)]
 
 
-async def test_a_request_that_is_not_known_here_ends_the_member(tmp_path: Path) -> None:
+async def test_unknown_request_stops_member(tmp_path: Path) -> None:
     """What it would have done is unknown, so nothing after it may be answered."""
     async with running(tmp_path) as server:
         await put(server, b"before")
@@ -245,7 +245,7 @@ async def test_a_request_that_is_not_known_here_ends_the_member(tmp_path: Path) 
         await again.stop()
 
 
-async def test_what_waits_when_authentication_is_enabled_is_judged_as_nobodys(
+async def test_pending_proposal_is_anonymous_once_auth_is_enabled(
     tmp_path: Path,
 ) -> None:
     """Other members refuse it, for the entry says not who asked: all have to come to the same."""
@@ -266,14 +266,14 @@ async def test_what_waits_when_authentication_is_enabled_is_judged_as_nobodys(
         assert server.state.store.revision == 2
 
 
-async def test_garbage_in_the_log_ends_the_member(tmp_path: Path) -> None:
+async def test_undecodable_entry_stops_member(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         server.node.propose(b"\xff\xff\xff")
         with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
             await in_time(asyncio.shield(server.failed), DEADLINE_S)
 
 
-async def test_part_of_a_batch_that_broke_off_is_not_in_the_database(tmp_path: Path) -> None:
+async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
     """Else the next start, of a version that knows the request, would apply that part twice."""
     async with running(tmp_path, backend_batch_interval_s=NEVER_S) as server:
         await put(server, b"before")
@@ -299,9 +299,7 @@ async def test_part_of_a_batch_that_broke_off_is_not_in_the_database(tmp_path: P
 
 
 @pytest.mark.parametrize("version", [Version(3, 5, 1), Version(3, 6, 0)])
-async def test_a_compaction_that_is_done_is_told_as_stock_tells_it(
-    tmp_path: Path, version: Version
-) -> None:
+async def test_finished_compaction_is_logged_as_in_stock(tmp_path: Path, version: Version) -> None:
     """Fields of 3.5.1 and of 3.6.16 (which names the hash, too, where there is one)."""
     events: list[Event] = []
     async with running(tmp_path, emulated_version=version.short) as server:

@@ -72,14 +72,14 @@ async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int =
         ([nested(put_op(b"a", b"x" * 1000))], [], 1257),
     ],
 )
-def test_a_transaction_costs_what_its_dearer_branch_puts(
+def test_txn_cost_is_that_of_larger_branch(
     success: list[RequestOp], failure: list[RequestOp], cost: int
 ) -> None:
     assert txn_cost(TxnRequest(success=success, failure=failure)) == cost
     assert put_cost(PutRequest(key=b"key", value=b"value", lease=2**62)) == 264
 
 
-async def test_a_put_that_does_not_fit_is_refused_when_the_alarm_is_known(tmp_path: Path) -> None:
+async def test_put_over_quota_fails_after_alarm_is_applied(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         cost = 256 + len(b"k") + 42
         server.state.quota._limit_bytes = server.state.backend.size() + cost
@@ -92,7 +92,7 @@ async def test_a_put_that_does_not_fit_is_refused_when_the_alarm_is_known(tmp_pa
         await put(server, b"k", b"v" * 42)
 
 
-async def test_many_refused_writes_raise_one_alarm(tmp_path: Path) -> None:
+async def test_many_rejected_writes_raise_one_alarm(tmp_path: Path) -> None:
     async with running(tmp_path, quota_backend_bytes=1) as server:
         before = server.state.applied.index
         refused = await asyncio.gather(
@@ -102,7 +102,7 @@ async def test_many_refused_writes_raise_one_alarm(tmp_path: Path) -> None:
         assert server.state.applied.index == before + 1
 
 
-async def test_what_adds_nothing_has_room_in_a_full_database(tmp_path: Path) -> None:
+async def test_non_growing_request_passes_in_full_database(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"old")
     async with running(tmp_path, quota_backend_bytes=1) as server:
@@ -165,7 +165,7 @@ READING = {"range", "txn range", "txn of nothing"}
         ([CORRUPT, NOSPACE], None, CorruptClusterError),
     ],
 )
-async def test_an_alarm_refuses_what_stock_refuses(
+async def test_alarm_blocks_same_requests_as_stock(
     tmp_path: Path,
     kinds: list[int],
     refused: set[str] | None,
@@ -199,7 +199,7 @@ async def check_refusals(
     assert found == (everything - READING if refused is None else refused)
 
 
-async def test_writes_go_on_when_the_last_alarm_is_disarmed(tmp_path: Path) -> None:
+async def test_writes_resume_after_last_alarm_is_disarmed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         for member_id in (server.member_id, 42):
             assert await alarm(server, ACTIVATE, NOSPACE, member_id) == [NOSPACE]
@@ -212,7 +212,7 @@ async def test_writes_go_on_when_the_last_alarm_is_disarmed(tmp_path: Path) -> N
         assert await alarm(server, AlarmRequest.GET) == []
 
 
-async def test_a_full_database_raises_its_alarm_again_at_the_next_write(tmp_path: Path) -> None:
+async def test_full_database_raises_alarm_again_on_next_write(tmp_path: Path) -> None:
     async with running(tmp_path, quota_backend_bytes=1) as server:
         for _ in range(2):
             with pytest.raises(NoSpaceError):
@@ -220,7 +220,7 @@ async def test_a_full_database_raises_its_alarm_again_at_the_next_write(tmp_path
             assert await alarm(server, DEACTIVATE, NOSPACE, server.member_id) == [NOSPACE]
 
 
-async def test_what_others_write_raises_the_alarm_of_a_full_member(tmp_path: Path) -> None:
+async def test_replicated_write_raises_alarm_on_full_member(tmp_path: Path) -> None:
     events: list[Event] = []
     async with running(tmp_path, quota_backend_bytes=1) as server:
         server.state.quota._log = Logger(events.append)
@@ -233,7 +233,7 @@ async def test_what_others_write_raises_the_alarm_of_a_full_member(tmp_path: Pat
     assert [event.message for event in events] == ["message exceeded backend quota; raising alarm"]
 
 
-async def test_an_alarm_that_would_end_a_stock_member_is_refused(tmp_path: Path) -> None:
+async def test_alarm_that_panics_stock_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         with pytest.raises(StatusError, match="unknown alarm 7"):
             await alarm(server, ACTIVATE, 7, server.member_id)
@@ -249,7 +249,7 @@ async def test_an_alarm_that_would_end_a_stock_member_is_refused(tmp_path: Path)
         ((0, NOSPACE), "alarm:NOSPACE "),
     ],
 )
-def test_alarms_are_told_as_stock_tells_them(of: tuple[int, int], text: str) -> None:
+def test_alarms_are_logged_as_in_stock(of: tuple[int, int], text: str) -> None:
     assert alarm_text(of) == text
 
 
@@ -267,7 +267,7 @@ def test_alarms_are_told_as_stock_tells_them(of: tuple[int, int], text: str) -> 
         ),
     ],
 )
-def test_the_log_says_which_quota_holds(
+def test_effective_quota_is_logged(
     configured: int, limit: int, lines: list[tuple[str, str | None]]
 ) -> None:
     events: list[Event] = []
@@ -279,5 +279,5 @@ def test_the_log_says_which_quota_holds(
     ("size", "text"),
     [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20_480, "20 kB"), (9_960_000, "10 MB")],
 )
-def test_sizes_are_written_in_powers_of_a_thousand(size: int, text: str) -> None:
+def test_sizes_use_decimal_units(size: int, text: str) -> None:
     assert format_size(size) == text

@@ -132,7 +132,7 @@ async def waits(task: asyncio.Task[Any], locking: Locking, keys: int) -> None:
     assert not task.done()
 
 
-async def test_a_free_lock_is_got_at_once_and_nothing_is_watched(locking: Locking) -> None:
+async def test_free_lock_is_acquired_without_watch(locking: Locking) -> None:
     lease = await locking.grant(1)
     got = await locking.lock(b"l", lease)
     assert (got.key, got.header.revision) == (b"l/3e9", 2)
@@ -145,7 +145,7 @@ async def test_a_free_lock_is_got_at_once_and_nothing_is_watched(locking: Lockin
     assert (await locking.unlock(got.key)).header.revision == 3
 
 
-async def test_a_lock_goes_to_those_who_wait_in_the_order_of_their_coming(locking: Locking) -> None:
+async def test_lock_is_granted_in_fifo_order(locking: Locking) -> None:
     leases = [await locking.grant(n) for n in range(1, 6)]
     holder = await locking.lock(b"l", leases[0])
     served: list[int] = []
@@ -167,7 +167,7 @@ async def test_a_lock_goes_to_those_who_wait_in_the_order_of_their_coming(lockin
     await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))
 
 
-async def test_a_key_of_another_client_is_waited_for_too(locking: Locking) -> None:
+async def test_lock_waits_for_foreign_key(locking: Locking) -> None:
     await put(locking.server, b"l/other")
     task = asyncio.create_task(locking.lock(b"l", await locking.grant(1)))
     await waits(task, locking, 2)
@@ -176,7 +176,7 @@ async def test_a_key_of_another_client_is_waited_for_too(locking: Locking) -> No
     assert (got.key, got.header.revision) == (b"l/3e9", 4)
 
 
-async def test_names_that_begin_alike_are_different_locks(locking: Locking) -> None:
+async def test_lock_names_with_common_prefix_are_independent(locking: Locking) -> None:
     await locking.lock(b"l", await locking.grant(1))
     await locking.lock(b"l0", await locking.grant(2))
     await locking.lock(b"", await locking.grant(3))
@@ -184,7 +184,7 @@ async def test_names_that_begin_alike_are_different_locks(locking: Locking) -> N
     assert sorted(locking.keys()) == [b"/3eb", b"l/3e9", b"l/3e9/3ec", b"l0/3ea"]
 
 
-async def test_keys_of_one_transaction_do_not_wait_for_each_other(locking: Locking) -> None:
+async def test_lock_keys_of_one_txn_do_not_block_each_other(locking: Locking) -> None:
     ops = [RequestOp(request_put=PutRequest(key=key)) for key in (b"l/3e9", b"l/3ea")]
     request = TxnRequest(success=ops)
     await _future(locking.api.txn(request, request.SerializeToString()))
@@ -194,9 +194,7 @@ async def test_keys_of_one_transaction_do_not_wait_for_each_other(locking: Locki
 
 
 @pytest.mark.parametrize("lease", [0, LEASE + 2])
-async def test_a_cancelled_wait_leaves_no_key_and_no_lease_of_its_own(
-    locking: Locking, lease: int
-) -> None:
+async def test_cancelled_lock_removes_key_and_own_lease(locking: Locking, lease: int) -> None:
     await locking.grant(2)
     await locking.lock(b"l", await locking.grant(1))
     task = asyncio.create_task(locking.lock(b"l", lease))
@@ -208,9 +206,7 @@ async def test_a_cancelled_wait_leaves_no_key_and_no_lease_of_its_own(
 
 
 @pytest.mark.parametrize("lease", [0, LEASE + 2])
-async def test_a_lock_that_is_given_up_before_its_key_is_put_leaves_nothing(
-    locking: Locking, lease: int
-) -> None:
+async def test_lock_cancelled_before_put_leaves_nothing(locking: Locking, lease: int) -> None:
     await locking.grant(2)
     for turns in range(6):  # of the loop: in the grant, in the put, and between
         # Calls with one name and lease share a key, which the last one's cleanup would delete.
@@ -227,7 +223,7 @@ async def test_a_lock_that_is_given_up_before_its_key_is_put_leaves_nothing(
     await async_wait_until(lambda: lease or set(locking.leases()) == kept)
 
 
-async def test_the_middle_of_the_queue_may_leave(locking: Locking) -> None:
+async def test_lock_waiter_can_leave_middle_of_queue(locking: Locking) -> None:
     leases = [await locking.grant(n) for n in range(1, 4)]
     holder = await locking.lock(b"l", leases[0])
     middle = asyncio.create_task(locking.lock(b"l", leases[1]))
@@ -240,7 +236,7 @@ async def test_the_middle_of_the_queue_may_leave(locking: Locking) -> None:
     assert (await last).key == b"l/3eb"
 
 
-async def test_a_lost_lease_ends_the_wait(locking: Locking) -> None:
+async def test_revoked_lease_ends_lock_wait(locking: Locking) -> None:
     await locking.lock(b"l", await locking.grant(1))
     task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
     await waits(task, locking, 2)
@@ -250,7 +246,7 @@ async def test_a_lost_lease_ends_the_wait(locking: Locking) -> None:
     await async_wait_until(lambda: locking.queues == 0)
 
 
-async def test_a_key_that_was_put_anew_does_not_hold_the_old_place(locking: Locking) -> None:
+async def test_recreated_lock_key_loses_position(locking: Locking) -> None:
     holder = await locking.lock(b"l", await locking.grant(1))
     lease = await locking.grant(2)
     first = asyncio.create_task(locking.lock(b"l", lease))
@@ -265,7 +261,7 @@ async def test_a_key_that_was_put_anew_does_not_hold_the_old_place(locking: Lock
 
 
 @pytest.mark.parametrize("lease", [LEASE, -1])
-async def test_a_lease_that_does_not_exist_is_told(locking: Locking, lease: int) -> None:
+async def test_lock_with_unknown_lease_fails(locking: Locking, lease: int) -> None:
     with pytest.raises(LeaseNotFoundError):
         await locking.lock(b"l", lease)
     with pytest.raises(LeaseNotFoundError):
@@ -274,7 +270,7 @@ async def test_a_lease_that_does_not_exist_is_told(locking: Locking, lease: int)
         await locking.unlock(b"")
 
 
-async def test_a_lease_made_for_a_lock_that_fails_ends_with_it(locking: Locking) -> None:
+async def test_failed_lock_revokes_own_lease(locking: Locking) -> None:
     locking.server.state.quota._limit_bytes = (
         locking.server.state.backend.size() + 100
     )  # a lease, no key
@@ -283,7 +279,7 @@ async def test_a_lease_made_for_a_lock_that_fails_ends_with_it(locking: Locking)
     await async_wait_until(lambda: locking.leases() == [])
 
 
-async def test_compaction_does_not_take_a_waiter_out_of_the_queue(locking: Locking) -> None:
+async def test_compaction_keeps_lock_waiter_queued(locking: Locking) -> None:
     server = locking.server
     holder = await locking.lock(b"l", await locking.grant(1))
     waiting = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
@@ -350,7 +346,7 @@ async def test_lock_time_per_waiter_does_not_grow_with_queue(locking: Locking) -
     await check_waiter_cost(locking, 1500, time.perf_counter)
 
 
-async def test_an_election_is_won_in_the_order_of_standing(locking: Locking) -> None:
+async def test_election_is_won_in_campaign_order(locking: Locking) -> None:
     with pytest.raises(NoElectionLeaderError, match="election: no leader"):
         await locking.leader(b"e")
     won = await locking.campaign(b"e", await locking.grant(1), b"one")
@@ -367,7 +363,7 @@ async def test_an_election_is_won_in_the_order_of_standing(locking: Locking) -> 
     assert (await locking.leader(b"e")).kv.value == b"two"
 
 
-async def test_the_leader_changes_its_value_and_nobody_else_does(locking: Locking) -> None:
+async def test_only_leader_can_proclaim(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1), b"one")
     await locking.proclaim(won.leader, b"more")
     assert (await locking.leader(b"e")).kv.value == b"more"
@@ -383,7 +379,7 @@ async def test_the_leader_changes_its_value_and_nobody_else_does(locking: Lockin
     assert (await locking.leader(b"e")).kv.value == b"again"
 
 
-async def test_a_request_without_a_leader_is_refused(locking: Locking) -> None:
+async def test_election_request_without_leader_key_is_rejected(locking: Locking) -> None:
     for call in (
         locking.elections.proclaim(ProclaimRequest(value=b"v")),
         locking.elections.resign(ResignRequest()),
@@ -396,7 +392,7 @@ async def test_a_request_without_a_leader_is_refused(locking: Locking) -> None:
     await async_wait_until(lambda: locking.leases() == [])  # one was made for the proclamation
 
 
-async def test_who_loses_the_lease_while_standing_does_not_win(locking: Locking) -> None:
+async def test_candidate_with_revoked_lease_does_not_win(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1))
     task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2)))
     await waits(task, locking, 2)
@@ -406,7 +402,7 @@ async def test_who_loses_the_lease_while_standing_does_not_win(locking: Locking)
     assert (await locking.leader(b"e")).kv.key == won.leader.key
 
 
-async def test_a_cancelled_campaign_leaves_no_key(locking: Locking) -> None:
+async def test_cancelled_campaign_leaves_no_key(locking: Locking) -> None:
     await locking.campaign(b"e", await locking.grant(1))
     task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"v"))
     await waits(task, locking, 2)
@@ -433,7 +429,7 @@ class Observer:
         await asyncio.wait((self.task,))
 
 
-async def test_an_observer_sees_each_leader_and_each_value(locking: Locking) -> None:
+async def test_observer_sees_each_leader_and_value(locking: Locking) -> None:
     early = Observer(locking, b"e")
     await async_wait_until(lambda: locking.watchers == 1)
     one = await locking.campaign(b"e", await locking.grant(1), b"1")
@@ -457,7 +453,7 @@ async def test_an_observer_sees_each_leader_and_each_value(locking: Locking) -> 
     assert locking.watchers == 0
 
 
-async def test_a_slow_observer_misses_no_value_and_holds_few(locking: Locking) -> None:
+async def test_slow_observer_misses_no_value_with_bounded_buffer(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1), b"-1")
     count = 10 * BUFFERED_MAX
     async with aclosing(observe(locking.api, b"e")) as responses:
@@ -471,7 +467,7 @@ async def test_a_slow_observer_misses_no_value_and_holds_few(locking: Locking) -
     assert values == [b"%d" % number for number in range(count)]
 
 
-async def test_an_observer_whom_compaction_overtakes_is_told_the_leader_of_now(
+async def test_compacted_observer_resumes_with_current_leader(
     locking: Locking,
 ) -> None:
     won = await locking.campaign(b"e", await locking.grant(1), b"first")
@@ -489,7 +485,7 @@ async def test_an_observer_whom_compaction_overtakes_is_told_the_leader_of_now(
         assert LeaderResponse.FromString(await pending).kv.value == b"third"
 
 
-async def test_who_waits_when_the_member_stops_is_told_and_leaves_no_key(locking: Locking) -> None:
+async def test_stop_fails_lock_waiter_and_removes_key(locking: Locking) -> None:
     await locking.lock(b"l", await locking.grant(1))
     task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
     await waits(task, locking, 2)
@@ -501,7 +497,7 @@ async def test_who_waits_when_the_member_stops_is_told_and_leaves_no_key(locking
     await async_wait_until(lambda: locking.keys() == [b"l/3e9"])
 
 
-async def test_a_wait_that_outlives_its_member_ends(tmp_path: Path) -> None:
+async def test_lock_wait_ends_after_member_stops(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         locking = Locking(server)
         await locking.lock(b"l", await locking.grant(1))

@@ -60,7 +60,7 @@ def budget(server: EtcdServer, bytes_max: int) -> ReadScheduler:
     return server.reads.long
 
 
-async def test_an_answer_is_whole_and_gives_its_memory_back(server: EtcdServer) -> None:
+async def test_response_is_complete_and_releases_memory(server: EtcdServer) -> None:
     answer = await done(read(server).start("client"))
     response = RangeResponse.FromString(bytes(answer))
     assert [kv.key for kv in response.kvs] == [b"k%05d" % number for number in range(KEYS)]
@@ -70,13 +70,13 @@ async def test_an_answer_is_whole_and_gives_its_memory_back(server: EtcdServer) 
     await async_wait_until(lambda: server.reads.long.held_bytes == 0)
 
 
-async def test_who_asks_the_same_gets_the_same_answer(server: EtcdServer) -> None:
+async def test_equal_reads_share_response(server: EtcdServer) -> None:
     first, second = (read(server).start(client) for client in "ab")
     assert await done(first) is await done(second)
     assert await done(read(server).start("a")) is not first.result(), "it was read before"
 
 
-async def test_who_joins_a_read_that_waits_sees_what_was_put_before(server: EtcdServer) -> None:
+async def test_shared_read_sees_earlier_puts(server: EtcdServer) -> None:
     budget(server, bytes_max=100_000)
     api, put = server.api, PutRequest(key=b"new")
     answer = await done(read(server).start("slow client"))
@@ -88,7 +88,7 @@ async def test_who_joins_a_read_that_waits_sees_what_was_put_before(server: Etcd
     assert await done(early) is late.result()
 
 
-async def test_clients_take_turns_however_much_one_of_them_asks(server: EtcdServer) -> None:
+async def test_clients_are_served_round_robin(server: EtcdServer) -> None:
     ended: list[str] = []
 
     def start(client: str, limit: int) -> asyncio.Future[LongResponse]:
@@ -102,7 +102,7 @@ async def test_clients_take_turns_however_much_one_of_them_asks(server: EtcdServ
     assert "modest" in ended[: 2 * read_scheduler.RUNNING_MAX], ended
 
 
-async def test_without_memory_reads_wait_until_answers_are_sent(server: EtcdServer) -> None:
+async def test_reads_wait_for_memory_budget(server: EtcdServer) -> None:
     reads = budget(server, bytes_max=100_000)  # one answer has four times as much
     held: list[int] = []
 
@@ -123,7 +123,7 @@ async def test_without_memory_reads_wait_until_answers_are_sent(server: EtcdServ
     assert max(held) < size + 100_000
 
 
-async def test_a_read_that_cannot_go_on_is_refused_in_the_end(
+async def test_starved_read_is_rejected_after_timeout(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     reads = budget(server, bytes_max=100_000)
@@ -140,7 +140,7 @@ async def test_a_read_that_cannot_go_on_is_refused_in_the_end(
     await done(read(server, limit=2000).start("other"))  # the next one is served
 
 
-async def test_when_too_many_wait_the_greediest_client_is_refused(
+async def test_full_queue_evicts_client_with_most_reads(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_scheduler, "WAITING_MAX", 3)
@@ -153,7 +153,7 @@ async def test_when_too_many_wait_the_greediest_client_is_refused(
     await done(asyncio.gather(modest, *greedy[:-1]))
 
 
-async def test_a_slow_client_does_not_shut_out_reads_of_few_keys(server: EtcdServer) -> None:
+async def test_slow_client_does_not_block_small_reads(server: EtcdServer) -> None:
     budget(server, bytes_max=100_000)
     answer = await done(read(server).start("slow client"))
     many = read(server, limit=2000).start("a")
@@ -164,7 +164,7 @@ async def test_a_slow_client_does_not_shut_out_reads_of_few_keys(server: EtcdSer
     await done(many)
 
 
-async def test_a_read_that_was_given_up_holds_no_compaction_up(server: EtcdServer) -> None:
+async def test_cancelled_read_does_not_block_compaction(server: EtcdServer) -> None:
     reads = budget(server, bytes_max=100_000)
     first = read(server).start("a")
     await async_wait_until(lambda: reads.held_bytes > 0)
@@ -179,7 +179,7 @@ async def test_a_read_that_was_given_up_holds_no_compaction_up(server: EtcdServe
     del answer
 
 
-async def test_a_read_that_nobody_waits_for_ends(server: EtcdServer) -> None:
+async def test_read_without_waiters_ends(server: EtcdServer) -> None:
     future = read(server).start("a")
     await asyncio.sleep(0)
     assert server.reads.long.held_bytes > 0
@@ -189,7 +189,7 @@ async def test_a_read_that_nobody_waits_for_ends(server: EtcdServer) -> None:
     )
 
 
-async def test_an_answer_longer_than_grpc_allows_is_refused(
+async def test_response_over_grpc_limit_is_rejected(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(read_scheduler, "MESSAGE_BYTES_MAX", 100_000)
@@ -198,14 +198,14 @@ async def test_an_answer_longer_than_grpc_allows_is_refused(
     assert server.reads.long.held_bytes == 0
 
 
-async def test_a_member_that_stops_tells_those_who_wait(server: EtcdServer) -> None:
+async def test_stop_fails_waiting_reads(server: EtcdServer) -> None:
     future = read(server).start("a")
     await server.stop()
     with pytest.raises(StoppedError):
         await done(future)
 
 
-async def test_a_snapshot_that_takes_the_place_of_the_store_begins_the_read_anew(
+async def test_snapshot_restore_restarts_read(
     server: EtcdServer,
 ) -> None:
     future = read(server).start("a")
@@ -237,7 +237,7 @@ async def until_idle(reads: ReadScheduler) -> None:
         await asyncio.sleep(0)
 
 
-async def test_scheduler_answer_above_the_budget_leaves_the_reserve_to_reads_of_few_keys(
+async def test_response_over_budget_leaves_reserve_to_small_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(read_scheduler, "RESERVE_BYTES", 100)
@@ -249,7 +249,7 @@ async def test_scheduler_answer_above_the_budget_leaves_the_reserve_to_reads_of_
     del huge
 
 
-async def test_scheduler_client_that_reads_nothing_cannot_take_the_whole_budget() -> None:
+async def test_stalled_client_cannot_take_whole_budget() -> None:
     reads = scheduler(1000)
     unsent = [sized_read(reads, name, KEYS, [50]).start("slow client") for name in range(100)]
     await until_idle(reads)
@@ -261,7 +261,7 @@ async def test_scheduler_client_that_reads_nothing_cannot_take_the_whole_budget(
     await asyncio.gather(*unsent, return_exceptions=True)
 
 
-async def test_scheduler_progress_with_random_sizes_some_read_can_always_advance(
+async def test_scheduler_makes_progress_with_random_sizes(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     for seed in seeds(200):

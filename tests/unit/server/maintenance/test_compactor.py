@@ -102,7 +102,7 @@ def revision_at(seconds: float) -> int:
         (7 * 24 * HOUR_S, 6 * MINUTE_S, HOUR_S, 1681),
     ],
 )
-def test_what_is_younger_than_the_period_is_kept(
+def test_periodic_compaction_keeps_retention_period(
     period_s: float, poll_interval_s: float, interval_s: float, notes: int
 ) -> None:
     world = World()
@@ -123,7 +123,7 @@ def test_what_is_younger_than_the_period_is_kept(
 
 
 @pytest.mark.parametrize("retention", [1, 10, 1000, 1_000_000, 2**63 - 1])
-def test_by_revisions_all_but_the_newest_go_every_five_minutes(retention: int) -> None:
+def test_revision_compaction_runs_every_five_minutes(retention: int) -> None:
     world = World()
     world.run(REVISION, retention, 31 * MINUTE_S)
     wanted = [(at, revision_at(at) - retention) for at in range(300, 1801, 300)]
@@ -131,7 +131,7 @@ def test_by_revisions_all_but_the_newest_go_every_five_minutes(retention: int) -
 
 
 @pytest.mark.parametrize("period_min", [60, 119])
-def test_a_full_cluster_may_let_go_of_what_is_older_than_the_period_and_no_more(
+def test_nospace_compaction_respects_retention_period(
     period_min: int,
 ) -> None:
     now_min = 0
@@ -146,7 +146,7 @@ def test_a_full_cluster_may_let_go_of_what_is_older_than_the_period_and_no_more(
 
 
 @pytest.mark.parametrize(("mode", "amount"), [(PERIODIC, 10 * MINUTE_S * S), (REVISION, 1)])
-def test_nothing_is_compacted_again_while_nothing_is_written(mode: str, amount: int) -> None:
+def test_compaction_is_skipped_without_writes(mode: str, amount: int) -> None:
     world = World()
     world.grows_until_ns = 900 * S
     world.run(mode, amount, 5 * HOUR_S)
@@ -155,7 +155,7 @@ def test_nothing_is_compacted_again_while_nothing_is_written(mode: str, amount: 
     assert len(set(targets)) == len(targets)
 
 
-def test_a_period_that_was_missed_is_made_up_for_by_a_new_leader_at_once() -> None:
+def test_new_leader_catches_up_on_missed_period() -> None:
     world = World()
     world.is_leader = False
 
@@ -181,9 +181,7 @@ def test_only_the_leader_compacts(mode: str, amount: int) -> None:
     ("mode", "amount", "again_s"),
     [(PERIODIC, 5 * MINUTE_S * S, 30), (PERIODIC, 24 * HOUR_S * S, 360), (REVISION, 10, 300)],
 )
-def test_a_failed_compaction_is_tried_again_at_the_next_look(
-    mode: str, amount: int, again_s: float
-) -> None:
+def test_failed_compaction_is_retried_at_next_check(mode: str, amount: int, again_s: float) -> None:
     world = World()
     world.error = FutureRevisionError()
     later_s = amount / S if mode == PERIODIC else 300
@@ -193,7 +191,7 @@ def test_a_failed_compaction_is_tried_again_at_the_next_look(
     assert tries == [later_s + n * again_s for n in range(len(tries))]
 
 
-def test_a_failure_does_not_let_the_interval_begin_anew() -> None:
+def test_failed_compaction_does_not_reset_interval() -> None:
     world = World()
     world.error = FutureRevisionError()
 
@@ -214,7 +212,7 @@ def test_a_failure_does_not_let_the_interval_begin_anew() -> None:
         (REVISION, 1000, 300, 299_001, {"revision-compaction-retention": 1000}),
     ],
 )
-def test_the_log_says_what_stocks_says(
+def test_compaction_log_matches_stock(
     mode: str, amount: int, until_s: float, first: int, fields: dict[str, Any]
 ) -> None:
     world = World()
@@ -226,7 +224,7 @@ def test_the_log_says_what_stocks_says(
     ]
 
 
-def test_the_log_tells_of_a_failure_and_when_it_is_tried_again() -> None:
+def test_failed_compaction_logs_retry_time() -> None:
     world = World()
     world.error = FutureRevisionError()
     world.run(PERIODIC, 5 * MINUTE_S * S, 300)
@@ -237,7 +235,7 @@ def test_the_log_tells_of_a_failure_and_when_it_is_tried_again() -> None:
     assert world.events[-1].level == Level.WARN
 
 
-def test_what_a_client_has_compacted_counts_as_done() -> None:
+def test_manual_compaction_counts_as_done() -> None:
     world = World()
     world.error = CompactedError()
     world.run(PERIODIC, MINUTE_S * S, 200)
@@ -247,14 +245,14 @@ def test_what_a_client_has_compacted_counts_as_done() -> None:
     ] * 3
 
 
-def test_a_long_period_is_noted_in_bounded_memory() -> None:
+def test_long_period_uses_bounded_memory() -> None:
     rule = Periodic(365 * 24 * HOUR_S * S, lambda: 0)
     for revision in range(100_000):
         rule.note(revision)
     assert len(rule._notes) == 365 * 24 * 10 + 1
 
 
-def test_a_member_compacts_by_itself_through_its_log(tmp_path: Path) -> None:
+def test_auto_compaction_goes_through_raft(tmp_path: Path) -> None:
     async def main() -> None:
         async with running(tmp_path, auto_compaction_retention="200ms") as server:
             await put_many(server, 20)

@@ -61,14 +61,14 @@ def leader() -> Iterator[Leader]:
         yield Leader(cluster)
 
 
-async def test_a_member_that_differs_does_not_start(leader: Leader) -> None:
+async def test_initial_check_rejects_diverged_member(leader: Leader) -> None:
     leader.tell(2, 78)
     with pytest.raises(InconsistentError, match="1 found data inconsistency with peers"):
         await leader.checker.check_initially()
 
 
 @pytest.mark.parametrize("theirs", [(77, 5), (78, 4), None])
-async def test_a_member_starts_beside_others_that_agree_or_cannot_be_compared(
+async def test_initial_check_accepts_equal_or_incomparable_peers(
     leader: Leader, theirs: tuple[int, int] | None
 ) -> None:
     if theirs is not None:
@@ -77,7 +77,7 @@ async def test_a_member_starts_beside_others_that_agree_or_cannot_be_compared(
     assert "initial corruption checking passed; no corruption" in leader.events.messages
 
 
-async def test_members_that_agree_raise_no_alarm(leader: Leader) -> None:
+async def test_equal_hashes_raise_no_alarm(leader: Leader) -> None:
     leader.tell(2, 77)
     leader.tell(3, 60, compact_revision=4, newest=9)  # behind: nothing to compare
     await leader.checker.check_now()
@@ -88,7 +88,7 @@ async def test_members_that_agree_raise_no_alarm(leader: Leader) -> None:
 @pytest.mark.parametrize(
     ("value", "compact_revision", "newest"), [(78, 5, 10), (77, 5, 11), (77, 6, 10)]
 )
-async def test_the_member_whose_data_cannot_be_right_gets_the_alarm(
+async def test_alarm_names_diverged_member(
     leader: Leader, value: int, compact_revision: int, newest: int
 ) -> None:
     leader.tell(2, 77)
@@ -97,13 +97,13 @@ async def test_the_member_whose_data_cannot_be_right_gets_the_alarm(
     assert leader.alarms == [3]
 
 
-async def test_a_leader_that_contradicts_itself_accuses_itself(leader: Leader) -> None:
+async def test_inconsistent_leader_raises_alarm_on_itself(leader: Leader) -> None:
     leader.hashed = [OURS, OURS._replace(value=78)]
     await leader.checker.check_now()
     assert leader.alarms == [1]
 
 
-async def test_nobody_is_accused_by_a_hash_that_compactions_change(leader: Leader) -> None:
+async def test_concurrent_compaction_raises_no_alarm(leader: Leader) -> None:
     """No key is alive: members differ in which rows they have still to remove."""
     unsettled = OURS._replace(is_settled=False)
     leader.hashed = [unsettled, unsettled._replace(value=79)]
@@ -114,7 +114,7 @@ async def test_nobody_is_accused_by_a_hash_that_compactions_change(leader: Leade
     await leader.checker.check_initially()
 
 
-async def test_a_minority_is_found_by_the_hash_of_a_compaction(leader: Leader) -> None:
+async def test_compaction_hash_identifies_minority(leader: Leader) -> None:
     leader.hashes.add(CompactionHash(50, 5, 9))
     leader.tell(2, 50)
     leader.tell(3, 51)
@@ -122,7 +122,7 @@ async def test_a_minority_is_found_by_the_hash_of_a_compaction(leader: Leader) -
     assert leader.alarms == [3]
 
 
-async def test_a_leader_that_is_the_minority_gets_the_alarm_itself(leader: Leader) -> None:
+async def test_minority_leader_raises_alarm_on_itself(leader: Leader) -> None:
     leader.hashes.add(CompactionHash(50, 5, 9))
     leader.tell(2, 51)
     leader.tell(3, 51)
@@ -130,7 +130,7 @@ async def test_a_leader_that_is_the_minority_gets_the_alarm_itself(leader: Leade
     assert leader.alarms == [1]
 
 
-async def test_without_a_majority_nobody_in_particular_gets_it(leader: Leader) -> None:
+async def test_alarm_without_majority_names_no_member(leader: Leader) -> None:
     leader.hashes.add(CompactionHash(50, 5, 9))
     leader.tell(2, 51)
     leader.tell(3, 52)
@@ -138,7 +138,7 @@ async def test_without_a_majority_nobody_in_particular_gets_it(leader: Leader) -
     assert leader.alarms == [0]
 
 
-async def test_hashes_that_all_have_agreed_on_are_not_asked_for_again(leader: Leader) -> None:
+async def test_agreed_hashes_are_not_checked_again(leader: Leader) -> None:
     for revision in (7, 9):
         leader.hashes.add(CompactionHash(50, 5, revision))
     leader.tell(2, 50)
@@ -150,7 +150,7 @@ async def test_hashes_that_all_have_agreed_on_are_not_asked_for_again(leader: Le
     assert leader.alarms == []
 
 
-async def test_a_member_with_another_last_compaction_cannot_be_compared(leader: Leader) -> None:
+async def test_peer_with_other_compact_revision_is_skipped(leader: Leader) -> None:
     leader.hashes.add(CompactionHash(50, 5, 9))
     leader.tell(2, 50)
     leader.tell(3, 51, compact_revision=4)

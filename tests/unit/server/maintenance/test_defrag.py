@@ -63,7 +63,7 @@ async def until_running(defragmenter: Defragmenter, *, running: bool = True) -> 
         await changed.wait()
 
 
-async def test_the_database_is_written_anew(backend: Backend, defragmenter: Defragmenter) -> None:
+async def test_defrag_rewrites_database(backend: Backend, defragmenter: Defragmenter) -> None:
     before, rows = backend.size(), backend.range(KEY, b"", None)
     told: list[bool] = []
     defragmenter.listeners.append(lambda: told.append(defragmenter.is_running))
@@ -75,9 +75,7 @@ async def test_the_database_is_written_anew(backend: Backend, defragmenter: Defr
     assert sorted(path.name for path in backend.path.parent.iterdir()) == ["db", "db-lock"]
 
 
-async def test_what_is_put_meanwhile_is_there_afterwards(
-    backend: Backend, defragmenter: Defragmenter
-) -> None:
+async def test_defrag_keeps_concurrent_writes(backend: Backend, defragmenter: Defragmenter) -> None:
     running = asyncio.ensure_future(defragmenter.defragment())
     number = ROWS
     async with asyncio.timeout(DEADLINE_S):
@@ -94,7 +92,7 @@ async def test_what_is_put_meanwhile_is_there_afterwards(
     assert found == [revision_key(one, 0) for one in range(ROWS + 1, number + 1)]
 
 
-async def test_who_comes_late_waits_for_the_next_run(
+async def test_late_defrag_request_waits_for_next_run(
     defragmenter: Defragmenter, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.INFO)
@@ -106,7 +104,7 @@ async def test_who_comes_late_waits_for_the_next_run(
     assert len(begun) == 2
 
 
-async def test_a_caller_who_leaves_stops_nothing(
+async def test_cancelled_caller_does_not_stop_defrag(
     backend: Backend, defragmenter: Defragmenter
 ) -> None:
     before = backend.size()
@@ -118,7 +116,7 @@ async def test_a_caller_who_leaves_stops_nothing(
     assert backend.size() < before
 
 
-async def test_a_stop_leaves_the_file_as_it_was(
+async def test_stop_during_defrag_keeps_old_file(
     backend: Backend, workers: DatabaseWorkers, defragmenter: Defragmenter
 ) -> None:
     rows = backend.range(KEY, b"", None)
@@ -136,7 +134,7 @@ async def test_a_stop_leaves_the_file_as_it_was(
     assert backend.range(KEY, b"", None) == rows
 
 
-async def test_a_database_of_the_leader_that_comes_meanwhile_is_used(
+async def test_snapshot_received_during_defrag_wins(
     backend: Backend, defragmenter: Defragmenter
 ) -> None:
     """On a member that applies nothing: it waits for just that database."""
@@ -157,7 +155,7 @@ async def test_a_database_of_the_leader_that_comes_meanwhile_is_used(
     assert not list(backend.path.parent.glob("db.tmp*"))
 
 
-async def test_the_hash_is_that_of_all_rows(backend: Backend, workers: DatabaseWorkers) -> None:
+async def test_hash_covers_all_rows(backend: Backend, workers: DatabaseWorkers) -> None:
     backend.put(META, b"pending", b"not committed yet")
     ignored = frozenset((CONSISTENT_INDEX,))
     wanted = hash_all(backend, ignored)
@@ -165,14 +163,14 @@ async def test_the_hash_is_that_of_all_rows(backend: Backend, workers: DatabaseW
     assert wanted != hash_all(backend, frozenset())
 
 
-async def test_a_worker_that_fails_says_why(backend: Backend, workers: DatabaseWorkers) -> None:
+async def test_failed_worker_reports_reason(backend: Backend, workers: DatabaseWorkers) -> None:
     copy = backend.path.with_name("db.tmp.1")
     copy.touch()
     with pytest.raises(StatusError, match="already exists"):
         await workers.run("kvorum.server.workers.defrag", str(copy))
 
 
-async def test_nobody_opens_while_the_file_is_replaced() -> None:
+async def test_open_waits_while_file_is_replaced() -> None:
     gate, order = OpeningGate(), []
     opened, may_close = asyncio.Event(), asyncio.Event()
 
@@ -200,7 +198,7 @@ async def test_nobody_opens_while_the_file_is_replaced() -> None:
     assert order == ["first", "replaced", "late"]
 
 
-def test_a_start_defragments_from_a_threshold_on(backend: Backend) -> None:
+def test_startup_defrag_follows_threshold(backend: Backend) -> None:
     free = backend.size() - backend.size_in_use()
     rows = backend.range(KEY, b"", None)
     defragment_at_start(backend, free + 1, stdlib_logger())

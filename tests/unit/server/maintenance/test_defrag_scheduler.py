@@ -43,7 +43,7 @@ def members() -> tuple[Member, ...]:
     return voter(1), voter(2), voter(3)
 
 
-async def test_a_round_begins_when_it_is_due_on_the_leader_alone() -> None:
+async def test_round_starts_when_due_on_leader_only() -> None:
     now, own, leads = Now(), Own(), [False]
     log, _ = recording_log()
     with open_cluster(voter(1)) as cluster:
@@ -72,7 +72,7 @@ async def test_a_round_begins_when_it_is_due_on_the_leader_alone() -> None:
         assert await after(60) == 2
 
 
-async def test_nobody_is_defragmented_while_a_member_is_away() -> None:
+async def test_round_is_skipped_while_member_is_unreachable() -> None:
     others, own = Others(), Own()
     others.databases = {url_of(2): STATE, url_of(3): PeerError("connection refused")}
     log, events = recording_log()

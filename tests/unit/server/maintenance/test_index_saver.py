@@ -38,7 +38,7 @@ def is_equal_to_its_rows(server: EtcdServer) -> bool:
     return dict(store.index.items()) == built.index.records and store.leases == built.leases
 
 
-async def test_a_stop_saves_it_and_the_next_start_uses_it(tmp_path: Path) -> None:
+async def test_index_saved_at_stop_is_used_at_start(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 300)
         before, revision = rows(server), server.state.store.revision
@@ -53,14 +53,14 @@ async def test_a_stop_saves_it_and_the_next_start_uses_it(tmp_path: Path) -> Non
     assert saved_file(tmp_path).stat() == made, "one change is not worth a new file"
 
 
-async def test_few_revisions_with_many_keys_count_too(tmp_path: Path) -> None:
+async def test_save_threshold_counts_keys_of_large_revisions(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
         await server.api.txn(request, request.SerializeToString())
     assert saved_file(tmp_path).exists()
 
 
-async def test_rows_from_before_a_crash_count_too(tmp_path: Path) -> None:
+async def test_save_threshold_counts_rows_before_crash(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     async with running(folder) as server:
         await put_many(server, 200)
@@ -74,7 +74,7 @@ async def test_rows_from_before_a_crash_count_too(tmp_path: Path) -> None:
             assert server.state.store.revision - server.state.store.saved_revision == behind
 
 
-async def test_a_killed_member_starts_from_the_newest_one(tmp_path: Path) -> None:
+async def test_start_after_crash_uses_newest_saved_index(tmp_path: Path) -> None:
     folder = tmp_path / "data"
     async with running(folder) as server:
         store = server.state.store
@@ -94,7 +94,7 @@ async def test_a_killed_member_starts_from_the_newest_one(tmp_path: Path) -> Non
         assert is_equal_to_its_rows(server)
 
 
-async def test_a_compaction_of_what_is_not_in_it_makes_a_new_one(tmp_path: Path) -> None:
+async def test_compaction_beyond_saved_index_triggers_save(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         store = server.state.store
         await put_many(server, 200)
@@ -104,7 +104,7 @@ async def test_a_compaction_of_what_is_not_in_it_makes_a_new_one(tmp_path: Path)
         await async_wait_until(lambda: store.saved_revision == store.revision)
 
 
-async def test_a_disk_that_takes_no_file_costs_the_file_alone(tmp_path: Path) -> None:
+async def test_failed_save_does_not_affect_member(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         saved_file(tmp_path).mkdir()
         await put_many(server, 600)
@@ -113,7 +113,7 @@ async def test_a_disk_that_takes_no_file_costs_the_file_alone(tmp_path: Path) ->
         assert len(rows(server)) == 600
 
 
-async def test_a_defragmented_database_keeps_its_saved_index(tmp_path: Path) -> None:
+async def test_defragmented_database_keeps_its_saved_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 300)
         revision = server.state.store.revision

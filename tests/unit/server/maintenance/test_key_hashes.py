@@ -21,7 +21,7 @@ async def compact(server: EtcdServer, revision: int) -> None:
     await in_time(answer, DEADLINE_S)
 
 
-async def test_at_a_compacted_revision_it_is_what_the_compaction_makes(tmp_path: Path) -> None:
+async def test_hash_at_compact_revision_equals_compaction_hash(tmp_path: Path) -> None:
     """Also while it is being made: members that are asked at the same time have the same answer."""
     async with running(tmp_path) as server:
         await put_many(server, 3000)
@@ -35,7 +35,7 @@ async def test_at_a_compacted_revision_it_is_what_the_compaction_makes(tmp_path:
         assert await server.maintenance.key_hashes.at(revision) == early
 
 
-async def test_the_newest_is_hashed_after_a_compaction_at_0(tmp_path: Path) -> None:
+async def test_hash_after_compaction_at_0_uses_newest_revision(tmp_path: Path) -> None:
     """0 asks for the newest revision; members that were restarted know no hash made at 0."""
     async with running(tmp_path) as server:
         await compact(server, 0)
@@ -46,7 +46,7 @@ async def test_the_newest_is_hashed_after_a_compaction_at_0(tmp_path: Path) -> N
         assert hashed == await server.maintenance.key_hashes.at(revision)
 
 
-async def test_who_asks_for_the_same_hash_shares_one_walk_over_the_keys(tmp_path: Path) -> None:
+async def test_equal_hash_requests_share_one_scan(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put_many(server, 5000)
         hashes, store = server.maintenance.key_hashes, server.state.store

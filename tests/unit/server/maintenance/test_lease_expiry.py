@@ -52,7 +52,7 @@ def remaining_s(server: EtcdServer, lease_id: int = 1) -> int:
     return server.state.lessor.time_to_live(lease_id)[1]
 
 
-async def test_an_expired_lease_is_revoked_through_the_log_with_its_keys(
+async def test_expired_lease_is_revoked_with_keys_through_raft(
     tmp_path: Path, clock: Clock
 ) -> None:
     async with running(tmp_path) as server:
@@ -70,7 +70,7 @@ async def test_an_expired_lease_is_revoked_through_the_log_with_its_keys(
         assert list(rows(server)) == [b"free"]
 
 
-async def test_a_renewed_lease_is_not_revoked(tmp_path: Path, clock: Clock) -> None:
+async def test_renewed_lease_is_not_revoked(tmp_path: Path, clock: Clock) -> None:
     async with running(tmp_path) as server:
         await grant(server, 1)
         for _ in range(5):
@@ -80,9 +80,7 @@ async def test_a_renewed_lease_is_not_revoked(tmp_path: Path, clock: Clock) -> N
         assert server.state.lessor.exists(1)
 
 
-async def test_leases_that_expire_together_are_revoked_in_portions(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_mass_expiry_is_revoked_in_batches(tmp_path: Path, clock: Clock) -> None:
     count = REVOKES_PER_ROUND_MAX + 20
     async with running(tmp_path) as server:
         for number in range(count):
@@ -93,9 +91,7 @@ async def test_leases_that_expire_together_are_revoked_in_portions(
         assert server.state.lessor.leases() == []
 
 
-async def test_without_checkpoints_a_restart_gives_a_lease_its_full_time(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_restart_without_checkpoints_resets_ttl(tmp_path: Path, clock: Clock) -> None:
     async with running(tmp_path) as server:
         await grant(server, 1)
         clock.now_s += 400
@@ -105,9 +101,7 @@ async def test_without_checkpoints_a_restart_gives_a_lease_its_full_time(
         assert remaining_s(server) >= TTL_S
 
 
-async def test_with_persisted_checkpoints_a_restart_does_not_extend_a_lease(
-    tmp_path: Path, clock: Clock
-) -> None:
+async def test_restart_with_persisted_checkpoints_keeps_ttl(tmp_path: Path, clock: Clock) -> None:
     settings = {"lease_checkpoint": True, "lease_checkpoint_persist": True}
     async with running(tmp_path, **settings) as server:
         await grant(server, 1)
@@ -124,7 +118,7 @@ async def test_with_persisted_checkpoints_a_restart_does_not_extend_a_lease(
         assert not server.state.lessor.exists(1)
 
 
-async def test_a_renewal_takes_the_checkpoint_back(tmp_path: Path, clock: Clock) -> None:
+async def test_renewal_resets_checkpoint(tmp_path: Path, clock: Clock) -> None:
     settings = {"lease_checkpoint": True, "lease_checkpoint_persist": True}
     async with running(tmp_path, **settings) as server:
         await grant(server, 1)
@@ -188,7 +182,7 @@ async def turns() -> None:
         await asyncio.sleep(0)
 
 
-async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_revokes(
+async def test_stalled_leader_confirms_leadership_before_revoking(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """Etcd issue 15247: its clients have gone on with another leader."""
@@ -206,7 +200,7 @@ async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_revokes
     assert log.proposed == []
 
 
-async def test_a_leader_that_is_confirmed_revokes(
+async def test_confirmed_leader_revokes(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     keeper, _, log = kept
@@ -223,7 +217,7 @@ async def test_a_leader_that_is_confirmed_revokes(
     assert len(log.proposed) == 1
 
 
-async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_renews(
+async def test_stalled_leader_confirms_leadership_before_renewing(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     keeper, lessor, log = kept
@@ -239,7 +233,7 @@ async def test_a_member_that_was_held_up_asks_whether_it_leads_before_it_renews(
         await task
 
 
-async def test_a_member_that_was_held_up_asks_until_the_others_have_said_that_it_leads(
+async def test_stalled_leader_retries_until_confirmed(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """The round runs first when the member goes on, and must not hide that it was held up."""
@@ -262,7 +256,7 @@ async def test_a_member_that_was_held_up_asks_until_the_others_have_said_that_it
 
 
 @pytest.mark.parametrize("is_granted", [True, False])
-async def test_a_lease_that_the_leader_does_not_know_is_looked_for_again(
+async def test_unknown_lease_is_looked_up_again_after_catching_up(
     kept: tuple[LeaseManager, Lessor, Log], is_granted: bool
 ) -> None:
     """A quorum without the leader may have granted it: the leader's disk can be the slowest."""
@@ -283,7 +277,7 @@ async def test_a_lease_that_the_leader_does_not_know_is_looked_for_again(
 
 
 @pytest.mark.parametrize("is_revoked", [True, False])
-async def test_a_lease_that_has_run_out_is_not_called_gone_before_it_is(
+async def test_expired_lease_is_not_reported_gone_before_revoke(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock, is_revoked: bool
 ) -> None:
     """Another leader may keep it: the client would give up what is still its own."""
@@ -305,7 +299,7 @@ async def test_a_lease_that_has_run_out_is_not_called_gone_before_it_is(
         await task
 
 
-async def test_a_renewal_is_told_when_the_log_has_taken_the_checkpoint_back(
+async def test_renewal_returns_after_checkpoint_reset_is_applied(
     kept: tuple[LeaseManager, Lessor, Log], clock: Clock
 ) -> None:
     """Else a leader that comes now goes by the checkpoint, and ends the lease too early."""

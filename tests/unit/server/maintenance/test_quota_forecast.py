@@ -21,7 +21,7 @@ class Database:
         return Sizes(size=self.in_use, in_use=self.in_use, quota=self.quota)
 
 
-def test_the_hours_until_it_is_full_follow_from_how_it_has_grown() -> None:
+def test_forecast_follows_growth_rate() -> None:
     log, events = recording_log()
     database = Database(quota=2 * GIB)
     watch = QuotaForecast(database.sizes, log)
@@ -38,7 +38,7 @@ def test_the_hours_until_it_is_full_follow_from_how_it_has_grown() -> None:
     assert float(events.fields_of(WARNING)["hours-until-full"]) < 24
 
 
-def test_a_database_that_does_not_grow_is_never_full() -> None:
+def test_forecast_without_growth_is_infinite() -> None:
     log, events = recording_log()
     database = Database(quota=GIB)
     watch = QuotaForecast(database.sizes, log)
@@ -48,7 +48,7 @@ def test_a_database_that_does_not_grow_is_never_full() -> None:
     assert events == []
 
 
-def test_who_has_taken_most_of_the_quota_is_warned_at_once_and_once() -> None:
+def test_high_usage_warns_immediately_and_once() -> None:
     log, events = recording_log()
     database = Database(quota=GIB)
     watch = QuotaForecast(database.sizes, log)
@@ -63,7 +63,7 @@ def test_who_has_taken_most_of_the_quota_is_warned_at_once_and_once() -> None:
     assert events.messages == [WARNING] * 2
 
 
-def test_without_a_quota_there_is_no_end() -> None:
+def test_forecast_without_quota_is_infinite() -> None:
     log, events = recording_log()
     database = Database(quota=math.inf)
     watch = QuotaForecast(database.sizes, log)

@@ -100,14 +100,14 @@ def reason(member: Member1, waited_s: float) -> type[WireError]:
     return type(member.leadership.timeout_error(monotonic_s() - waited_s))
 
 
-async def test_a_request_that_saw_the_leader_change_is_told_so(member: Member1) -> None:
+async def test_timeout_after_leader_change_reports_leader_failure(member: Member1) -> None:
     member.leader = 2
     member.leadership.note(2)
     started_s = member.leadership._elected_s - 0.1
     assert type(member.leadership.timeout_error(started_s)) is TimeoutLeaderFailError
 
 
-async def test_the_log_tells_each_change_of_the_leader_once(member: Member1) -> None:
+async def test_leader_change_is_logged_once(member: Member1) -> None:
     for leader, term in ((2, 2), (2, 2), (3, 4), (0, 4), (0, 5), (3, 5)):
         member.leader = leader
         member.leadership.note(term)
@@ -119,25 +119,25 @@ async def test_the_log_tells_each_change_of_the_leader_once(member: Member1) -> 
     ]
 
 
-async def test_a_leader_without_its_majority_tells_of_the_connection(member: Member1) -> None:
+async def test_timeout_on_leader_without_quorum_reports_lost_connection(member: Member1) -> None:
     assert reason(member, 7.0) is RequestTimeoutError
     member.connected_s = {2: 1.0}
     assert reason(member, 7.0) is TimeoutConnectionLostError
 
 
-async def test_a_follower_without_its_leader_tells_of_the_connection(member: Member1) -> None:
+async def test_timeout_on_disconnected_follower_reports_lost_connection(member: Member1) -> None:
     member.leader = 3
     assert reason(member, 7.0) is RequestTimeoutError
     del member.connected_s[3]
     assert reason(member, 7.0) is TimeoutConnectionLostError
 
 
-async def test_without_a_leader_it_is_just_a_timeout(member: Member1) -> None:
+async def test_timeout_without_leader_is_plain(member: Member1) -> None:
     member.leader = 0
     assert reason(member, 7.0) is RequestTimeoutError
 
 
-async def test_a_lost_leader_is_told_once_after_three_looks(member: Member1) -> None:
+async def test_leader_loss_is_reported_once_after_three_checks(member: Member1) -> None:
     lost: list[int] = []
     member.leadership.on_leader_lost = lambda: lost.append(1)
     member.leadership.count_leaderless()
@@ -150,13 +150,13 @@ async def test_a_lost_leader_is_told_once_after_three_looks(member: Member1) -> 
 # Handing over.
 
 
-async def test_the_leader_hands_over_to_whom_a_client_names(member: Member1) -> None:
+async def test_move_leader_transfers_to_target(member: Member1) -> None:
     await member.leadership.move(3)
     assert member.transfers == [3]
     assert "leadership transfer finished" in member.events.messages
 
 
-async def test_only_the_leader_hands_over_and_only_to_voters(member: Member1) -> None:
+async def test_move_leader_needs_leader_and_voting_target(member: Member1) -> None:
     for target in (4, 99):
         with pytest.raises(BadLeaderTransfereeError):
             await member.leadership.move(target)
@@ -166,7 +166,7 @@ async def test_only_the_leader_hands_over_and_only_to_voters(member: Member1) ->
     assert member.transfers == []
 
 
-async def test_a_transfer_that_nobody_takes_up_is_given_up(tmp_path: Path) -> None:
+async def test_move_leader_times_out(tmp_path: Path) -> None:
     with open_cluster(voter(1), voter(2)) as cluster:
         member = Member1(cluster, tmp_path)
         member.takes_over = False
@@ -177,12 +177,12 @@ async def test_a_transfer_that_nobody_takes_up_is_given_up(tmp_path: Path) -> No
             await in_time(member.leadership.move(2), DEADLINE_S)
 
 
-async def test_who_leaves_hands_over_to_whom_it_knows_longest(member: Member1) -> None:
+async def test_shutdown_transfers_to_longest_connected_member(member: Member1) -> None:
     await member.leadership.transfer_on_shutdown()
     assert member.transfers == [3]
 
 
-async def test_a_leader_whose_disk_is_stuck_asks_whoever_has_most_of_the_log(
+async def test_stuck_disk_transfers_to_most_up_to_date_member(
     member: Member1,
 ) -> None:
     member.takes_over = False
@@ -194,7 +194,7 @@ async def test_a_leader_whose_disk_is_stuck_asks_whoever_has_most_of_the_log(
     assert member.transfers == [2], "once: raft waits for an answer"
 
 
-async def test_a_leader_whose_disk_is_stuck_asks_only_who_can_hear_it(member: Member1) -> None:
+async def test_stuck_disk_transfers_only_to_connected_member(member: Member1) -> None:
     del member.connected_s[2]
     member.leadership.transfer_if_disk_stalled(60.0)
     assert member.transfers == [3]
@@ -203,7 +203,7 @@ async def test_a_leader_whose_disk_is_stuck_asks_only_who_can_hear_it(member: Me
     assert member.transfers == [3]
 
 
-async def test_who_does_not_lead_or_is_alone_just_leaves(member: Member1) -> None:
+async def test_shutdown_of_follower_or_single_member_skips_transfer(member: Member1) -> None:
     member.connected_s = {}
     await member.leadership.transfer_on_shutdown()
     member.leader = 2
@@ -214,14 +214,14 @@ async def test_who_does_not_lead_or_is_alone_just_leaves(member: Member1) -> Non
 # Asking the leader.
 
 
-async def test_the_leader_is_asked_again_while_it_cannot_be_reached(member: Member1) -> None:
+async def test_forwarding_retries_unreachable_leader(member: Member1) -> None:
     member.leader = 2
     member.others.renewals = [PeerError("reset"), PeerRefusedError(500, "not a primary lessor"), 60]
     assert await member.calls.lease_renew(7) == 60
     assert member.others.asked == [url_of(2)] * 3
 
 
-async def test_the_next_leader_is_asked_when_there_is_another(member: Member1) -> None:
+async def test_forwarding_follows_leader_change(member: Member1) -> None:
     member.leader = 0
     member.others.lives = [LeaseTtl(60, 59)]
     asked = asyncio.ensure_future(member.calls.lease_time_to_live(7, with_keys=False))
@@ -231,21 +231,21 @@ async def test_the_next_leader_is_asked_when_there_is_another(member: Member1) -
     assert member.others.asked == [url_of(3)]
 
 
-async def test_a_lease_that_the_leader_does_not_know_is_gone(member: Member1) -> None:
+async def test_forwarded_renewal_of_unknown_lease_is_not_found(member: Member1) -> None:
     member.leader = 2
     member.others.renewals = [PeerRefusedError(404, "lease not found")]
     with pytest.raises(LeaseNotFoundError):
         await member.calls.lease_renew(7)
 
 
-async def test_without_a_leader_the_asking_ends_in_time(member: Member1) -> None:
+async def test_forwarding_without_leader_times_out(member: Member1) -> None:
     member.leader = 0
     member.calls._timeout_s = 0.1
     with pytest.raises(NoLeaderError):
         await in_time(member.calls.lease_renew(7), DEADLINE_S)
 
 
-async def test_a_stopping_member_asks_no_longer(member: Member1) -> None:
+async def test_forwarding_fails_while_stopping(member: Member1) -> None:
     member.leader = 0
     member.stopping.set()
     with pytest.raises(StoppedError):
@@ -265,7 +265,7 @@ async def test_a_stopping_member_asks_no_longer(member: Member1) -> None:
         (408, "etcdserver: request timed out", RequestTimeoutError),
     ],
 )
-async def test_the_leaders_refusal_of_a_promotion_reaches_the_client(
+async def test_forwarded_promote_returns_leader_error(
     member: Member1, status: int, text: str, kind: type[WireError]
 ) -> None:
     member.leader = 2

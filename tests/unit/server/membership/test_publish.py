@@ -47,7 +47,7 @@ def told(server: EtcdServer, others: Others, cluster: Cluster) -> tuple[Publishe
     return announcer, events
 
 
-async def test_the_others_versions_are_asked_for_and_a_silent_one_is_unknown(
+async def test_version_of_unreachable_peer_is_unknown(
     tmp_path: Path,
 ) -> None:
     others = Others()
@@ -59,7 +59,7 @@ async def test_the_others_versions_are_asked_for_and_a_silent_one_is_unknown(
             assert "failed to get version" in events.messages
 
 
-async def test_a_member_of_a_higher_version_is_told_of_in_the_log(tmp_path: Path) -> None:
+async def test_higher_peer_version_is_logged(tmp_path: Path) -> None:
     """Promise U6: docs/facts/promises.md, "Upgrading"."""
     others = Others()
     others.told_versions = {url_of(2): "3.6.0"}
@@ -119,7 +119,7 @@ async def asked(version: Version = V3_6, current: Version | None = V3_6) -> Asyn
         yield Asked(cluster, version)
 
 
-async def test_a_downgrade_is_validated_allowed_and_cancelled() -> None:
+async def test_downgrade_validate_enable_and_cancel() -> None:
     async with asked() as one:
         assert await one.downgrading.validate("3.5") == "3.6"
         assert one.cluster.downgrade_target is None
@@ -132,7 +132,7 @@ async def test_a_downgrade_is_validated_allowed_and_cancelled() -> None:
 
 
 @pytest.mark.parametrize("target", ["3.6", "3.4", "2.5", "4.0"])
-async def test_the_target_is_the_version_before(target: str) -> None:
+async def test_downgrade_target_must_be_previous_minor(target: str) -> None:
     async with asked() as one:
         with pytest.raises(InvalidDowngradeTargetError):
             await one.downgrading.enable(target)
@@ -140,19 +140,19 @@ async def test_the_target_is_the_version_before(target: str) -> None:
 
 
 @pytest.mark.parametrize("target", ["", "three", "3", "v3.5"])
-async def test_the_target_is_a_version(target: str) -> None:
+async def test_downgrade_target_must_be_valid_version(target: str) -> None:
     async with asked() as one:
         with pytest.raises(WrongDowngradeVersionError):
             await one.downgrading.validate(target)
 
 
-async def test_without_a_cluster_version_there_is_nothing_to_go_down_from() -> None:
+async def test_downgrade_needs_cluster_version() -> None:
     async with asked(current=None) as one:
         with pytest.raises(StatusError, match="cluster version not found during downgrade"):
             await one.downgrading.validate("3.5")
 
 
-async def test_cancelling_what_is_not_there_is_an_error_only_before_3_6() -> None:
+async def test_cancel_without_downgrade_fails_only_before_36() -> None:
     async with asked() as one:
         assert await one.downgrading.cancel() == "3.6"
     async with asked(version=V3_5, current=V3_5) as one:
@@ -160,7 +160,7 @@ async def test_cancelling_what_is_not_there_is_an_error_only_before_3_6() -> Non
             await one.downgrading.cancel()
 
 
-async def test_it_ends_when_every_member_has_the_lower_version() -> None:
+async def test_downgrade_ends_when_all_members_are_downgraded() -> None:
     async with asked() as one:
         await one.downgrading.enable("3.5")
         one.versions = [V3_5, V3_5]
@@ -178,7 +178,7 @@ async def test_it_ends_when_every_member_has_the_lower_version() -> None:
         assert "the cluster has been downgraded" in one.events.messages
 
 
-async def test_below_3_5_it_ends_with_the_version_and_without_an_entry_of_its_own() -> None:
+async def test_downgrade_below_35_ends_without_own_entry() -> None:
     async with asked(version=V3_5, current=V3_5) as one:
         one.cluster.set_downgrade_target(V3_4)
         one.versions = [V3_4, V3_4]
@@ -198,7 +198,7 @@ async def _round(one: Asked) -> None:
     await looking
 
 
-async def test_a_server_goes_down_and_up_again_and_its_format_with_it(tmp_path: Path) -> None:
+async def test_storage_version_follows_downgrade_and_upgrade(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await async_wait_until(lambda: server.state.cluster.version is not None)
         highest = server.state.cluster.version
@@ -214,7 +214,7 @@ async def test_a_server_goes_down_and_up_again_and_its_format_with_it(tmp_path: 
         await async_wait_until(lambda: server.state.cluster.version == highest)
 
 
-async def test_a_server_goes_down_from_3_5_by_being_started_as_3_4(tmp_path: Path) -> None:
+async def test_downgrade_from_35_by_restart_as_34(tmp_path: Path) -> None:
     async with running(tmp_path, emulated_version="3.5") as server:
         await async_wait_until(lambda: server.state.cluster.version == V3_5)
         await server.membership.downgrading.enable("3.4")

@@ -118,14 +118,14 @@ def make() -> Iterator[Make]:
 THREE = (voter(1), voter(2), voter(3))
 
 
-async def test_a_member_is_added_with_sorted_urls_and_an_id_of_its_own(make: Make) -> None:
+async def test_add_sorts_urls_and_assigns_id(make: Make) -> None:
     member = make(*THREE)
     added = await member.reconfiguration.add([NEW_URL, "http://also:1"], is_learner=False)
     assert added.peer_urls == ("http://also:1", NEW_URL)
     assert member.cluster.member(added.id) == added
 
 
-async def test_an_id_that_was_removed_does_not_come_back(make: Make) -> None:
+async def test_add_rejects_removed_id(make: Make) -> None:
     """Not even within the second that the id is made of; stock refuses that with `not found`."""
     member = make(*THREE)
     ids = set()
@@ -137,7 +137,7 @@ async def test_an_id_that_was_removed_does_not_come_back(make: Make) -> None:
 
 
 @pytest.mark.parametrize("urls", [[], ["new:2380"], ["ftp://new:2380"], [NEW_URL + "/path"]])
-async def test_what_is_no_peer_url_is_refused(make: Make, urls: list[str]) -> None:
+async def test_add_rejects_invalid_peer_url(make: Make, urls: list[str]) -> None:
     member = make(*THREE)
     with pytest.raises(MemberBadUrlsError):
         await member.reconfiguration.add(urls, is_learner=False)
@@ -146,7 +146,7 @@ async def test_what_is_no_peer_url_is_refused(make: Make, urls: list[str]) -> No
     assert member.proposed == []
 
 
-async def test_what_apply_refuses_is_what_the_client_is_told(make: Make) -> None:
+async def test_apply_error_reaches_client(make: Make) -> None:
     member = make(*THREE)
     with pytest.raises(PeerUrlExistsError):
         await member.reconfiguration.add([url_of(2)], is_learner=True)
@@ -164,7 +164,7 @@ async def test_what_apply_refuses_is_what_the_client_is_told(make: Make) -> None
         (Version(3, 6), {}, True),
     ],
 )
-async def test_a_member_is_added_only_to_a_connected_cluster(
+async def test_add_needs_connected_cluster(
     make: Make, version: Version, away: dict[int, float | None], allowed: bool
 ) -> None:
     member = make(*THREE, version=version)
@@ -176,7 +176,7 @@ async def test_a_member_is_added_only_to_a_connected_cluster(
             await member.reconfiguration.add([NEW_URL], is_learner=False)
 
 
-async def test_from_3_6_on_a_voter_may_be_away_when_the_new_quorum_is_there(make: Make) -> None:
+async def test_add_from_36_tolerates_absent_voter_with_new_quorum(make: Make) -> None:
     four = (*THREE, voter(4))
     newer, older = make(*four), make(*four, version=Version(3, 5))
     for member in (newer, older):
@@ -186,14 +186,14 @@ async def test_from_3_6_on_a_voter_may_be_away_when_the_new_quorum_is_there(make
         await older.reconfiguration.add([NEW_URL], is_learner=False)
 
 
-async def test_a_cluster_of_one_can_grow_but_not_by_two_at_once(make: Make) -> None:
+async def test_single_member_cluster_grows_by_one_at_a_time(make: Make) -> None:
     member = make(voter(1))
     await member.reconfiguration.add([NEW_URL], is_learner=False)
     with pytest.raises(MemberNotEnoughStartedError):
         await member.reconfiguration.add(["http://other:1"], is_learner=False)
 
 
-async def test_without_the_strict_check_nobody_counts(make: Make) -> None:
+async def test_disabled_strict_check_skips_quorum_checks(make: Make) -> None:
     member = make(voter(1), voter(2, started=False), strict=False)
     member.connected_s[2] = None
     await member.reconfiguration.add([NEW_URL], is_learner=False)
@@ -201,7 +201,7 @@ async def test_without_the_strict_check_nobody_counts(make: Make) -> None:
     assert member.cluster.member(2) is None
 
 
-async def test_a_member_is_not_removed_where_the_quorum_would_be_lost(make: Make) -> None:
+async def test_remove_rejects_loss_of_quorum(make: Make) -> None:
     member = make(*THREE)
     member.connected_s[3] = None
     with pytest.raises(UnhealthyClusterError):
@@ -210,27 +210,25 @@ async def test_a_member_is_not_removed_where_the_quorum_would_be_lost(make: Make
     assert member.cluster.member(3) is None
 
 
-async def test_the_last_member_is_not_removed(make: Make) -> None:
+async def test_remove_rejects_last_member(make: Make) -> None:
     member = make(voter(1))
     with pytest.raises(MemberNotEnoughStartedError):
         await member.reconfiguration.remove(1)
 
 
-async def test_a_learner_may_always_be_removed(make: Make) -> None:
+async def test_remove_always_accepts_learner(make: Make) -> None:
     member = make(voter(1), voter(2, started=False), learner(4))
     await member.reconfiguration.remove(4)
     assert member.cluster.member(4) is None
 
 
-async def test_only_who_is_there_is_removed(make: Make) -> None:
+async def test_remove_rejects_unknown_member(make: Make) -> None:
     with pytest.raises(MemberNotFoundError):
         await make(*THREE).reconfiguration.remove(99)
 
 
 @pytest.mark.parametrize(("match", "ready"), [(0, False), (899, False), (900, True)])
-async def test_a_learner_is_promoted_when_it_has_nine_tenths_of_the_log(
-    make: Make, match: int, ready: bool
-) -> None:
+async def test_promote_needs_90_percent_of_log(make: Make, match: int, ready: bool) -> None:
     member = make(*THREE, learner(4))
     member.match[4] = match
     if ready:
@@ -251,7 +249,7 @@ async def test_promote_on_a_leader_that_removed_itself_needs_a_learner_in_sync(m
         await member.reconfiguration.promote(4)
 
 
-async def test_only_a_learner_is_promoted(make: Make) -> None:
+async def test_promote_rejects_voter(make: Make) -> None:
     member = make(*THREE, voter(4, started=False))
     member.match = {1: 1000, 2: 1000}
     with pytest.raises(MemberNotLearnerError):
@@ -262,28 +260,28 @@ async def test_only_a_learner_is_promoted(make: Make) -> None:
         await member.reconfiguration.promote(99)
 
 
-async def test_a_promotion_must_leave_enough_started_voters(make: Make) -> None:
+async def test_promote_needs_enough_started_voters(make: Make) -> None:
     member = make(voter(1), voter(2, started=False), voter(3, started=False), learner(4))
     member.match[4] = 1000
     with pytest.raises(MemberNotEnoughStartedError):
         await member.reconfiguration.promote(4)
 
 
-async def test_a_change_waits_for_a_leader(make: Make) -> None:
+async def test_change_waits_for_leader(make: Make) -> None:
     member = make(*THREE)
     member.leaderless = 2
     await in_time(member.reconfiguration.remove(3), DEADLINE_S)
     assert len(member.proposed) == 1
 
 
-async def test_a_change_that_is_not_applied_in_time_is_given_up(make: Make) -> None:
+async def test_unapplied_change_times_out(make: Make) -> None:
     member = make(*THREE, timeout_s=0.01)
     member.applies = False
     with pytest.raises(RequestTimeoutError):
         await member.reconfiguration.remove(3)
 
 
-async def test_a_stopping_member_tells_who_waits(make: Make) -> None:
+async def test_stop_fails_pending_change(make: Make) -> None:
     member = make(*THREE)
     member.applies = False
     change = asyncio.ensure_future(member.reconfiguration.remove(3))

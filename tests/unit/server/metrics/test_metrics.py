@@ -17,7 +17,7 @@ from tests.waiting import async_wait_until, in_time
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
 
 
-def test_every_family_has_its_own_name_and_labels_in_order() -> None:
+def test_families_have_unique_names_and_sorted_labels() -> None:
     assert len(FAMILIES) == len(MEMBER_FAMILIES)
     for family in MEMBER_FAMILIES:
         assert list(family.labels) == sorted(family.labels), family.name
@@ -38,7 +38,7 @@ async def test_every_value_fits_its_family(tmp_path: Path) -> None:
                 assert one.bounds == family.bounds, name
 
 
-async def test_the_values_are_what_happened(tmp_path: Path) -> None:
+async def test_metrics_reflect_requests(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
         start = server.api.metrics()
@@ -70,7 +70,7 @@ async def test_the_values_are_what_happened(tmp_path: Path) -> None:
         assert total.cumulative()[-1] == 1  # type: ignore[union-attr]
 
 
-async def test_a_refused_request_is_no_success(tmp_path: Path) -> None:
+async def test_rejected_request_is_not_counted_as_success(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
         await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)  # type: ignore[arg-type]
@@ -97,20 +97,20 @@ async def test_disk_writes_are_timed(tmp_path: Path) -> None:
         assert values["etcd_mvcc_db_open_read_transactions"] == 1
 
 
-async def test_others_may_have_values_to_show(tmp_path: Path) -> None:
+async def test_extra_sources_add_values(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         server.counters.sources.append(lambda: {"etcd_network_peer_sent_bytes_total": {("1a",): 7}})
         assert server.api.metrics()["etcd_network_peer_sent_bytes_total"] == {("1a",): 7}
 
 
-def test_a_leader_that_comes_back_after_none_is_no_change() -> None:
+def test_same_leader_after_none_is_not_counted_as_change() -> None:
     counters = MemberCounters()
     for leader in (0, 1, 0, 2, 2):
         counters.note_leader(leader)
     assert counters.leader_changes == 2
 
 
-async def test_a_snapshot_that_was_read_to_its_end_is_timed(tmp_path: Path) -> None:
+async def test_completed_snapshot_is_timed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         source = await server.api.snapshot()
         while await source.read():

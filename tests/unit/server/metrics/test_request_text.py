@@ -56,23 +56,23 @@ TXN_TEXT = (
         ({"compaction": CompactionRequest(revision=3)}, f"{HEAD} compaction:<revision:3 > "),
     ],
 )
-def test_an_entry_is_told_as_stock_tells_it(entry: dict[str, object], text: str) -> None:
+def test_entry_text_matches_stock(entry: dict[str, object], text: str) -> None:
     request = InternalRaftRequest(header=HEADER, **entry)  # type: ignore[arg-type]
     assert entry_text(request) == text
 
 
-def test_values_are_not_told() -> None:
+def test_text_omits_values() -> None:
     assert request_text(PutRequest(key=b"a", value=b"secret")) == 'key:"a" value_size:6 '
     assert "secret" not in request_text(TXN)
     assert "hidden" not in compact(AuthenticateRequest(name="root", password="hidden"))
 
 
-def test_ranges_are_told_in_full() -> None:
+def test_range_text_is_complete() -> None:
     request = RangeRequest(key=b"a", range_end=b"b", serializable=True, limit=3)
     assert request_text(request) == 'key:"a" range_end:"b" limit:3 serializable:true '
 
 
-def test_bytes_are_quoted_as_go_quotes_them() -> None:
+def test_bytes_are_quoted_as_in_go() -> None:
     assert quoted(b'a"\\\n\t\x00\xff~') == '"a\\"\\\\\\n\\t\\000\\377~"'
 
 
@@ -89,5 +89,5 @@ def test_bytes_are_quoted_as_go_quotes_them() -> None:
         (120, "2m0s"),
     ],
 )
-def test_durations_are_written_as_go_writes_them(seconds: float, text: str) -> None:
+def test_durations_are_formatted_as_in_go(seconds: float, text: str) -> None:
     assert duration_text(seconds) == text

@@ -28,7 +28,7 @@ class Told:
         return event
 
 
-def test_a_slow_apply_is_told_with_its_entry_and_the_size_of_its_answer() -> None:
+def test_slow_apply_logs_entry_and_response_size() -> None:
     told, counters = Told(), MemberCounters()
     slow = SlowRequests(0.1, counters, told.log)
     data = entries.encode(entries.PUT, PutRequest(key=b"a", value=b"b").SerializeToString(), 7)
@@ -44,7 +44,7 @@ def test_a_slow_apply_is_told_with_its_entry_and_the_size_of_its_answer() -> Non
     assert counters.slow_applies == 1
 
 
-def test_a_slow_apply_that_failed_is_told_with_its_error() -> None:
+def test_slow_apply_logs_error() -> None:
     told = Told()
     error = ValueError("no")
     data = entries.encode(entries.PUT, PutRequest(key=b"a").SerializeToString(), 7)
@@ -53,14 +53,14 @@ def test_a_slow_apply_that_failed_is_told_with_its_error() -> None:
     assert told.only.fields["response"] == ""
 
 
-def test_a_slow_apply_of_what_is_nested_deep_is_told() -> None:
+def test_slow_apply_of_deeply_nested_txn_is_logged() -> None:
     told = Told()
     data = entries.encode(entries.TXN, nested_txn(3000, b""), 7)
     SlowRequests(0.1, MemberCounters(), told.log).applied(1, data, b"1234")
     assert told.only.fields["request"] == "txn:<nested too deep to be shown>"
 
 
-def test_reads_without_an_index_are_counted_by_their_reason() -> None:
+def test_failed_read_index_is_counted_by_reason() -> None:
     told, counters = Told(), MemberCounters()
     slow = SlowRequests(0.1, counters, told.log)
     slow.no_read_index(7, has_leader=True)
@@ -68,7 +68,7 @@ def test_reads_without_an_index_are_counted_by_their_reason() -> None:
     assert (counters.slow_reads, counters.reads_failed) == (1, 1)
 
 
-async def test_every_request_that_is_slow_is_told(tmp_path: Path) -> None:
+async def test_every_slow_request_is_logged(tmp_path: Path) -> None:
     """With a limit that all of them exceed."""
     told = Told()
     async with running(tmp_path, warning_apply_duration_s=1e-9) as server:
@@ -92,7 +92,7 @@ async def test_every_request_that_is_slow_is_told(tmp_path: Path) -> None:
     assert counts == ["range_response_count:1", "responses:<range_response_count:1>"]
 
 
-async def test_nothing_is_told_of_what_is_quick(tmp_path: Path) -> None:
+async def test_fast_request_is_not_logged(tmp_path: Path) -> None:
     async with running(tmp_path, warning_apply_duration_s=3600.0) as server:
         await put(server, b"k")
         server.api.range(RangeRequest(key=b"k"))

@@ -51,7 +51,7 @@ class Waiter:
         return self.told.done()
 
 
-async def test_proposals_of_one_turn_share_a_write(tmp_path: Path) -> None:
+async def test_proposals_of_one_iteration_share_wal_write(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         save, counts = server._disk._save, []
 
@@ -65,7 +65,7 @@ async def test_proposals_of_one_turn_share_a_write(tmp_path: Path) -> None:
         assert len(rows(server)) == 300
 
 
-async def test_at_the_count_limit_a_proposal_is_refused_and_the_others_go_on(
+async def test_proposal_over_count_limit_is_rejected(
     tmp_path: Path,
 ) -> None:
     async with running(tmp_path) as server:
@@ -79,7 +79,7 @@ async def test_at_the_count_limit_a_proposal_is_refused_and_the_others_go_on(
         assert len(server.proposals.pending) == 0
 
 
-async def test_at_the_size_limit_a_proposal_is_refused(tmp_path: Path) -> None:
+async def test_proposal_over_queue_size_limit_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         server.node._limits = ProposalLimits(size_bytes_max=3000)
         taken = put_nowait(server, b"a", b"x" * 2000)
@@ -90,14 +90,14 @@ async def test_at_the_size_limit_a_proposal_is_refused(tmp_path: Path) -> None:
         assert sorted(rows(server)) == [b"a", b"c"]
 
 
-async def test_a_proposal_over_the_request_limit_is_refused(tmp_path: Path) -> None:
+async def test_proposal_over_request_limit_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path, max_request_bytes=1000) as server:
         with pytest.raises(RequestTooLargeError):
             await put_nowait(server, b"a", b"x" * 1000)
         await put(server, b"a", b"x" * 900)
 
 
-async def test_a_proposal_without_an_answer_in_time_is_given_up(
+async def test_unapplied_proposal_times_out(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """On a virtual clock: 5 seconds and two election timeouts."""
@@ -116,7 +116,7 @@ async def test_a_proposal_without_an_answer_in_time_is_given_up(
             await future
 
 
-async def test_a_proposal_that_the_core_refuses_is_told_so(tmp_path: Path) -> None:
+async def test_dropped_proposal_fails_with_no_leader(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         future = put_nowait(server, b"a")
         (data,) = server.node._proposals
@@ -125,7 +125,7 @@ async def test_a_proposal_that_the_core_refuses_is_told_so(tmp_path: Path) -> No
             await future
 
 
-async def test_a_linearizable_read_sees_every_write_answered_before(tmp_path: Path) -> None:
+async def test_linearizable_read_sees_acknowledged_writes(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         api = server.api
         for number in range(20):
@@ -135,7 +135,7 @@ async def test_a_linearizable_read_sees_every_write_answered_before(tmp_path: Pa
             assert RangeResponse.FromString(response).kvs[0].value == b"%d" % number
 
 
-async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
+async def test_reads_of_one_iteration_share_read_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
         before, waiters = server.node.read_rounds, [Waiter() for _ in range(50)]
@@ -146,7 +146,7 @@ async def test_reads_of_one_turn_share_a_round(tmp_path: Path) -> None:
         assert server.node.read_rounds == before + 1
 
 
-async def test_the_commit_index_is_in_the_log_after_a_stop(tmp_path: Path) -> None:
+async def test_stop_persists_commit_index(tmp_path: Path) -> None:
     """It is not worth a write of its own for each batch; see `take_deferred_hard_state`."""
     async with running(tmp_path, **STILL) as server:
         await put(server, b"a")
@@ -156,7 +156,7 @@ async def test_the_commit_index_is_in_the_log_after_a_stop(tmp_path: Path) -> No
     assert contents.hard_state.commit == last == contents.entries[-1].index
 
 
-async def test_a_commit_index_that_never_reached_the_log_is_not_missed(tmp_path: Path) -> None:
+async def test_crash_before_commit_index_is_persisted_loses_nothing(tmp_path: Path) -> None:
     """A crash before the tick: neither the log nor the database knows of the commit."""
     quiet = {**STILL, "backend_batch_interval_s": NEVER_S}
     async with running(tmp_path / "d", **quiet) as server:
@@ -172,7 +172,7 @@ async def test_a_commit_index_that_never_reached_the_log_is_not_missed(tmp_path:
         assert rows(server) == before
 
 
-async def test_a_change_of_members_that_cannot_be_is_a_no_op(tmp_path: Path) -> None:
+async def test_invalid_conf_change_is_noop(tmp_path: Path) -> None:
     """The member exists already. The log goes on behind it."""
     async with running(tmp_path) as server:
         await put(server, b"a")
@@ -184,7 +184,7 @@ async def test_a_change_of_members_that_cannot_be_is_a_no_op(tmp_path: Path) -> 
         assert not server.failed.done()
 
 
-async def test_ids_of_requests_do_not_repeat_where_each_start_finds_the_same_time(
+async def test_request_ids_differ_across_restarts_with_frozen_clock(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A machine without a clock of its own: another run's answer would be taken for ours."""

@@ -17,7 +17,7 @@ def waiting(table: PendingTable, data: bytes, deadline_s: float) -> asyncio.Futu
     return proposal.future()
 
 
-async def test_only_those_past_their_deadline_are_given_up() -> None:
+async def test_expire_fails_only_overdue_proposals() -> None:
     table = PendingTable()
     first, second = waiting(table, b"1", 10.0), waiting(table, b"2", 10.5)
     table.expire(9.99)
@@ -31,7 +31,7 @@ async def test_only_those_past_their_deadline_are_given_up() -> None:
     assert len(table) == 0
 
 
-async def test_a_proposal_that_was_given_up_is_found_no_more() -> None:
+async def test_expired_proposal_is_removed() -> None:
     """Its entry may come yet, and is applied as one that nobody waits for."""
     table = PendingTable()
     waiting(table, b"1", 10.0).add_done_callback(lambda future: future.exception())
@@ -39,7 +39,7 @@ async def test_a_proposal_that_was_given_up_is_found_no_more() -> None:
     assert table.pop(b"1", None) is None
 
 
-async def test_failing_one_leaves_the_others() -> None:
+async def test_fail_affects_one_proposal_only() -> None:
     table = PendingTable()
     first, second = waiting(table, b"1", 10.0), waiting(table, b"2", 10.0)
     table.fail(b"1", NoLeaderError())
@@ -49,7 +49,7 @@ async def test_failing_one_leaves_the_others() -> None:
     assert not second.done()
 
 
-async def test_a_new_term_fails_exactly_the_proposals_sent_before_it() -> None:
+async def test_new_term_fails_exactly_proposals_sent_before_it() -> None:
     table = PendingTable()
     old, answered, new, queued = (waiting(table, b"%d" % n, 10.0) for n in range(4))
     table.mark_sent([b"0", b"1"], 4)
@@ -65,7 +65,7 @@ async def test_a_new_term_fails_exactly_the_proposals_sent_before_it() -> None:
     assert not queued.done()
 
 
-async def test_failing_all_tells_everyone_but_who_has_left() -> None:
+async def test_fail_all_skips_cancelled_proposals() -> None:
     table = PendingTable()
     left, stays = waiting(table, b"1", 10.0), waiting(table, b"2", 10.0)
     left.cancel()

@@ -30,7 +30,7 @@ def silence(server: EtcdServer) -> None:
     server.node._request_read_index = server.node._reads.clear
 
 
-async def test_a_read_is_answered_after_its_round(tmp_path: Path) -> None:
+async def test_read_completes_after_read_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
         asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
@@ -38,7 +38,7 @@ async def test_a_read_is_answered_after_its_round(tmp_path: Path) -> None:
         assert server.node.read_rounds == 1
 
 
-async def test_a_read_waits_for_what_was_committed_before_it(tmp_path: Path) -> None:
+async def test_read_waits_for_applied_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"first")
         target = server.state.applied.index + 2
@@ -51,7 +51,7 @@ async def test_a_read_waits_for_what_was_committed_before_it(tmp_path: Path) -> 
         assert await seen == b"%d" % target
 
 
-async def test_what_the_answer_raises_reaches_the_one_who_asked(tmp_path: Path) -> None:
+async def test_read_error_reaches_caller(tmp_path: Path) -> None:
     def answer(_: None) -> bytes:
         raise CompactedError
 
@@ -61,7 +61,7 @@ async def test_what_the_answer_raises_reaches_the_one_who_asked(tmp_path: Path) 
         await put(server, b"a")  # the member goes on
 
 
-async def test_nobody_computes_an_answer_that_is_not_waited_for(tmp_path: Path) -> None:
+async def test_cancelled_read_is_not_computed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         answered = []
 
@@ -77,7 +77,7 @@ async def test_nobody_computes_an_answer_that_is_not_waited_for(tmp_path: Path) 
 
 @pytest.mark.pure
 @pytest.mark.parametrize("leader", [True, False])
-async def test_a_read_that_nobody_answers_is_given_up_and_counted(
+async def test_unanswered_read_times_out_and_is_counted(
     leader: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clock = Clock()
@@ -98,7 +98,7 @@ async def test_a_read_that_nobody_answers_is_given_up_and_counted(
 
 
 @pytest.mark.pure
-async def test_a_member_that_stops_tells_those_who_wait(tmp_path: Path) -> None:
+async def test_stop_fails_waiting_reads(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         silence(server)
         future = ask(server, lambda _: b"")

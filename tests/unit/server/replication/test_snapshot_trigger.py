@@ -52,7 +52,7 @@ async def fill(server: EtcdServer, rounds: int = 12) -> None:
     await async_wait_until(lambda: not snapshotter._writing)
 
 
-async def test_snapshots_are_made_by_count_and_old_ones_removed(tmp_path: Path) -> None:
+async def test_snapshots_follow_count_and_old_ones_are_purged(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await put_many(server, 40)
         await put(server, b"nudge")
@@ -63,13 +63,13 @@ async def test_snapshots_are_made_by_count_and_old_ones_removed(tmp_path: Path) 
         assert newest == server._snapshotter._index > 600
 
 
-async def test_all_files_are_kept_where_that_is_wanted(tmp_path: Path) -> None:
+async def test_zero_limits_keep_all_files(tmp_path: Path) -> None:
     async with running(tmp_path, snapshot_count=50, max_wals=0, max_snapshots=0) as server:
         await fill(server, rounds=8)
         assert len(files_of(tmp_path)) == 8
 
 
-async def test_the_log_in_memory_is_cut_behind_a_snapshot(tmp_path: Path) -> None:
+async def test_snapshot_compacts_memory_log(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await fill(server)
         storage = server.node._storage
@@ -77,7 +77,7 @@ async def test_the_log_in_memory_is_cut_behind_a_snapshot(tmp_path: Path) -> Non
         assert storage.last_index() - storage.first_index() < 200
 
 
-async def test_a_snapshot_needs_no_further_write(tmp_path: Path) -> None:
+async def test_snapshot_needs_no_further_write(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await put_many(server, 60)
         await async_wait_until(lambda: files_of(tmp_path))
@@ -115,7 +115,7 @@ async def test_snapshot_due_during_the_previous_one_needs_no_further_entry(tmp_p
         await async_wait_until(lambda: snapshotter._index == server.state.applied.index)
 
 
-async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not_get_it(
+async def test_snapshot_drops_whole_log_when_requested(
     tmp_path: Path,
 ) -> None:
     async with running(tmp_path) as server:
@@ -129,7 +129,7 @@ async def test_all_of_the_log_is_left_behind_a_snapshot_where_newcomers_must_not
         assert not server._snapshotter._leaves_log
 
 
-async def test_a_restart_goes_on_from_the_newest_snapshot(tmp_path: Path) -> None:
+async def test_restart_resumes_from_newest_snapshot(tmp_path: Path) -> None:
     async with running(tmp_path, **SMALL) as server:
         await fill(server)
         await put(server, b"last")
@@ -147,7 +147,7 @@ async def test_a_restart_goes_on_from_the_newest_snapshot(tmp_path: Path) -> Non
         await fill(server, 2)  # and it makes snapshots again
 
 
-async def test_a_crash_after_any_snapshot_is_started_from(tmp_path: Path) -> None:
+async def test_restart_works_after_crash_at_any_snapshot(tmp_path: Path) -> None:
     """The database on the disk is never behind the snapshot beside it."""
     async with running(tmp_path / "d", **SMALL) as server:
         for number in range(4):
@@ -161,7 +161,7 @@ async def test_a_crash_after_any_snapshot_is_started_from(tmp_path: Path) -> Non
 
 
 @pytest.mark.pure
-async def test_segments_that_a_snapshot_covers_are_removed(
+async def test_snapshot_releases_covered_wal_segments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     for method in (Wal.create, Wal.open):
@@ -183,7 +183,7 @@ async def test_segments_that_a_snapshot_covers_are_removed(
     ("version", "has_learner", "is_trimmed"),
     [("3.5", False, False), ("3.6", False, True), ("3.6", True, False)],
 )
-async def test_a_high_count_keeps_no_long_log_in_memory_since_36(
+async def test_memory_log_is_bounded_despite_high_count_from_36(
     tmp_path: Path,
     monkeypatch: pytest.MonkeyPatch,
     version: str,

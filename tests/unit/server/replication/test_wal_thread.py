@@ -69,7 +69,7 @@ async def bench(tmp_path: Path) -> Bench:
     return Bench(tmp_path)
 
 
-async def test_what_waits_is_written_together_and_finished_in_order(bench: Bench) -> None:
+async def test_queued_appends_are_batched_and_finish_in_order(bench: Bench) -> None:
     go_on = bench.hold()
     for index in range(1, 51):
         bench.submit(index)
@@ -81,7 +81,7 @@ async def test_what_waits_is_written_together_and_finished_in_order(bench: Bench
     assert [entry.index for entry in bench.read_back().entries] == list(range(1, 51))
 
 
-async def test_other_work_keeps_its_place_between_appends(bench: Bench) -> None:
+async def test_wal_job_keeps_order_between_appends(bench: Bench) -> None:
     go_on = bench.hold()
     seen: list[int] = []
     bench.submit(1)
@@ -96,7 +96,7 @@ async def test_other_work_keeps_its_place_between_appends(bench: Bench) -> None:
     await bench.writer.stop(None)
 
 
-async def test_the_newest_of_the_states_that_wait_is_kept(bench: Bench) -> None:
+async def test_batch_writes_newest_hard_state(bench: Bench) -> None:
     go_on = bench.hold()
     bench.submit(1, state=HardState(1, 1, 0))
     bench.submit(2, state=HardState(1, 1, 1))
@@ -106,7 +106,7 @@ async def test_the_newest_of_the_states_that_wait_is_kept(bench: Bench) -> None:
     assert bench.read_back().hard_state == HardState(1, 1, 1)
 
 
-async def test_stop_finishes_what_was_handed_over_and_writes_the_last_state(bench: Bench) -> None:
+async def test_stop_drains_queue_and_writes_last_hard_state(bench: Bench) -> None:
     bench.submit(1)
     bench.submit(2)
     await bench.writer.stop(HardState(1, 1, 2))
@@ -115,7 +115,7 @@ async def test_stop_finishes_what_was_handed_over_and_writes_the_last_state(benc
     assert contents.hard_state == HardState(1, 1, 2)
 
 
-async def test_a_lone_entry_is_written_at_once_only_when_the_disk_is_quick_and_free(
+async def test_inline_write_needs_fast_idle_disk(
     bench: Bench,
 ) -> None:
     entry = [Entry(0, 1, 1, b"data")]
@@ -131,7 +131,7 @@ async def test_a_lone_entry_is_written_at_once_only_when_the_disk_is_quick_and_f
     await bench.writer.stop(None)
 
 
-async def test_the_loop_waits_for_a_slower_disk_while_hardly_anybody_reads(bench: Bench) -> None:
+async def test_inline_write_tolerates_slower_disk_with_few_reads(bench: Bench) -> None:
     reads = 0
     bench.writer.reads_count = lambda: reads
     bench.writer._write_s = (QUICK_SYNC_S + LONE_SYNC_S) / 2
@@ -144,7 +144,7 @@ async def test_the_loop_waits_for_a_slower_disk_while_hardly_anybody_reads(bench
     await bench.writer.stop(None)
 
 
-async def test_a_disk_that_does_not_end_a_job_is_stuck(bench: Bench) -> None:
+async def test_unfinished_job_marks_disk_stuck(bench: Bench) -> None:
     limit_s = 0.05
     assert not bench.writer.is_stuck(0)
     go_on = bench.hold()
@@ -156,7 +156,7 @@ async def test_a_disk_that_does_not_end_a_job_is_stuck(bench: Bench) -> None:
     await bench.writer.stop(None)
 
 
-async def test_a_disk_that_the_loop_waits_for_is_stuck_at_once(
+async def test_inline_write_marks_disk_stuck_immediately(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     seen: list[bool] = []
@@ -174,7 +174,7 @@ async def test_a_disk_that_the_loop_waits_for_is_stuck_at_once(
     assert seen == [True, False]
 
 
-async def test_one_slow_write_gives_the_disk_back_to_the_thread(
+async def test_slow_inline_write_switches_back_to_thread(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     bench.writer._write_s = QUICK_SYNC_S / 2
@@ -186,7 +186,7 @@ async def test_one_slow_write_gives_the_disk_back_to_the_thread(
     await bench.writer.stop(None)
 
 
-async def test_a_failed_write_is_told_and_finishes_nothing(bench: Bench) -> None:
+async def test_failed_write_is_reported_and_completes_no_job(bench: Bench) -> None:
     go_on = bench.hold()
     null = os.open(os.devnull, os.O_RDONLY)
     os.dup2(null, bench.wal._fd)

@@ -110,9 +110,7 @@ def stored(opened: OpenedMember, name: bytes) -> int:
     return decode_u64(opened.backend.get(META, name) or bytes(8))
 
 
-async def test_a_crash_right_after_a_snapshot_was_taken_is_started_from(
-    tmp_path: Path, form: Format
-) -> None:
+async def test_restart_works_after_crash_following_install(tmp_path: Path, form: Format) -> None:
     """Nothing was applied behind it that would have made the database say its index."""
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
@@ -132,7 +130,7 @@ async def test_a_crash_right_after_a_snapshot_was_taken_is_started_from(
 
 
 @pytest.mark.pure
-async def test_a_database_that_took_the_place_says_all_that_the_snapshot_says(
+async def test_installed_database_matches_snapshot_metadata(
     tmp_path: Path, form: Format, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Killed in the moment when the file has its name."""
@@ -158,7 +156,7 @@ async def test_a_database_that_took_the_place_says_all_that_the_snapshot_says(
         opened.close()
 
 
-async def test_authentication_comes_with_the_database(tmp_path: Path, form: Format) -> None:
+async def test_install_restores_auth(tmp_path: Path, form: Format) -> None:
     """It was enabled while this member was away, and its log has no word of it."""
     folder = tmp_path / "data"
     async with running(folder, **OLD) as server:
@@ -171,7 +169,7 @@ async def test_authentication_comes_with_the_database(tmp_path: Path, form: Form
         assert server.state.auth.enabled
 
 
-async def test_what_is_written_without_an_entry_leaves_the_term_of_the_snapshot(
+async def test_write_without_entry_keeps_snapshot_term(
     tmp_path: Path,
     form: Format,
 ) -> None:
@@ -185,7 +183,7 @@ async def test_what_is_written_without_an_entry_leaves_the_term_of_the_snapshot(
         assert decode_u64(server.state.backend.get(META, TERM) or b"") == snapshot.metadata.term
 
 
-async def test_who_waits_for_a_commit_when_the_database_is_replaced_is_let_go(
+async def test_install_releases_commit_waiters(
     tmp_path: Path,
     form: Format,
 ) -> None:
@@ -199,7 +197,7 @@ async def test_who_waits_for_a_commit_when_the_database_is_replaced_is_let_go(
         assert server.state.backend.settled_count >= awaited
 
 
-async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path: Path) -> None:
+async def test_uncommitted_snapshot_is_ignored_later(tmp_path: Path) -> None:
     """Killed between the log's record of a snapshot and the state that says it is committed.
 
     The member gets entries instead of the snapshot after that, and is killed when they have passed
@@ -224,7 +222,7 @@ async def test_a_snapshot_that_was_never_committed_does_not_count_later(tmp_path
         assert rows(server) == before
 
 
-async def test_the_keys_are_read_before_the_database_takes_its_place(
+async def test_index_is_built_before_install(
     tmp_path: Path, form: Format, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reading all of them takes seconds, and nothing else is done in the turn that replaces."""
@@ -242,7 +240,7 @@ async def test_the_keys_are_read_before_the_database_takes_its_place(
         await async_wait_until(lambda: not old.records)
 
 
-async def test_a_damaged_database_is_refused_and_leaves_nothing(tmp_path: Path) -> None:
+async def test_corrupt_database_is_rejected_and_removed(tmp_path: Path) -> None:
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
         before, folder = rows(server), tmp_path / "data" / "member" / "snap"
@@ -254,9 +252,7 @@ async def test_a_damaged_database_is_refused_and_leaves_nothing(tmp_path: Path) 
         assert rows(server) == before
 
 
-async def test_a_compaction_that_the_leader_had_begun_is_finished(
-    tmp_path: Path, form: Format
-) -> None:
+async def test_install_resumes_compaction_of_leader(tmp_path: Path, form: Format) -> None:
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
         await put_many(server, 20)
@@ -274,9 +270,7 @@ def all_rows(backend: Backend) -> dict[bytes, list[tuple[bytes, bytes]]]:
 
 
 @pytest.mark.parametrize("seed", range(SEED, SEED + 2))
-async def test_a_snapshot_has_the_rows_of_its_start_whatever_is_written_later(
-    tmp_path: Path, form: Format, seed: int
-) -> None:
+async def test_snapshot_excludes_later_writes(tmp_path: Path, form: Format, seed: int) -> None:
     rng, folder = Random(seed), tmp_path / "data"
     async with running(folder) as server:
         backend = server.state.backend

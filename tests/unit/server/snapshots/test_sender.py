@@ -89,7 +89,7 @@ def readers_count(path: Path) -> int:
     )
 
 
-async def test_everything_put_before_is_in_it(
+async def test_snapshot_contains_earlier_writes(
     backend: Backend, sources: SnapshotSources, tmp_path: Path
 ) -> None:
     """The batch is neither old nor large: it is committed because a snapshot is asked for."""
@@ -108,7 +108,7 @@ async def test_everything_put_before_is_in_it(
     assert keys == [revision_key(n, 0) for n in range(2, ROWS_COUNT + 2)]
 
 
-async def test_what_is_written_meanwhile_is_not_in_it(
+async def test_snapshot_excludes_concurrent_writes(
     backend: Backend, sources: SnapshotSources
 ) -> None:
     first = await sources.open()
@@ -125,9 +125,7 @@ async def test_what_is_written_meanwhile_is_not_in_it(
     assert b"4" * 300 not in data
 
 
-async def test_a_snapshot_that_is_closed_leaves_nothing(
-    backend: Backend, sources: SnapshotSources
-) -> None:
+async def test_closed_snapshot_leaks_nothing(backend: Backend, sources: SnapshotSources) -> None:
     source = await sources.open()
     await source.read()
     assert len(children()) == 1
@@ -138,7 +136,7 @@ async def test_a_snapshot_that_is_closed_leaves_nothing(
     assert readers_count(backend.path) == 0
 
 
-async def test_pages_are_used_again_after_a_killed_worker(
+async def test_pages_are_reused_after_worker_is_killed(
     backend: Backend, sources: SnapshotSources
 ) -> None:
     source = await sources.open()
@@ -153,7 +151,7 @@ async def test_pages_are_used_again_after_a_killed_worker(
     assert sizes[-1] == sizes[5]
 
 
-async def test_a_worker_that_dies_is_an_error_and_not_the_end(
+async def test_worker_death_is_error_instead_of_eof(
     backend: Backend, sources: SnapshotSources
 ) -> None:
     source = await sources.open()
@@ -167,7 +165,7 @@ async def test_a_worker_that_dies_is_an_error_and_not_the_end(
     await source.close()
 
 
-async def test_a_file_that_cannot_be_read_is_told(tmp_path: Path, backend: Backend) -> None:
+async def test_unreadable_database_is_reported(tmp_path: Path, backend: Backend) -> None:
     sources = SnapshotSources(backend, Logger(lambda _: None))
     backend.commit()
     moved = tmp_path / "moved"
@@ -180,9 +178,7 @@ async def test_a_file_that_cannot_be_read_is_told(tmp_path: Path, backend: Backe
     assert children() == []
 
 
-async def test_a_reader_that_stands_still_holds_the_worker_up(
-    sources: SnapshotSources, backend: Backend
-) -> None:
+async def test_stalled_reader_pauses_worker(sources: SnapshotSources, backend: Backend) -> None:
     source = await sources.open()
     (worker,) = children()
 
@@ -198,7 +194,7 @@ async def test_a_reader_that_stands_still_holds_the_worker_up(
     await source.close()
 
 
-async def test_more_clients_than_the_limit_are_refused_and_members_never(
+async def test_snapshot_limit_applies_to_clients_only(
     sources: SnapshotSources,
 ) -> None:
     opened = await asyncio.gather(*(sources.open_for_client() for _ in range(CLIENTS_MAX)))
@@ -212,7 +208,7 @@ async def test_more_clients_than_the_limit_are_refused_and_members_never(
     assert len(await read_all(again)) == again.size_bytes
 
 
-async def test_clients_do_not_keep_a_member_from_being_sent_the_database(tmp_path: Path) -> None:
+async def test_client_snapshots_do_not_block_member_snapshot(tmp_path: Path) -> None:
     async with running(tmp_path / "data") as server:
         for _ in range(CLIENTS_MAX):
             await server.api.snapshot()
@@ -221,7 +217,7 @@ async def test_clients_do_not_keep_a_member_from_being_sent_the_database(tmp_pat
             assert sum([len(piece) async for piece in database]) == database.size_bytes
 
 
-async def test_a_client_that_has_read_all_leaves_its_place(sources: SnapshotSources) -> None:
+async def test_completed_read_frees_slot(sources: SnapshotSources) -> None:
     """It may hang before it has answered: what is left is on its way."""
     for _ in range(CLIENTS_MAX + 1):
         source = await sources.open_for_client()
@@ -230,7 +226,7 @@ async def test_a_client_that_has_read_all_leaves_its_place(sources: SnapshotSour
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_client_that_hangs_or_trickles_loses_its_place(
+async def test_stalled_or_slow_reader_loses_slot(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_sending, "PACE_S", 0.3)
@@ -248,7 +244,7 @@ async def test_a_client_that_hangs_or_trickles_loses_its_place(
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_reader_that_keeps_the_pace_is_not_ended(
+async def test_reader_at_minimum_pace_is_kept(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_sending, "PACE_S", 1.0)
@@ -258,7 +254,7 @@ async def test_a_reader_that_keeps_the_pace_is_not_ended(
 
 
 @pytest.mark.usefixtures("idle_clock")
-async def test_a_reader_that_waits_for_a_slow_worker_is_not_ended(
+async def test_reader_waiting_for_slow_worker_is_kept(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(snapshot_sending, "PACE_S", 0.05)
@@ -273,9 +269,7 @@ async def test_a_reader_that_waits_for_a_slow_worker_is_not_ended(
     assert len(await reading) == source.size_bytes
 
 
-async def test_one_that_is_given_up_while_it_begins_leaves_no_process(
-    sources: SnapshotSources, backend: Backend
-) -> None:
+async def test_cancelled_open_leaves_no_process(sources: SnapshotSources, backend: Backend) -> None:
     for delay_s in (0.0, 0.005, 0.02, 0.05, 0.1):
         task = asyncio.ensure_future(sources.open())
         await asyncio.sleep(delay_s)
@@ -285,9 +279,7 @@ async def test_one_that_is_given_up_while_it_begins_leaves_no_process(
         assert children() == []
 
 
-async def test_a_member_that_stops_ends_its_workers(
-    backend: Backend, sources: SnapshotSources
-) -> None:
+async def test_stop_ends_workers(backend: Backend, sources: SnapshotSources) -> None:
     source = await sources.open()
     await sources.stop()
     assert children() == []
@@ -297,7 +289,7 @@ async def test_a_member_that_stops_ends_its_workers(
         await sources.open()
 
 
-async def test_a_worker_goes_with_its_member(backend: Backend, sources: SnapshotSources) -> None:
+async def test_worker_exits_when_stdin_closes(backend: Backend, sources: SnapshotSources) -> None:
     """Its standard input ends when the member is killed."""
     source = await sources.open()
     stdin = source._process.stdin
@@ -308,6 +300,6 @@ async def test_a_worker_goes_with_its_member(backend: Backend, sources: Snapshot
     await source.close()
 
 
-def test_the_lock_table_is_where_readers_are_counted() -> None:
+def test_lmdb_version_matches_known_lock_table_layout() -> None:
     """`readers_count` knows the layout of LMDB 0.9."""
     assert lmdb.version()[:2] == (0, 9)

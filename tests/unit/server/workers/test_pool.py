@@ -21,7 +21,7 @@ NUMBERS = 60
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_a_worker_that_is_given_up_closes_no_file_of_others(
+def test_cancelled_worker_closes_no_foreign_descriptor(
     tmp_path: Path, run: Callable[[Any], Any]
 ) -> None:
     """A client that left in the wrong moment once took the database's file from its member."""
