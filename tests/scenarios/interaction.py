@@ -1,4 +1,4 @@
-"""A cluster of cores that a scenario script drives step by step.
+"""A cluster of Raft nodes that a scenario script drives step by step.
 
 Nothing happens but by a command: Readies are taken, messages delivered and storage written only
 when the script says so, in a fixed order. A member's state machine appends the data it is given.
@@ -49,7 +49,7 @@ _TRANSITIONS = {
 
 
 class HistoryStorage(MemoryStorage):
-    """Gives the snapshot of whatever the state machine has applied."""
+    """Returns a snapshot of the current state machine."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -63,7 +63,7 @@ class HistoryStorage(MemoryStorage):
 
 
 class Member:
-    """A core, its storage, and the work that its two threads have before them."""
+    """A Raft node, its storage, and the queues of its append and apply threads."""
 
     def __init__(self, config: Config, storage: HistoryStorage) -> None:
         self.config = config
@@ -109,7 +109,7 @@ class Cluster:
         self.indent = ""
 
     def run(self, command: Command) -> str:
-        """Do a command and return what it has to say."""
+        """Run a command and return its output."""
         self.lines = []
         handler: Callable[[Command], None] = getattr(self, "_" + command.name.replace("-", "_"))
         quiet, self.quiet = self.quiet, self.quiet or command.option("log-level") == "none"

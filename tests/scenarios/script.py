@@ -1,4 +1,4 @@
-"""Scenario scripts: commands with the output that they must have.
+"""Scenario scripts: commands with their expected output.
 
     # a comment
     command argument key=value list=(1,2)
@@ -80,7 +80,7 @@ def _parse_head(line: str, number: int) -> Command:
 
 
 def comparable(lines: list[str]) -> list[str]:
-    """What of an output is compared."""
+    """Return the lines of an output that are compared."""
     kept = [line.rstrip() for line in lines if not _LOG_LINE.match(line)]
     return kept or [_NOTHING]
 
@@ -97,7 +97,7 @@ def check(path: Path, run: Callable[[Command], str]) -> int:
 
 
 def rewrite(path: Path, run: Callable[[Command], str]) -> None:
-    """Put what comes out now in the place of what was expected, for a look at the difference."""
+    """Replace the expected output of a script with the actual output."""
     text = path.read_text().splitlines()
     outputs = {command.line: run(command) for command in parse(path.read_text())}
     written, position = [], 0

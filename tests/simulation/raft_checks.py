@@ -1,4 +1,4 @@
-"""What must hold in a cluster of cores, whatever the network and the disks do.
+"""Raft's safety invariants, which hold under any network and disk faults.
 
 Each check is told of what happens and keeps what it has to remember; a violation is an
 `AssertionError` that names the members and the index.
@@ -35,7 +35,7 @@ class Checks:
         return max(self.committed, default=0)
 
     def observe(self, node: RawNode) -> None:
-        """Look at a member after it has done something."""
+        """Check a member after each of its steps."""
         raft, log = node.raft, node.raft.log
         assert log.applied <= log.applying <= log.committed <= log.last_index, node.id
         if raft.role is StateRole.LEADER:
@@ -84,6 +84,6 @@ class Checks:
         self.read_floors[context] = self.newest_committed
 
     def read_answered(self, context: bytes, index: int) -> None:
-        """A read sees everything that anybody may have been told before it was asked."""
+        """Linearizability: a read sees every write acknowledged before it began."""
         floor = self.read_floors[context]
         assert index >= floor, f"read at {index}, but {floor} was committed before it was asked"

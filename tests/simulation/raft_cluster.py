@@ -1,4 +1,4 @@
-"""A cluster of cores under a random schedule, from one seed.
+"""A cluster of Raft nodes under a random schedule, from one seed.
 
 Time, network, disks and crashes are decided by one random generator, so that a seed repeats a run
 exactly. Members may differ in their options, as they do during an upgrade.
@@ -34,7 +34,7 @@ class RaftCluster:
     """Five members, of which some found the cluster; the others may be added.
 
     Attributes:
-        may_stick: the cluster may lose its ability to elect a leader (see the test).
+        may_be_stuck: the cluster may lose its ability to elect a leader (see the test).
     """
 
     def __init__(self, seed: int) -> None:
@@ -48,7 +48,7 @@ class RaftCluster:
         self._check_quorum = self.rng.random() < 0.6
         self._may_shrink = self.rng.random() < 0.6
         self._founders = list(IDS[: self.rng.choice([1, 2, 3, 3, 4, 4, 5])])
-        self.may_stick = self._may_shrink or len(self._founders) < 3
+        self.may_be_stuck = self._may_shrink or len(self._founders) < 3
         self.members = {id_: self._member(id_) for id_ in IDS}
 
     def _member(self, id_: int) -> Member:
@@ -78,15 +78,15 @@ class RaftCluster:
 
     # -- the schedule --------------------------------------------------------------------
 
-    def live(self, steps: int) -> None:
-        """Do `steps` random things, with some quiet times in between, or none."""
+    def run_with_faults(self, steps: int) -> None:
+        """Run `steps` random actions, possibly with fault-free periods in between."""
         phases = self.rng.choice([1, 2, 4])
         for _ in range(phases):
             self.run(steps // phases)
-            self.calm_down(ticks=6)
+            self.run_without_faults(ticks=6)
 
     def run(self, steps: int) -> None:
-        """Do `steps` random things.
+        """Run `steps` random actions.
 
         Each run has its own taste: some crash all the time, some hardly deliver, some elect more
         than they propose. Runs that do a little of everything find less.
@@ -178,7 +178,7 @@ class RaftCluster:
         self._on(self._any, lambda member: member.crash())
 
     def kill_at_disk(self) -> None:
-        """Let a member be killed while it waits for its disk the next time."""
+        """Crash a member during its next disk write."""
         member = self._any()
         if member is not None:
             member.disk.kills = True
@@ -189,19 +189,19 @@ class RaftCluster:
             self.rng.choice(downs).start()
 
     def partition(self) -> None:
-        """Cut the members into two groups."""
+        """Partition the members into two groups."""
         group = set(self.rng.sample(IDS, self.rng.randrange(1, len(IDS))))
         self.cut = {(a, b) for a in IDS for b in IDS if (a in group) != (b in group)}
 
     def isolate_leader(self) -> None:
-        """Leave the leader alone with at most one other."""
+        """Partition the leader into a minority."""
         leader = self._leader()
         if leader is not None:
             group = {leader.id, self.rng.choice(IDS)}
             self.cut = {(a, b) for a in IDS for b in IDS if (a in group) != (b in group)}
 
     def hurry(self) -> None:
-        """Let one member's clock run ahead until it has lost patience."""
+        """Let one member's clock run ahead until its election timeout."""
         member = self._any()
         if member is not None:
             for _ in range(2 * ELECTION_TICKS):
@@ -260,8 +260,8 @@ class RaftCluster:
 
     # -- the end -------------------------------------------------------------------------
 
-    def calm_down(self, ticks: int) -> None:
-        """A time without faults: everybody is up, and messages take less than a tick."""
+    def run_without_faults(self, ticks: int) -> None:
+        """Run without faults: all members are up, and messages take less than a tick."""
         self.cut = set()
         for member in self.members.values():
             member.disk.kills = False
@@ -276,7 +276,7 @@ class RaftCluster:
         return [member for member in self.members.values() if member.id not in self.stopped]
 
     def _exchange(self) -> None:
-        """Work and deliver until nobody has anything to do."""
+        """Process Readies and deliver messages until none is left."""
         busy = True
         while busy:
             for member in self._running():
@@ -288,8 +288,8 @@ class RaftCluster:
                     self._hand_over(message, self.members[message.to])
             busy = bool(network)
 
-    def retire(self) -> None:
-        """Switch off who is no member any more, as its server would.
+    def stop_removed(self) -> None:
+        """Stop the removed members, as their servers would.
 
         Without pre-vote and check-quorum it could disturb the others for ever.
         """
@@ -297,7 +297,7 @@ class RaftCluster:
         self.stopped = set(IDS) - newest.node.raft.tracker.config.members
 
     def leader(self) -> Member | None:
-        """Who leads the newest term."""
+        """Return the leader of the highest term."""
         leading = [member for member in self._running() if member.leads]
         return max(leading, key=lambda member: member.node.term, default=None)
 

@@ -27,7 +27,7 @@ class KilledError(Exception):
 
 @dataclass
 class Write:
-    """What the core wants stored together."""
+    """The contents of one atomic write."""
 
     state: HardState | None
     entries: list[Entry]
@@ -35,7 +35,7 @@ class Write:
 
 
 class LiveStorage(MemoryStorage):
-    """Gives, for sending, a snapshot of what is applied now, as a server does.
+    """Returns a snapshot of the applied state for sending, as a server does.
 
     An old one would be refused by a member that was added after it. The founders begin with a
     snapshot, not with an empty log: whoever joins must not miss the configuration that they had.
@@ -78,7 +78,7 @@ class Disk:
             self._write_snapshot(start)
 
     def write(self, write: Write, *, sync: bool) -> None:
-        """Store what the core wants stored, a leader's snapshot first.
+        """Persist a write, starting with a leader's snapshot.
 
         Raises:
             KilledError
@@ -127,7 +127,7 @@ class Disk:
         self._synced = len(self._written)
 
     def crash(self) -> None:
-        """Lose some of what was not synced, and read what is left."""
+        """Drop some of the unsynced data, and recover from the rest."""
         self.kills = False
         whole = self._synced == len(self._written)
         del self._written[self._rng.randint(self._synced, len(self._written)) :]
@@ -171,6 +171,6 @@ def _storage(snapshot: Snapshot | None, contents: WalContents) -> LiveStorage:
 
 
 def _log(storage: LiveStorage) -> list[Entry]:
-    """The entries behind the newest snapshot."""
+    """Return the entries after the newest snapshot."""
     first = max(storage.first_index(), storage.stored_snapshot.metadata.index + 1)
     return storage.entries(first, storage.last_index() + 1, NO_LIMIT)

@@ -51,7 +51,7 @@ class Member:
         self.start()
 
     def start(self) -> None:
-        """Come up with what the disk has. The state machine starts from the newest snapshot."""
+        """Start from the disk's contents. The state machine starts from the newest snapshot."""
         storage = self.disk.visible
         metadata = storage.stored_snapshot.metadata
         self.applied, self.conf_state = metadata.index, metadata.conf_state
@@ -75,7 +75,7 @@ class Member:
     # -- work ----------------------------------------------------------------------------
 
     def work(self) -> None:
-        """Do one piece of what there is to do, or a part of it and then crash."""
+        """Run one pending job, or crash partway through it."""
         try:
             if self._template.async_storage_writes:
                 self._work_async()
@@ -87,7 +87,7 @@ class Member:
             self._checks.observe(self.node)
 
     def settle(self) -> None:
-        """Do all there is to do."""
+        """Run all pending jobs."""
         while self.node.has_ready() or self.append_work or self.apply_work:
             self.work()
 

@@ -1,4 +1,4 @@
-"""Members of one cluster in this process: real ports and files, and their insides at hand."""
+"""In-process clusters with real ports and files, for tests that inspect the members."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMES = ("m1", "m2", "m3")
 
 
 def member_of(folder: Path, name: str, urls: Mapping[str, str], **more: Any) -> Member:
-    """The member `name` of those at the peer `urls`."""
+    """Create member `name` of the cluster whose peer URLs are `urls`."""
     return Member(
         Config(
             name=name,
@@ -38,7 +38,7 @@ def new_url() -> str:
 
 @contextlib.asynccontextmanager
 async def cluster_of_three(folder: Path, **more: Any) -> AsyncIterator[list[Member]]:
-    """The members, the leader first."""
+    """Start three members and yield them, the leader first."""
     urls = {name: new_url() for name in NAMES}
     members = [member_of(folder, name, urls, **more) for name in NAMES]
     try:
@@ -50,12 +50,12 @@ async def cluster_of_three(folder: Path, **more: Any) -> AsyncIterator[list[Memb
 
 
 def slow_down(member: Member, sync_s: float) -> None:
-    """Let every sync of a member's log take so much longer."""
+    """Delay each fsync of the member's WAL by `sync_s`."""
     save = member.server._disk._save
 
     def slowly(state: HardState | None, entries: Sequence[Entry], *, must_sync: bool) -> None:
         save(state, entries, must_sync=must_sync)
         if must_sync:
-            time.sleep(sync_s)  # on the log's thread
+            time.sleep(sync_s)  # on the WAL thread
 
     member.server._disk._save = slowly

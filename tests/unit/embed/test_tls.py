@@ -13,7 +13,7 @@ from kvorum.embed import tls
 from kvorum.tls.pem import read_certs
 from tests.certificates import Certificates, Pair
 from tests.servers import start_server
-from tests.unit.peer.transports import SilentLog
+from tests.unit.peer.transports import RecordingLog
 from tests.waiting import async_wait_until
 
 WARNING = "a certificate expires soon"
@@ -25,7 +25,7 @@ def ending(folder: Path, days: int, days_left: int) -> Pair:
     return Certificates(folder).pair("ending", days=days, valid_from=begin)
 
 
-def security_of(pair: Pair, log: SilentLog) -> tls.Security:
+def security_of(pair: Pair, log: RecordingLog) -> tls.Security:
     config = Config(
         listen_client_urls=URLS,
         advertise_client_urls=URLS,
@@ -35,8 +35,8 @@ def security_of(pair: Pair, log: SilentLog) -> tls.Security:
     return tls.Security(config, log)  # type: ignore[arg-type]
 
 
-def warnings(log: SilentLog) -> int:
-    return sum(WARNING in line for line in log.told)
+def warnings(log: RecordingLog) -> int:
+    return sum(WARNING in line for line in log.messages)
 
 
 @pytest.mark.parametrize(
@@ -45,7 +45,7 @@ def warnings(log: SilentLog) -> int:
 async def test_expiry_warning_starts_30_days_or_quarter_lifetime_early(
     tmp_path: Path, days: int, days_left: int, count: int
 ) -> None:
-    log = SilentLog()
+    log = RecordingLog()
     security = security_of(ending(tmp_path, days, days_left), log)
     for _ in range(2):  # the second look on one day adds nothing
         security.watch_expiry()
@@ -58,14 +58,14 @@ async def test_expiry_warning_repeats_until_certificate_is_replaced(
 ) -> None:
     monkeypatch.setattr(tls, "EXPIRY_CHECK_INTERVAL_S", 0.001)
     monkeypatch.setattr(tls, "WARNING_S", 0.0)
-    log, pair = SilentLog(), ending(tmp_path, 365, 1)
+    log, pair = RecordingLog(), ending(tmp_path, 365, 1)
     security = security_of(pair, log)
     security.watch_expiry()
     await async_wait_until(lambda: warnings(log) > 1, "the warning is repeated")
     security.stop()
     for new, old in zip(Certificates(tmp_path / "new").server, pair, strict=True):
         new.replace(old)
-    log.told.clear()
+    log.messages.clear()
     security.watch_expiry()
     security.stop()
     assert warnings(log) == 0

@@ -1,4 +1,4 @@
-"""A small book of leases, as a store needs one: the real ones are the lease package's."""
+"""A minimal `LeaseAttacher`, in place of the lessor."""
 
 from __future__ import annotations
 

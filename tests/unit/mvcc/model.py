@@ -1,4 +1,4 @@
-"""A store as simple as can be: a list of everything that ever happened, searched from its start.
+"""A reference model of the MVCC store: a list of all changes, searched linearly.
 
 It is slow and obviously right; the real store has to agree with it in everything.
 """
@@ -83,11 +83,11 @@ class Model:
     # Compaction and hashes.
 
     def compact(self, revision: int) -> None:
-        """What a compaction removes changes no answer that may still be given."""
+        """Record a compaction. The rows that it removes affect no readable revision."""
         self.compact_revision = revision
 
     def rows(self) -> list[tuple[bytes, bytes]]:
-        """The rows that are left once a compaction is through."""
+        """Return the rows that remain after compaction."""
         newest: dict[bytes, Change] = {}
         for change in self.changes:
             if change.main <= self.compact_revision:

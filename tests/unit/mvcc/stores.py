@@ -1,4 +1,4 @@
-"""What the tests of the store share: a store on a real backend, and requests as short calls."""
+"""A store on a real backend, with shorthands for requests."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from tests.unit.mvcc.leases import LeaseBook
 
 
 class Client:
-    """A store, and what it told."""
+    """Wraps a store and records its events."""
 
     def __init__(self, backend: Backend, rules: Rules, book: LeaseBook) -> None:
         self.backend = backend
@@ -45,7 +45,7 @@ class Client:
         self.events.append((revision, events))
 
     def restart(self, stored: StoredIndex | None = None) -> None:
-        """Read the store back from its rows, or take what was read of them."""
+        """Reopen the store from its rows, or from an index that was already built."""
         for keys in self.book.keys.values():
             keys.clear()
         rules = self.store.rules

@@ -12,7 +12,7 @@ from kvorum.peer.http import PeerConnection
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, Side, until_active
+from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, Endpoint, wait_active
 from tests.waiting import async_wait_until
 
 A, B, STRANGER = 0xA, 0xB, 0xD
@@ -23,7 +23,7 @@ OURS, THEIRS = CLUSTER_ID, 0xBEEF
 
 
 async def post(
-    side: Side, *more: tuple[str, str], cluster_id: int = OURS, body: bytes = b""
+    side: Endpoint, *more: tuple[str, str], cluster_id: int = OURS, body: bytes = b""
 ) -> int:
     """POST /raft as the stranger. Returns the status."""
     options = PeerOptions(config=Config(), member_id=STRANGER, cluster_id=cluster_id)
@@ -35,18 +35,18 @@ async def post(
         connection.close()
 
 
-def shown(side: Side) -> dict[str, Any]:
+def shown(side: Endpoint) -> dict[str, Any]:
     values = peer_values(side.transport, side.service.metrics)
     return {name.removeprefix("etcd_network_"): value for name, value in values.items()}
 
 
-def told_of(side: Side, text: str) -> list[str]:
-    return [line for line in side.log.told if text in line]
+def told_of(side: Endpoint, text: str) -> list[str]:
+    return [line for line in side.log.messages if text in line]
 
 
 async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
     line = "request sent was ignored due to cluster ID mismatch"
-    async with Side(A) as a:
+    async with Endpoint(A) as a:
         for _ in range(3):
             assert await post(a, cluster_id=THEIRS) == 412
         (told,) = told_of(a, line)
@@ -61,7 +61,7 @@ async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
 
 @pytest.mark.parametrize("url", ["http://[::1", "ftp://127.0.0.1:1", "http://127.0.0.1", "x"])
 async def test_sender_without_url_is_not_added_as_remote(url: str) -> None:
-    async with Side(A) as a:
+    async with Endpoint(A) as a:
         assert await post(a, ("X-PeerURLs", url), body=b"\xff") == 400
         assert a.transport._remotes == {}
         assert await post(a, ("X-PeerURLs", "http://127.0.0.1:1"), body=b"\xff") == 400
@@ -70,7 +70,7 @@ async def test_sender_without_url_is_not_added_as_remote(url: str) -> None:
 
 @pytest.mark.parametrize("body", [b"[" * 60_000, b'{"revision":' + b"9" * 50_000, b"\xff", b"NaN"])
 async def test_invalid_json_request_is_rejected(body: bytes) -> None:
-    async with Side(A) as a:
+    async with Endpoint(A) as a:
         connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
         answer = await connection.request("GET", "/members/hashkv", body=body)
         connection.close()
@@ -78,10 +78,10 @@ async def test_invalid_json_request_is_rejected(body: bytes) -> None:
 
 
 async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         a.transport.send([Message(MessageType.VOTE, B, A, 1, context=b"x" * 1000)])
         await async_wait_until(lambda: b.port.messages)
         sent, received = shown(a), shown(b)
@@ -105,10 +105,10 @@ async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
 
 
 async def test_sent_bytes_survive_stream_replacement() -> None:
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         told = []
         for number in range(1, 4):
             a.transport.send([Message(MessageType.VOTE, B, A, number, context=b"x" * 1000)])
@@ -116,15 +116,15 @@ async def test_sent_bytes_survive_stream_replacement() -> None:
             told.append(shown(a)["peer_sent_bytes_total"][("b",)])
             b.transport.remove_peer(A)
             await async_wait_until(lambda: not a.transport.peer(B)._writers)
-            b.knows(a)
-            await until_active(a, b)
+            b.add_peers(a)
+            await wait_active(a, b)
         assert told[0] > 1000
         assert all(later > earlier + 1000 for earlier, later in pairwise(told))
 
 
 async def test_peer_status_logs_match_stock() -> None:
     dead, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
-    async with Side(A) as a:
+    async with Endpoint(A) as a:
         a.transport.add_peer(B, [dead])
         await async_wait_until(lambda: told_of(a, f"{dead}: connection refused"))
         a.transport.update_peer(B, [other])
@@ -140,7 +140,7 @@ async def test_peer_status_logs_match_stock() -> None:
 async def test_stream_for_another_member_id_is_logged_once() -> None:
     options = PeerOptions(config=Config(), member_id=B, cluster_id=OURS)
     head = [*request_headers(options), ("X-Raft-To", f"{STRANGER:x}")]
-    async with Side(A) as a, Side(B) as b:
+    async with Endpoint(A) as a, Endpoint(B) as b:
         a.transport.add_peer(B, [b.url])
         for _ in range(2):
             connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)

@@ -19,7 +19,7 @@ from tests.seeds import SEED
 from tests.unit.peer.test_transport import DEAD_URL, A, B, message_frames
 from tests.unit.peer.transports import (
     WAIT_S,
-    Side,
+    Endpoint,
     chunk,
     fake_peer,
 )
@@ -40,7 +40,7 @@ def snapshot(to: int = B) -> Message:
 
 
 async def test_snapshot_arrives_with_its_database() -> None:
-    async with Side(A) as a, Side(B) as b:
+    async with Endpoint(A) as a, Endpoint(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
         a.transport.send([snapshot()])
@@ -53,7 +53,7 @@ async def test_snapshot_arrives_with_its_database() -> None:
 
 
 async def test_failed_snapshot_is_reported_and_removed() -> None:
-    async with Side(A) as a, Side(B) as b:
+    async with Endpoint(A) as a, Endpoint(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [b"data"]
         b.port.fails_with = OSError("no space left")
@@ -64,7 +64,7 @@ async def test_failed_snapshot_is_reported_and_removed() -> None:
 
 
 async def test_aborted_snapshot_is_removed() -> None:
-    async with Side(B) as b:
+    async with Endpoint(B) as b:
         _, writer = await begin_snapshot(b)
         await async_wait_until(b.files)
         writer.transport.abort()
@@ -75,7 +75,7 @@ async def test_aborted_snapshot_is_removed() -> None:
 @pytest.mark.usefixtures("idle_clock")
 async def test_snapshot_of_silent_sender_times_out() -> None:
     """Nothing tells so but silence: a machine that is gone closes no connection."""
-    async with Side(B, timeout_s=0.1) as b:
+    async with Endpoint(B, timeout_s=0.1) as b:
         reader, writer = await begin_snapshot(b)
         await async_wait_until(b.files)
         head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
@@ -87,7 +87,7 @@ async def test_snapshot_of_silent_sender_times_out() -> None:
 
 @pytest.mark.usefixtures("idle_clock")
 async def test_snapshot_timeout_applies_to_idle_time_only() -> None:
-    async with Side(B, timeout_s=0.2) as b:
+    async with Endpoint(B, timeout_s=0.2) as b:
         reader, writer = await begin_snapshot(b)
         for _ in range(25):
             writer.write(chunk(b"drop"))
@@ -102,7 +102,7 @@ async def test_snapshot_timeout_applies_to_idle_time_only() -> None:
 @pytest.mark.parametrize("seed", range(SEED, SEED + 3))
 async def test_snapshot_arrives_however_its_body_is_framed_and_split(seed: int) -> None:
     random = Random(seed)
-    async with Side(B) as b:
+    async with Endpoint(B) as b:
         for _ in range(20):
             database = random.randbytes(random.choice((0, 1, 1000, 600_000)))
             body, ending = message_frames(snapshot()) + database, random.choice(ENDINGS)
@@ -134,7 +134,7 @@ def pieces(random: Random, data: bytes) -> list[bytes]:
     return [data[start:end] for start, end in pairwise(sorted(cuts))]
 
 
-async def begin_snapshot(side: Side) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def begin_snapshot(side: Endpoint) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Post a snapshot's message and a part of its database."""
     reader, writer = await asyncio.open_connection("127.0.0.1", side.number)
     writer.write(
@@ -157,7 +157,7 @@ async def test_newer_snapshot_replaces_running_one() -> None:
             await reader.read()
             begun.append("ended")
 
-    async with fake_peer(silent) as url, Side(A) as a:
+    async with fake_peer(silent) as url, Endpoint(A) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([snapshot()])
         await async_wait_until(lambda: begun == ["begun"])
@@ -167,8 +167,8 @@ async def test_newer_snapshot_replaces_running_one() -> None:
 
 
 async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
-    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
-        a.knows(b)
+    async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
+        a.add_peers(b)
         for count, leaked in enumerate((False, True, True), 1):
             a.port.has_leaked_pages = leaked
             a.transport.send([snapshot()])
@@ -178,8 +178,8 @@ async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
 
 
 async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
-    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Side(B) as b:
-        a.knows(b)
+    async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
+        a.add_peers(b)
         for count, is_rejected in enumerate((True, True, False, False), 1):
             b.port.fails_with = OSError("another byte order") if is_rejected else None
             a.transport.send([snapshot()])
@@ -190,7 +190,7 @@ async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
 
 async def test_failed_snapshot_is_reported_after_retry_delay() -> None:
     """Raft sends the next one as soon as it hears that the last has not arrived."""
-    async with Side(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:
+    async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.3)) as a:
         a.transport.add_remote(B, [DEAD_URL])
         loop = asyncio.get_running_loop()
         begun_s = loop.time()
@@ -221,7 +221,7 @@ async def test_slow_disk_applies_backpressure_off_loop(
         waiting.append(file.size_bytes - file._written_bytes)
 
     monkeypatch.setattr(download.IncomingFile, "write", noted)
-    async with Side(A) as a, Side(B) as b:
+    async with Endpoint(A) as a, Endpoint(B) as b:
         a.transport.add_remote(B, [b.url])
         a.port.database = [bytes([number]) * 100_000 for number in range(200)]
         a.transport.send([snapshot()])
@@ -237,7 +237,7 @@ async def test_full_disk_is_reported_to_sender(
         raise OSError(errno.ENOSPC, "No space left on device")
 
     monkeypatch.setattr(download.os, "write", full)
-    async with Side(B) as b:
+    async with Endpoint(B) as b:
         reader, writer = await begin_snapshot(b)
         answer = await in_time(reader.readuntil(b"device)"), WAIT_S)
         assert answer.startswith(b"HTTP/1.1 500 ")

@@ -19,11 +19,11 @@ from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import (
     STREAM_HEAD,
     WAIT_S,
-    Side,
+    Endpoint,
     answer_head,
     chunk,
     fake_peer,
-    until_active,
+    wait_active,
 )
 from tests.waiting import async_wait_until, in_time
 
@@ -41,10 +41,10 @@ def append(index: int, to: int = B, from_: int = A) -> Message:
 
 @pytest.mark.parametrize("version", [Version(3, 4), Version(3, 5), Version(3, 6)])
 async def test_messages_of_every_kind_arrive_once_and_in_order(version: Version) -> None:
-    async with Side(A, version=version) as a, Side(B, version=version) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A, version=version) as a, Endpoint(B, version=version) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         for number in range(1, 200):
             a.transport.send([append(number), vote(number)])
         await async_wait_until(lambda: len(b.port.messages) == 398)
@@ -57,7 +57,7 @@ async def test_messages_of_every_kind_arrive_once_and_in_order(version: Version)
 
 async def test_without_streams_messages_are_posted() -> None:
     """The other side does not know us yet, so it opens no streams."""
-    async with Side(A) as a, Side(B) as b:
+    async with Endpoint(A) as a, Endpoint(B) as b:
         a.transport.add_remote(B, [b.url])
         for number in range(20):
             a.transport.send([append(number + 1), vote(number)])
@@ -69,10 +69,10 @@ async def test_without_streams_messages_are_posted() -> None:
 
 
 async def test_batch_sends_only_last_acknowledgement() -> None:
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         batch = [Message(MessageType.APP_RESP, B, A, 1, index=index) for index in range(5)]
         refusal = Message(MessageType.APP_RESP, B, A, 1, index=2, reject=True)
         a.transport.send([batch[0], refusal, *batch[1:]])
@@ -81,7 +81,7 @@ async def test_batch_sends_only_last_acknowledgement() -> None:
 
 
 async def test_unreachable_peer_is_reported_per_message() -> None:
-    async with Side(A) as a:
+    async with Endpoint(A) as a:
         a.transport.add_peer(B, [DEAD_URL])
         a.transport.send([vote(1), vote(2)])
         await async_wait_until(lambda: len(a.port.unreachable) == 2)
@@ -93,7 +93,7 @@ async def test_pipeline_queue_is_bounded() -> None:
         await reader.read()
 
     limits = PeerLimits(pipeline_count_max=8, pipeline_connections=2)
-    async with fake_peer(silent) as url, Side(A, limits=limits) as a:
+    async with fake_peer(silent) as url, Endpoint(A, limits=limits) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([vote(1), vote(2)])
         await asyncio.sleep(0)
@@ -106,7 +106,7 @@ async def test_pipeline_queue_is_bounded() -> None:
 @pytest.mark.usefixtures("idle_clock")
 async def test_unread_stream_drops_messages_and_is_closed() -> None:
     limits = PeerLimits(stream_bytes_max=200_000)
-    async with Side(B, limits=limits, timeout_s=0.5) as b:
+    async with Endpoint(B, limits=limits, timeout_s=0.5) as b:
         b.transport.add_peer(A, [DEAD_URL])
         reader, writer = await open_stream(b, "message")
         peer = b.transport.peer(A)
@@ -136,7 +136,7 @@ async def test_silent_stream_is_redialed() -> None:
         writer.write(STREAM_HEAD)
         await reader.read()
 
-    async with fake_peer(silent) as url, Side(A, timeout_s=0.2) as a:
+    async with fake_peer(silent) as url, Endpoint(A, timeout_s=0.2) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: len(dials) >= 6)
     heads = [head.decode().lower() for head in dials]
@@ -149,10 +149,10 @@ async def test_silent_stream_is_redialed() -> None:
 
 @pytest.mark.usefixtures("idle_clock")
 async def test_heartbeats_keep_idle_streams() -> None:
-    async with Side(A, timeout_s=0.3) as a, Side(B, timeout_s=0.3) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A, timeout_s=0.3) as a, Endpoint(B, timeout_s=0.3) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         since = a.transport.active_since(B)
         peer = a.transport.peer(B)
         assert peer is not None
@@ -173,7 +173,7 @@ async def test_redial_is_rate_limited() -> None:
         )
         await writer.drain()
 
-    async with fake_peer(refuses) as url, Side(A) as a:
+    async with fake_peer(refuses) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: len(dials) == 8)
         gaps = [later - earlier for earlier, later in pairwise(dials)]
@@ -201,7 +201,7 @@ async def test_only_410_on_stream_means_removed(status: str, removed: bool) -> N
         writer.write(answer_head(status, [*length, "Connection: close"]))
         await writer.drain()
 
-    async with fake_peer(answers) as url, Side(A) as a:
+    async with fake_peer(answers) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: len(dials) >= 4)
         assert bool(a.port.was_removed) is removed
@@ -231,7 +231,7 @@ async def test_only_matching_403_on_post_means_removed(
         writer.write(answer_head(status, [f"Content-Length: {len(body)}"]) + body)
         await writer.drain()
 
-    async with fake_peer(answers) as url, Side(A) as a:
+    async with fake_peer(answers) as url, Endpoint(A) as a:
         a.transport.add_remote(B, [url])
         a.transport.send([vote(1)])
         await async_wait_until(lambda: a.port.unreachable == [B])
@@ -249,7 +249,7 @@ async def test_early_close_by_peer_is_logged_briefly() -> None:
 
 
 async def test_newer_stream_replaces_older() -> None:
-    async with Side(B) as b:
+    async with Endpoint(B) as b:
         b.transport.add_peer(A, [DEAD_URL])
         older, first = await open_stream(b, "message")
         newer, second = await open_stream(b, "message")
@@ -263,7 +263,7 @@ async def test_newer_stream_replaces_older() -> None:
 
 
 async def open_stream(
-    side: Side, kind: str, *, from_: int = A, more: str = ""
+    side: Endpoint, kind: str, *, from_: int = A, more: str = ""
 ) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a stream to a side as a stock member does; its head has been read."""
     reader, writer = await asyncio.open_connection("127.0.0.1", side.number)
@@ -298,7 +298,7 @@ async def test_stream_is_decoded_however_it_is_chunked(size: int) -> None:
                 writer.write(chunk(data[at : at + size]))
         await reader.read()
 
-    async with fake_peer(streams) as url, Side(A) as a:
+    async with fake_peer(streams) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: len(a.port.messages) == len(sent))
         assert a.port.messages == sent
@@ -327,7 +327,7 @@ async def test_undecodable_frame_redials_stream(
             writer.write(chunk(data))
         await reader.read()
 
-    async with fake_peer(streams) as url, Side(A) as a:
+    async with fake_peer(streams) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: dials >= 3)
         assert a.port.messages == []
@@ -345,7 +345,7 @@ async def test_stream_without_server_version_is_rejected(head: bytes) -> None:
         writer.write(head + chunk(message_frames(vote(1, to=A, from_=B))))
         await reader.read()
 
-    async with fake_peer(streams) as url, Side(A) as a:
+    async with fake_peer(streams) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         await async_wait_until(lambda: dials >= 4)
         assert a.port.messages == []
@@ -354,40 +354,42 @@ async def test_stream_without_server_version_is_rejected(head: bytes) -> None:
 
 async def test_stream_reader_crash_is_logged() -> None:
     """What the member raises for a message is told, and the stream goes on."""
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         b.port.removed.add(A)
         a.transport.send([vote(1)])
-        await async_wait_until(lambda: any("ignored a raft message" in text for text in b.log.told))
+        await async_wait_until(
+            lambda: any("ignored a raft message" in text for text in b.log.messages)
+        )
         b.port.removed.clear()
         a.transport.send([vote(2)])
         await async_wait_until(lambda: b.port.messages == [vote(2)])
 
 
 async def test_updated_peer_urls_are_used() -> None:
-    async with Side(A) as a, Side(B) as b:
-        b.knows(a)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        b.add_peers(a)
         a.transport.add_peer(B, [DEAD_URL])
         a.transport.update_peer(B, [b.url])
-        await until_active(a, b)
+        await wait_active(a, b)
         a.transport.send([vote(3)])
         await async_wait_until(lambda: b.port.messages == [vote(3)])
 
 
 async def test_peer_fails_over_to_working_url() -> None:
-    async with Side(A) as a, Side(B) as b:
-        b.knows(a)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        b.add_peers(a)
         a.transport.add_peer(B, [DEAD_URL, b.url])
-        await until_active(a, b)
+        await wait_active(a, b)
 
 
 async def test_removed_peer_is_not_contacted() -> None:
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         a.transport.remove_peer(B)
         a.transport.send([vote(1)])
         assert a.port.unreachable == []
@@ -397,17 +399,17 @@ async def test_removed_peer_is_not_contacted() -> None:
 
 
 async def test_remotes_are_bounded() -> None:
-    async with Side(A, limits=PeerLimits(remotes_max=3)) as a:
+    async with Endpoint(A, limits=PeerLimits(remotes_max=3)) as a:
         for number in range(100):
             a.transport.add_remote(1000 + number, [DEAD_URL])
         assert len(a.transport._remotes) == 3
 
 
 async def test_messages_are_flushed_within_loop_iteration() -> None:
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
-        b.knows(a)
-        await until_active(a, b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
+        b.add_peers(a)
+        await wait_active(a, b)
         before = a.service.metrics.sent_bytes(B)
         a.transport.send([append(1), vote(1)])
         assert a.service.metrics.sent_bytes(B) > before
@@ -421,8 +423,8 @@ async def test_send_from_thread_works_without_loop() -> None:
         transport.send_from_thread([beat, Message(MessageType.HEARTBEAT, 0xC, A, 3)])
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
-    async with Side(A) as a, Side(B) as b:
-        a.knows(b)
+    async with Endpoint(A) as a, Endpoint(B) as b:
+        a.add_peers(b)
         await asyncio.to_thread(lambda: asyncio.run(say(a.transport)))
         assert b.port.messages == [beat]
         assert a.port.unreachable == []
@@ -440,7 +442,7 @@ async def test_stream_survives_loop_blocked_beyond_read_timeout(idle_clock: Idle
             writer.write(STREAM_HEAD)
         await reader.read()
 
-    async with fake_peer(serve) as url, Side(A) as a:
+    async with fake_peer(serve) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         peer = a.transport.peer(B)
         assert peer is not None

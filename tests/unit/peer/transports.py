@@ -1,4 +1,4 @@
-"""Members as the peer protocol sees them: a recording port behind a real socket, and fake peers."""
+"""Peer transports on real sockets with a recording Raft handler, and fake peers."""
 
 from __future__ import annotations
 
@@ -32,20 +32,20 @@ NEWEST = Version(3, 6)
 WAIT_S = 60.0
 
 
-class SilentLog:
-    """Keeps what was told, for tests to look at."""
+class RecordingLog:
+    """Records log messages."""
 
     def __init__(self) -> None:
-        self.told: list[str] = []
+        self.messages: list[str] = []
 
-    def _tell(self, message: str, **fields: Any) -> None:
-        self.told.append(f"{message} {fields}")
+    def _record(self, message: str, **fields: Any) -> None:
+        self.messages.append(f"{message} {fields}")
 
-    debug = info = warn = error = _tell
+    debug = info = warn = error = _record
 
 
-class Port:
-    """Records what the peer protocol tells its member."""
+class RecordingHandler:
+    """A `RaftHandler` that records the transport's calls."""
 
     def __init__(self, member_id: int, folder: str) -> None:
         self.member_id = member_id
@@ -109,7 +109,7 @@ class Port:
 
 
 class Outgoing:
-    """A database on its way."""
+    """The database of an outgoing snapshot."""
 
     def __init__(self, message: Message, pieces: list[bytes]) -> None:
         self.message = Message(
@@ -127,8 +127,8 @@ class Outgoing:
             yield piece
 
 
-class Info:
-    """A `PeerApiHandler` of a cluster with nothing in it."""
+class FakePeerHandler:
+    """A `PeerApiHandler` with constant responses."""
 
     cluster_id = CLUSTER_ID
 
@@ -154,8 +154,8 @@ class Info:
         return LeaseTtl(1, 1, ())
 
 
-class Side:
-    """A member: its port, its transport, and the peer port that others reach it at."""
+class Endpoint:
+    """One member's Raft handler, transport and peer listener."""
 
     def __init__(
         self,
@@ -166,8 +166,8 @@ class Side:
         version: Version = NEWEST,
     ) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="kvorum-peer-")
-        self.port = Port(member_id, self._folder.name)
-        self.log = SilentLog()
+        self.port = RecordingHandler(member_id, self._folder.name)
+        self.log = RecordingLog()
         socket = bind("127.0.0.1", 0)
         self.number = socket.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.number}"
@@ -183,7 +183,7 @@ class Side:
         self.options = options
         log = cast("Logger", self.log)
         self.transport = PeerTransport(self.port, options, log)
-        service = self.service = PeerService(self.transport, self.port, Info(), log)
+        service = self.service = PeerService(self.transport, self.port, FakePeerHandler(), log)
         self.listener = Listener(
             [socket],
             not_started,
@@ -193,7 +193,7 @@ class Side:
             log=log,
         )
 
-    async def __aenter__(self) -> Side:
+    async def __aenter__(self) -> Endpoint:
         await self.listener.start()
         return self
 
@@ -207,7 +207,7 @@ class Side:
         await self.listener.stop()
         self._folder.cleanup()
 
-    def knows(self, *others: Side) -> None:
+    def add_peers(self, *others: Endpoint) -> None:
         for other in others:
             self.transport.add_peer(other.port.member_id, [other.url])
 
@@ -215,12 +215,12 @@ class Side:
         return [path.name for path in Path(self._folder.name).iterdir()]
 
 
-async def until_active(*sides: Side) -> None:
-    """Wait until every side has both streams to and from every other."""
-    for side in sides:
-        for other in sides:
-            if other is not side:
-                peer = side.transport.peer(other.port.member_id)
+async def wait_active(*endpoints: Endpoint) -> None:
+    """Wait until all streams between the members are established."""
+    for endpoint in endpoints:
+        for other in endpoints:
+            if other is not endpoint:
+                peer = endpoint.transport.peer(other.port.member_id)
                 assert peer is not None
                 await async_wait_until(partial(_has_all_streams, peer))
 
@@ -234,7 +234,7 @@ Handler = Callable[[bytes, asyncio.StreamReader, asyncio.StreamWriter], Awaitabl
 
 @asynccontextmanager
 async def fake_peer(handler: Handler) -> AsyncIterator[str]:
-    """A server that does with each connection what `handler` does, given the request's head.
+    """A server that passes each connection, with its request head, to `handler`.
 
     Yields:
         Its URL.

@@ -1,4 +1,4 @@
-"""Small clusters of cores for unit tests: everything at once, in a fixed order, nothing lost."""
+"""Small groups of Raft nodes with synchronous, ordered and reliable delivery."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def storage_of(
 
 
 class Node:
-    """A core in classic mode with its storage; remembers what it applied and traced.
+    """A Raft node with synchronous storage. Records applied entries and trace events.
 
     It is not a subclass, since the core may be compiled.
     """
@@ -86,7 +86,7 @@ class Node:
         return getattr(self._core, name)
 
     def work(self) -> list[Message]:
-        """Do all there is to do; what is to be sent is returned."""
+        """Process all Readies. Returns the outgoing messages."""
         sent = []
         while self.has_ready():
             ready = self.ready()
@@ -113,18 +113,18 @@ class Node:
         for _ in range(count):
             self.tick()
 
-    def lose_patience(self) -> None:
+    def tick_until_timeout(self) -> None:
         """Tick until the election timeout has run out."""
         self.ticks(self.raft.randomized_election_timeout)
 
     def answer(self, message: Message) -> list[Message]:
-        """Step a message and do what follows."""
+        """Step a message and process the resulting Readies."""
         self.step(message)
         return self.work()
 
     @property
     def data(self) -> list[bytes]:
-        """What was applied, without the entries that begin terms."""
+        """Return the applied data, without the empty entries of new leaders."""
         return [entry.data for entry in self.applied if entry.data]
 
     @property
@@ -138,7 +138,7 @@ class Node:
         return [event for event in self.events if event.kind is kind]
 
     def reads(self) -> dict[bytes, int]:
-        """Answers to reads in all Readies so far."""
+        """Return the read states of all Readies so far."""
         return {read.context: read.index for ready in self.readies for read in ready.read_states}
 
 
@@ -155,7 +155,7 @@ Filter = Callable[[Message], bool]
 
 
 class Group:
-    """Nodes that exchange messages until nobody has anything to say."""
+    """Nodes that exchange messages until none is left."""
 
     def __init__(self, nodes: list[Node]) -> None:
         self.nodes = {node.id: node for node in nodes}
@@ -193,7 +193,7 @@ class Group:
         return self[id_]
 
     def cut(self, *ids: int) -> None:
-        """Lose everything between these members and the others."""
+        """Partition these members from the others."""
         group = set(ids)
         self.lost = lambda message: (message.from_ in group) != (message.to in group)
 
@@ -215,7 +215,7 @@ def app(
     commit: int = 0,
     to: int = 1,
 ) -> Message:
-    """A MsgApp behind `previous` (term, index)."""
+    """A MsgApp that follows `previous` (term, index)."""
     return Message(
         MessageType.APP,
         to,

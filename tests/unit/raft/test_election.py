@@ -67,7 +67,7 @@ def test_election_timeout_is_randomized_per_term() -> None:
     """Thesis 3.4: members that once drew the same would split every vote."""
     member, drawn = node(), set()
     for _ in range(40):
-        member.lose_patience()
+        member.tick_until_timeout()
         member.work()
         drawn.add(member.raft.randomized_election_timeout)
     assert len(drawn) > 5
@@ -297,7 +297,7 @@ def test_learners_vote_when_asked() -> None:
 )
 def test_learners_and_non_members_do_not_campaign(storage: Any) -> None:
     member = Node(storage)
-    member.lose_patience()
+    member.tick_until_timeout()
     member.campaign()
     assert (member.role, member.term) == (StateRole.FOLLOWER, 0)
     assert member.traced(TraceKind.CAMPAIGN_REFUSED)

@@ -564,7 +564,7 @@ def test_new_leader_leaves_joint_configuration_that_old_one_entered() -> None:
     group.settle()
     assert group[2].raft.tracker.config.is_joint
     group.cut(1)
-    group[2].lose_patience()
+    group[2].tick_until_timeout()
     group.settle()
     assert group[2].role is StateRole.LEADER
     assert str(group[2].raft.tracker.config) == "voters=(1 2 3) learners=(4)"

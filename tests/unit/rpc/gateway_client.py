@@ -1,4 +1,4 @@
-"""A gateway on a real socket, over methods that tests call, and a client of HTTP/1.1."""
+"""A gateway on a real socket with fake gRPC methods, and an HTTP/1.1 client."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.unit.rpc.peer import Log
 
-ANSWER_S = 60.0
+DEADLINE_S = 60.0
 SIZE_MAX = 100_000
 KEY, FAIL, BUG, LATER = "a2V5", "ZmFpbA==", "YnVn", "bGF0ZXI="
 RANGE, KEEP_ALIVE, WATCH = "/v3/kv/range", "/v3/lease/keepalive", "/v3/watch"
 SNAPSHOT = "/v3/maintenance/snapshot"
 
 
-class Watching:
-    """A watch that notes what happens to it."""
+class FakeWatch:
+    """A Watch handler that records its callbacks."""
 
     def __init__(self, call: Call) -> None:
         self.call = call
@@ -74,7 +74,7 @@ class Watching:
         self.changed.set()
 
 
-class KeepingAlive:
+class FakeKeepAlive:
     def __init__(self, call: Call) -> None:
         self.call = call
 
@@ -86,10 +86,10 @@ class KeepingAlive:
         self.call.finish()
 
     def closed(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""
 
 
-class Snapshotting:
+class FakeSnapshot:
     """Sends three messages at once."""
 
     def __init__(self, call: Call) -> None:
@@ -103,25 +103,25 @@ class Snapshotting:
         self.call.finish()
 
     def closed(self) -> None:
-        """Nothing is held."""
+        """There is nothing to release."""
 
 
 class Methods:
-    """What the gateway calls."""
+    """The gRPC methods behind the gateway."""
 
     def __init__(self) -> None:
         self.log = Log()
         self.ranges: list[RangeRequest] = []
         self.futures: list[asyncio.Future[bytes]] = []
-        self.watches: list[Watching] = []
+        self.watches: list[FakeWatch] = []
         self.metadata: list[dict[bytes, bytes]] = []
         self.has_leader = True
         self.app = GrpcApp(
             {"/etcdserverpb.KV/Range": (RangeRequest, self._range)},
             {
                 "/etcdserverpb.Watch/Watch": (WatchRequest, self._watch),
-                "/etcdserverpb.Lease/LeaseKeepAlive": (LeaseKeepAliveRequest, KeepingAlive),
-                "/etcdserverpb.Maintenance/Snapshot": (SnapshotRequest, Snapshotting),
+                "/etcdserverpb.Lease/LeaseKeepAlive": (LeaseKeepAliveRequest, FakeKeepAlive),
+                "/etcdserverpb.Maintenance/Snapshot": (SnapshotRequest, FakeSnapshot),
             },
             config=Config(),
             has_leader=lambda: self.has_leader,
@@ -142,15 +142,15 @@ class Methods:
         kvs = [KeyValue(key=request.key, value=b"x" * request.limit)]
         return bytes(RangeResponse(kvs=kvs, count=1).SerializeToString())
 
-    def _watch(self, call: Call) -> Watching:
+    def _watch(self, call: Call) -> FakeWatch:
         self.metadata.append(dict(call.metadata.headers))
-        watching = Watching(call)
+        watching = FakeWatch(call)
         self.watches.append(watching)
         return watching
 
 
 class Client:
-    """One connection of HTTP/1.1."""
+    """One HTTP/1.1 connection."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.reader, self.writer = reader, writer
@@ -171,7 +171,7 @@ class Client:
         self.send(b"%x\r\n%b\r\n" % (len(data), data))
 
     async def answer_head(self) -> tuple[int, dict[str, str]]:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode("latin-1")
         lines = head.split("\r\n")
         headers = dict(line.split(": ", 1) for line in lines[1:] if line)
@@ -184,13 +184,13 @@ class Client:
             while piece := await self.answer_chunk():
                 body += piece
         else:
-            async with asyncio.timeout(ANSWER_S):
+            async with asyncio.timeout(DEADLINE_S):
                 body = await self.reader.readexactly(int(headers["content-length"]))
         return status, headers, body
 
     async def answer_chunk(self) -> bytes:
-        """The next chunk of a chunked answer; empty: the last one."""
-        async with asyncio.timeout(ANSWER_S):
+        """Read the next chunk of a response. The last one is empty."""
+        async with asyncio.timeout(DEADLINE_S):
             size = int(await self.reader.readline(), 16)
             data = await self.reader.readexactly(size)
             await self.reader.readexactly(2)
@@ -203,7 +203,7 @@ class Client:
 
     async def is_closed(self) -> bool:
         """True, once the server has closed."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             try:
                 return await self.reader.read(1) == b""
             except ConnectionError:

@@ -1,4 +1,4 @@
-"""A client of the sans-IO connection, by the h2 package, and gRPC methods for it to call."""
+"""Clients of the sans-IO HTTP/2 connection, and fake gRPC methods for them to call."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def frames_in(data: bytes) -> list[tuple[int, int, int, bytes]]:
 
 
 class Log:
-    """Remembers what was told."""
+    """Records logged errors."""
 
     def __init__(self) -> None:
         self.errors: list[BaseException] = []
@@ -81,11 +81,11 @@ class Log:
         self.errors.append(error)
 
     def warn(self, message: str, **fields: Any) -> None:
-        """Of no account here."""
+        """Ignore warnings."""
 
 
 class Echoing:
-    """A streaming call that answers each message with its key, and notes what happens to it."""
+    """A stream handler that echoes each request's key, and records its callbacks."""
 
     def __init__(self, methods: Methods, call: Call) -> None:
         self.call = call
@@ -198,7 +198,7 @@ class Response:
 
 
 class Server:
-    """The connection under test, fed with bytes, with the socket's part played by `output`."""
+    """The connection under test. `receive` and `output` replace the socket."""
 
     def __init__(self, limits: Limits | None = None, keep_alive: KeepAlive | None = None) -> None:
         self.methods = Methods()
@@ -215,7 +215,7 @@ class Server:
         self.wakes += 1
 
     def output(self) -> bytes:
-        """All that is to be sent, as by an owner whose socket takes everything."""
+        """Return all pending output, as if the socket never blocked."""
         data = b""
         while self.connection.output:
             data += b"".join(self.connection.take_output())
@@ -230,7 +230,7 @@ class Server:
 
 
 class RawClient:
-    """A client that is past its greeting and may send any frame."""
+    """A client that has sent its preface and may send arbitrary frames."""
 
     def __init__(self, limits: Limits | None = None, keep_alive: KeepAlive | None = None) -> None:
         self.server = Server(limits, keep_alive)
@@ -277,7 +277,7 @@ class RawClient:
 
 
 class H2Client:
-    """A client by the book: the h2 package decodes and checks all that the server sends."""
+    """A conforming client: the h2 package decodes and validates the server's frames."""
 
     def __init__(
         self, limits: Limits | None = None, *, window: int = 65_535, table: int = 4096
@@ -298,7 +298,7 @@ class H2Client:
         self.exchange()
 
     def exchange(self) -> None:
-        """Move bytes both ways until both are silent."""
+        """Exchange bytes until neither side has output."""
         while True:
             sent = self.h2.data_to_send()
             if sent:

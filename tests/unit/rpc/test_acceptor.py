@@ -20,7 +20,7 @@ from kvorum.rpc.listener import Listener, bind
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
 
-ANSWER_S = 60.0
+DEADLINE_S = 60.0
 
 
 async def answer(request: HttpRequest) -> HttpResponse:
@@ -36,7 +36,7 @@ class Client:
         self.socket.setblocking(False)
 
     async def is_answered(self) -> bool:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             received = await asyncio.get_running_loop().sock_recv(self.socket, 1000)
         return received.startswith(b"HTTP/1.1 200")
 

@@ -1,4 +1,4 @@
-"""Memberships on a real backend, for the parts that look at one."""
+"""`Cluster` objects on a real backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Other members as a member's parts see them: whom it reaches, and what they answer."""
+"""A fake peer API client and a recording logger."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ T = TypeVar("T")
 
 
 class Events(list[Event]):
-    """The lines of a log."""
+    """Recorded log events."""
 
     @property
     def messages(self) -> list[str]:
@@ -29,65 +29,67 @@ def recording_log() -> tuple[Logger, Events]:
     return Logger(events.append), events
 
 
-class Others:
-    """Answers by peer URL; a member without one is out of reach. An exception is raised."""
+class FakePeerApi:
+    """Responses by peer URL. A peer without one is unreachable; an exception is raised."""
 
     def __init__(self) -> None:
-        self.told_versions: dict[str, str] = {}
-        self.told_hashes: dict[str, dict[str, Any] | Exception] = {}
+        self.versions_by_url: dict[str, str] = {}
+        self.hashes_by_url: dict[str, dict[str, Any] | Exception] = {}
         self.renewals: list[int | Exception] = []
-        """What the leader answers to one renewal after the other."""
-        self.lives: list[LeaseTtl | Exception] = []
+        """The leader's responses to successive renewals."""
+        self.ttls: list[LeaseTtl | Exception] = []
         self.promotions: list[Exception | None] = []
         self.databases: dict[str, DatabaseState | Exception | None] = {}
         """None: a stock member."""
         self.reasons: list[DefragReason] = []
-        """Why databases were to be written anew."""
-        self.asked: list[str] = []
-        """The URLs of leaders that were asked something."""
+        """The reasons of the requested defragmentations."""
+        self.called_urls: list[str] = []
+        """The URLs of the leaders that received a request."""
 
     async def versions(self, urls: Sequence[str]) -> dict[str, str]:
-        if urls[0] not in self.told_versions:
+        if urls[0] not in self.versions_by_url:
             raise PeerError("connection refused")
-        return {"etcdserver": self.told_versions[urls[0]], "etcdcluster": "not_decided"}
+        return {"etcdserver": self.versions_by_url[urls[0]], "etcdcluster": "not_decided"}
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]:
         del revision
-        return _given(self.told_hashes.get(urls[0], PeerError("connection refused")))
+        return _return_or_raise(self.hashes_by_url.get(urls[0], PeerError("connection refused")))
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
         del lease_id
-        self.asked.append(urls[0])
-        return _given(self.renewals.pop(0))
+        self.called_urls.append(urls[0])
+        return _return_or_raise(self.renewals.pop(0))
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
     ) -> LeaseTtl:
         del lease_id, with_keys
-        self.asked.append(urls[0])
-        return _given(self.lives.pop(0))
+        self.called_urls.append(urls[0])
+        return _return_or_raise(self.ttls.pop(0))
 
     async def promote(self, urls: Sequence[str], member_id: int, token: str) -> None:
         del member_id
-        self.asked.append(urls[0])
-        _given(self.promotions.pop(0))
+        self.called_urls.append(urls[0])
+        _return_or_raise(self.promotions.pop(0))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
         if reason is not None:
             self.reasons.append(reason)
-        return _given(self.databases[urls[0]] or PeerRefusedError(404, "404 page not found"))
+        return _return_or_raise(
+            self.databases[urls[0]] or PeerRefusedError(404, "404 page not found")
+        )
 
     def close(self) -> None:
-        """Nothing is kept."""
+        """There is nothing to release."""
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
-        raise PeerError(f"nobody asks {urls[0]} for that here")
+        raise PeerError(f"unexpected request to {urls[0]}")
 
     async def downgrade_enabled(self, urls: Sequence[str]) -> bool:
-        raise PeerError(f"nobody asks {urls[0]} for that here")
+        raise PeerError(f"unexpected request to {urls[0]}")
 
 
-def _given(answer: T | Exception) -> T:
+def _return_or_raise(answer: T | Exception) -> T:
     if isinstance(answer, Exception):
         raise answer
     return answer

@@ -1,4 +1,4 @@
-"""One member's server on real files, without the layers above it."""
+"""A single `EtcdServer` on real files, without listeners."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ DEADLINE_S = 60.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
 PLAN = bootstrap({"m1": ["http://127.0.0.1:2380"]}, "token")
 NEVER_S = 3600.0
-STILL = {"heartbeat_interval_ms": 3_600_000, "election_timeout_ms": 36_000_000}
-"""For a member whose consensus does not move by the clock."""
+NO_TICKS = {"heartbeat_interval_ms": 3_600_000, "election_timeout_ms": 36_000_000}
+"""Options that disable Raft ticks."""
 
 
 eventually = async_wait_until
 
 
 class Clock:
-    """Monotonic time that stands still until it is told to go on."""
+    """A monotonic clock that only the test advances."""
 
     def __init__(self) -> None:
         self.now_s = 1000.0
@@ -43,8 +43,8 @@ class Clock:
 
 
 @dataclass(frozen=True, kw_only=True)
-class MadeOptions(ServerOptions, whole=True):
-    """The server's options alone, with values that `Config` would refuse too."""
+class UncheckedOptions(ServerOptions, whole=True):
+    """Server options that may have values which `Config` rejects."""
 
 
 def options_of(folder: Path, **more: Any) -> ServerOptions:
@@ -57,17 +57,17 @@ def options_of(folder: Path, **more: Any) -> ServerOptions:
         "backend_batch_interval_s": 0.02,
         "unsafe_no_fsync": True,
     }
-    return MadeOptions(**(defaults | more))
+    return UncheckedOptions(**(defaults | more))
 
 
 def founding() -> tuple[Bootstrap, Member]:
-    """What a member without data starts from."""
+    """Return the initial cluster and the local member."""
     return PLAN, PLAN.member_named("m1")
 
 
 @contextlib.asynccontextmanager
 async def running(folder: Path, **more: Any) -> AsyncIterator[EtcdServer]:
-    """A server that has published itself; stopped when the block ends."""
+    """Start a server, wait until it is published, and stop it on exit."""
     options = options_of(folder, **more)
     server = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG)
     try:
@@ -78,14 +78,14 @@ async def running(folder: Path, **more: Any) -> AsyncIterator[EtcdServer]:
 
 
 def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> Any:
-    """Put as a call does: a usual request is read by hand."""
+    """Start a put as the RPC layer does, on the fast path if possible."""
     request: Any = PutRequest(key=key, value=value, **more)
     raw = request.SerializeToString()
     return server.api.put(parse_fast_put(raw) or request, raw)
 
 
 async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> int:
-    """The revision of the put."""
+    """Put a key and return the revision."""
     response = await in_time(put_nowait(server, key, value, **more), DEADLINE_S)
     return int(PutResponse.FromString(response).header.revision)
 
@@ -105,6 +105,6 @@ def rows(server: EtcdServer) -> dict[bytes, tuple[bytes, int]]:
 
 
 def crashed_copy(folder: Path, to: Path) -> Path:
-    """The files as a crash at this moment would leave them. Nothing may be under way."""
+    """Copy the files as a crash would leave them. No write may be in progress."""
     shutil.copytree(folder, to)
     return to

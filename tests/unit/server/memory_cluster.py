@@ -18,7 +18,7 @@ from kvorum.raft import election
 from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.peers import NoPeers, PeerError, RaftHandler
 from kvorum.server.server import EtcdServer
-from tests.unit.server.fakes import Others
+from tests.unit.server.fakes import FakePeerApi
 from tests.unit.server.members import DEADLINE_S, options_of
 from tests.waiting import async_wait_until, in_time
 
@@ -106,7 +106,7 @@ class _Transport(NoPeers):
     """One member's `Network` and `RaftTransport`."""
 
     def __init__(self, cluster: MemoryCluster) -> None:
-        self.queries = Others()
+        self.queries = FakePeerApi()
         self.transfers: set[asyncio.Task[None]] = set()
         self._cluster = cluster
         self._since_s = monotonic_s()

@@ -1,4 +1,4 @@
-"""What the watch tests share: a real store with a hub on it, and clients that keep all they get."""
+"""A real store with a watch hub, and clients that record their responses."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def header_of(revision: int) -> bytes:
 
 
 class Member:
-    """A store, the hub on it, and writes as short calls that return the new revision."""
+    """A store and its hub. The write methods return the new revision."""
 
     def __init__(self, backend: Backend, limits: WatchLimits | None, **options: Any) -> None:
         self.store = Store(backend, NoLeases())
@@ -77,14 +77,14 @@ class Member:
             pass
 
     def catch_up(self, rounds_max: int = 1_000) -> int:
-        """Sync rounds until none is wanted. Returns how many there were."""
+        """Run sync rounds until all watchers are synced. Returns their number."""
         for count in range(1, rounds_max + 1):
             if not self.hub.sync_round():
                 return count
         raise AssertionError("the hub does not come to rest")
 
-    def client(self, room: int | None = None) -> Client:
-        return Client(self.hub, room)
+    def client(self, capacity: int | None = None) -> Client:
+        return Client(self.hub, capacity)
 
 
 @contextmanager
@@ -97,22 +97,22 @@ def member(limits: WatchLimits | None = None, **options: Any) -> Iterator[Member
 
 
 class Client:
-    """A stream and its sink, which is full after `room` responses; None: never."""
+    """A stream and its sink, which is full after `capacity` responses; None: never."""
 
-    def __init__(self, hub: WatchHub, room: int | None) -> None:
+    def __init__(self, hub: WatchHub, capacity: int | None) -> None:
         self.responses: list[WatchResponse] = []
         self.messages: list[bytes] = []
         self.part_sizes: list[int] = []
-        self.room = room
+        self.capacity = capacity
         self.stream = hub.new_stream(self)
 
     def send(self, message: bytes) -> bool:
         self.messages.append(message)
         self.responses.append(WatchResponse.FromString(message))
-        if self.room is None:
+        if self.capacity is None:
             return True
-        self.room -= 1
-        return self.room > 0
+        self.capacity -= 1
+        return self.capacity > 0
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
         for part in parts:
@@ -130,9 +130,9 @@ class Client:
     def request_progress(self) -> None:
         self.stream.handle(WatchRequest(progress_request=WatchProgressRequest()))
 
-    def drain(self, room: int | None = None) -> None:
-        """The client reads what is there, and then has room for as much."""
-        self.room = room
+    def drain(self, capacity: int | None = None) -> None:
+        """Make the sink writable again, with a new capacity."""
+        self.capacity = capacity
         self.stream.writable()
 
     def take(self) -> list[WatchResponse]:

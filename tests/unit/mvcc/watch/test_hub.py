@@ -117,7 +117,7 @@ def test_unknown_request_type_is_ignored() -> None:
 def test_closed_stream_leaves_nothing_behind() -> None:
     with member() as m:
         m.put(b"k")
-        client = m.client(room=3)
+        client = m.client(capacity=3)
         client.create(b"k", progress_notify=True)
         client.create(b"a", b"z", start_revision=2)
         client.create(b"a", TO_LAST_KEY, start_revision=100)
@@ -369,7 +369,7 @@ def test_cancelled_unsynced_watcher_is_removed() -> None:
 def test_full_sink_is_sent_no_events_until_it_has_room() -> None:
     with member() as m:
         client = synced(m)
-        client.room = 1
+        client.capacity = 1
         m.put(b"k")
         m.put(b"k")
         m.put(b"k")
@@ -388,7 +388,7 @@ def test_full_sink_is_sent_no_events_until_it_has_room() -> None:
 def test_full_sink_blocks_only_its_stream() -> None:
     with member() as m:
         slow, quick = synced(m), synced(m)
-        slow.room = 1
+        slow.capacity = 1
         for _ in range(3):
             m.put(b"k")
         assert len(slow.take()) == 1
@@ -403,7 +403,7 @@ def test_full_sink_resumes_history_where_it_stopped() -> None:
         client.create(b"k", start_revision=2)
         client.take()
         for first in (2, 4, 6):
-            client.drain(room=2)
+            client.drain(capacity=2)
             m.catch_up()
             assert client.take_texts() == [f"0: +k@{first} at 7", f"0: +k@{first + 1} at 7"]
         client.drain()
@@ -415,7 +415,7 @@ def test_full_sink_resumes_history_where_it_stopped() -> None:
 def test_compacted_slow_watcher_is_cancelled() -> None:
     with member() as m:
         client = synced(m)
-        client.room = 1
+        client.capacity = 1
         for _ in range(5):
             m.put(b"k")
         m.compact(4)  # one more than the first revision it has not been sent
@@ -430,7 +430,7 @@ def test_compacted_slow_watcher_is_cancelled() -> None:
 def test_slow_watcher_cost_is_independent_of_lag() -> None:
     with member() as m:
         client = synced(m)
-        client.room = 1
+        client.capacity = 1
         for _ in range(200):
             m.put(b"k", bytes(1_000))
         assert len(client.messages) == 2
@@ -479,7 +479,7 @@ def test_progress_is_answered_when_everything_has_been_sent() -> None:
 def test_progress_waits_for_a_full_sink() -> None:
     with member() as m:
         client = synced(m)
-        client.room = 1
+        client.capacity = 1
         m.put(b"k")
         client.request_progress()
         m.put(b"k")
@@ -571,7 +571,7 @@ def test_periodic_progress_skips_unsynced_blocked_and_future_watchers() -> None:
             synced(m, progress_notify=True),
             synced(m, start_revision=9, progress_notify=True),
         )
-        full.room = 1
+        full.capacity = 1
         m.put(b"k")
         m.put(b"k")
         full.take()

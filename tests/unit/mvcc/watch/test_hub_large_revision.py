@@ -99,7 +99,7 @@ def test_compaction_between_chunks_cancels_the_watcher(m: Member) -> None:
 
 def test_full_sink_between_chunks_delays_the_revision(m: Member) -> None:
     client = half_way(m)
-    client.room = 1
+    client.capacity = 1
     client.create(b"x")
     m.catch_up()
     assert client.take_texts() == ["1: created at 3"]

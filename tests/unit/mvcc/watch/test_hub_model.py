@@ -121,7 +121,7 @@ class Run:
             case "cancel":
                 self.clients[args[0]].cancel(args[1])
             case "stall":
-                self.clients[args[0]].room = 1
+                self.clients[args[0]].capacity = 1
             case "drain":
                 self.clients[args[0]].drain(args[1])
             case "compact":

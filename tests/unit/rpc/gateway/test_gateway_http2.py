@@ -14,7 +14,7 @@ import pytest
 from kvorum.errors import StoppedError
 from kvorum.rpc.http import on_http2 as plain
 from tests.unit.rpc.gateway_client import (
-    ANSWER_S,
+    DEADLINE_S,
     FAIL,
     KEEP_ALIVE,
     KEY,
@@ -56,7 +56,7 @@ class Client:
 
     async def event(self, stream: int, kind: type[h2.events.Event]) -> h2.events.Event:
         """The next event of a kind on a stream."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 for at, event in enumerate(self._events):
                     if isinstance(event, kind) and getattr(event, "stream_id", None) == stream:
@@ -65,7 +65,7 @@ class Client:
 
     async def receive(self) -> None:
         """Take what the server sends next."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             data = await self._reader.read(65536)
         assert data, "the connection ended"
         for event in self.h2.receive_data(data):

@@ -22,7 +22,7 @@ from wsproto.events import (
 
 from kvorum.rpc.http import websocket
 from tests.unit.rpc.gateway_client import (
-    ANSWER_S,
+    DEADLINE_S,
     KEEP_ALIVE,
     KEY,
     WATCH,
@@ -48,7 +48,7 @@ class Socket:
     async def event(self) -> Event:
         """The next event, with the parts of a message put together."""
         text = ""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             while True:
                 while not self._events:
                     self._machine.receive_data(await self._reader.read(65536) or None)

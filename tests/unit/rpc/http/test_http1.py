@@ -17,7 +17,7 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.unit.rpc.peer import Log
 
-ANSWER_S = 60.0
+DEADLINE_S = 60.0
 
 
 class App:
@@ -46,7 +46,7 @@ class Client:
         self.reader, self.writer = reader, writer
 
     async def read(self, *, with_body: bool = True) -> tuple[int, dict[str, str], bytes]:
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             head = (await self.reader.readuntil(b"\r\n\r\n")).decode()
             lines = head.split("\r\n")
             headers = dict(line.lower().split(": ", 1) for line in lines[1:] if line)
@@ -57,7 +57,7 @@ class Client:
 
     async def ends(self) -> bytes:
         """What comes before the server closes."""
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             try:
                 return await self.reader.read()
             except ConnectionError:
@@ -150,7 +150,7 @@ async def test_disconnect_cancels_handler() -> None:
         sock = client.writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.writer.transport.abort()  # a reset: an end alone may come from one that listens
-        async with asyncio.timeout(ANSWER_S):
+        async with asyncio.timeout(DEADLINE_S):
             await app.cancelled.wait()
 
 

@@ -11,7 +11,7 @@ from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
 from kvorum.server.maintenance.corruption import CorruptionChecker, InconsistentError
 from kvorum.server.maintenance.key_hashes import Hashed
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import Events, Others, recording_log
+from tests.unit.server.fakes import Events, FakePeerApi, recording_log
 
 OURS = Hashed(value=77, compact_revision=5, revision=10)
 
@@ -20,7 +20,7 @@ class Leader:
     """Member 1 of three, and what its checks have done."""
 
     def __init__(self, cluster: Any) -> None:
-        self.others = Others()
+        self.others = FakePeerApi()
         self.hashes = CompactionHashes()
         self.hashed = [OURS, OURS]
         self.alarms: list[int] = []
@@ -38,7 +38,7 @@ class Leader:
         )
 
     def tell(self, member_id: int, value: int, compact_revision: int = 5, newest: int = 10) -> None:
-        self.others.told_hashes[url_of(member_id)] = {
+        self.others.hashes_by_url[url_of(member_id)] = {
             "header": {"revision": newest},
             "hash": value,
             "compact_revision": compact_revision,

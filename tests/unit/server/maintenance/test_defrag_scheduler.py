@@ -11,7 +11,7 @@ from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerErro
 from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.remote_defrag import Databases, OwnDatabase
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import Others, recording_log
+from tests.unit.server.fakes import FakePeerApi, recording_log
 
 NOON = datetime(2026, 12, 17, 12, tzinfo=UTC)
 STATE = DatabaseState(size=9, in_use=1, quota=0, compacted=-1, is_busy=False)
@@ -73,7 +73,7 @@ async def test_round_starts_when_due_on_leader_only() -> None:
 
 
 async def test_round_is_skipped_while_member_is_unreachable() -> None:
-    others, own = Others(), Own()
+    others, own = FakePeerApi(), Own()
     others.databases = {url_of(2): STATE, url_of(3): PeerError("connection refused")}
     log, events = recording_log()
     with open_cluster(*members()) as cluster:

@@ -139,7 +139,7 @@ class Log:
 
     def __init__(self) -> None:
         self.proposed: list[asyncio.Future[bytes]] = []
-        self.asked: list[asyncio.Future[None]] = []
+        self.confirmations: list[asyncio.Future[None]] = []
 
     def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
         del tag, request
@@ -147,8 +147,8 @@ class Log:
         return self.proposed[-1]
 
     async def wait_linearizable(self) -> None:
-        self.asked.append(asyncio.get_running_loop().create_future())
-        await self.asked[-1]
+        self.confirmations.append(asyncio.get_running_loop().create_future())
+        await self.confirmations[-1]
 
 
 @pytest.fixture
@@ -190,12 +190,12 @@ async def test_stalled_leader_confirms_leadership_before_revoking(
     clock.now_s += TTL_S + 1
     keeper.round()
     await turns()
-    assert (len(log.asked), log.proposed) == (1, [])
+    assert (len(log.confirmations), log.proposed) == (1, [])
     keeper.round()
     await turns()
-    assert len(log.asked) == 1  # not again while it waits
+    assert len(log.confirmations) == 1  # not again while it waits
     lessor.demote()
-    log.asked[0].set_result(None)
+    log.confirmations[0].set_result(None)
     await turns()
     assert log.proposed == []
 
@@ -207,12 +207,12 @@ async def test_confirmed_leader_revokes(
     clock.now_s += TTL_S + 1
     keeper.round()
     await turns()
-    log.asked[0].set_exception(RequestTimeoutError())
+    log.confirmations[0].set_exception(RequestTimeoutError())
     await turns()
     assert log.proposed == []
     keeper.round()
     await turns()
-    log.asked[1].set_result(None)
+    log.confirmations[1].set_result(None)
     await turns()
     assert len(log.proposed) == 1
 
@@ -228,7 +228,7 @@ async def test_stalled_leader_confirms_leadership_before_renewing(
     task = asyncio.ensure_future(renewal)
     await turns()
     lessor.demote()
-    log.asked[0].set_result(None)
+    log.confirmations[0].set_result(None)
     with pytest.raises(NotLeaderError):
         await task
 
@@ -246,10 +246,10 @@ async def test_stalled_leader_retries_until_confirmed(
         task = asyncio.ensure_future(renewal)
         await turns()
         if answer is None:
-            log.asked[-1].set_result(None)
+            log.confirmations[-1].set_result(None)
             assert await task == TTL_S
         else:
-            log.asked[-1].set_exception(answer)
+            log.confirmations[-1].set_exception(answer)
             with pytest.raises(RequestTimeoutError):
                 await task
     assert keeper.renew(1) == TTL_S
@@ -268,7 +268,7 @@ async def test_unknown_lease_is_looked_up_again_after_catching_up(
     assert not task.done()
     if is_granted:
         lessor.grant(2, TTL_S)
-    log.asked[0].set_result(None)
+    log.confirmations[0].set_result(None)
     if is_granted:
         assert await task == TTL_S
     else:
@@ -288,7 +288,7 @@ async def test_expired_lease_is_not_reported_gone_before_revoke(
     assert not isinstance(renewal, int)
     task = asyncio.ensure_future(renewal)
     await turns()
-    log.asked[-1].set_result(None)  # it leads
+    log.confirmations[-1].set_result(None)  # it leads
     await turns()
     assert not task.done()
     if is_revoked:

@@ -30,14 +30,14 @@ from kvorum.server.membership.connectivity import Connectivity
 from kvorum.server.membership.leader_forwarding import LeaderForwarder
 from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TOO_LONG, Leadership
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
-from tests.unit.server.fakes import Others, recording_log
+from tests.unit.server.fakes import FakePeerApi, recording_log
 from tests.unit.server.members import options_of
 from tests.waiting import in_time
 
 DEADLINE_S = 60.0
 
 
-class Member1:
+class LocalMember:
     """Member 1 of three and a learner."""
 
     def __init__(self, cluster: Any, folder: Path) -> None:
@@ -46,7 +46,7 @@ class Member1:
         self.transfers: list[int] = []
         self.connected_s: dict[int, float] = {2: 100.0, 3: 200.0}
         self.matches = {1: 9, 2: 9, 3: 8, 4: 9}
-        self.others = Others()
+        self.others = FakePeerApi()
         self.stopping = asyncio.Event()
         options = options_of(folder)
         log, self.events = recording_log()
@@ -90,24 +90,24 @@ class Member1:
 @pytest.fixture
 async def member(tmp_path: Path) -> Any:
     with open_cluster(voter(1), voter(2), voter(3), learner(4)) as cluster:
-        yield Member1(cluster, tmp_path)
+        yield LocalMember(cluster, tmp_path)
 
 
 # Timeouts.
 
 
-def reason(member: Member1, waited_s: float) -> type[WireError]:
+def reason(member: LocalMember, waited_s: float) -> type[WireError]:
     return type(member.leadership.timeout_error(monotonic_s() - waited_s))
 
 
-async def test_timeout_after_leader_change_reports_leader_failure(member: Member1) -> None:
+async def test_timeout_after_leader_change_reports_leader_failure(member: LocalMember) -> None:
     member.leader = 2
     member.leadership.note(2)
     started_s = member.leadership._elected_s - 0.1
     assert type(member.leadership.timeout_error(started_s)) is TimeoutLeaderFailError
 
 
-async def test_leader_change_is_logged_once(member: Member1) -> None:
+async def test_leader_change_is_logged_once(member: LocalMember) -> None:
     for leader, term in ((2, 2), (2, 2), (3, 4), (0, 4), (0, 5), (3, 5)):
         member.leader = leader
         member.leadership.note(term)
@@ -119,25 +119,29 @@ async def test_leader_change_is_logged_once(member: Member1) -> None:
     ]
 
 
-async def test_timeout_on_leader_without_quorum_reports_lost_connection(member: Member1) -> None:
+async def test_timeout_on_leader_without_quorum_reports_lost_connection(
+    member: LocalMember,
+) -> None:
     assert reason(member, 7.0) is RequestTimeoutError
     member.connected_s = {2: 1.0}
     assert reason(member, 7.0) is TimeoutConnectionLostError
 
 
-async def test_timeout_on_disconnected_follower_reports_lost_connection(member: Member1) -> None:
+async def test_timeout_on_disconnected_follower_reports_lost_connection(
+    member: LocalMember,
+) -> None:
     member.leader = 3
     assert reason(member, 7.0) is RequestTimeoutError
     del member.connected_s[3]
     assert reason(member, 7.0) is TimeoutConnectionLostError
 
 
-async def test_timeout_without_leader_is_plain(member: Member1) -> None:
+async def test_timeout_without_leader_is_plain(member: LocalMember) -> None:
     member.leader = 0
     assert reason(member, 7.0) is RequestTimeoutError
 
 
-async def test_leader_loss_is_reported_once_after_three_checks(member: Member1) -> None:
+async def test_leader_loss_is_reported_once_after_three_checks(member: LocalMember) -> None:
     lost: list[int] = []
     member.leadership.on_leader_lost = lambda: lost.append(1)
     member.leadership.count_leaderless()
@@ -150,13 +154,13 @@ async def test_leader_loss_is_reported_once_after_three_checks(member: Member1) 
 # Handing over.
 
 
-async def test_move_leader_transfers_to_target(member: Member1) -> None:
+async def test_move_leader_transfers_to_target(member: LocalMember) -> None:
     await member.leadership.move(3)
     assert member.transfers == [3]
     assert "leadership transfer finished" in member.events.messages
 
 
-async def test_move_leader_needs_leader_and_voting_target(member: Member1) -> None:
+async def test_move_leader_needs_leader_and_voting_target(member: LocalMember) -> None:
     for target in (4, 99):
         with pytest.raises(BadLeaderTransfereeError):
             await member.leadership.move(target)
@@ -168,7 +172,7 @@ async def test_move_leader_needs_leader_and_voting_target(member: Member1) -> No
 
 async def test_move_leader_times_out(tmp_path: Path) -> None:
     with open_cluster(voter(1), voter(2)) as cluster:
-        member = Member1(cluster, tmp_path)
+        member = LocalMember(cluster, tmp_path)
         member.takes_over = False
         member.leadership._options = options_of(  # its 5 s for the disk would make the test long
             tmp_path, heartbeat_interval_ms=1, election_timeout_ms=-2490
@@ -177,13 +181,13 @@ async def test_move_leader_times_out(tmp_path: Path) -> None:
             await in_time(member.leadership.move(2), DEADLINE_S)
 
 
-async def test_shutdown_transfers_to_longest_connected_member(member: Member1) -> None:
+async def test_shutdown_transfers_to_longest_connected_member(member: LocalMember) -> None:
     await member.leadership.transfer_on_shutdown()
     assert member.transfers == [3]
 
 
 async def test_stuck_disk_transfers_to_most_up_to_date_member(
-    member: Member1,
+    member: LocalMember,
 ) -> None:
     member.takes_over = False
     timeout_s = options_of(Path()).election_timeout_s
@@ -194,7 +198,7 @@ async def test_stuck_disk_transfers_to_most_up_to_date_member(
     assert member.transfers == [2], "once: raft waits for an answer"
 
 
-async def test_stuck_disk_transfers_only_to_connected_member(member: Member1) -> None:
+async def test_stuck_disk_transfers_only_to_connected_member(member: LocalMember) -> None:
     del member.connected_s[2]
     member.leadership.transfer_if_disk_stalled(60.0)
     assert member.transfers == [3]
@@ -203,7 +207,7 @@ async def test_stuck_disk_transfers_only_to_connected_member(member: Member1) ->
     assert member.transfers == [3]
 
 
-async def test_shutdown_of_follower_or_single_member_skips_transfer(member: Member1) -> None:
+async def test_shutdown_of_follower_or_single_member_skips_transfer(member: LocalMember) -> None:
     member.connected_s = {}
     await member.leadership.transfer_on_shutdown()
     member.leader = 2
@@ -214,38 +218,38 @@ async def test_shutdown_of_follower_or_single_member_skips_transfer(member: Memb
 # Asking the leader.
 
 
-async def test_forwarding_retries_unreachable_leader(member: Member1) -> None:
+async def test_forwarding_retries_unreachable_leader(member: LocalMember) -> None:
     member.leader = 2
     member.others.renewals = [PeerError("reset"), PeerRefusedError(500, "not a primary lessor"), 60]
     assert await member.calls.lease_renew(7) == 60
-    assert member.others.asked == [url_of(2)] * 3
+    assert member.others.called_urls == [url_of(2)] * 3
 
 
-async def test_forwarding_follows_leader_change(member: Member1) -> None:
+async def test_forwarding_follows_leader_change(member: LocalMember) -> None:
     member.leader = 0
-    member.others.lives = [LeaseTtl(60, 59)]
+    member.others.ttls = [LeaseTtl(60, 59)]
     asked = asyncio.ensure_future(member.calls.lease_time_to_live(7, with_keys=False))
     await asyncio.sleep(0)
     member.leader = 3
     assert await asked == LeaseTtl(60, 59)
-    assert member.others.asked == [url_of(3)]
+    assert member.others.called_urls == [url_of(3)]
 
 
-async def test_forwarded_renewal_of_unknown_lease_is_not_found(member: Member1) -> None:
+async def test_forwarded_renewal_of_unknown_lease_is_not_found(member: LocalMember) -> None:
     member.leader = 2
     member.others.renewals = [PeerRefusedError(404, "lease not found")]
     with pytest.raises(LeaseNotFoundError):
         await member.calls.lease_renew(7)
 
 
-async def test_forwarding_without_leader_times_out(member: Member1) -> None:
+async def test_forwarding_without_leader_times_out(member: LocalMember) -> None:
     member.leader = 0
     member.calls._timeout_s = 0.1
     with pytest.raises(NoLeaderError):
         await in_time(member.calls.lease_renew(7), DEADLINE_S)
 
 
-async def test_forwarding_fails_while_stopping(member: Member1) -> None:
+async def test_forwarding_fails_while_stopping(member: LocalMember) -> None:
     member.leader = 0
     member.stopping.set()
     with pytest.raises(StoppedError):
@@ -266,7 +270,7 @@ async def test_forwarding_fails_while_stopping(member: Member1) -> None:
     ],
 )
 async def test_forwarded_promote_returns_leader_error(
-    member: Member1, status: int, text: str, kind: type[WireError]
+    member: LocalMember, status: int, text: str, kind: type[WireError]
 ) -> None:
     member.leader = 2
     member.others.promotions = [PeerRefusedError(status, text)]

@@ -23,14 +23,14 @@ from kvorum.server.membership.downgrade import DowngradeManager
 from kvorum.server.membership.publish import Publisher
 from kvorum.server.server import EtcdServer
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import Events, Others, recording_log
+from tests.unit.server.fakes import Events, FakePeerApi, recording_log
 from tests.unit.server.members import running
 from tests.waiting import async_wait_until
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 
 
-def told(server: EtcdServer, others: Others, cluster: Cluster) -> tuple[Publisher, Events]:
+def told(server: EtcdServer, others: FakePeerApi, cluster: Cluster) -> tuple[Publisher, Events]:
     """An announcer of `server` that leads this cluster, and its log."""
     log, events = recording_log()
     announcer = Publisher(
@@ -50,8 +50,8 @@ def told(server: EtcdServer, others: Others, cluster: Cluster) -> tuple[Publishe
 async def test_version_of_unreachable_peer_is_unknown(
     tmp_path: Path,
 ) -> None:
-    others = Others()
-    others.told_versions = {url_of(2): "3.5.1"}
+    others = FakePeerApi()
+    others.versions_by_url = {url_of(2): "3.5.1"}
     async with running(tmp_path, emulated_version="3.6") as server:
         with open_cluster(voter(1), voter(2), voter(3)) as cluster:
             announcer, events = told(server, others, cluster)
@@ -61,8 +61,8 @@ async def test_version_of_unreachable_peer_is_unknown(
 
 async def test_higher_peer_version_is_logged(tmp_path: Path) -> None:
     """Promise U6: docs/facts/promises.md, "Upgrading"."""
-    others = Others()
-    others.told_versions = {url_of(2): "3.6.0"}
+    others = FakePeerApi()
+    others.versions_by_url = {url_of(2): "3.6.0"}
     async with running(tmp_path, emulated_version="3.5") as server:
         with open_cluster(voter(1), voter(2)) as cluster:
             announcer, events = told(server, others, cluster)
@@ -112,7 +112,9 @@ class Asked:
 
 
 @asynccontextmanager
-async def asked(version: Version = V3_6, current: Version | None = V3_6) -> AsyncIterator[Asked]:
+async def request_downgrade(
+    version: Version = V3_6, current: Version | None = V3_6
+) -> AsyncIterator[Asked]:
     with open_cluster(voter(1), voter(2)) as cluster:
         if current is not None:
             cluster.set_version(current)
@@ -120,7 +122,7 @@ async def asked(version: Version = V3_6, current: Version | None = V3_6) -> Asyn
 
 
 async def test_downgrade_validate_enable_and_cancel() -> None:
-    async with asked() as one:
+    async with request_downgrade() as one:
         assert await one.downgrading.validate("3.5") == "3.6"
         assert one.cluster.downgrade_target is None
         assert await one.downgrading.enable("3.5.9") == "3.6"
@@ -133,7 +135,7 @@ async def test_downgrade_validate_enable_and_cancel() -> None:
 
 @pytest.mark.parametrize("target", ["3.6", "3.4", "2.5", "4.0"])
 async def test_downgrade_target_must_be_previous_minor(target: str) -> None:
-    async with asked() as one:
+    async with request_downgrade() as one:
         with pytest.raises(InvalidDowngradeTargetError):
             await one.downgrading.enable(target)
         assert "reject downgrade request" in one.events.messages
@@ -141,27 +143,27 @@ async def test_downgrade_target_must_be_previous_minor(target: str) -> None:
 
 @pytest.mark.parametrize("target", ["", "three", "3", "v3.5"])
 async def test_downgrade_target_must_be_valid_version(target: str) -> None:
-    async with asked() as one:
+    async with request_downgrade() as one:
         with pytest.raises(WrongDowngradeVersionError):
             await one.downgrading.validate(target)
 
 
 async def test_downgrade_needs_cluster_version() -> None:
-    async with asked(current=None) as one:
+    async with request_downgrade(current=None) as one:
         with pytest.raises(StatusError, match="cluster version not found during downgrade"):
             await one.downgrading.validate("3.5")
 
 
 async def test_cancel_without_downgrade_fails_only_before_36() -> None:
-    async with asked() as one:
+    async with request_downgrade() as one:
         assert await one.downgrading.cancel() == "3.6"
-    async with asked(version=V3_5, current=V3_5) as one:
+    async with request_downgrade(version=V3_5, current=V3_5) as one:
         with pytest.raises(NoInflightDowngradeError):
             await one.downgrading.cancel()
 
 
 async def test_downgrade_ends_when_all_members_are_downgraded() -> None:
-    async with asked() as one:
+    async with request_downgrade() as one:
         await one.downgrading.enable("3.5")
         one.versions = [V3_5, V3_5]
         await _round(one)
@@ -179,7 +181,7 @@ async def test_downgrade_ends_when_all_members_are_downgraded() -> None:
 
 
 async def test_downgrade_below_35_ends_without_own_entry() -> None:
-    async with asked(version=V3_5, current=V3_5) as one:
+    async with request_downgrade(version=V3_5, current=V3_5) as one:
         one.cluster.set_downgrade_target(V3_4)
         one.versions = [V3_4, V3_4]
         await _round(one)

@@ -36,7 +36,7 @@ DEADLINE_S = 60.0
 NEW_URL = "http://new:2380"
 
 
-class Member1:
+class LocalMember:
     """Member 1 of the cluster, leading it: what is proposed is applied at once."""
 
     def __init__(self, cluster: Cluster) -> None:
@@ -82,18 +82,18 @@ class Member1:
         asyncio.get_running_loop().call_soon(told, change, before, refusal)
 
 
-Make = Callable[..., Member1]
+Make = Callable[..., LocalMember]
 
 
 @pytest.fixture
 def make() -> Iterator[Make]:
-    """Makes member 1 of a cluster; see `Member1`."""
+    """Makes member 1 of a cluster; see `LocalMember`."""
     stack = []
 
-    def made(*members: Any, **more: Any) -> Member1:
+    def made(*members: Any, **more: Any) -> LocalMember:
         opened = open_cluster(*members)
         stack.append(opened)
-        member = Member1(opened.__enter__())
+        member = LocalMember(opened.__enter__())
         settings: dict[str, Any] = {
             "strict": True,
             "version": Version(3, 6),

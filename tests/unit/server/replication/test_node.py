@@ -23,8 +23,8 @@ from kvorum.wal import Wal, WalSnapshot
 from tests.unit.server.members import (
     DEADLINE_S,
     NEVER_S,
+    NO_TICKS,
     PLAN,
-    STILL,
     Clock,
     crashed_copy,
     founding,
@@ -148,7 +148,7 @@ async def test_reads_of_one_iteration_share_read_index(tmp_path: Path) -> None:
 
 async def test_stop_persists_commit_index(tmp_path: Path) -> None:
     """It is not worth a write of its own for each batch; see `take_deferred_hard_state`."""
-    async with running(tmp_path, **STILL) as server:
+    async with running(tmp_path, **NO_TICKS) as server:
         await put(server, b"a")
         last = server.state.applied.index
     wal, contents = Wal.open(tmp_path / "member" / "wal", WalSnapshot(0, 0), fsync=False)
@@ -158,7 +158,7 @@ async def test_stop_persists_commit_index(tmp_path: Path) -> None:
 
 async def test_crash_before_commit_index_is_persisted_loses_nothing(tmp_path: Path) -> None:
     """A crash before the tick: neither the log nor the database knows of the commit."""
-    quiet = {**STILL, "backend_batch_interval_s": NEVER_S}
+    quiet = {**NO_TICKS, "backend_batch_interval_s": NEVER_S}
     async with running(tmp_path / "d", **quiet) as server:
         for number in range(10):
             await put(server, b"%d" % number)

@@ -14,7 +14,7 @@ from kvorum.server.server import EtcdServer
 from tests.unit.server.members import Clock, put, running
 from tests.waiting import in_time
 
-ANSWER_S = 60.0
+DEADLINE_S = 60.0
 
 
 def ask(server: EtcdServer, answer: Callable[[Any], bytes]) -> asyncio.Future[bytes]:
@@ -34,7 +34,7 @@ async def test_read_completes_after_read_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
         asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
-        assert await in_time(asyncio.gather(*asked), ANSWER_S) == [b"0", b"1", b"2"]
+        assert await in_time(asyncio.gather(*asked), DEADLINE_S) == [b"0", b"1", b"2"]
         assert server.node.read_rounds == 1
 
 
@@ -57,7 +57,7 @@ async def test_read_error_reaches_caller(tmp_path: Path) -> None:
 
     async with running(tmp_path) as server:
         with pytest.raises(CompactedError):
-            await in_time(ask(server, answer), ANSWER_S)
+            await in_time(ask(server, answer), DEADLINE_S)
         await put(server, b"a")  # the member goes on
 
 
@@ -71,7 +71,7 @@ async def test_cancelled_read_is_not_computed(tmp_path: Path) -> None:
 
         given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
         given_up.cancel()
-        assert await in_time(kept, ANSWER_S) == b"kept"
+        assert await in_time(kept, DEADLINE_S) == b"kept"
         assert not answered
 
 
@@ -92,7 +92,7 @@ async def test_unanswered_read_times_out_and_is_counted(
             server.node.raw.raft.lead = 0
         server.reads.expire(clock() + timeout_s + 0.001)
         with pytest.raises(RequestTimeoutError):
-            await in_time(future, ANSWER_S)
+            await in_time(future, DEADLINE_S)
         counters = server.counters
         assert (counters.slow_reads, counters.reads_failed) == ((1, 0) if leader else (0, 1))
 
