@@ -19,7 +19,7 @@ from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeRes
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer
-from tests.waiting import async_wait_until, in_time
+from tests.waiting import in_time
 
 DEADLINE_S = 60.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
@@ -27,9 +27,6 @@ PLAN = bootstrap({"m1": ["http://127.0.0.1:2380"]}, "token")
 NEVER_S = 3600.0
 NO_TICKS = {"heartbeat_interval_ms": 3_600_000, "election_timeout_ms": 36_000_000}
 """Options that disable Raft ticks."""
-
-
-eventually = async_wait_until
 
 
 class Clock:

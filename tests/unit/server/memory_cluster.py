@@ -74,6 +74,8 @@ class MemoryCluster:
                 election.start(server.node.raw.raft, election.Campaign.TRANSFER)
                 with contextlib.suppress(TimeoutError):
                     await in_time(async_wait_until(server.node.is_leader), 1)
+        # The server learns of the new role one loop iteration after the Raft core.
+        await async_wait_until(lambda: server.state.lessor.is_leader)
 
     def isolate(self, server: EtcdServer) -> None:
         """Hold all messages from and to a member."""

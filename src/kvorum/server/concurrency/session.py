@@ -86,13 +86,13 @@ class Sessions:
 
         def entered(raw: bytes) -> Entered:
             response = TxnResponse.FromString(raw)
-            entered = Entered(
+            result = Entered(
                 key, response.header.revision, value, lease, own_lease, response.header
             )
             if not response.succeeded:
                 kv = response.responses[0].response_range.kvs[0]
-                entered.created, entered.value = kv.create_revision, kv.value
-            return entered
+                result.created, result.value = kv.create_revision, kv.value
+            return result
 
         try:
             raw = await _see_through(

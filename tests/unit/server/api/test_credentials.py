@@ -6,6 +6,7 @@ import inspect
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 
@@ -21,6 +22,7 @@ from kvorum.proto import entries
 from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.grpc import auth as grpc_auth
+from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.read_scheduler import await_response
 from tests.seeds import seeds
@@ -191,8 +193,11 @@ class Member:
             for token, name, is_gateway in calls
         ]
         waiters = sum(name in {"lock", "campaign"} for _, name, _ in calls)
-        await asyncio.sleep(0)
-        await async_wait_until(lambda: len(self.lock_keys()) == 1 + waiters)
+        with patch.object(Queues, "wait", autospec=True, side_effect=Queues.wait) as wait:
+            await asyncio.sleep(0)
+            # A waiter joins its queue a few loop iterations after its key was applied.
+            await async_wait_until(lambda: wait.call_count >= waiters)
+        assert len(self.lock_keys()) == 1 + waiters
         assert not any(task.done() for task in tasks)
         return tasks
 
