@@ -1,4 +1,4 @@
-"""What a program writes to a file, to be written to another copy of it."""
+"""Records the writes to a file, to replay them on another copy."""
 
 from __future__ import annotations
 

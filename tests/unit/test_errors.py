@@ -1,4 +1,4 @@
-"""The error table: what the server writes, the client reads back into the same class."""
+"""The error table: each status that the server sends maps back to the same class."""
 
 from __future__ import annotations
 

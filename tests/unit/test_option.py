@@ -1,4 +1,4 @@
-"""What can be said of an option at its field."""
+"""Options declared on dataclass fields."""
 
 from __future__ import annotations
 

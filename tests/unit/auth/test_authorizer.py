@@ -1,4 +1,4 @@
-"""Who may do what. `tests/interop/test_auth_matrix` compares the answers with stock's."""
+"""Permission checks. `tests/interop/test_auth_matrix` compares the verdicts with stock's."""
 
 from __future__ import annotations
 

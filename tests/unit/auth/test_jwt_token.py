@@ -38,7 +38,7 @@ class Clock:
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     for name, key in KEYS.items():
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
@@ -49,16 +49,16 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def options_of(method: str, folder: Path) -> str:
+def options_of(method: str, directory: Path) -> str:
     kind = METHODS[method]
-    public = "" if kind == "secret" else f",pub-key={folder}/{kind}.pub"
-    return f"sign-method={method},priv-key={folder}/{kind}.key{public}"
+    public = "" if kind == "secret" else f",pub-key={directory}/{kind}.pub"
+    return f"sign-method={method},priv-key={directory}/{kind}.key{public}"
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_jwt_identifies_user_until_expiry(method: str, folder: Path) -> None:
+def test_jwt_identifies_user_until_expiry(method: str, directory: Path) -> None:
     clock = Clock()
-    tokens = load_jwt_tokens(f"{options_of(method, folder)},ttl=10s", clock)
+    tokens = load_jwt_tokens(f"{options_of(method, directory)},ttl=10s", clock)
     token = tokens.make(b"ann", 7)
     head = jwt.get_unverified_header(token)
     claims = jwt.decode(token, options={"verify_signature": False})
@@ -71,9 +71,9 @@ def test_jwt_identifies_user_until_expiry(method: str, folder: Path) -> None:
     assert tokens.info(token) is None
 
 
-def test_jwt_with_bad_signature_or_missing_claims_is_rejected(folder: Path) -> None:
+def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -> None:
     clock, key = Clock(), KEYS["RSA"]
-    tokens = load_jwt_tokens(options_of("RS256", folder), clock)
+    tokens = load_jwt_tokens(options_of("RS256", directory), clock)
     good = {"username": "ann", "revision": 7}
     assert tokens.info(jwt.encode(good, key, "RS256").encode()) == AuthInfo(b"ann", 7)
     refused: tuple[tuple[dict[str, object], str], ...] = (
@@ -88,9 +88,9 @@ def test_jwt_with_bad_signature_or_missing_claims_is_rejected(folder: Path) -> N
     assert tokens.info(jwt.encode(good, None, "none").encode()) is None
 
 
-def test_jwt_public_key_verifies_but_cannot_sign(folder: Path) -> None:
-    signing = load_jwt_tokens(options_of("ES256", folder), Clock())
-    checking = load_jwt_tokens(f"sign-method=ES256,pub-key={folder}/secp256r1.pub", Clock())
+def test_jwt_public_key_verifies_but_cannot_sign(directory: Path) -> None:
+    signing = load_jwt_tokens(options_of("ES256", directory), Clock())
+    checking = load_jwt_tokens(f"sign-method=ES256,pub-key={directory}/secp256r1.pub", Clock())
     assert checking.info(signing.make(b"ann", 7)) == AuthInfo(b"ann", 7)
     with pytest.raises(StatusError, match="verify-only key"):
         checking.make(b"ann", 7)
@@ -118,9 +118,9 @@ REFUSED: dict[str, Callable[[Path], str]] = {
 
 
 @pytest.mark.parametrize("reason", REFUSED)
-def test_jwt_invalid_keys_and_options_are_reported(reason: str, folder: Path) -> None:
+def test_jwt_invalid_keys_and_options_are_reported(reason: str, directory: Path) -> None:
     public = OTHER_KEY.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-    (folder / "other.pub").write_bytes(public)
-    with pytest.raises(ConfigError, match=reason) as told:
-        load_jwt_tokens(REFUSED[reason](folder), Clock())
-    assert str(told.value).startswith("--auth-token: ")
+    (directory / "other.pub").write_bytes(public)
+    with pytest.raises(ConfigError, match=reason) as reported:
+        load_jwt_tokens(REFUSED[reason](directory), Clock())
+    assert str(reported.value).startswith("--auth-token: ")

@@ -1,4 +1,4 @@
-"""What the log makes of users and roles. `tests/interop/test_auth_equal` compares it with stock."""
+"""Applying user and role changes. `tests/interop/test_auth_equal` compares it with stock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A member that does what a test tells it to, and a proxy that breaks connections.
+"""A scripted fake member, and a proxy that breaks connections.
 
 Both speak over real sockets on 127.0.0.1.
 """
@@ -87,7 +87,7 @@ async def serving(member: FakeMember) -> AsyncIterator[FakeMember]:
 
 
 class Proxy:
-    """Passes connections on to `target` (host:port), until it is told to break them."""
+    """Forwards connections to `target` (host:port) until `cut` aborts them."""
 
     def __init__(self, target: str) -> None:
         self._host, _, port = target.rpartition(":")

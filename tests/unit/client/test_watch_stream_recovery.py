@@ -34,7 +34,7 @@ from kvorum.proto.rpc_pb2 import (
 from tests.interop.test_client_auth import ann, member_with_users, next_value
 from tests.servers import Server, free_port, start_server
 from tests.unit.client.fakes import Proxy, fail, serving
-from tests.unit.client.watch_member import WatchedMember, revisions
+from tests.unit.client.watch_member import WatchMember, revisions
 from tests.unit.embed.test_member import config_of
 from tests.waiting import async_wait_until
 
@@ -47,7 +47,7 @@ def server() -> Iterator[Server]:
         yield started
 
 
-class HistoryMember(WatchedMember):
+class HistoryMember(WatchMember):
     """Has a cluster ID, a version, and linearizable reads that may be ahead of its watches."""
 
     def __init__(self) -> None:

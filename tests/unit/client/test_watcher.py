@@ -21,12 +21,12 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from tests.unit.client.fakes import FakeMember, Proxy, serving
-from tests.unit.client.watch_member import WatchedMember, revisions
+from tests.unit.client.watch_member import WatchMember, revisions
 from tests.waiting import async_wait_until
 
 
 async def test_watches_share_one_stream_and_get_own_events() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watchers = [client.watch(b"k%d" % i) for i in range(20)]
         for watcher in watchers:
@@ -40,7 +40,7 @@ async def test_watches_share_one_stream_and_get_own_events() -> None:
 
 
 async def test_watch_resumes_after_last_event() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with (
         serving(member),
         Proxy(member.endpoint) as proxy,
@@ -56,7 +56,7 @@ async def test_watch_resumes_after_last_event() -> None:
 
 
 async def test_watch_from_now_resumes_at_creation_revision() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     member.revision = 41
     async with (
         serving(member),
@@ -70,7 +70,7 @@ async def test_watch_from_now_resumes_at_creation_revision() -> None:
 
 
 async def test_watch_resumes_on_another_endpoint() -> None:
-    one, other = WatchedMember(), WatchedMember()
+    one, other = WatchMember(), WatchMember()
     async with (
         serving(one),
         serving(other),
@@ -84,7 +84,7 @@ async def test_watch_resumes_on_another_endpoint() -> None:
 
 
 async def test_watch_progress_advances_resume_revision() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5, progress_notify=True)
         await watcher.wait_created()
@@ -96,7 +96,7 @@ async def test_watch_progress_advances_resume_revision() -> None:
 
 async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -> None:
     """Members before 3.4.25 and 3.5.8 send it while a watch is still catching up."""
-    member = WatchedMember()
+    member = WatchMember()
     member.revision = 70
     async with serving(member), Client([member.endpoint]) as client:
         watchers = [client.watch(b"k", start_revision=5) for _ in range(3)]
@@ -110,7 +110,7 @@ async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -
 
 
 async def test_duplicate_events_are_delivered_once() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5)
         await watcher.wait_created()
@@ -121,7 +121,7 @@ async def test_duplicate_events_are_delivered_once() -> None:
 
 
 async def test_fragments_are_merged() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=1, fragment=True)
         await watcher.wait_created()
@@ -134,7 +134,7 @@ async def test_fragments_are_merged() -> None:
 
 
 async def test_interrupted_fragments_are_requested_again() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with (
         serving(member),
         Proxy(member.endpoint) as proxy,
@@ -179,7 +179,7 @@ async def test_interrupted_fragments_are_requested_again() -> None:
 async def test_cancel_reason_is_raised(
     response: WatchResponse, error: type[Exception], text: str, at_once: bool
 ) -> None:
-    member = WatchedMember()
+    member = WatchMember()
     answer = WatchResponse()
     answer.CopyFrom(response)
     answer.canceled = True
@@ -202,7 +202,7 @@ async def test_cancel_reason_is_raised(
 
 
 async def test_buffered_events_precede_the_error() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5)
         await watcher.wait_created()
@@ -216,7 +216,7 @@ async def test_buffered_events_precede_the_error() -> None:
 
 
 async def test_cancelled_watch_spares_others() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         one, other = client.watch(b"k", start_revision=5), client.watch(b"k", start_revision=5)
         await other.wait_created()
@@ -230,7 +230,7 @@ async def test_cancelled_watch_spares_others() -> None:
 
 
 async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     limits = WatchLimits(responses_max=3)
     async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
         slow = client.watch(b"k", start_revision=1)
@@ -251,7 +251,7 @@ async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
 
 
 async def test_slow_consumer_is_bounded_in_bytes() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     limits = WatchLimits(events_size_bytes_max=1000)
     async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
         watcher = client.watch(b"k", start_revision=1)
@@ -263,7 +263,7 @@ async def test_slow_consumer_is_bounded_in_bytes() -> None:
 
 
 async def test_cancel_reaches_member_and_ends_watch() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         async with client.watch(b"k", start_revision=5) as watcher:
             await watcher.wait_created()
@@ -275,7 +275,7 @@ async def test_cancel_reaches_member_and_ends_watch() -> None:
 
 
 async def test_watch_cancelled_before_creation_is_cancelled_on_member() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         client.watch(b"k").cancel()
         await async_wait_until(lambda: len(member.created) == 1 and member.open_count == 0)
@@ -287,7 +287,7 @@ async def test_watch_cancelled_before_creation_is_cancelled_on_member() -> None:
 
 
 async def test_watch_starts_after_all_others_ended() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         for turn in range(5):
             watcher = client.watch(b"k", start_revision=5)
@@ -298,7 +298,7 @@ async def test_watch_starts_after_all_others_ended() -> None:
 
 
 async def test_require_leader_raises_no_leader() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         strict = client.watch(b"k", require_leader=True)
         await strict.wait_created()
@@ -310,7 +310,7 @@ async def test_require_leader_raises_no_leader() -> None:
 
 
 async def test_watch_without_require_leader_waits_for_leader() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member), Client([member.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=7)
         await watcher.wait_created()
@@ -328,7 +328,7 @@ async def test_unimplemented_watch_service_ends_watches() -> None:
 
 
 async def test_closing_the_client_ends_its_watches() -> None:
-    member = WatchedMember()
+    member = WatchMember()
     async with serving(member):
         client = Client([member.endpoint])
         watcher = client.watch(b"k")

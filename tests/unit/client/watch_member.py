@@ -1,4 +1,4 @@
-"""A member with watches that a test directs."""
+"""A fake member with a scripted Watch service."""
 
 from __future__ import annotations
 
@@ -19,8 +19,8 @@ from kvorum.proto.rpc_pb2 import (
 from tests.unit.client.fakes import FakeMember, fail
 
 
-class WatchedMember(FakeMember):
-    """Begins every watch, and sends what the test puts into `outgoing` of the newest stream."""
+class WatchMember(FakeMember):
+    """Creates every watch, and sends what the test puts into `outgoing` of the newest stream."""
 
     def __init__(self) -> None:
         super().__init__()

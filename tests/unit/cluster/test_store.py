@@ -1,4 +1,4 @@
-"""The membership buckets: keys and values as stock writes them, and what damage looks like."""
+"""The membership buckets: stock's keys and values, and corruption."""
 
 from __future__ import annotations
 

@@ -91,9 +91,9 @@ def test_nodes_match_stock_format() -> None:
 
 def test_v2_user_data_is_reported() -> None:
     tree = json.loads(encode([A], [], None))
-    folder = dict(tree["Root"]["Children"]["1"], Path="/1/dir")
-    folder["Children"] = {"key": {"Path": "/1/dir/key", "Value": "v", "Children": None}}
-    tree["Root"]["Children"]["1"]["Children"] = {"dir": folder}
+    directory = dict(tree["Root"]["Children"]["1"], Path="/1/dir")
+    directory["Children"] = {"key": {"Path": "/1/dir/key", "Value": "v", "Children": None}}
+    tree["Root"]["Children"]["1"]["Children"] = {"dir": directory}
     assert decode(json.dumps(tree).encode()).user_keys == ("/1/dir/key",)
 
 

@@ -1,4 +1,4 @@
-"""For every flag a value that is right, what it comes out as, and one that is wrong.
+"""For every flag: a valid text, its parsed value, and an invalid text.
 
 `text` is what stands on the command line and in the variable, `value` the field of `Config`, `key`
 what stands in the file (as YAML; None: a file cannot set it). `wrong` is refused with `refusal`,
@@ -47,7 +47,7 @@ def _whole(text: str, value: Any, wrong: str, refusal: str, key: str | None = No
 
 
 def _free(text: str) -> Case:
-    """A text that may be anything; on the command line it is wrong only when it is missing."""
+    """A free-form string, which is invalid only if it is missing."""
     return Case(text, text, f'"{text}"', "", "")
 
 

@@ -1,4 +1,4 @@
-"""The configuration file: what stock 3.5.1 takes, and how it refuses the rest."""
+"""The configuration file: stock 3.5.1's keys and error texts."""
 
 from __future__ import annotations
 
@@ -22,8 +22,8 @@ from tests.unit.rounds import rounds
 _DECODING = "error unmarshaling JSON: while decoding JSON: json: cannot unmarshal"
 
 
-def load(folder: Path, text: str) -> Config:
-    path = folder / "etcd.yml"
+def load(directory: Path, text: str) -> Config:
+    path = directory / "etcd.yml"
     path.write_text(text)
     return assemble(read_config_file(str(path)).given, from_file=True)
 
@@ -245,8 +245,8 @@ def test_arbitrary_file_raises_no_traceback(tmp_path: Path, count: int) -> None:
     for seed in seeds(count):
         random = Random(seed)
         key = random.choice([*FLAGS, "", "", ""]).encode()
-        pieces = random.choices(_PIECES, k=random.randrange(1, 7))
-        path.write_bytes((key and key + b": ") + b"".join(pieces))
+        chunks = random.choices(_PIECES, k=random.randrange(1, 7))
+        path.write_bytes((key and key + b": ") + b"".join(chunks))
         try:
             assemble(read_config_file(str(path)).given, from_file=True)
             counts["taken"] += 1

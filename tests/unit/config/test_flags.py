@@ -1,4 +1,4 @@
-"""The table of flags, held against what stock's own help says."""
+"""The flag table, deprecated names and feature gates."""
 
 from __future__ import annotations
 

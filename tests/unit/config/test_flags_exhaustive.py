@@ -147,10 +147,10 @@ def test_no_op_flag_accepts_only_its_neutral_value(flag: Flag) -> None:
 
 def stock(*argv: str, env: dict[str, str] | None = None) -> tuple[int, str]:
     """Exit code of stock's server and what it says is wrong."""
-    with TemporaryDirectory() as folder:  # for data, should it start
+    with TemporaryDirectory() as directory:  # for data, should it start
         done = subprocess.run(
             [str(require_stock_35().etcd), *argv],
-            cwd=folder,
+            cwd=directory,
             env=env or {},
             capture_output=True,
             text=True,

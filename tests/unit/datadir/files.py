@@ -1,4 +1,4 @@
-"""Files that the tests of datadir work on: a database with some of everything, of both kinds."""
+"""Sample LMDB and bbolt databases with rows in every bucket."""
 
 from __future__ import annotations
 
@@ -88,12 +88,12 @@ def options(snapshot: Path, data_dir: Path, **more: object) -> RestoreOptions:
 
 
 def names_below(path: Path) -> list[str]:
-    """Everything that there is, to compare before and after."""
+    """List all files below `path`."""
     return sorted(str(one.relative_to(path)) for one in path.rglob("*"))
 
 
 def start_restore(snapshot: Path, data_dir: Path, *more: str) -> subprocess.Popen[bytes]:
-    """A restore in a process of its own, which has just begun."""
+    """Start a restore in a subprocess, and return once it is running."""
     code = (
         "import sys; from pathlib import Path; from kvorum.logs.logger import NO_LOG\n"
         "from kvorum.datadir.restore import RestoreOptions, restore\n"
@@ -112,8 +112,8 @@ def start_restore(snapshot: Path, data_dir: Path, *more: str) -> subprocess.Pope
 
 
 @contextmanager
-def begun_restore(data_dir: Path, wal_dir: Path | None) -> Iterator[subprocess.Popen[bytes]]:
-    """A process that has made the directories of a restore, and does not go on."""
+def blocked_restore(data_dir: Path, wal_dir: Path | None) -> Iterator[subprocess.Popen[bytes]]:
+    """A subprocess that has created the directories of a restore, and then blocks."""
     code = (
         "import sys; from pathlib import Path; from kvorum.datadir.staging import Staging\n"
         "data_dir, *wal_dir = map(Path, sys.argv[1:])\n"

@@ -1,4 +1,4 @@
-"""Data directories like those of stock etcd, made by hand: a log, raft snapshots, a bbolt file."""
+"""Builds data directories in stock etcd's format: WAL, Raft snapshots and bbolt file."""
 
 from __future__ import annotations
 

@@ -49,8 +49,8 @@ def make_member(data_dir: Path, kind: str, *, keys: int = 2000) -> Path:
 def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)
     before, hashed = snapshot_status(database), file_hash_kv(database)
-    told: list[tuple[int, int]] = []
-    sizes = defrag(tmp_path, lambda done, total: told.append((done, total)))
+    reported: list[tuple[int, int]] = []
+    sizes = defrag(tmp_path, lambda done, total: reported.append((done, total)))
     after = snapshot_status(database)
     assert (after.hash, after.revision, after.total_keys) == (
         before.hash,
@@ -59,7 +59,7 @@ def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> Non
     )
     assert file_hash_kv(database) == hashed
     assert sizes.after_bytes == database.stat().st_size < sizes.before_bytes
-    assert told[-1][0] == told[-1][1]
+    assert reported[-1][0] == reported[-1][1]
     assert database.stat().st_mode & 0o777 == 0o600
     assert [one.name for one in database.parent.iterdir()] == ["db"]
     with open_database(database) as source:

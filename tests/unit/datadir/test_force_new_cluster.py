@@ -1,4 +1,4 @@
-"""What `--force-new-cluster` writes into the log. The logs are real."""
+"""The entries that `--force-new-cluster` appends to a real WAL."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def add(index: int, member_id: int, *, is_learner: bool = False) -> Entry:
 
 
 def forced(
-    folder: Path,
+    directory: Path,
     entries: list[Entry],
     commit: int,
     known: ConfState | None = None,
@@ -42,7 +42,7 @@ def forced(
 ) -> tuple[HardState, list[tuple[int, int, int]], WalContents]:
     """State, changes that were added (index, type, member), and the log as it is read back."""
     state, entries_count = HardState(term=5, vote=1, commit=commit), len(entries)
-    with Wal.create(folder / "wal", b"") as wal:
+    with Wal.create(directory / "wal", b"") as wal:
         wal.save(state, entries, must_sync=True)
         contents = WalContents(WalSnapshot(0, 0))
         contents.entries = list(entries)
@@ -55,7 +55,7 @@ def forced(
             applied=applied,
             log=stdlib_logger(),
         )
-    again, read = Wal.open(folder / "wal", WalSnapshot(0, 0))
+    again, read = Wal.open(directory / "wal", WalSnapshot(0, 0))
     again.close()
     added = []
     for entry in contents.entries:

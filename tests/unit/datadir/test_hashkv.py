@@ -27,7 +27,7 @@ def test_file_hash_equals_member_hash_at_every_revision(
     steps: list[Step], tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     path = tmp_path_factory.mktemp("hash") / "db"
-    told: dict[int, int] = {}
+    reported: dict[int, int] = {}
     with Backend.open(path, fsync=False) as backend:
         client = Client(backend, V3_6, LeaseBook())
         for kind, n in steps:
@@ -39,9 +39,9 @@ def test_file_hash_equals_member_hash_at_every_revision(
                 client.compact(client.store.revision - n)
         compacted, newest = client.store.compact_revision, client.store.revision
         for revision in range(max(compacted, 1), newest + 1):
-            told[revision] = client.store.hash_kv(revision)[0]
+            reported[revision] = client.store.hash_kv(revision)[0]
     snapshot = make_snapshot(path, path.with_name("snapshot"))
-    for revision, expected in told.items():
+    for revision, expected in reported.items():
         found = FileHash(hash=expected, hash_revision=revision, compact_revision=compacted)
         assert file_hash_kv(path, revision) == found
         assert file_hash_kv(snapshot, revision) == found

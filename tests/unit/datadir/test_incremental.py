@@ -40,9 +40,9 @@ def test_changes_roll_database_forward_to_any_revision(
     after: list[tuple[bool, int]],
     tmp_path_factory: pytest.TempPathFactory,
 ) -> None:
-    folder = tmp_path_factory.mktemp("changes")
-    told: dict[int, int] = {}
-    with Backend.open(folder / "db", fsync=False) as backend:
+    directory = tmp_path_factory.mktemp("changes")
+    reported: dict[int, int] = {}
+    with Backend.open(directory / "db", fsync=False) as backend:
         client = Client(backend, V3_6, LeaseBook())
         for steps in (before, after):
             for puts, n in steps:
@@ -52,15 +52,15 @@ def test_changes_roll_database_forward_to_any_revision(
                     client.delete(b"k%d" % n)
             if steps is before:
                 backend.commit()
-                make_snapshot(folder / "db", folder / "snapshot")
+                make_snapshot(directory / "db", directory / "snapshot")
         for revision in range(1, client.store.revision + 1):
-            told[revision] = client.store.hash_kv(revision)[0]
-    with open_database(folder / "db") as whole:
+            reported[revision] = client.store.hash_kv(revision)[0]
+    with open_database(directory / "db") as whole:
         rows = [row for part in whole.rows(b"key") for row in part]
-    changes = folder / "changes"
+    changes = directory / "changes"
     changes.write_bytes(b"".join(encode(KEY_KIND, *one) for one in rows))
-    for revision, expected in told.items():
-        with PointInTimeView(open_database(folder / "snapshot"), changes, revision) as copy:
+    for revision, expected in reported.items():
+        with PointInTimeView(open_database(directory / "snapshot"), changes, revision) as copy:
             assert hash_at(copy, revision, NEVER_COMPACTED) == expected
 
 

@@ -267,16 +267,16 @@ def test_import_can_set_storage_version(stock: StockDirectory) -> None:
 
 
 def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
-    told: list[tuple[int, int]] = []
+    reported: list[tuple[int, int]] = []
     data_dir = ours(tmp_path)
     migrate(
         data_dir,
         format="stock",
         log=NO_LOG,
-        progress=lambda done, total: told.append((done, total)),
+        progress=lambda done, total: reported.append((done, total)),
     )
     size = (data_dir / "member" / "snap" / "db").stat().st_size
-    assert told[-1] == (size, size)
+    assert reported[-1] == (size, size)
 
 
 # The storage version alone, as stock's `etcdutl migrate`.

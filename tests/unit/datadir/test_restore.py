@@ -25,7 +25,7 @@ from kvorum.storage.files import DatabaseFile, Row, open_database
 from kvorum.wal import Wal
 from tests.seeds import SEED
 from tests.unit.datadir.files import (
-    begun_restore,
+    blocked_restore,
     make_database,
     names_below,
     options,
@@ -169,32 +169,32 @@ def flag(**more: Any) -> Spoil:
     return lambda _snapshot, _folder: more
 
 
-def no_directory(snapshot: Path, folder: Path) -> dict[str, Any]:
-    return {"snapshot": folder / "no"}
+def no_directory(snapshot: Path, directory: Path) -> dict[str, Any]:
+    return {"snapshot": directory / "no"}
 
 
-def is_directory(snapshot: Path, folder: Path) -> dict[str, Any]:
-    return {"snapshot": folder}
+def is_directory(snapshot: Path, directory: Path) -> dict[str, Any]:
+    return {"snapshot": directory}
 
 
-def has_data(snapshot: Path, folder: Path) -> dict[str, Any]:
-    (folder / "data").mkdir()
-    (folder / "data/x").touch()
+def has_data(snapshot: Path, directory: Path) -> dict[str, Any]:
+    (directory / "data").mkdir()
+    (directory / "data/x").touch()
     return {}
 
 
-def data_is_a_file(snapshot: Path, folder: Path) -> dict[str, Any]:
-    (folder / "data").touch()
+def data_is_a_file(snapshot: Path, directory: Path) -> dict[str, Any]:
+    (directory / "data").touch()
     return {}
 
 
-def has_log(snapshot: Path, folder: Path) -> dict[str, Any]:
-    Wal.create(folder / "wal", b"", segment_bytes=4096).close()
-    return {"wal_dir": folder / "wal"}
+def has_log(snapshot: Path, directory: Path) -> dict[str, Any]:
+    Wal.create(directory / "wal", b"", segment_bytes=4096).close()
+    return {"wal_dir": directory / "wal"}
 
 
-def log_around(snapshot: Path, folder: Path) -> dict[str, Any]:
-    return {"wal_dir": folder / "w", "data_dir": folder / "w/data"}
+def log_around(snapshot: Path, directory: Path) -> dict[str, Any]:
+    return {"wal_dir": directory / "w", "data_dir": directory / "w/data"}
 
 
 REFUSALS: list[tuple[Spoil, str]] = [
@@ -254,15 +254,17 @@ REFUSALS: list[tuple[Spoil, str]] = [
 def test_refused_restore_leaves_nothing_behind(
     case: Spoil, text: str, snapshot: Path, tmp_path: Path
 ) -> None:
-    folder = tmp_path / "here"
-    folder.mkdir()
-    mine = snapshot.rename(folder / "in.db")
-    fields: dict[str, Any] = {"snapshot": mine, "data_dir": folder / "data"} | case(mine, folder)
-    before = names_below(folder)
+    directory = tmp_path / "here"
+    directory.mkdir()
+    mine = snapshot.rename(directory / "in.db")
+    fields: dict[str, Any] = {"snapshot": mine, "data_dir": directory / "data"} | case(
+        mine, directory
+    )
+    before = names_below(directory)
     with pytest.raises(KvorumError) as refused:
         restore(RestoreOptions(**fields), NO_LOG)
-    assert str(refused.value).startswith(text.format(folder))
-    assert names_below(folder) == before
+    assert str(refused.value).startswith(text.format(directory))
+    assert names_below(directory) == before
 
 
 def test_restore_checks_free_space_first(
@@ -281,19 +283,19 @@ def test_interrupted_restore_leaves_nothing_behind(
     exists: bool, wal: str | None, snapshot: Path, tmp_path: Path
 ) -> None:
     """Ctrl-C is an exception at any place; here it comes with the progress."""
-    folder = tmp_path / "here"
-    folder.mkdir()
+    directory = tmp_path / "here"
+    directory.mkdir()
     if exists:
-        (folder / "data").mkdir()
+        (directory / "data").mkdir()
 
     def interrupt(done: int, total: int) -> None:
         raise KeyboardInterrupt
 
-    before = names_below(folder)
-    wal_dir = None if wal is None else folder / wal
+    before = names_below(directory)
+    wal_dir = None if wal is None else directory / wal
     with pytest.raises(KeyboardInterrupt):
-        restore(options(snapshot, folder / "data", wal_dir=wal_dir), NO_LOG, interrupt)
-    assert names_below(folder) == before
+        restore(options(snapshot, directory / "data", wal_dir=wal_dir), NO_LOG, interrupt)
+    assert names_below(directory) == before
 
 
 @pytest.mark.parametrize("exists", [False, True])
@@ -307,7 +309,7 @@ def test_restore_removes_leftovers_of_killed_run(
     (tmp_path / "data.restoring-later").mkdir()
     (tmp_path / "other.restoring-1").mkdir()
     before = names_below(tmp_path)
-    with begun_restore(data_dir, wal_dir) as process:
+    with blocked_restore(data_dir, wal_dir) as process:
         begun = names_below(tmp_path)
         assert any(re.search(r"restoring-\d+/", name) for name in begun)
         if exists:
@@ -387,8 +389,8 @@ def test_restore_into_new_file_systems_keeps_their_files(
     wal: str, snapshot: Path, tmp_path: Path
 ) -> None:
     data_dir, wal_dir = tmp_path / "data", tmp_path / wal
-    for folder in (data_dir, wal_dir):
-        (folder / "lost+found").mkdir(parents=True)
+    for directory in (data_dir, wal_dir):
+        (directory / "lost+found").mkdir(parents=True)
     inode = wal_dir.stat().st_ino
     restore(options(snapshot, data_dir, wal_dir=wal_dir), NO_LOG)
     assert verify_data_dir(data_dir, wal_dir) == []

@@ -44,7 +44,7 @@ def test_status_of_database_in_use_reflects_last_commit(database: Path) -> None:
             "from kvorum.datadir.status import snapshot_status\n"
             "print(snapshot_status(Path(sys.argv[1])))"
         )
-        told = subprocess.run(
+        reported = subprocess.run(
             [sys.executable, "-c", code, str(database)],
             env=server_environment(),
             capture_output=True,
@@ -52,7 +52,7 @@ def test_status_of_database_in_use_reflects_last_commit(database: Path) -> None:
             timeout=30,
             check=True,
         ).stdout
-    assert told.strip() == str(snapshot_status(database))
+    assert reported.strip() == str(snapshot_status(database))
 
 
 def test_bbolt_file_in_use_is_rejected(bare: Path) -> None:

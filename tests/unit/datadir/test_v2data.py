@@ -1,4 +1,4 @@
-"""What version-2 data may exist, told from a snapshot and the requests behind it."""
+"""Detecting v2 user data in a snapshot and in the requests after it."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def leaf(path: str) -> dict[str, Any]:
     return {"Path": path, "Value": "x", "Children": None}
 
 
-def folder(path: str, **children: Any) -> dict[str, Any]:
+def directory(path: str, **children: Any) -> dict[str, Any]:
     return {"Path": path, "Value": "", "Children": children}
 
 
@@ -43,16 +43,20 @@ def test_cluster_records_are_not_user_data() -> None:
 
 
 def test_snapshot_keys_and_empty_directories_are_reported() -> None:
-    inner = folder("/1/a", b=leaf("/1/a/b"), empty=folder("/1/a/empty"))
-    keys = folder("/1", a=inner, c=leaf("/1/c"))
+    inner = directory("/1/a", b=leaf("/1/a/b"), empty=directory("/1/a/empty"))
+    keys = directory("/1", a=inner, c=leaf("/1/c"))
     assert after(snapshot=store(n1=keys)) == ["/a/b", "/a/empty/", "/c"]
 
 
 def test_users_and_roles_are_data_but_their_empty_directories_are_not() -> None:
-    made_by_itself = {"users": folder("/2/users"), "roles": folder("/2/roles"), "enabled": leaf("")}
-    assert after(snapshot=store(n2=folder("/2", **made_by_itself))) == []
-    users = folder("/2/users", root=leaf("/2/users/root"))
-    assert after(snapshot=store(n2=folder("/2", users=users))) == ["/2/users/root"]
+    made_by_itself = {
+        "users": directory("/2/users"),
+        "roles": directory("/2/roles"),
+        "enabled": leaf(""),
+    }
+    assert after(snapshot=store(n2=directory("/2", **made_by_itself))) == []
+    users = directory("/2/users", root=leaf("/2/users/root"))
+    assert after(snapshot=store(n2=directory("/2", users=users))) == ["/2/users/root"]
 
 
 @pytest.mark.parametrize("method", ["GET", "QGET", "HEAD", "SYNC"])
@@ -74,7 +78,9 @@ def test_written_keys_are_reported() -> None:
 
 
 def test_unconditional_delete_removes_key() -> None:
-    keys = folder("/1", a=leaf("/1/a"), d=folder("/1/d", x=leaf("/1/d/x")), e=folder("/1/e"))
+    keys = directory(
+        "/1", a=leaf("/1/a"), d=directory("/1/d", x=leaf("/1/d/x")), e=directory("/1/e")
+    )
     assert after(
         Request(Method="DELETE", Path="/1/a"),
         Request(Method="DELETE", Path="/1/d", Dir=True, Recursive=True),
@@ -108,6 +114,6 @@ def test_unreadable_store_is_rejected(bad: bytes) -> None:
 def test_overly_nested_store_is_rejected() -> None:
     node = leaf("/x")
     for _ in range(300):
-        node = folder("/x", x=node)
+        node = directory("/x", x=node)
     with pytest.raises(DecodeError, match="nested too deeply"):
         V2Data(store(n1=node))

@@ -1,4 +1,4 @@
-"""Windows, both ways, and what waits when they are closed."""
+"""Flow control in both directions, and backpressure."""
 
 from __future__ import annotations
 
@@ -214,9 +214,9 @@ def test_congested_connection_delays_further_calls_until_there_is_room() -> None
 
 def test_congested_connection_renews_no_window_until_there_is_room() -> None:
     client = congested(Limits(unsent_bytes=100_000))
-    piece = grpc_frame(RangeRequest(range_end=b"x" * 16_000).SerializeToString())
+    chunk = grpc_frame(RangeRequest(range_end=b"x" * 16_000).SerializeToString())
     for stream in (7, 9, 11):
-        data = client.open(stream, STREAM) + http2_frame(DATA, 0, stream, piece) * 200
+        data = client.open(stream, STREAM) + http2_frame(DATA, 0, stream, chunk) * 200
         assert client.receive(data) == []
     frames = client.receive(http2_frame(RST, 0, 1, u32(8)))
     assert {stream for kind, _, stream, _ in frames if kind == UPDATE} == {0, 7, 9, 11}

@@ -1,4 +1,4 @@
-"""How often a client may ping, on a clock of our own."""
+"""The ping policy, on a fake clock."""
 
 from __future__ import annotations
 

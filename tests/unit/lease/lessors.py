@@ -1,4 +1,4 @@
-"""What the lease tests share: a clock that stands until it is moved, and a lessor on a file."""
+"""A fake clock, and a lessor on a real backend."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ class Clock:
         self.now += seconds
 
 
-class Bench:
+class Harness:
     """A lessor, its clock and its backend."""
 
     def __init__(self, backend: Backend, *, leader: bool, **options: Any) -> None:
@@ -47,7 +47,7 @@ class Bench:
         return [lease.id for lease in sorted(self.lessor.leases(), key=lambda one: one.expiry)]
 
     def apply_checkpoints(self) -> list[tuple[int, int]]:
-        """What the server does with due checkpoints, the log left out."""
+        """Apply the due checkpoints as the server would, bypassing Raft."""
         due = [tuple(c) for c in self.lessor.due_checkpoints()]
         for lease_id, remaining_s in due:
             self.lessor.checkpoint(lease_id, remaining_s)
@@ -55,9 +55,9 @@ class Bench:
 
 
 @contextmanager
-def bench(*, leader: bool = True, **options: Any) -> Iterator[Bench]:
+def harness(*, leader: bool = True, **options: Any) -> Iterator[Harness]:
     with (
-        TemporaryDirectory() as folder,
-        Backend.open(Path(folder) / "db", fsync=False) as backend,
+        TemporaryDirectory() as directory,
+        Backend.open(Path(directory) / "db", fsync=False) as backend,
     ):
-        yield Bench(backend, leader=leader, **options)
+        yield Harness(backend, leader=leader, **options)

@@ -17,7 +17,7 @@ from kvorum.proto.lease_pb2 import Lease as StoredLease
 from kvorum.storage import Backend
 from kvorum.storage.buckets import LEASE, lease_key
 
-from .lessors import MIN_TTL_S, Bench, Clock, bench
+from .lessors import MIN_TTL_S, Clock, Harness, harness
 
 HOUR_S = 3_600
 
@@ -28,21 +28,21 @@ HOUR_S = 3_600
 @pytest.mark.parametrize("asked", [0, -5, 1, 2, -(2**63)])
 def test_grant_raises_ttl_to_minimum(asked: int) -> None:
     """Checked on 3.5.1 with each of these."""
-    with bench() as b:
+    with harness() as b:
         assert b.lessor.grant(1, asked).ttl == MIN_TTL_S
         assert b.lessor.time_to_live(1) == (2, 2)
 
 
 @pytest.mark.parametrize("asked", [3, 9_000_000_000])
 def test_grant_keeps_requested_ttl(asked: int) -> None:
-    with bench() as b:
+    with harness() as b:
         assert b.lessor.grant(1, asked).ttl == asked
 
 
 @pytest.mark.parametrize("asked", [9_000_000_001, 2**63 - 1])
 def test_grant_rejects_oversized_ttl_before_duplicate_id(asked: int) -> None:
     """The order of the checks is that of 3.5.1."""
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         with pytest.raises(LeaseTtlTooLargeError):
             b.lessor.grant(1, asked)
@@ -52,7 +52,7 @@ def test_grant_rejects_oversized_ttl_before_duplicate_id(asked: int) -> None:
 
 
 def test_grant_rejects_duplicate_id() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(-9, 10)
         with pytest.raises(LeaseExistsError):
             b.lessor.grant(-9, 20)
@@ -62,12 +62,12 @@ def test_grant_rejects_duplicate_id() -> None:
 
 
 def test_id_0_is_no_lease() -> None:
-    with bench() as b, pytest.raises(LeaseNotFoundError):
+    with harness() as b, pytest.raises(LeaseNotFoundError):
         b.lessor.grant(0, 10)
 
 
 def test_expired_lease_keeps_id_until_revoked() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(60)
         assert b.lessor.exists(1)
@@ -80,7 +80,7 @@ def test_expired_lease_keeps_id_until_revoked() -> None:
 
 def test_remaining_ttl_is_whole_seconds() -> None:
     """Checked on 3.5.1: it counts down from one below the TTL, and stays until revoked."""
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 2)
         seen = []
         for _ in range(5):
@@ -90,7 +90,7 @@ def test_remaining_ttl_is_whole_seconds() -> None:
 
 
 def test_renew_restarts_ttl() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(9)
         assert b.lessor.renew(1) == 10
@@ -103,7 +103,7 @@ def test_renew_restarts_ttl() -> None:
 
 @pytest.mark.parametrize("lease_id", [0, 2, -1])
 def test_unknown_lease_is_not_found(lease_id: int) -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         for call in (
             b.lessor.renew,
@@ -118,7 +118,7 @@ def test_unknown_lease_is_not_found(lease_id: int) -> None:
 
 
 def test_renew_rejects_expired_lease() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         b.clock.advance(10)
         with pytest.raises(LeaseNotFoundError):
@@ -127,7 +127,7 @@ def test_renew_rejects_expired_lease() -> None:
 
 
 def test_expired_returns_leases_once_in_expiry_order() -> None:
-    with bench(retry_s=3) as b:
+    with harness(retry_s=3) as b:
         for lease_id, ttl in ((1, 30), (2, 10), (3, 20), (4, 99)):
             b.lessor.grant(lease_id, ttl)
         b.clock.advance(30)
@@ -140,7 +140,7 @@ def test_expired_returns_leases_once_in_expiry_order() -> None:
 
 
 def test_leases_are_listed_soonest_expiry_first() -> None:
-    with bench() as b:
+    with harness() as b:
         for lease_id, ttl in ((1, 30), (2, 10), (3, 15)):
             b.lessor.grant(lease_id, ttl)
         assert b.ids() == [2, 3, 1]
@@ -150,7 +150,7 @@ def test_leases_are_listed_soonest_expiry_first() -> None:
 
 
 def test_expiry_scan_of_renewed_leases_is_bounded() -> None:
-    with bench() as b:
+    with harness() as b:
         for lease_id in range(1, 6_001):
             b.lessor.grant(lease_id, 10)
         b.lessor.grant(9_999, 11)
@@ -166,7 +166,7 @@ def test_expiry_scan_of_renewed_leases_is_bounded() -> None:
 
 
 def test_renewals_do_not_grow_the_queue() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, HOUR_S)
         before = b.lessor.statistics().heap_entries
         for _ in range(1_000):
@@ -176,7 +176,7 @@ def test_renewals_do_not_grow_the_queue() -> None:
 
 
 def test_revoked_leases_leave_the_queue() -> None:
-    with bench() as b:
+    with harness() as b:
         for _ in range(10_000):
             b.lessor.grant(1, 9_000_000_000)
             b.lessor.revoke(1)
@@ -189,7 +189,7 @@ def test_revoked_leases_leave_the_queue() -> None:
 
 
 def test_follower_has_no_expiries() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 10)
         b.clock.advance(HOUR_S)
         assert b.lessor.expired(10) == []
@@ -201,7 +201,7 @@ def test_follower_has_no_expiries() -> None:
 
 
 def test_promote_resets_ttl_with_one_extension() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 10)
         b.clock.advance(HOUR_S)
         b.lessor.promote(1.5)
@@ -212,7 +212,7 @@ def test_promote_resets_ttl_with_one_extension() -> None:
 
 
 def test_renewal_after_an_extension_counts_from_now() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 10)
         b.lessor.promote(100)
         assert b.remaining(1) == 110
@@ -223,7 +223,7 @@ def test_renewal_after_an_extension_counts_from_now() -> None:
 
 
 def test_demote_clears_expiries() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 10)
         b.lessor.demote()
         b.clock.advance(60)
@@ -233,7 +233,7 @@ def test_demote_clears_expiries() -> None:
 
 
 def test_promote_spreads_simultaneous_expiries() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         for lease_id in range(1, 3_001):
             b.lessor.grant(lease_id, 10)
         b.lessor.promote(1)
@@ -250,7 +250,7 @@ def test_promote_spreads_simultaneous_expiries() -> None:
 
 
 def test_promote_does_not_spread_few_leases() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         for lease_id in range(1, 1_000):
             b.lessor.grant(lease_id, 10)
         b.lessor.promote(0)
@@ -262,7 +262,7 @@ def test_promote_does_not_spread_few_leases() -> None:
 
 
 def test_idle_lease_is_checkpointed_every_interval() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.grant(2, 300)  # over before it would be worth it
         b.clock.advance(299.5)
@@ -275,7 +275,7 @@ def test_idle_lease_is_checkpointed_every_interval() -> None:
 
 
 def test_lost_checkpoint_is_repeated() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(300)
         assert len(b.lessor.due_checkpoints()) == 1  # and not applied
@@ -285,7 +285,7 @@ def test_lost_checkpoint_is_repeated() -> None:
 
 
 def test_renewed_lease_is_not_checkpointed() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         for _ in range(20):
             b.clock.advance(200)
@@ -296,7 +296,7 @@ def test_renewed_lease_is_not_checkpointed() -> None:
 
 
 def test_nearly_expired_lease_is_checkpointed_again_after_renewal() -> None:
-    with bench(leader=False, checkpoint_interval_s=300) as b:
+    with harness(leader=False, checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 100)
         b.lessor.promote(0)
@@ -307,7 +307,7 @@ def test_nearly_expired_lease_is_checkpointed_again_after_renewal() -> None:
 
 
 def test_checkpoint_interval_counts_from_last_renewal() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(200)
         b.lessor.renew(1)
@@ -318,7 +318,7 @@ def test_checkpoint_interval_counts_from_last_renewal() -> None:
 
 
 def test_renewal_after_lost_checkpoint_restarts_interval() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 500)
         b.clock.advance(300)
         assert len(b.lessor.due_checkpoints()) == 1  # and not applied
@@ -329,14 +329,14 @@ def test_renewal_after_lost_checkpoint_restarts_interval() -> None:
 
 
 def test_expired_lease_is_not_checkpointed() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 301)
         b.clock.advance(301)
         assert b.lessor.due_checkpoints() == []
 
 
 def test_renewal_resets_checkpoint_in_flight() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         b.clock.advance(300)
         (checkpoint,) = b.lessor.due_checkpoints()
@@ -348,7 +348,7 @@ def test_renewal_resets_checkpoint_in_flight() -> None:
 
 
 def test_pending_checkpoint_reset_ends_with_lease_or_leadership() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         for lease_id in (1, 2):
             b.lessor.grant(lease_id, 1_000)
             b.lessor.checkpoint(lease_id, 700)
@@ -366,7 +366,7 @@ def test_pending_checkpoint_reset_ends_with_lease_or_leadership() -> None:
 
 
 def test_repeated_promotion_does_not_grow_queues() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
         before = b.lessor.statistics().heap_entries
         for _ in range(10):
@@ -377,7 +377,7 @@ def test_repeated_promotion_does_not_grow_queues() -> None:
 
 
 def test_negative_checkpoint_is_ignored() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, -5)
         b.lessor.promote(0)
@@ -385,7 +385,7 @@ def test_negative_checkpoint_is_ignored() -> None:
 
 
 def test_checkpoint_bounds_ttl_after_promotion() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
         b.lessor.promote(1)
@@ -395,7 +395,7 @@ def test_checkpoint_bounds_ttl_after_promotion() -> None:
 
 
 def test_renewal_resets_checkpoint_through_raft() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
         b.lessor.promote(0)
@@ -411,7 +411,7 @@ def test_renewal_resets_checkpoint_through_raft() -> None:
 
 
 def test_renewal_repeats_checkpoint_reset_until_applied() -> None:
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
         b.lessor.promote(0)
@@ -422,7 +422,7 @@ def test_renewal_repeats_checkpoint_reset_until_applied() -> None:
 
 
 def test_checkpoints_are_batched() -> None:
-    with bench(checkpoint_interval_s=300) as b:
+    with harness(checkpoint_interval_s=300) as b:
         for lease_id in range(1, 6):
             b.lessor.grant(lease_id, 1_000)
         b.clock.advance(300)
@@ -430,7 +430,7 @@ def test_checkpoints_are_batched() -> None:
 
 
 def test_checkpoints_can_be_disabled() -> None:
-    with bench(checkpoint_interval_s=None) as b:
+    with harness(checkpoint_interval_s=None) as b:
         b.lessor.grant(1, 9_000_000_000)
         b.clock.advance(10 * HOUR_S)
         b.lessor.renew(1)
@@ -440,7 +440,7 @@ def test_checkpoints_can_be_disabled() -> None:
 
 @pytest.mark.parametrize("persist", [False, True])
 def test_persisted_checkpoint_survives_restart(persist: bool) -> None:
-    with bench(checkpoint_persist=persist) as b:
+    with harness(checkpoint_persist=persist) as b:
         b.lessor.grant(1, 1_000)
         b.lessor.checkpoint(1, 700)
         b.restart()
@@ -452,7 +452,7 @@ def test_persisted_checkpoint_survives_restart(persist: bool) -> None:
 
 
 def test_leases_survive_restart() -> None:
-    with bench() as b:
+    with harness() as b:
         for lease_id, ttl in ((1, 10), (-7, 20), (2**63 - 1, 30), (5, 40)):
             b.lessor.grant(lease_id, ttl)
         b.lessor.revoke(5)
@@ -465,21 +465,21 @@ def test_leases_survive_restart() -> None:
 
 
 def test_lease_rows_match_etcd() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(-2, 10)
         rows = b.backend.range(LEASE, b"", None)
         assert rows == [(b"\xff" * 7 + b"\xfe", StoredLease(ID=-2, TTL=10).SerializeToString())]
 
 
 def test_damaged_row_stops_the_start() -> None:
-    with bench() as b:
+    with harness() as b:
         b.backend.put(LEASE, lease_key(1), b"\xff")
         with pytest.raises(CorruptionError, match="0000000000000001"):
             b.restart()
 
 
 def test_replaced_database_replaces_the_leases(tmp_path: Path) -> None:
-    with bench() as b, Backend.open(tmp_path / "db", fsync=False) as other:
+    with harness() as b, Backend.open(tmp_path / "db", fsync=False) as other:
         b.lessor.grant(1, 10)
         b.lessor.attach(1, b"k")
         Lessor(other, Clock(), MIN_TTL_S).grant(2, 20)
@@ -493,7 +493,7 @@ def test_replaced_database_replaces_the_leases(tmp_path: Path) -> None:
 # --- keys
 
 
-def with_store(b: Bench) -> Store:
+def with_store(b: Harness) -> Store:
     store = Store(b.backend, b.lessor)
 
     def delete_keys(keys: object) -> None:
@@ -513,16 +513,18 @@ def put(store: Store, key: bytes, lease_id: int = 0) -> None:
 
 
 def test_revoke_deletes_keys_in_order_in_one_revision() -> None:
-    with bench() as b:
+    with harness() as b:
         store = with_store(b)
-        told = []
-        store.on_events = lambda revision, events: told.append((revision, [e.key for e in events]))
+        reported = []
+        store.on_events = lambda revision, events: reported.append(
+            (revision, [e.key for e in events])
+        )
         b.lessor.grant(1, 10)
         for key in (b"z", b"a", b"m"):
             put(store, key, 1)
         put(store, b"other")
         b.lessor.revoke(1)
-        assert told[-1] == (6, [b"a", b"m", b"z"])
+        assert reported[-1] == (6, [b"a", b"m", b"z"])
         assert store.kv_at(b"a", 6) is None
         assert store.kv_at(b"other", 6) is not None
         assert not b.lessor.exists(1)
@@ -530,7 +532,7 @@ def test_revoke_deletes_keys_in_order_in_one_revision() -> None:
 
 
 def test_revoked_lease_without_keys_makes_no_revision() -> None:
-    with bench() as b:
+    with harness() as b:
         store = with_store(b)
         b.lessor.grant(1, 10)
         b.lessor.revoke(1)
@@ -538,7 +540,7 @@ def test_revoked_lease_without_keys_makes_no_revision() -> None:
 
 
 def test_key_belongs_to_the_lease_of_its_last_put() -> None:
-    with bench() as b:
+    with harness() as b:
         store = with_store(b)
         b.lessor.grant(1, 10)
         b.lessor.grant(2, 10)
@@ -556,7 +558,7 @@ def test_key_belongs_to_the_lease_of_its_last_put() -> None:
 
 
 def test_keys_are_attached_again_after_a_restart() -> None:
-    with bench() as b:
+    with harness() as b:
         store = with_store(b)
         b.lessor.grant(1, 10)
         put(store, b"k", 1)
@@ -566,7 +568,7 @@ def test_keys_are_attached_again_after_a_restart() -> None:
 
 
 def test_keys_attach_only_to_existing_leases() -> None:
-    with bench() as b:
+    with harness() as b:
         with pytest.raises(LeaseNotFoundError):
             b.lessor.attach(9, b"k")
         b.lessor.detach(9, b"k")
@@ -574,7 +576,7 @@ def test_keys_attach_only_to_existing_leases() -> None:
 
 
 def test_detaching_last_key_frees_memory() -> None:
-    with bench() as b:
+    with harness() as b:
         lease = b.lessor.grant(1, 10)
         b.lessor.attach(1, b"k")
         b.lessor.detach(1, b"other")
@@ -586,7 +588,7 @@ def test_detaching_last_key_frees_memory() -> None:
 
 def test_checkpoint_reset_applied_after_promotion_restores_the_full_ttl() -> None:
     """The old leader acknowledged a renewal, and failed before the others applied its reset."""
-    with bench(leader=False) as b:
+    with harness(leader=False) as b:
         b.lessor.grant(1, 1000)
         b.lessor.checkpoint(1, 10)
         b.lessor.promote(1)
@@ -599,7 +601,7 @@ def test_checkpoint_reset_applied_after_promotion_restores_the_full_ttl() -> Non
 
 
 def test_demoted_lessor_schedules_no_checkpoint_and_no_expiry() -> None:
-    with bench() as b:
+    with harness() as b:
         b.lessor.grant(1, 1000)
         b.lessor.demote()
         b.lessor.grant(2, 1000)

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import LeaseExistsError, LeaseNotFoundError, NotLeaderError
 
-from .lessors import MIN_TTL_S, Bench, bench
+from .lessors import MIN_TTL_S, Harness, harness
 
 RETRY_S = 3.0
 INTERVAL_S = 50.0
@@ -51,7 +51,7 @@ class Known:
 
 
 class Run:
-    def __init__(self, b: Bench) -> None:
+    def __init__(self, b: Harness) -> None:
         self.b = b
         self.known: dict[int, Known] = {}
         self.is_leader = False
@@ -175,7 +175,7 @@ class Run:
 @settings(max_examples=300)
 @given(steps=st.lists(steps, max_size=50))
 def test_lessor_matches_model(steps: list[tuple[Any, ...]]) -> None:
-    with bench(
+    with harness(
         leader=False, checkpoint_interval_s=INTERVAL_S, checkpoint_persist=True, retry_s=RETRY_S
     ) as b:
         run = Run(b)

@@ -71,9 +71,9 @@ def test_stalled_disk_does_not_block_writes_and_drops_are_recorded(
     wait_until(lambda: "dropped" in path.read_text())
     file.write("last\n")
     file.close()
-    *lines, told, last = path.read_text().splitlines(keepends=True)
+    *lines, reported, last = path.read_text().splitlines(keepends=True)
     assert lines == [line] * 1001
-    assert (json.loads(told)["dropped"], last) == (10_000 - 1001, "last\n")
+    assert (json.loads(reported)["dropped"], last) == (10_000 - 1001, "last\n")
 
 
 def test_full_disk_drops_lines_and_logs_error() -> None:

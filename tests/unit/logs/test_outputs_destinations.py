@@ -1,4 +1,4 @@
-"""Where a log goes: several outputs, rotated ones, the journal; its level; what stays secret."""
+"""Log destinations (several, rotated, the journal), levels and redaction."""
 
 from __future__ import annotations
 

@@ -31,8 +31,8 @@ async def test_mixed_cluster_status_reports_dead_members() -> None:
             assert view.leader_id == cluster.status(leader).header.member_id
             (second,) = view.named("m2")
             async with member_client(client, second) as alone:
-                told = await alone.maintenance.status()
-            assert told.header.member_id == second.id
+                reported = await alone.maintenance.status()
+            assert reported.header.member_id == second.id
 
             cluster.kill(2)
             cluster.wait_leader()

@@ -77,8 +77,10 @@ def test_clock_skew_is_reported() -> None:
 )
 def test_expiring_certificates_are_reported(days: int, severity: Severity) -> None:
     until = datetime.now(UTC) + timedelta(days=days, hours=1)
-    ((told, _),) = found(evidence(member(1), m1=HttpProbe(certificate_until=until)), "certificates")
-    assert told == severity
+    ((reported, _),) = found(
+        evidence(member(1), m1=HttpProbe(certificate_until=until)), "certificates"
+    )
+    assert reported == severity
 
 
 def test_nearly_full_database_is_reported_unless_compacted() -> None:

@@ -1,4 +1,4 @@
-"""Keys are brought back as a whole, or not at all."""
+"""A rollback of keys is atomic."""
 
 from __future__ import annotations
 

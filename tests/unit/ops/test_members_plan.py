@@ -1,4 +1,4 @@
-"""Which steps a change of members takes, and what is refused, for clusters in any state."""
+"""The plans of membership changes, and their rejections, for clusters in any state."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def new(name: str, at: str = "") -> NewMember:
     return NewMember(name, (url(at or name),))
 
 
-def told(steps: list[Step]) -> list[str]:
+def reported(steps: list[Step]) -> list[str]:
     """Steps as `remove m3`."""
     return [f"{one.action.value} {one.target.label}" for one in steps]
 
@@ -81,7 +81,9 @@ JOIN = ["add m4", "join m4", "promote m4"]
 )
 def test_replace_plans_only_remaining_steps(members: list[str], steps: list[str]) -> None:
     was_removed = not any(word.startswith("m3") for word in members)
-    assert told(plan_replace(cluster(*members), "m3", new("m4"), was_removed=was_removed)) == steps
+    assert (
+        reported(plan_replace(cluster(*members), "m3", new("m4"), was_removed=was_removed)) == steps
+    )
 
 
 @pytest.mark.parametrize(
@@ -97,14 +99,14 @@ def test_replace_plans_only_remaining_steps(members: list[str], steps: list[str]
 )
 def test_replace_after_disk_loss_keeps_name_and_url(third: list[str], steps: list[str]) -> None:
     view = cluster("m1", "m2", *third)
-    assert told(plan_replace(view, "m3", new("m3"), was_removed=third != ["m3 gone"])) == steps
+    assert reported(plan_replace(view, "m3", new("m3"), was_removed=third != ["m3 gone"])) == steps
 
 
 def test_replace_with_new_name_needs_free_url() -> None:
     with pytest.raises(RefusedError, match=r"m3 still runs at http://m3:2380; stop it first"):
         plan_replace(cluster("m1", "m2", "m3"), "m3", new("m4", at="m3"))
     steps = plan_replace(cluster("m1", "m2", "m3 gone"), "m3", new("m4", at="m3"))
-    assert told(steps) == ["remove m3", *JOIN]
+    assert reported(steps) == ["remove m3", *JOIN]
 
 
 def test_replace_rejects_unknown_member() -> None:
@@ -143,9 +145,9 @@ def test_add_is_rejected_while_members_are_down_or_joining() -> None:
 def test_scale_up_adds_named_members() -> None:
     two = [new("m4"), new("m5")]
     both = [*JOIN, "add m5", "join m5", "promote m5"]
-    assert told(plan_scale(cluster("m1", "m2", "m3"), 5, two)) == both
-    assert told(plan_scale(cluster("m1", "m2", "m3", "m4 learner"), 5, two)) == both[1:]
-    assert told(plan_scale(cluster("m1", "m2", "m3", "m4"), 5, two)) == both[3:]
+    assert reported(plan_scale(cluster("m1", "m2", "m3"), 5, two)) == both
+    assert reported(plan_scale(cluster("m1", "m2", "m3", "m4 learner"), 5, two)) == both[1:]
+    assert reported(plan_scale(cluster("m1", "m2", "m3", "m4"), 5, two)) == both[3:]
     with pytest.raises(ConfigError, match="for 5 name 2 new members"):
         plan_scale(cluster("m1", "m2", "m3"), 5, two[:1])
     with pytest.raises(ConfigError, match="name 2 new members"):
@@ -154,9 +156,9 @@ def test_scale_up_adds_named_members() -> None:
 
 def test_scale_down_removes_dead_members_first_and_leader_last() -> None:
     five = cluster("m1", "m2 gone", "m3", "m4", "m5")
-    assert told(plan_scale(five, 3, [])) == ["remove m2", "remove m5"]
-    assert told(plan_scale(five, 1, []))[-1] == "remove m3"
-    assert told(plan_scale(five, 3, [], ["m3", "m4"])) == ["remove m3", "remove m4"]
+    assert reported(plan_scale(five, 3, [])) == ["remove m2", "remove m5"]
+    assert reported(plan_scale(five, 1, []))[-1] == "remove m3"
+    assert reported(plan_scale(five, 3, [], ["m3", "m4"])) == ["remove m3", "remove m4"]
     with pytest.raises(ConfigError, match="2 voting members must be removed, but 1 is named"):
         plan_scale(five, 3, [], ["m3"])
     with pytest.raises(ConfigError, match="at least one member"):

@@ -1,4 +1,4 @@
-"""Copies that recoveries leave. The whole way is in tests/runbook/test_recover_quorum.py."""
+"""The safety copies of a recovery. tests/runbook/test_recover_quorum.py covers the rest."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ async def test_abandoned_recovery_copy_is_not_reused(
             await async_wait_until(lambda members=members: members[0].server.node.leader_id())
         finally:
             await asyncio.gather(*(member.stop() for member in members))
-    told: list[str] = []
+    reported: list[str] = []
     survivor = Survivor.read(tmp_path / "m1")
-    kept = await force_new_cluster(survivor, told.append)
+    kept = await force_new_cluster(survivor, reported.append)
     assert kept.name == "m1.before-recovery-2"
-    assert "left from an abandoned recovery" in told[0]
+    assert "left from an abandoned recovery" in reported[0]
     copies = [Survivor.read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
     assert copies[0].last_term < copies[1].last_term == survivor.last_term
     assert Survivor.read(tmp_path / "m1").others == ()
@@ -76,8 +76,10 @@ def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path:
         assert file_hash_kv(snapshot).hash_revision == 2
         assert files_of(wal_dir) == before
 
-        told = answer_of("recover-quorum", f"--data-dir={member.data_dir}", f"--wal-dir={wal_dir}")
-        assert files_of(Path(told["copy"]) / "member" / "wal") == before != files_of(wal_dir)
+        reported = answer_of(
+            "recover-quorum", f"--data-dir={member.data_dir}", f"--wal-dir={wal_dir}"
+        )
+        assert files_of(Path(reported["copy"]) / "member" / "wal") == before != files_of(wal_dir)
         member.restart()
         with Calls(member.target) as calls:
             assert calls.get(b"key").kvs[0].value == b"value"

@@ -1,4 +1,4 @@
-"""What is named before a cluster moves to another version."""
+"""The preflight checks and the order of an upgrade."""
 
 from __future__ import annotations
 

@@ -18,7 +18,7 @@ from kvorum.ops.upgrade.replace_binary import BinarySwap, TargetBinary, prepare
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.versions import Version
 
-STRANGER = 77
+OTHER_USER = 77
 DEADLINE_S = 60
 pytestmark = [
     pytest.mark.integration,
@@ -35,19 +35,19 @@ def next_line(process: subprocess.Popen[bytes]) -> bytes:
 
 
 @contextmanager
-def impostor(folder: Path, user: int) -> Iterator[subprocess.Popen[bytes]]:
+def impostor(directory: Path, user: int) -> Iterator[subprocess.Popen[bytes]]:
     """It writes a stranger's log. Its output is a file of root, which it may only read."""
-    home = folder / "home"
+    home = directory / "home"
     home.mkdir()
     (home / "python").symlink_to("/bin/sh")
     (home / "0.wal").write_bytes(Metadata(NodeID=1, ClusterID=os.getpid()).SerializeToString())
     (home / "0.wal").chmod(0o600)
-    os.chown(home / "0.wal", STRANGER, STRANGER)
-    (folder / "passwd").touch()
+    os.chown(home / "0.wal", OTHER_USER, OTHER_USER)
+    (directory / "passwd").touch()
     become = ["setpriv", f"--reuid={user}", f"--regid={user}", "--clear-groups"]
     script = "exec 3>>0.wal; echo intruder 2>/dev/null; echo $(id -u; ls *.wal) >&2; read line"
     with (
-        (folder / "passwd").open() as output,
+        (directory / "passwd").open() as output,
         subprocess.Popen(
             [*become, "./python", "-c", script],
             cwd=home,
@@ -60,21 +60,21 @@ def impostor(folder: Path, user: int) -> Iterator[subprocess.Popen[bytes]]:
         yield process
 
 
-def swap_in(folder: Path) -> BinarySwap:
+def swap_in(directory: Path) -> BinarySwap:
     process = find_process(os.getpid(), 1)
     assert process is not None
-    return prepare(process, TargetBinary(Version(3, 6, 0), "", "", folder / "no manifest"))
+    return prepare(process, TargetBinary(Version(3, 6, 0), "", "", directory / "no manifest"))
 
 
 def test_successor_gains_no_write_access(tmp_path: Path) -> None:
-    with impostor(tmp_path, STRANGER) as process:
+    with impostor(tmp_path, OTHER_USER) as process:
         swap_in(tmp_path).apply()
         assert next_line(process) == b"77 0.wal\n"
     assert (tmp_path / "passwd").read_text() == ""
 
 
 def test_symlink_does_not_redirect_successor(tmp_path: Path) -> None:
-    with impostor(tmp_path, STRANGER) as process:
+    with impostor(tmp_path, OTHER_USER) as process:
         swap = swap_in(tmp_path)
         (tmp_path / "home").rename(tmp_path / "moved")
         (tmp_path / "home").symlink_to("/")
@@ -92,7 +92,7 @@ def test_replace_works_without_os_pidfd_functions(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delattr(os, "pidfd_open", raising=False)
-    with impostor(tmp_path, STRANGER) as process:
+    with impostor(tmp_path, OTHER_USER) as process:
         swap_in(tmp_path).apply()
         assert next_line(process) == b"77 0.wal\n"
     assert process.returncode == -signal.SIGTERM

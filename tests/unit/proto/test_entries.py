@@ -1,4 +1,4 @@
-"""What a log entry is read as."""
+"""Parsing the data of Raft entries."""
 
 from __future__ import annotations
 

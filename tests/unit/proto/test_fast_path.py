@@ -1,4 +1,4 @@
-"""Requests that are read by hand are what the protobuf library reads in the same bytes."""
+"""The hand-written request parsers agree with the protobuf library."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Members by DNS: who is taken."""
+"""Discovery of members by DNS SRV records."""
 
 from __future__ import annotations
 

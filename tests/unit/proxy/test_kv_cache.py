@@ -1,4 +1,4 @@
-"""What the proxy keeps of ranges."""
+"""The proxy's cache of Range responses."""
 
 from __future__ import annotations
 

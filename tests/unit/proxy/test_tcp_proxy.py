@@ -18,7 +18,7 @@ DEADLINE_S = 60.0
 RETRY_S = 0.05
 
 
-class Place:
+class Upstream:
     """A server that says its name, and then what it is told."""
 
     def __init__(self, name: str) -> None:
@@ -47,7 +47,7 @@ class Place:
 
 @contextlib.asynccontextmanager
 async def gateway_to(
-    places: Sequence[Place], priorities: Sequence[int] = (0, 0, 0)
+    upstreams: Sequence[Upstream], priorities: Sequence[int] = (0, 0, 0)
 ) -> AsyncIterator[tuple[int, list[Event]]]:
     """Its port, and what it logs."""
     events: list[Event] = []
@@ -56,7 +56,7 @@ async def gateway_to(
     port = listener.getsockname()[1]
     remotes = [
         Remote("127.0.0.1", place.port, priority)
-        for place, priority in zip(places, priorities, strict=False)
+        for place, priority in zip(upstreams, priorities, strict=False)
     ]
     gateway = Gateway(listener, remotes, RETRY_S, log, Acceptor(log))
     gateway.start()
@@ -64,7 +64,7 @@ async def gateway_to(
         yield port, events
     finally:
         await gateway.stop()
-        for place in places:
+        for place in upstreams:
             await place.stop()
 
 
@@ -82,25 +82,25 @@ async def ask(port: int, text: bytes = b"") -> bytes:
             writer.close()
 
 
-async def started(*names: str) -> list[Place]:
-    places = [Place(name) for name in names]
-    for place in places:
+async def started(*names: str) -> list[Upstream]:
+    upstreams = [Upstream(name) for name in names]
+    for place in upstreams:
         await place.start()
-    return places
+    return upstreams
 
 
 async def test_connections_rotate_over_members() -> None:
-    places = await started("a", "b", "c")
-    async with gateway_to(places) as (port, _):
+    upstreams = await started("a", "b", "c")
+    async with gateway_to(upstreams) as (port, _):
         answers = [await ask(port) for _ in range(6)]
     assert answers == [b"aover", b"bover", b"cover"] * 2
 
 
 async def test_lower_priority_members_are_a_fallback() -> None:
-    places = await started("far", "a", "b")
-    async with gateway_to(places, (10, 0, 0)) as (port, _):
+    upstreams = await started("far", "a", "b")
+    async with gateway_to(upstreams, (10, 0, 0)) as (port, _):
         assert [await ask(port) for _ in range(4)] == [b"aover", b"bover"] * 2
-        for place in places[1:]:
+        for place in upstreams[1:]:
             await place.stop()
         assert await ask(port) == b"farover"
 
@@ -112,27 +112,27 @@ async def test_large_transfer_and_half_close_work_both_ways() -> None:
 
 
 async def test_failed_member_is_skipped_until_it_recovers() -> None:
-    places = await started("a", "b")
-    await places[1].stop()
-    async with gateway_to(places) as (port, events):
+    upstreams = await started("a", "b")
+    await upstreams[1].stop()
+    async with gateway_to(upstreams) as (port, events):
         assert [await ask(port) for _ in range(4)] == [b"aover"] * 4
-        told = [event.message for event in events if event.level > 1]
-        assert told[0] == "deactivated endpoint"
-        address = f"127.0.0.1:{places[1].port}"
-        (left_out,) = [event for event in events if event.message == told[0]]
+        reported = [event.message for event in events if event.level > 1]
+        assert reported[0] == "deactivated endpoint"
+        address = f"127.0.0.1:{upstreams[1].port}"
+        (left_out,) = [event for event in events if event.message == reported[0]]
         assert left_out.fields["error"] == f"dial tcp {address}: connect: connection refused"
-        await places[1].start()
+        await upstreams[1].start()
         await async_wait_until(lambda: events[-1].message == "activated")
         assert events[-1].fields == {"address": address}
         assert {await ask(port) for _ in range(2)} == {b"aover", b"bover"}
 
 
 async def test_client_is_refused_only_while_no_member_is_up() -> None:
-    places = await started("a")
-    await places[0].stop()
-    async with gateway_to(places) as (port, _):
+    upstreams = await started("a")
+    await upstreams[0].stop()
+    async with gateway_to(upstreams) as (port, _):
         assert await ask(port) in {b"refused", b""}
-        await places[0].start()
+        await upstreams[0].start()
         assert await ask(port) == b"aover"
 
 
@@ -151,7 +151,7 @@ async def test_abort_on_one_side_closes_the_other(who: str) -> None:
         writer.close()
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
-    place = Place("x")
+    place = Upstream("x")
     place.port = server.sockets[0].getsockname()[1]
     async with server, gateway_to([place]) as (port, _), asyncio.timeout(DEADLINE_S):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)

@@ -1,4 +1,4 @@
-"""What one client of the proxy hears of its watches."""
+"""The watch responses that one client of the proxy gets."""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ def rows_at(reached: int) -> list[tuple[bytes, bytes]]:
 def test_power_loss_leaves_the_last_commit_or_the_one_before(
     tmp_path_factory: pytest.TempPathFactory, seed: int
 ) -> None:
-    """The pages of a transaction under way reach the disk in any number and order.
+    """The pages of a transaction in progress reach the disk in any number and order.
 
     Durable at that moment: all pages of the commit before, but its meta page only perhaps; that
     is what LMDB is asked for with metasync off.
@@ -140,7 +140,7 @@ def torn_image(before: bytes, last: bytes, under_way: bytes, rng: Random) -> byt
     for place in range(0, size, PAGE_BYTES):
         old, new = last[place : place + PAGE_BYTES], under_way[place : place + PAGE_BYTES]
         if place < META_PAGES * PAGE_BYTES:
-            # The meta page of the commit under way is written only after its flush.
+            # The meta page of the commit in progress is written only after its flush.
             new = before[place : place + PAGE_BYTES]
         choice = old if rng.random() < 0.5 else new
         pages.append(choice.ljust(PAGE_BYTES, b"\0"))

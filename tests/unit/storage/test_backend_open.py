@@ -1,4 +1,4 @@
-"""Opening a database: who may, and which files are refused."""
+"""Opening a database: locking, and the rejection of invalid files."""
 
 from __future__ import annotations
 

@@ -111,10 +111,10 @@ def bolt_file(path: Path, buckets: dict[bytes, list[Row]]) -> Path:
 def test_bbolt_to_lmdb_round_trips(tmp_path: Path) -> None:
     rows = some_rows(5_000, 300)
     source = bolt_file(tmp_path / "stock", {b"authUsers": [(b"u" * 900, b"1")], b"key": rows})
-    told: list[tuple[int, int]] = []
+    reported: list[tuple[int, int]] = []
     with open_database(source) as file:
-        copy_database(file, tmp_path / "db", progress=lambda *done: told.append(done))
-    assert told[-1][0] == told[-1][1]
+        copy_database(file, tmp_path / "db", progress=lambda *done: reported.append(done))
+    assert reported[-1][0] == reported[-1][1]
     with open_database(tmp_path / "db") as copy:
         assert copy.kind == "lmdb"
         assert copy.bucket_names() == [bucket.name for bucket in BUCKETS]

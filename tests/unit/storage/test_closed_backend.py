@@ -1,4 +1,4 @@
-"""What is told when the disk takes no more."""
+"""The error of a write to a full disk."""
 
 from __future__ import annotations
 

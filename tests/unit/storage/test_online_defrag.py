@@ -47,9 +47,9 @@ def copied(backend: Backend, path: Path) -> Rewrite:
 
 def bring_over(backend: Backend, rewrite: Rewrite) -> int:
     count = 0
-    for piece in backend.chunks(rewrite):
-        count += len(piece)
-        rewrite.write(piece)
+    for chunk in backend.chunks(rewrite):
+        count += len(chunk)
+        rewrite.write(chunk)
     return count
 
 
@@ -234,9 +234,9 @@ def test_random_concurrent_changes_are_copied(tmp_path: Path) -> None:
             change()
             rewrite.open_copy()
             for _ in range(3):
-                for piece in backend.chunks(rewrite):
+                for chunk in backend.chunks(rewrite):
                     change()
-                    rewrite.write(piece)
+                    rewrite.write(chunk)
             hold(backend, rewrite)
             change()
             bring_over(backend, rewrite)

@@ -1,4 +1,4 @@
-"""Writes rows until it is killed; says on its standard output what is durable.
+"""Writes rows until it is killed; prints each index that is durable.
 
 Row n is at revision n; the consistent index n covers the rows up to n. Run as a program:
 `python -m tests.unit.storage.writer PATH`.

@@ -1,4 +1,4 @@
-"""What an authority signs is what OpenSSL takes, and nothing else."""
+"""OpenSSL accepts the certificates of our CA, and only for their purpose."""
 
 from __future__ import annotations
 

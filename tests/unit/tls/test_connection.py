@@ -181,9 +181,9 @@ async def test_resumed_session_keeps_client_identity(certificates: Certificates)
             socket.create_connection(("127.0.0.1", port), WAIT_S) as plain,
             context.wrap_socket(plain, server_hostname="127.0.0.1", session=sessions[-1]) as tls,
         ):
-            told = tls.recv(100)
+            reported = tls.recv(100)
             sessions.append(tls.session)
-            return told, tls.session_reused
+            return reported, tls.session_reused
 
     async with served(certificates) as port:
         assert await asyncio.to_thread(ask, port) == (b"client\n", False)

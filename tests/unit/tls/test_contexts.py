@@ -51,27 +51,27 @@ def test_each_fault_names_the_file(
     command = ["openssl", "pkey", "-in", good.key, "-out", encrypted, "-aes256", "-passout"]
     subprocess.run([*command, "pass:secret"], check=True)
 
-    def told(pair: Pair, ca: Path | str = "", **more: object) -> str:
+    def reported(pair: Pair, ca: Path | str = "", **more: object) -> str:
         return refusal(info(pair, ca, **more), kind)
 
-    assert told(Pair(nothing, good.key)) == f"open {nothing}: no such file or directory"
-    assert told(Pair(good.cert, nothing)) == f"open {nothing}: no such file or directory"
-    assert told(good, nothing) == f"open {nothing}: no such file or directory"
-    assert told(Pair(text, good.key)).startswith(f"{text}: no PEM certificate")
-    assert told(good, text).startswith(f"{text}: no PEM certificate")
-    assert told(Pair(good.cert, text)).startswith(f"{text}: no PEM private key")
-    assert told(Pair(good.cert, encrypted)).startswith(f"{encrypted}: the key is encrypted")
-    assert "it expired on" in told(certificates.expired)
-    assert "not valid before" in told(certificates.not_yet_valid)
+    assert reported(Pair(nothing, good.key)) == f"open {nothing}: no such file or directory"
+    assert reported(Pair(good.cert, nothing)) == f"open {nothing}: no such file or directory"
+    assert reported(good, nothing) == f"open {nothing}: no such file or directory"
+    assert reported(Pair(text, good.key)).startswith(f"{text}: no PEM certificate")
+    assert reported(good, text).startswith(f"{text}: no PEM certificate")
+    assert reported(Pair(good.cert, text)).startswith(f"{text}: no PEM private key")
+    assert reported(Pair(good.cert, encrypted)).startswith(f"{encrypted}: the key is encrypted")
+    assert "it expired on" in reported(certificates.expired)
+    assert "not valid before" in reported(certificates.not_yet_valid)
     other = certificates.other
-    assert told(Pair(good.cert, other.peer.key)).startswith(
+    assert reported(Pair(good.cert, other.peer.key)).startswith(
         f"{other.peer.key}: this is not the key"
     )
-    assert "signed by a different CA" in told(good, other.ca, has_common_ca=True)
-    without_key = told(good, client_cert_file=str(good.cert))
+    assert "signed by a different CA" in reported(good, other.ca, has_common_ca=True)
+    without_key = reported(good, client_cert_file=str(good.cert))
     assert without_key == f"KeyFile and CertFile must both be present[key: , cert: {good.cert}]"
-    assert told(good, crl_file=str(nothing)) == f"open {nothing}: no such file or directory"
-    assert told(good, crl_file=str(text)).startswith(f"{text}: not a valid CRL")
+    assert reported(good, crl_file=str(nothing)) == f"open {nothing}: no such file or directory"
+    assert reported(good, crl_file=str(text)).startswith(f"{text}: not a valid CRL")
 
 
 @pytest.mark.parametrize("kind", [TlsServer, TlsClient])
@@ -89,10 +89,10 @@ def test_unreadable_file_is_named(
     user = os.geteuid()
     os.seteuid(user or NOBODY)  # root may read every file
     try:
-        told = refusal(wanted, kind)
+        reported = refusal(wanted, kind)
     finally:
         os.seteuid(user)
-    assert told == f"open {name}: permission denied"
+    assert reported == f"open {name}: permission denied"
 
 
 def test_server_identity_is_loaded(certificates: Certificates) -> None:

@@ -51,9 +51,9 @@ ROOT, INTERMEDIATE, LEAF = map(Identity, ("root", "intermediate", "leaf"))
 
 
 def write(
-    folder: Path, chain: list[x509.Certificate], cas: list[x509.Certificate]
+    directory: Path, chain: list[x509.Certificate], cas: list[x509.Certificate]
 ) -> tuple[Pair, Path]:
-    pair, ca = Pair(folder / "leaf.crt", folder / "leaf.key"), folder / "cas.crt"
+    pair, ca = Pair(directory / "leaf.crt", directory / "leaf.key"), directory / "cas.crt"
     write_certs(pair.cert, chain)
     write_key(pair.key, LEAF.key)
     write_certs(ca, cas)

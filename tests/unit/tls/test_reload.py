@@ -1,4 +1,4 @@
-"""What is made of files follows them."""
+"""Values that are reloaded when their files change."""
 
 from __future__ import annotations
 
@@ -17,8 +17,8 @@ from kvorum.tls.reload import Reloaded
 class Watched:
     """Two files whose texts must be equal, as a certificate and a key belong together."""
 
-    def __init__(self, folder: Path) -> None:
-        self.paths = [folder / "one", folder / "two"]
+    def __init__(self, directory: Path) -> None:
+        self.paths = [directory / "one", directory / "two"]
         self.write("a", "a")
         self.told: list[Event] = []
         self.made = 0

@@ -25,16 +25,18 @@ STEPS: tuple[Callable[[Rotation], object], ...] = (
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> Path:
+def directory(tmp_path: Path) -> Path:
     """A CA with a server and a client."""
-    folder = tmp_path / "pki"
-    authority = Authority.create(folder)
+    directory = tmp_path / "pki"
+    authority = Authority.create(directory)
     authority.revoke([])
-    authority.issue(folder / "m1.crt", folder / "m1.key", common_name="m1", hosts=["127.0.0.1"])
     authority.issue(
-        folder / "root.crt", folder / "root.key", common_name="root", usage=Usage.CLIENT
+        directory / "m1.crt", directory / "m1.key", common_name="m1", hosts=["127.0.0.1"]
     )
-    return folder
+    authority.issue(
+        directory / "root.crt", directory / "root.key", common_name="root", usage=Usage.CLIENT
+    )
+    return directory
 
 
 def meet(server: Path, client: Path) -> None:
@@ -48,20 +50,20 @@ def meet(server: Path, client: Path) -> None:
         )
 
 
-def test_machines_one_step_apart_accept_each_other(folder: Path, tmp_path: Path) -> None:
-    old = read_certs(folder / "ca.crt")
-    keys = {path.name: path.read_bytes() for path in folder.glob("*.key")}
-    rotation = Rotation(folder)
+def test_machines_one_step_apart_accept_each_other(directory: Path, tmp_path: Path) -> None:
+    old = read_certs(directory / "ca.crt")
+    keys = {path.name: path.read_bytes() for path in directory.glob("*.key")}
+    rotation = Rotation(directory)
     for number, step in enumerate(STEPS):
         before = tmp_path / str(number)
-        shutil.copytree(folder, before)
+        shutil.copytree(directory, before)
         step(rotation)
-        meet(before, folder)
-    (new,) = read_certs(folder / "ca.crt")
+        meet(before, directory)
+    (new,) = read_certs(directory / "ca.crt")
     assert new not in old
-    assert {path.name for path in folder.glob("*.key")} == keys.keys()
-    assert (folder / "m1.key").read_bytes() == keys["m1.key"]
-    assert (folder / "ca.key").read_bytes() != keys["ca.key"]
+    assert {path.name for path in directory.glob("*.key")} == keys.keys()
+    assert (directory / "m1.key").read_bytes() == keys["m1.key"]
+    assert (directory / "ca.key").read_bytes() != keys["ca.key"]
 
 
 class BrokenOffError(Exception):
@@ -95,12 +97,12 @@ class Changes:
 
 @pytest.mark.integration
 def test_interrupted_step_can_be_repeated(
-    folder: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     changes = Changes(monkeypatch)
     for number in count():
         work = tmp_path / f"work{number}"
-        shutil.copytree(folder, work)
+        shutil.copytree(directory, work)
         changes.left = number
         for step in STEPS:
             try:
@@ -116,15 +118,15 @@ def test_interrupted_step_can_be_repeated(
     assert number == 9
 
 
-def test_steps_cannot_be_skipped(folder: Path) -> None:
-    rotation = Rotation(folder)
+def test_steps_cannot_be_skipped(directory: Path) -> None:
+    rotation = Rotation(directory)
     with pytest.raises(ConfigError, match="first run the step `trust`"):
         rotation.renew([])
     with pytest.raises(ConfigError, match="the first step is `trust`"):
         rotation.finish()
     rotation.trust(days=10)
     rotation.trust(days=10)
-    assert len(read_certs(folder / "ca.crt")) == 2
+    assert len(read_certs(directory / "ca.crt")) == 2
     with pytest.raises(ConfigError, match="first run the step `renew`"):
         rotation.finish()
     assert {path.name for path in rotation.renew([])} == {"m1.crt", "root.crt"}
@@ -133,26 +135,26 @@ def test_steps_cannot_be_skipped(folder: Path) -> None:
         rotation.trust(days=10)
 
 
-def test_other_trusted_cas_are_kept(folder: Path, tmp_path: Path) -> None:
+def test_other_trusted_cas_are_kept(directory: Path, tmp_path: Path) -> None:
     other = Authority.create(tmp_path / "other", common_name="other").cert_path.read_bytes()
-    with (folder / "ca.crt").open("ab") as file:
+    with (directory / "ca.crt").open("ab") as file:
         file.write(other)
     for step in STEPS:
-        step(Rotation(folder))
-    names = [cert.subject.rfc4514_string() for cert in read_certs(folder / "ca.crt")]
+        step(Rotation(directory))
+    names = [cert.subject.rfc4514_string() for cert in read_certs(directory / "ca.crt")]
     assert sorted(names) == ["CN=etcd-ca", "CN=other"]
 
 
-def test_revoked_or_foreign_certificate_is_not_reissued(folder: Path, tmp_path: Path) -> None:
-    authority = Authority.open(folder)
-    authority.revoke([folder / "root.crt"])
+def test_revoked_or_foreign_certificate_is_not_reissued(directory: Path, tmp_path: Path) -> None:
+    authority = Authority.open(directory)
+    authority.revoke([directory / "root.crt"])
     foreign = tmp_path / "foreign.crt"
     Authority.create(tmp_path / "other").issue(foreign, tmp_path / "x.key", common_name="x")
-    rotation = Rotation(folder)
+    rotation = Rotation(directory)
     rotation.trust(days=10)
-    before = (folder / "m1.crt").read_bytes()
-    for path, reason in ((folder / "root.crt", "was revoked"), (foreign, "was not signed by")):
+    before = (directory / "m1.crt").read_bytes()
+    for path, reason in ((directory / "root.crt", "was revoked"), (foreign, "was not signed by")):
         with pytest.raises(ConfigError, match=reason):
             rotation.renew([path])
-    assert (folder / "m1.crt").read_bytes() == before
+    assert (directory / "m1.crt").read_bytes() == before
     assert [path.name for path in rotation.renew([])] == ["m1.crt"]

@@ -1,4 +1,4 @@
-"""What an unauthenticated peer can make a member compute and log, and what stays within limits."""
+"""Limits on the work and the log output that an unauthenticated peer can cause."""
 
 from __future__ import annotations
 

@@ -69,12 +69,12 @@ def named(*names: str) -> Template:
     return member().add(x509.SubjectAlternativeName(map(x509.DNSName, names)))
 
 
-def files(folder: Path, case: Case, **more: Any) -> TlsInfo:
-    folder.mkdir(exist_ok=True)
-    (folder / "pair").write_text(chains.certs_pem(case.chain) + chains.key_pem(case.key))
-    (folder / "cas").write_text(chains.certs_pem(case.trusted))
-    pair = str(folder / "pair")
-    return TlsInfo(cert_file=pair, key_file=pair, trusted_ca_file=str(folder / "cas"), **more)
+def files(directory: Path, case: Case, **more: Any) -> TlsInfo:
+    directory.mkdir(exist_ok=True)
+    (directory / "pair").write_text(chains.certs_pem(case.chain) + chains.key_pem(case.key))
+    (directory / "cas").write_text(chains.certs_pem(case.trusted))
+    pair = str(directory / "pair")
+    return TlsInfo(cert_file=pair, key_file=pair, trusted_ca_file=str(directory / "cas"), **more)
 
 
 @asynccontextmanager
@@ -212,9 +212,9 @@ async def test_rejected_side_gets_an_alert(
         with pytest.raises(OSError, match="certificate") as caught:
             await ask(b"")
         await async_wait_until(lambda: events)
-    told = {"client": str(caught.value), "server": events[0].fields["error"]}
-    assert told.pop(judge) == "client certificate authentication failed"
-    assert list(told.values()) == ["remote error: tls: bad certificate"]
+    reported = {"client": str(caught.value), "server": events[0].fields["error"]}
+    assert reported.pop(judge) == "client certificate authentication failed"
+    assert list(reported.values()) == ["remote error: tls: bad certificate"]
 
 
 @pytest.mark.parametrize(

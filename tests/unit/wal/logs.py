@@ -1,4 +1,4 @@
-"""Small logs to test with."""
+"""Small WALs for tests."""
 
 from __future__ import annotations
 
@@ -36,14 +36,14 @@ def reopen(
 
 
 def contents(directory: Path, start: WalSnapshot = START) -> WalContents:
-    """What the log holds when it is opened for writing, repairs included."""
+    """Open the WAL for writing, which repairs it, and return its contents."""
     wal, found = reopen(directory, start)
     wal.close()
     return found
 
 
 def make_log(directory: Path, batches: Sequence[Batch]) -> Path:
-    """A closed log with one batch after the other; its only segment."""
+    """Write the batches to a new WAL, and return its only segment."""
     with create(directory) as wal:
         for batch, state in batches:
             wal.save(state, batch, must_sync=bool(batch))
@@ -52,7 +52,7 @@ def make_log(directory: Path, batches: Sequence[Batch]) -> Path:
 
 
 def frame_offsets(path: Path) -> list[int]:
-    """Where each frame of a segment begins, and where the last one ends."""
+    """Return the offset of each frame, and the end of the last."""
     data, offsets, offset = path.read_bytes(), [], 0
     while True:
         offsets.append(offset)

@@ -1,4 +1,4 @@
-"""The short cut through a log finds what is found record by record, damage too."""
+"""Batch decoding agrees with record-by-record decoding, also on corruption."""
 
 from __future__ import annotations
 
@@ -53,8 +53,8 @@ def read(directory: Path, start: WalSnapshot, runs: list[bool] | None) -> tuple[
         end = read_segments(list_segments(directory), collector.take, take_run)
     except CorruptionError as error:
         return str(error), 0
-    told = collector.contents, collector.state, collector.written_index
-    return (told, dataclasses.replace(end, flushed=0)), end.flushed
+    reported = collector.contents, collector.state, collector.written_index
+    return (reported, dataclasses.replace(end, flushed=0)), end.flushed
 
 
 @pytest.mark.parametrize("offset", [0, *integration(1, 2, 3, 4)])

@@ -1,4 +1,4 @@
-"""What a leader, or a leader's snapshot, has replaced in the log does not come back."""
+"""Entries that a leader or its snapshot has replaced are not replayed."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a crash can leave at the end of a log is cut off; damage elsewhere stops the start."""
+"""A torn tail is truncated; corruption anywhere else stops the start."""
 
 from __future__ import annotations
 
@@ -150,7 +150,7 @@ def test_power_loss_keeps_flushed_entries(
     plan: list[tuple[int, int, bool, bool]],
     seed: int,
 ) -> None:
-    """Batches of any shape; the last is under way when the power fails."""
+    """Batches of any shape; the last is in flight when the power fails."""
     directory = tmp_path_factory.mktemp("power") / "wal"
     rng = Random(seed)
     model: list[Entry] = []

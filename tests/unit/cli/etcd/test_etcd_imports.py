@@ -1,4 +1,4 @@
-"""What a plain start does not need it does not import: a start is imports for the most part."""
+"""A default start imports no optional module, since imports dominate its time."""
 
 from __future__ import annotations
 

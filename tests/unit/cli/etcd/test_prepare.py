@@ -1,4 +1,4 @@
-"""What a start prints and logs before there is a member."""
+"""The output and the log of a start, before the member exists."""
 
 from __future__ import annotations
 

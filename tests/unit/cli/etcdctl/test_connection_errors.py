@@ -14,8 +14,8 @@ def test_connection_error_has_gos_text() -> None:
         ("remote error: tls: bad certificate", "authentication handshake failed: "),
         ("something new", ""),
     ):
-        told = describe_connection(ConnectionFailedError(reason, "[::1]:1"))
-        assert told == f'connection error: desc = "transport: {text}{reason}"'
+        reported = describe_connection(ConnectionFailedError(reason, "[::1]:1"))
+        assert reported == f'connection error: desc = "transport: {text}{reason}"'
 
 
 def test_immediate_close_has_gos_text() -> None:

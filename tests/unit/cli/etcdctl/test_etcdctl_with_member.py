@@ -36,8 +36,8 @@ def other() -> Iterator[Server]:
 
 def revisions(server: Server) -> dict[bytes, int]:
     """Where each key was last written."""
-    told = output_of(f"--endpoints={server.target}", "get", "", "--prefix", "-w", "json")
-    return {kv["key"]: kv["mod_revision"] for kv in json.loads(told).get("kvs", [])}
+    reported = output_of(f"--endpoints={server.target}", "get", "", "--prefix", "-w", "json")
+    return {kv["key"]: kv["mod_revision"] for kv in json.loads(reported).get("kvs", [])}
 
 
 @pytest.mark.parametrize(
@@ -125,8 +125,8 @@ def test_del_range_in_a_script_has_no_warning(other: Server) -> None:
 @pytest.mark.parametrize(("version", "columns"), [("3.5", 10), ("3.6", 16)])
 def test_endpoint_status_columns_follow_member_version(version: str, columns: int) -> None:
     with start_server(extra_flags=[f"--emulated-version={version}"]) as server:
-        told = output_of(f"--endpoints={server.target}", "endpoint", "status")
-    assert len(told.split(", ")) == columns
+        reported = output_of(f"--endpoints={server.target}", "endpoint", "status")
+    assert len(reported.split(", ")) == columns
 
 
 def test_get_streams_range_if_member_supports_it(server: Server) -> None:
@@ -143,7 +143,7 @@ def test_get_streams_range_if_member_supports_it(server: Server) -> None:
 
 
 def test_options_command_lists_global_flags() -> None:
-    told = output_of("options")
-    assert told.startswith("Global options:\n")
-    assert "--max-recv-bytes" in told
-    assert "--prefix" not in told
+    reported = output_of("options")
+    assert reported.startswith("Global options:\n")
+    assert "--max-recv-bytes" in reported
+    assert "--prefix" not in reported

@@ -11,8 +11,8 @@ from tests.unit.datadir.files import make_database, make_snapshot
 @pytest.fixture(scope="session")
 def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A snapshot file. Not to be changed."""
-    folder = tmp_path_factory.mktemp("etcdutl")
-    return make_snapshot(make_database(folder / "db"), folder / "snapshot.db")
+    directory = tmp_path_factory.mktemp("etcdutl")
+    return make_snapshot(make_database(directory / "db"), directory / "snapshot.db")
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""Runs of etcdutl in this process, as quick as the work itself."""
+"""Runs etcdutl in the test's process, which saves the startup time."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ COMMAND = (sys.executable, "-m", "kvorum.cli.etcdutl")
 
 
 def etcdutl(*words: str | Path, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
-    """One run; nothing is said about its exit code."""
+    """Run etcdutl without checking its exit code."""
     line = [str(word) for word in words]
     before = Path.cwd()
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
@@ -34,7 +34,7 @@ def etcdutl(*words: str | Path, cwd: Path | None = None) -> subprocess.Completed
 
 
 def _redirect(out: BinaryIO, err: BinaryIO) -> tuple[int, int]:
-    """Point standard output and error at files; where they pointed before."""
+    """Redirect stdout and stderr, and return the previous descriptors."""
     sys.stdout.flush()
     sys.stderr.flush()
     kept = os.dup(1), os.dup(2)

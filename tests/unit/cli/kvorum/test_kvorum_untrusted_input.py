@@ -44,8 +44,8 @@ def test_empty_value_is_a_usage_error_for_every_flag(capfd: pytest.CaptureFixtur
     assert run_program(ETCDCTL, ["get", "--user=", "--write-out=", "--help"]) == 0
 
 
-def random_text(rng: random.Random, pieces: list[str] = PIECES) -> str:
-    return "".join(rng.choices(pieces, k=rng.randint(1, 8)))
+def random_text(rng: random.Random, chunks: list[str] = PIECES) -> str:
+    return "".join(rng.choices(chunks, k=rng.randint(1, 8)))
 
 
 def random_json(rng: random.Random, depth: int = 3) -> Any:
@@ -67,11 +67,11 @@ def test_tree_puts_each_key_under_its_prefix() -> None:
         rng = random.Random(seed)
         separator = rng.choice([b"/", b"//", b":"])
         path = key_prefix(random_text(rng).encode(), separator, rng.randint(1, 5))
-        folder, names = build_tree([(path, Usage(keys=1))], separator), b""
-        while folder.children:
-            (folder,) = folder.children.values()
-            names += folder.name
-        assert (names, folder.usage.keys) == (path, 1)
+        directory, names = build_tree([(path, Usage(keys=1))], separator), b""
+        while directory.children:
+            (directory,) = directory.children.values()
+            names += directory.name
+        assert (names, directory.usage.keys) == (path, 1)
 
 
 def test_no_command_crashes_or_prints_control_characters(capfd: pytest.CaptureFixture[str]) -> None:

@@ -1,4 +1,4 @@
-"""What `kvorum --help` shows to somebody who sees it for the first time."""
+"""The help of `kvorum` and of its commands."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from kvorum.cli.shared.cobra import Command, Group, find
 from kvorum.cli.shared.helptext import help_of
 
 
-def told(capfd: pytest.CaptureFixture[str], *words: str) -> str:
+def reported(capfd: pytest.CaptureFixture[str], *words: str) -> str:
     assert run([*words, "--help"]) == 0
     return capfd.readouterr().out
 
@@ -23,7 +23,7 @@ def told(capfd: pytest.CaptureFixture[str], *words: str) -> str:
 def test_root_help_fits_on_a_screen_and_points_to_subcommands(
     capfd: pytest.CaptureFixture[str],
 ) -> None:
-    text = told(capfd)
+    text = reported(capfd)
     assert len(text.splitlines()) <= 50
     assert not [name for name in ROOT.names if f"\n  {name} " not in text]
     assert "\n  keys COMMAND " in text
@@ -31,10 +31,10 @@ def test_root_help_fits_on_a_screen_and_points_to_subcommands(
 
 
 def test_help_of_a_group_shows_its_commands(capfd: pytest.CaptureFixture[str]) -> None:
-    text = told(capfd, "keys")
+    text = reported(capfd, "keys")
     assert "\n  rollback  Roll back all keys" in text
     assert "Run 'kvorum keys COMMAND --help' for more." in text
-    text = told(capfd, "deploy")
+    text = reported(capfd, "deploy")
     assert "Usage: kvorum deploy [flags] FILE\n" in text
     assert "Run 'kvorum deploy FILE --help' for more." in text
 
@@ -61,4 +61,4 @@ def test_help_of_every_command_has_a_usage_line_and_no_placeholder(root: Group) 
 
 
 def test_completion_help_names_the_program(capfd: pytest.CaptureFixture[str]) -> None:
-    assert "source <(kvorum completion bash)\n" in told(capfd, "completion")
+    assert "source <(kvorum completion bash)\n" in reported(capfd, "completion")

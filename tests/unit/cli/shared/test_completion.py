@@ -1,4 +1,4 @@
-"""What is offered at the end of a command line, and the scripts that ask for it."""
+"""Shell completion: the candidates and the scripts."""
 
 from __future__ import annotations
 
@@ -154,19 +154,19 @@ def test_unknown_shell_is_rejected() -> None:
 class Terminal:
     """A bash at a terminal, where the tab key is pressed."""
 
-    def __init__(self, folder: Path) -> None:
-        program = folder / "etcdutl"
+    def __init__(self, directory: Path) -> None:
+        program = directory / "etcdutl"
         program.write_text(f'#!/bin/sh\nexec {sys.executable} -m kvorum.cli.etcdutl "$@"\n')
         program.chmod(0o755)
         environment = server_environment({"PS1": "", "TERM": "dumb", "INPUTRC": "/dev/null"})
-        environment["PATH"] = f"{folder}:{environment.get('PATH', os.defpath)}"
+        environment["PATH"] = f"{directory}:{environment.get('PATH', os.defpath)}"
         self._master, slave = pty.openpty()
         self._process = subprocess.Popen(
             ["bash", "--norc", "--noprofile", "-i"],
             stdin=slave,
             stdout=slave,
             stderr=slave,
-            cwd=folder,
+            cwd=directory,
             env=environment,
             start_new_session=True,
         )

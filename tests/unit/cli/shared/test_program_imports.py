@@ -1,4 +1,4 @@
-"""What a command does not need it does not import: a short run is imports for the most part."""
+"""Commands import only what they need, since imports dominate a short run."""
 
 from __future__ import annotations
 

@@ -67,9 +67,9 @@ async def test_invalid_certificates_get_no_request(tmp_path: Path) -> None:
         context, tls = secured(tmp_path, case)
         async with EchoServer().serving(ssl=context) as server:
             failure = await dial_failure(server.endpoint, tls)
-            told = describe_connection(failure)
-            assert "transport: authentication handshake failed: x509: " in told
-            assert any(part in told for part in text.split("|"))
+            reported = describe_connection(failure)
+            assert "transport: authentication handshake failed: x509: " in reported
+            assert any(part in reported for part in text.split("|"))
             assert advice in explain(failure)
             options = ClientOptions(verify_tls=False)
             async with Client(server.endpoint, tls=tls, options=options) as client:
@@ -94,8 +94,8 @@ async def test_each_endpoint_is_verified_for_its_own_host(tmp_path: Path) -> Non
     ],
 )
 async def test_dial_errors_have_gos_text(endpoint: str, text: str) -> None:
-    told = describe_connection(await dial_failure(endpoint))
-    assert told == f'connection error: desc = "transport: Error while dialing {text}"'
+    reported = describe_connection(await dial_failure(endpoint))
+    assert reported == f'connection error: desc = "transport: Error while dialing {text}"'
 
 
 async def test_tls_at_a_plain_port_is_explained() -> None:

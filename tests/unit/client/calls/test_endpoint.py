@@ -85,7 +85,7 @@ def test_repeated_failures_of_one_endpoint_advance_ring_once() -> None:
 
 
 def test_arbitrary_endpoint_text_raises_no_traceback() -> None:
-    pieces = (
+    chunks = (
         *(
             "http://",
             "HTTPS://",
@@ -103,7 +103,7 @@ def test_arbitrary_endpoint_text_raises_no_traceback() -> None:
     counts = Counter[str]()
     for seed in seeds(5000):
         random = Random(seed)
-        text = "".join(random.choices(pieces, k=random.randrange(6)))
+        text = "".join(random.choices(chunks, k=random.randrange(6)))
         endpoint = parse_endpoint(text + random.choice(("", ":2379")))
         counts["problem" if endpoint.problem else "dialled"] += 1
         if not endpoint.problem:

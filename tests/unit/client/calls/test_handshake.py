@@ -109,8 +109,8 @@ def serving(case: Case, version: str, garbage: bytes = b"") -> Iterator[Server]:
             thread.join(WAIT_S)
 
 
-def options_for(folder: Path, case: Case) -> TlsOptions:
-    info = files(folder, replace(issued(member()), trusted=case.trusted))
+def options_for(directory: Path, case: Case) -> TlsOptions:
+    info = files(directory, replace(issued(member()), trusted=case.trusted))
     return TlsOptions(
         ca_file=info.trusted_ca_file, cert_file=info.cert_file, key_file=info.key_file
     )

@@ -1,4 +1,4 @@
-"""What is told of a request whose attempts all failed."""
+"""The error of a request whose attempts all failed."""
 
 from __future__ import annotations
 

@@ -150,7 +150,7 @@ async def test_password_is_absent_from_reprs_and_errors() -> None:
         async with client:
             with pytest.raises(AuthFailedError) as raised:
                 await client.kv.get(b"k")
-            told = [
+            reported = [
                 *traceback.format_exception(raised.value),
                 repr(raised.value.__context__),
                 repr(client),
@@ -158,7 +158,7 @@ async def test_password_is_absent_from_reprs_and_errors() -> None:
                 repr(failures),
             ]
     assert failures
-    assert not any("s3cret" in text for text in told)
+    assert not any("s3cret" in text for text in reported)
 
 
 async def test_rejected_fresh_token_raises() -> None:

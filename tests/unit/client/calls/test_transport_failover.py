@@ -1,4 +1,4 @@
-"""What is tried again, where, and what is not."""
+"""Retries and failover between endpoints."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
 
 async def test_round_robin_skips_failed_endpoint(clock: Clock) -> None:
     """Else every other request would begin with a wait for the dead one."""
-    told: list[Failure] = []
+    reported: list[Failure] = []
     member = answering()
     silent = FakeMember()
     goes_on = asyncio.Event()
@@ -143,7 +143,7 @@ async def test_round_robin_skips_failed_endpoint(clock: Clock) -> None:
     options = ClientOptions(read_attempt_s=100, timeout_s=HOUR_S)
     async with serving(member), serving(silent):
         endpoints = [silent.endpoint, member.endpoint]
-        async with Client(endpoints, options=options, on_failure=told.append) as client:
+        async with Client(endpoints, options=options, on_failure=reported.append) as client:
             for _ in range(6):
                 assert await client.kv.get(b"k") == ANSWER
         assert (len(silent.calls), len(member.calls)) == (1, 6)
@@ -469,13 +469,13 @@ async def test_close_ends_calls_in_flight() -> None:
 
 
 async def test_on_failure_gets_rejections_but_not_dial_failures() -> None:
-    told: list[Failure] = []
+    reported: list[Failure] = []
     async with (
         serving(refusing(NoLeaderError())) as member,
-        Client([DEAD, member.endpoint], on_failure=told.append) as client,
+        Client([DEAD, member.endpoint], on_failure=reported.append) as client,
     ):
         await client.kv.get(b"k")
-    assert [(failure.path, type(failure.error)) for failure in told] == [
+    assert [(failure.path, type(failure.error)) for failure in reported] == [
         (RANGE.path, NoLeaderError)
     ]
 

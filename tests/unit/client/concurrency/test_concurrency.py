@@ -121,9 +121,9 @@ async def test_election_has_one_leader_and_observe_sees_every_change(member: Ser
         first, second = one.election(b"e"), other.election(b"e")
         assert await first.leader() is None
         async with aclosing(second.observe()) as leaders:
-            told = asyncio.ensure_future(anext(leaders))
+            reported = asyncio.ensure_future(anext(leaders))
             await first.campaign(b"first")
-            assert (await told).kvs[0].value == b"first"
+            assert (await reported).kvs[0].value == b"first"
             standing = asyncio.ensure_future(second.campaign(b"second"))
             await wait_for_keys(client, b"e/", 2)
             await first.proclaim(b"first again")

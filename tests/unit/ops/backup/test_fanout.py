@@ -18,7 +18,7 @@ def stores(tmp_path: Path) -> list[Store]:
 
 
 def test_hung_store_does_not_block_others(stores: list[Store]) -> None:
-    released, ended, told = Event(), Event(), list[str]()
+    released, ended, reported = Event(), Event(), list[str]()
     reached: list[Store] = []
 
     def work(store: Store) -> None:
@@ -28,24 +28,24 @@ def test_hung_store_does_not_block_others(stores: list[Store]) -> None:
         reached.append(store)
 
     for _ in range(2):
-        run_on_stores(stores, work, told.append, grace_s=0)
+        run_on_stores(stores, work, reported.append, grace_s=0)
     assert reached == [stores[1]] * 2
-    assert len(told) == 2
-    assert all(f"{stores[0].url} is not responding" in text for text in told)
+    assert len(reported) == 2
+    assert all(f"{stores[0].url} is not responding" in text for text in reported)
     released.set()
     assert ended.wait(60)
 
 
 def test_error_is_raised_only_if_all_stores_fail(stores: list[Store]) -> None:
-    told: list[str] = []
+    reported: list[str] = []
 
     def fail(store: Store) -> None:
         if store in failing:
             raise StoreError(f"{store.url} is full")
 
     failing = stores[:1]
-    run_on_stores(stores, fail, told.append)
-    assert told == [f"{stores[0].url} is full"]
+    run_on_stores(stores, fail, reported.append)
+    assert reported == [f"{stores[0].url} is full"]
     failing = stores
     with pytest.raises(StoreError, match="is full"):
-        run_on_stores(stores, fail, told.append)
+        run_on_stores(stores, fail, reported.append)

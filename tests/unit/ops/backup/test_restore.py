@@ -21,7 +21,7 @@ def backup(
     lineage: str = "one",
 ) -> Backup:
     """One with changes up to `last`, seen at `last_ms`; they begin 10 ms after the full backup."""
-    piece = Segment(
+    chunk = Segment(
         name="", first=revision + 1, last=last, begin_ms=time_ms + 10, end_ms=last_ms, sha256=""
     )
     return Backup(
@@ -36,7 +36,7 @@ def backup(
         size_bytes=1,
         sha256="",
         hash_kv=0,
-        segments=(piece,) if last > revision else (),
+        segments=(chunk,) if last > revision else (),
     )
 
 

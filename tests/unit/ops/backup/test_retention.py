@@ -16,27 +16,27 @@ NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
 HOUR = timedelta(hours=1)
 
 
-def folder(number: int, age: timedelta) -> str:
+def directory(number: int, age: timedelta) -> str:
     return f"{number:06d}-{NOW - age:%Y%m%dT%H%M%SZ}-0000"
 
 
 def every_half_hour(days: int) -> list[str]:
     count = days * 48
-    return [folder(number, HOUR / 2 * (count - number)) for number in range(1, count + 1)]
+    return [directory(number, HOUR / 2 * (count - number)) for number in range(1, count + 1)]
 
 
 def test_keep_retains_newest_backups() -> None:
-    folders = every_half_hour(1)
-    assert expired_backups(folders, 5, tiered=False, now=NOW) == folders[:-5]
-    assert expired_backups(folders, 0, tiered=False, now=NOW) == []
+    directories = every_half_hour(1)
+    assert expired_backups(directories, 5, tiered=False, now=NOW) == directories[:-5]
+    assert expired_backups(directories, 0, tiered=False, now=NOW) == []
 
 
 def test_thin_keeps_fewer_older_backups() -> None:
-    folders = every_half_hour(60)
-    gone = set(expired_backups(folders, 0, tiered=True, now=NOW))
+    directories = every_half_hour(60)
+    gone = set(expired_backups(directories, 0, tiered=True, now=NOW))
     ages = [
         NOW - datetime.strptime(one[7:23], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
-        for one in folders
+        for one in directories
         if one not in gone
     ]
     counts = [
@@ -58,28 +58,30 @@ def test_thin_keeps_fewer_older_backups() -> None:
 
 def test_repeated_thinning_keeps_old_backups() -> None:
     """What is kept today must not be what the next run takes for surplus: then none grew old."""
-    folders: list[str] = []
+    directories: list[str] = []
     for number in range(1, 24 * 40):
         now = NOW + number * HOUR
-        folders.append(f"{number:06d}-{now:%Y%m%dT%H%M%SZ}-0000")
-        gone = expired_backups(folders, 0, tiered=True, now=now)
-        folders = [one for one in folders if one not in gone]
-    assert 30 < len(folders) < 40
+        directories.append(f"{number:06d}-{now:%Y%m%dT%H%M%SZ}-0000")
+        gone = expired_backups(directories, 0, tiered=True, now=now)
+        directories = [one for one in directories if one not in gone]
+    assert 30 < len(directories) < 40
 
 
 def test_clock_jump_does_not_empty_store() -> None:
-    folders = every_half_hour(1)
-    gone = expired_backups(folders, 0, tiered=True, now=NOW + timedelta(days=3650))
-    assert gone == folders[:-ALWAYS_KEPT]
+    directories = every_half_hour(1)
+    gone = expired_backups(directories, 0, tiered=True, now=NOW + timedelta(days=3650))
+    assert gone == directories[:-ALWAYS_KEPT]
 
 
 def test_keep_and_thin_retain_their_union() -> None:
-    folders = every_half_hour(40)
+    directories = every_half_hour(40)
     by_count, by_age = (
-        expired_backups(folders, 28, tiered=False, now=NOW),
-        expired_backups(folders, 0, tiered=True, now=NOW),
+        expired_backups(directories, 28, tiered=False, now=NOW),
+        expired_backups(directories, 0, tiered=True, now=NOW),
     )
-    assert set(expired_backups(folders, 28, tiered=True, now=NOW)) == set(by_count) & set(by_age)
+    assert set(expired_backups(directories, 28, tiered=True, now=NOW)) == set(by_count) & set(
+        by_age
+    )
 
 
 def stored(
@@ -118,7 +120,7 @@ def stored(
 
 
 def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None:
-    names = [folder(number, HOUR) for number in range(1, 10)]
+    names = [directory(number, HOUR) for number in range(1, 10)]
     stored(tmp_path, names[0], "old", reach=99)  # it reaches furthest
     stored(tmp_path, names[1], "old")
     stored(tmp_path, names[2], "old")
@@ -130,9 +132,9 @@ def test_retention_keeps_each_lineage_and_what_is_in_use(tmp_path: Path) -> None
 
 
 def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: Path) -> None:
-    good, damaged = (stored(tmp_path, folder(number, HOUR), "old") for number in (1, 2))
+    good, damaged = (stored(tmp_path, directory(number, HOUR), "old") for number in (1, 2))
     (tmp_path / damaged.directory / damaged.file).write_bytes(b"x")
-    newest = stored(tmp_path, folder(3, HOUR))
+    newest = stored(tmp_path, directory(3, HOUR))
     with pytest.raises(CorruptionError):
         remove_expired(DirectoryStore(tmp_path), Retention(keep=1), newest, (), NOW)
     assert (tmp_path / good.directory / MANIFEST).exists()
@@ -141,7 +143,7 @@ def test_retention_stops_when_the_last_backup_of_a_lineage_is_damaged(tmp_path: 
 def test_retention_removes_link_but_not_target(tmp_path: Path) -> None:
     store = tmp_path / "store"
     store.mkdir()
-    old, newest = stored(tmp_path, folder(1, HOUR)), stored(store, folder(2, HOUR))
+    old, newest = stored(tmp_path, directory(1, HOUR)), stored(store, directory(2, HOUR))
     (store / old.directory).symlink_to(tmp_path / old.directory)
     assert remove_expired(DirectoryStore(store), Retention(keep=1), newest, (), NOW) == [
         old.directory
@@ -152,11 +154,11 @@ def test_retention_removes_link_but_not_target(tmp_path: Path) -> None:
 
 def test_stale_partial_files_are_removed(tmp_path: Path) -> None:
     names = {
-        "old and half": folder(1, timedelta(days=3)),
-        "whole": folder(2, timedelta(days=2)),
-        "young and half": folder(3, HOUR),
-        "last": folder(4, HOUR / 2),
-        "being written": folder(5, timedelta(0)),
+        "old and half": directory(1, timedelta(days=3)),
+        "whole": directory(2, timedelta(days=2)),
+        "young and half": directory(3, HOUR),
+        "last": directory(4, HOUR / 2),
+        "being written": directory(5, timedelta(0)),
     }
     for what, name in names.items():
         (tmp_path / name).mkdir()

@@ -1,4 +1,4 @@
-"""How a new member is to be started, in forms that their readers accept."""
+"""The command line, systemd unit and Pod of a new member."""
 
 from __future__ import annotations
 

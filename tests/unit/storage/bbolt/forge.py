@@ -1,4 +1,4 @@
-"""bbolt files made for tests, and ways to damage them that a checksum does not notice."""
+"""Builds bbolt files, and corrupts them in ways that their checksums do not detect."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _LEAF_FIELDS = {"flags": 0, "pos": 4, "key_size": 8, "value_size": 12}
 def build(
     buckets: Mapping[bytes, Sequence[Row]], page_size: int = SMALL_PAGE, *, dense: bool = False
 ) -> bytearray:
-    """The bytes of a sound file."""
+    """The bytes of a valid file."""
     sources = [(name, lambda rows=rows: iter([rows])) for name, rows in sorted(buckets.items())]
     return bytearray(b"".join(BoltLayout(sources, page_size=page_size, dense=dense).chunks()))
 

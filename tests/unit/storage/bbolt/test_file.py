@@ -1,4 +1,4 @@
-"""What the reader gives of sound files."""
+"""Reading valid bbolt files."""
 
 from __future__ import annotations
 
@@ -35,8 +35,8 @@ BUCKETS: dict[bytes, list[Row]] = {
 }
 
 
-def write(folder: Path, data: bytes) -> Path:
-    path = folder / "db"
+def write(directory: Path, data: bytes) -> Path:
+    path = directory / "db"
     path.write_bytes(data)
     return path
 

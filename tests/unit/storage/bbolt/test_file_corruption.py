@@ -1,4 +1,4 @@
-"""Every kind of damage is refused with an error that says where it is and what."""
+"""Every kind of corruption is rejected with its location and cause."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What is written is read as it was, whatever the sizes."""
+"""Written bbolt files read back unchanged, for rows of any size."""
 
 from __future__ import annotations
 
@@ -45,8 +45,8 @@ def buckets(draw: st.DrawFn) -> dict[bytes, list[Row]]:
 
 
 def read(data: bytes) -> dict[bytes, list[Row]]:
-    with TemporaryDirectory() as folder:
-        path = Path(folder) / "db"
+    with TemporaryDirectory() as directory:
+        path = Path(directory) / "db"
         path.write_bytes(data)
         with BoltFile.open(path) as file:
             assert file.check() == []

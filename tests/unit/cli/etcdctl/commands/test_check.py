@@ -47,10 +47,10 @@ def test_check_perf_fails_slow_cluster(capfd: pytest.CaptureFixture[str]) -> Non
 
 def test_errors_are_counted(capfd: pytest.CaptureFixture[str]) -> None:
     results = Results(seconds=1.0, latencies_s=[0.01] * 99, errors=Counter({"no leader": 3}))
-    passed, told = judged(capfd, results)
+    passed, reported = judged(capfd, results)
     assert not passed
-    assert told.startswith("FAIL: too many errors\nFAIL: ERROR(no leader) -> 3\n")
-    assert told.endswith("\nFAIL\n")
+    assert reported.startswith("FAIL: too many errors\nFAIL: ERROR(no leader) -> 3\n")
+    assert reported.endswith("\nFAIL\n")
 
 
 def test_rate_limiter_spaces_requests_evenly(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,4 +1,4 @@
-"""`etcdctl snapshot save`: a file has its name only when it is whole."""
+"""`etcdctl snapshot save` renames its file only once that is complete."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ TRAILER = sha256(DATABASE).digest()
 DEADLINE_S = 60.0
 
 
-def pieces_of(data: bytes, size: int) -> list[bytes]:
+def chunks_of(data: bytes, size: int) -> list[bytes]:
     return [data[at : at + size] for at in range(0, len(data), size)]
 
 
@@ -39,8 +39,8 @@ def pieces_of(data: bytes, size: int) -> list[bytes]:
 def test_save_writes_complete_file_for_any_chunking(tmp_path: Path, size: int) -> None:
     path = tmp_path / "s.db"
     with SnapshotFile(str(path)) as file:
-        for piece in pieces_of(DATABASE + TRAILER, size):
-            file.write(piece)
+        for chunk in chunks_of(DATABASE + TRAILER, size):
+            file.write(chunk)
             assert os.listdir(tmp_path) == ["s.db.part"]
         assert (tmp_path / "s.db.part").stat().st_mode & 0o777 == 0o600
         file.finish()
@@ -84,8 +84,8 @@ def test_older_file_is_replaced(tmp_path: Path) -> None:
 
 def test_full_disk_is_reported_and_leaves_no_file(tmp_path: Path) -> None:
     (tmp_path / "s.db.part").symlink_to("/dev/full")
-    told = pytest.raises(CommandError, match="no space left on device")
-    with SnapshotFile(str(tmp_path / "s.db")) as file, told:
+    reported = pytest.raises(CommandError, match="no space left on device")
+    with SnapshotFile(str(tmp_path / "s.db")) as file, reported:
         file.write(DATABASE)
     assert os.listdir(tmp_path) == []
 
@@ -156,7 +156,7 @@ async def save(endpoint: str, path: Path) -> tuple[int | None, str, str]:
 
 async def test_save_writes_snapshot_and_logs_steps(tmp_path: Path) -> None:
     path = tmp_path / "s.db"
-    async with serving(member_with([*pieces_of(DATABASE, 5000), TRAILER])) as member:
+    async with serving(member_with([*chunks_of(DATABASE, 5000), TRAILER])) as member:
         code, out, err = await save(member.endpoint, path)
     assert (code, out) == (0, f"Snapshot saved at {path}\n")
     assert path.read_bytes() == DATABASE + TRAILER
@@ -200,7 +200,7 @@ async def test_interrupt_removes_part_file(tmp_path: Path, number: signal.Signal
 
 async def test_save_shows_progress_on_a_terminal(tmp_path: Path) -> None:
     ours, theirs = pty.openpty()
-    blobs = [*pieces_of(DATABASE, 2000), TRAILER]
+    blobs = [*chunks_of(DATABASE, 2000), TRAILER]
     async with serving(member_with(blobs, pause_s=0.2)) as member:
         process = await start_save(member.endpoint, tmp_path / "s.db", theirs)
         os.close(theirs)

@@ -23,7 +23,7 @@ import yaml
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import DEPLOY
 
-FOLDER = Path(__file__).parents[5] / "deploy"
+DIRECTORY = Path(__file__).parents[5] / "deploy"
 UNITS = [name for name in DEPLOY.names if name.endswith((".service", ".timer"))]
 
 
@@ -38,9 +38,9 @@ def refused(capfd: pytest.CaptureFixture[str], code: int, *words: str) -> str:
 
 
 def test_deploy_directory_matches_generated_files(capfd: pytest.CaptureFixture[str]) -> None:
-    assert {path.name for path in FOLDER.iterdir()} == {"README.md", *DEPLOY.names}
+    assert {path.name for path in DIRECTORY.iterdir()} == {"README.md", *DEPLOY.names}
     for name in DEPLOY.names:
-        assert printed(capfd, name) == (FOLDER / name).read_text(), "deploy/README.md tells how"
+        assert printed(capfd, name) == (DIRECTORY / name).read_text(), "deploy/README.md tells how"
 
 
 def test_output_without_members_is_marked_as_example(
@@ -51,9 +51,9 @@ def test_output_without_members_is_marked_as_example(
         ("kvorum-backup.service", "--endpoints"),
     ):
         assert run(["deploy", name]) == 0
-        told = capfd.readouterr().err
-        assert told.startswith("Note: this is an example. Specify ")
-        assert missing in told
+        reported = capfd.readouterr().err
+        assert reported.startswith("Note: this is an example. Specify ")
+        assert missing in reported
     assert run(["deploy", "etcd.service", "m1=10.0.0.1"]) == 0
     assert capfd.readouterr().err == ""
 
@@ -121,12 +121,12 @@ def test_containerfile_passes_hadolint(
 @pytest.mark.extended
 def test_containerfile_sources_build_a_wheel(tmp_path: Path) -> None:
     """Its steps but for the image: a build would have to fetch one."""
-    text = (FOLDER / "Containerfile").read_text()
+    text = (DIRECTORY / "Containerfile").read_text()
     source = tmp_path / "kvorum"
     for *names, target in map(str.split, re.findall(r"^COPY (?!--)(.*)", text, re.M)):
         directory = tmp_path / target.lstrip("/")
         directory.mkdir(parents=True, exist_ok=True)
-        for path in (FOLDER.parent / name for name in names):
+        for path in (DIRECTORY.parent / name for name in names):
             if path.is_dir():
                 ignored = shutil.ignore_patterns("__pycache__")
                 shutil.copytree(path, directory, ignore=ignored, dirs_exist_ok=True)
@@ -173,10 +173,10 @@ def test_output_file_is_overwritten_only_on_request(
     other = ["etcd.service", "m2=10.0.0.2", f"--file={path}"]
     assert "--overwrite replaces it" in refused(capfd, 3, *other)
     assert "--name=m1 " in path.read_text()
-    told = json.loads(printed(capfd, *other, "--overwrite", "--output=json"))
-    assert told["file"] == str(path)
-    assert told["text"] == path.read_text()
-    assert "--name=m2 " in told["text"]
+    reported = json.loads(printed(capfd, *other, "--overwrite", "--output=json"))
+    assert reported["file"] == str(path)
+    assert reported["text"] == path.read_text()
+    assert "--name=m2 " in reported["text"]
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""Units and manifests fit the flags in them, and what a user typed stays text."""
+"""Units and manifests mount the paths in their flags, and quote the user's input."""
 
 from __future__ import annotations
 

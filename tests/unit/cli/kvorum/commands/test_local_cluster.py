@@ -1,4 +1,4 @@
-"""What `kvorum local-cluster` refuses. What it does is shown in tests/test_up.py."""
+"""Errors of `kvorum local-cluster`. tests/test_up.py runs a cluster."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ def refused(capfd: pytest.CaptureFixture[str], *words: str) -> str:
     return capfd.readouterr().err
 
 
-def three(folder: Path) -> LocalCluster:
+def three(directory: Path) -> LocalCluster:
     """A cluster of three that was never started."""
-    return LocalCluster(folder, client_ports=ports(3), peer_ports=ports(3))
+    return LocalCluster(directory, client_ports=ports(3), peer_ports=ports(3))
 
 
 def ports(count: int) -> list[int]:
@@ -34,8 +34,8 @@ def ports(count: int) -> list[int]:
 
 def test_help_lists_actions(capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["local-cluster", "--help"]) == 0
-    told = capfd.readouterr().out
-    assert all(action in told for action in ("kill N", "restart N", "replace N", "status"))
+    reported = capfd.readouterr().out
+    assert all(action in reported for action in ("kill N", "restart N", "replace N", "status"))
 
 
 def test_root_help_lists_commands(capfd: pytest.CaptureFixture[str]) -> None:
@@ -45,8 +45,10 @@ def test_root_help_lists_commands(capfd: pytest.CaptureFixture[str]) -> None:
 
 def test_version_prints_kvorum_version(capfd: pytest.CaptureFixture[str]) -> None:
     assert run(["version"]) == 0
-    told = f"kvorum version: {kvorum.__version__}\nAPI version: {DEFAULT_SERVER_VERSION.short}\n"
-    assert capfd.readouterr().out == told
+    reported = (
+        f"kvorum version: {kvorum.__version__}\nAPI version: {DEFAULT_SERVER_VERSION.short}\n"
+    )
+    assert capfd.readouterr().out == reported
 
 
 def test_unknown_action_is_rejected(capfd: pytest.CaptureFixture[str]) -> None:
@@ -106,8 +108,8 @@ def test_invalid_flag_is_reported_without_usage(
 ) -> None:
     client, peer = ports(2)
     flags = ["--size=1", f"--dir={tmp_path}", f"--client-ports={client}", f"--peer-ports={peer}"]
-    told = refused(capfd, *flags, "--", "--nix=1")
-    assert told.endswith("m1.log:\n  flag provided but not defined: -nix\n")
+    reported = refused(capfd, *flags, "--", "--nix=1")
+    assert reported.endswith("m1.log:\n  flag provided but not defined: -nix\n")
 
 
 def test_member_killed_during_start_names_the_signal(tmp_path: Path) -> None:

@@ -33,6 +33,6 @@ def test_invalid_usage_exits_2(
     capfd: pytest.CaptureFixture[str], line: list[str], reason: str
 ) -> None:
     assert run(["member", *line]) == Outcome.WRONG_USE
-    told = capfd.readouterr()
-    assert reason in told.err
-    assert not told.out
+    reported = capfd.readouterr()
+    assert reason in reported.err
+    assert not reported.out

@@ -1,4 +1,4 @@
-"""`kvorum pki`: what its commands make, refuse and say."""
+"""The files, errors and output of `kvorum pki`."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ PEM = Encoding.PEM
 
 
 @pytest.fixture(autouse=True)
-def folder(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
+def directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     monkeypatch.chdir(tmp_path)
     return tmp_path / "pki"
 
@@ -41,8 +41,8 @@ class Commands:
     def __call__(self, *words: str, code: int = 0) -> str:
         """The output, or the error of a command that must fail."""
         assert run(["pki", *words]) == code
-        told = self._capfd.readouterr()
-        return told.err if code and told.err else told.out
+        reported = self._capfd.readouterr()
+        return reported.err if code and reported.err else reported.out
 
     def certs(self, *words: str, code: int = 0) -> list[dict[str, Any]]:
         found = json.loads(self(*words, "--output=json", code=code))["certificates"]
@@ -50,8 +50,8 @@ class Commands:
         return found
 
 
-def pair_in(folder: Path, name: str) -> Pair:
-    return Pair(folder / f"{name}.crt", folder / f"{name}.key")
+def pair_in(directory: Path, name: str) -> Pair:
+    return Pair(directory / f"{name}.crt", directory / f"{name}.key")
 
 
 @pytest.fixture
@@ -59,7 +59,7 @@ def pki(capfd: pytest.CaptureFixture[str]) -> Commands:
     return Commands(capfd)
 
 
-def test_init_and_issue_create_cluster_certificates(pki: Commands, folder: Path) -> None:
+def test_init_and_issue_create_cluster_certificates(pki: Commands, directory: Path) -> None:
     assert "Next: kvorum pki issue server" in pki("init")
     pki("issue", "server", "m1=10.0.0.1", "m2=10.0.0.2,m2.example.com")
     pki("issue", "client", "root")
@@ -69,32 +69,32 @@ def test_init_and_issue_create_cluster_certificates(pki: Commands, folder: Path)
     assert (m2["names"], m2["usages"], m2["days_left"]) == (hosts, ["server", "client"], 365)
     assert (root["common_name"], root["names"], root["usages"]) == ("root", [], ["client"])
     assert (proxy["common_name"], proxy["names"], proxy["usages"]) == ("", [], ["client"])
-    ca = folder / "ca.crt"
+    ca = directory / "ca.crt"
     pairs = (
-        Pair(folder / "m1.crt", folder / "m1.key"),
-        Pair(folder / "root.crt", folder / "root.key"),
+        Pair(directory / "m1.crt", directory / "m1.key"),
+        Pair(directory / "root.crt", directory / "root.key"),
     )
     assert handshake(*pairs, server_ca=ca, client_ca=ca, host="10.0.0.1") == "root"
 
 
-def test_keys_are_readable_only_by_owner(pki: Commands, folder: Path) -> None:
+def test_keys_are_readable_only_by_owner(pki: Commands, directory: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
     pki("renew", "--new-key")
     pki("rotate-ca", "trust")
-    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in folder.glob("*.key")}
+    modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in directory.glob("*.key")}
     assert modes == dict.fromkeys(("ca.key", "ca-next.key", "m1.key"), 0o600)
 
 
 def test_kubeadm_node_pairs_use_kubeadm_names(pki: Commands, tmp_path: Path) -> None:
-    folder = tmp_path / "kubernetes" / "pki" / "etcd"
-    pki("init", f"--dir={folder}")
-    pki("issue", "kubeadm", "node1=10.0.0.1", f"--dir={folder}")
+    directory = tmp_path / "kubernetes" / "pki" / "etcd"
+    pki("init", f"--dir={directory}")
+    pki("issue", "kubeadm", "node1=10.0.0.1", f"--dir={directory}")
     beside = ("ca", "server", "peer", "healthcheck-client")
-    assert {path.name for path in folder.glob("*.crt")} == {f"{name}.crt" for name in beside}
-    (above,) = pki.certs("show", str(folder.parent / "apiserver-etcd-client.crt"))
+    assert {path.name for path in directory.glob("*.crt")} == {f"{name}.crt" for name in beside}
+    (above,) = pki.certs("show", str(directory.parent / "apiserver-etcd-client.crt"))
     assert (above["common_name"], above["problems"]) == ("kube-apiserver-etcd-client", [])
-    assert len(pki.certs("renew", f"--dir={folder}")) == 4  # the one above as well
+    assert len(pki.certs("renew", f"--dir={directory}")) == 4  # the one above as well
 
 
 def test_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
@@ -103,29 +103,29 @@ def test_pair_of_an_api_server_needs_no_name(pki: Commands) -> None:
     assert cert["source"] == "pki/apiserver-etcd-client.crt"
 
 
-def test_existing_files_are_replaced_only_on_request(pki: Commands, folder: Path) -> None:
+def test_existing_files_are_replaced_only_on_request(pki: Commands, directory: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
-    before = {path: path.read_bytes() for path in folder.iterdir()}
+    before = {path: path.read_bytes() for path in directory.iterdir()}
     assert "ca.crt already exists" in pki("init", code=1)
     assert "m1.crt already exists" in pki("issue", "server", "m0", "m1", code=1)
-    assert {path: path.read_bytes() for path in folder.iterdir()} == before
+    assert {path: path.read_bytes() for path in directory.iterdir()} == before
     pki("issue", "server", "m1", "--overwrite")
-    assert (folder / "m1.key").read_bytes() != before[folder / "m1.key"]
+    assert (directory / "m1.key").read_bytes() != before[directory / "m1.key"]
 
 
-def test_renew_preserves_certificate_fields(pki: Commands, folder: Path) -> None:
+def test_renew_preserves_certificate_fields(pki: Commands, directory: Path) -> None:
     pki("init")
     (old,) = pki.certs("issue", "server", "m1=10.0.0.1", "--days=20")
-    key = (folder / "m1.key").read_bytes()
+    key = (directory / "m1.key").read_bytes()
     (new,) = pki.certs("renew")
     same = ("common_name", "names", "usages", "days_left", "problems")
     assert [new[name] for name in same] == [old[name] for name in same]
     assert new["serial"] != old["serial"]
-    assert (folder / "m1.key").read_bytes() == key
+    assert (directory / "m1.key").read_bytes() == key
     (newer,) = pki.certs("renew", "--new-key", "--days=40")
     assert (newer["days_left"], newer["problems"]) == (40, [])
-    assert (folder / "m1.key").read_bytes() != key
+    assert (directory / "m1.key").read_bytes() != key
 
 
 def test_renew_skips_certificates_that_are_not_due(pki: Commands) -> None:
@@ -138,15 +138,17 @@ def test_renew_skips_certificates_that_are_not_due(pki: Commands) -> None:
     assert pki.certs("renew", "--days-left=30") == []
 
 
-def test_renew_with_one_invalid_file_changes_none(pki: Commands, folder: Path) -> None:
+def test_renew_with_one_invalid_file_changes_none(pki: Commands, directory: Path) -> None:
     pki("init")
     pki("issue", "server", "m1")
-    before = (folder / "m1.crt").read_bytes()
+    before = (directory / "m1.crt").read_bytes()
     assert "this is the CA itself" in pki("renew", "pki/m1.crt", "pki/ca.crt", code=1)
-    assert (folder / "m1.crt").read_bytes() == before
+    assert (directory / "m1.crt").read_bytes() == before
 
 
-def test_revoked_certificate_is_shown_as_such_and_not_renewed(pki: Commands, folder: Path) -> None:
+def test_revoked_certificate_is_shown_as_such_and_not_renewed(
+    pki: Commands, directory: Path
+) -> None:
     pki("init")
     pki("issue", "client", "laptop", "phone")
     assert "Next: copy pki/ca.crl to every member" in pki("revoke", "pki/laptop.crt")
@@ -155,9 +157,13 @@ def test_revoked_certificate_is_shown_as_such_and_not_renewed(pki: Commands, fol
     assert "this was revoked; issue a new one" in pki("renew", "pki/laptop.crt", code=1)
     assert pki.certs("renew") == []
     pki("issue", "server", "m1")
-    ca, server, laptop = folder / "ca.crt", pair_in(folder, "m1"), pair_in(folder, "laptop")
-    crl = folder / "crl.pem"  # OpenSSL wants this form, and etcd 3.6 the other
-    crl.write_bytes(x509.load_der_x509_crl((folder / "ca.crl").read_bytes()).public_bytes(PEM))
+    ca, server, laptop = (
+        directory / "ca.crt",
+        pair_in(directory, "m1"),
+        pair_in(directory, "laptop"),
+    )
+    crl = directory / "crl.pem"  # OpenSSL wants this form, and etcd 3.6 the other
+    crl.write_bytes(x509.load_der_x509_crl((directory / "ca.crl").read_bytes()).public_bytes(PEM))
     with pytest.raises(ssl.SSLCertVerificationError, match="revoked"):
         handshake(server, laptop, server_ca=ca, client_ca=ca, crl=crl)
 
@@ -230,10 +236,10 @@ def test_show_fetches_server_certificate(pki: Commands, tmp_path: Path) -> None:
     with served(made.server) as url:
         (cert,) = pki.certs("show", url, f"--cacert={made.ca}")
         assert (cert["common_name"], cert["problems"]) == ("server", [])
-        told = pki("show", url, f"--cacert={made.other.ca}", code=1)
+        reported = pki("show", url, f"--cacert={made.other.ca}", code=1)
         assert (
             "clients reject it: it was signed by a different CA that is also named 'etcd-ca'"
-            in told
+            in reported
         )
     with served(made.pair("elsewhere", hosts=["10.0.0.1"])) as url:
         assert "valid for 10.0.0.1, not 127.0.0.1" in pki(
@@ -267,9 +273,9 @@ def test_usage_error_names_missing_argument(pki: Commands, words: str, reason: s
     assert reason in pki(*words.split(), code=2)
 
 
-def test_invalid_output_format_is_rejected_before_writing(pki: Commands, folder: Path) -> None:
+def test_invalid_output_format_is_rejected_before_writing(pki: Commands, directory: Path) -> None:
     pki("init", "--output=xml", code=2)
-    assert not folder.exists()
+    assert not directory.exists()
 
 
 def test_show_escapes_terminal_control_characters(pki: Commands, tmp_path: Path) -> None:
@@ -280,18 +286,18 @@ def test_show_escapes_terminal_control_characters(pki: Commands, tmp_path: Path)
 
 def test_missing_file_is_named(pki: Commands) -> None:
     for flag in ("cacert", "cert"):
-        told = pki("show", "https://127.0.0.1:1", f"--{flag}=nix.crt", code=1)
-        assert "nix." in told
+        reported = pki("show", "https://127.0.0.1:1", f"--{flag}=nix.crt", code=1)
+        assert "nix." in reported
     assert "create one with `kvorum pki init --dir=pki`" in pki("issue", "client", "a", code=1)
     assert pki("show", "pki/a.crt", code=1) == "Error: pki/a.crt: no such file or directory\n"
 
 
-def test_key_content_is_never_printed(pki: Commands, folder: Path) -> None:
+def test_key_content_is_never_printed(pki: Commands, directory: Path) -> None:
     pki("init")
-    secret = (folder / "ca.key").read_text().replace("BEGIN PRIVATE", "BEGIN")
-    (folder / "ca.key").write_text(secret)
-    told = pki("issue", "client", "a", code=1)
-    assert told == "Error: pki/ca.key: no PEM private key found\n"
+    secret = (directory / "ca.key").read_text().replace("BEGIN PRIVATE", "BEGIN")
+    (directory / "ca.key").write_text(secret)
+    reported = pki("issue", "client", "a", code=1)
+    assert reported == "Error: pki/ca.key: no PEM private key found\n"
 
 
 def test_help_examples_are_runnable(pki: Commands) -> None:
