@@ -10,6 +10,7 @@ import inspect
 import os
 import queue
 import selectors
+import sys
 import threading
 import weakref
 from collections import deque
@@ -35,6 +36,8 @@ UNARY_METHODS: Final = frozenset(
 )
 """The methods of `AsyncEtcd` that await only unary calls, and so can run in the caller's thread."""
 
+_tasks: Final[Any] = asyncio.tasks
+"""For a private function that has no type stub."""
 _loops: dict[int, _Loop] = {}
 """By process ID. A child keeps its parent's objects: finalizers could write to shared sockets."""
 _inbox: ContextVar[queue.SimpleQueue[Any]] = ContextVar("inbox")
@@ -56,6 +59,7 @@ class _Loop:
         self._is_woken = False
         self._pid = os.getpid()
         self._outer: asyncio.AbstractEventLoop | None = None
+        self._outer_task: object = None
 
     @staticmethod
     def current() -> _Loop:
@@ -74,19 +78,26 @@ class _Loop:
 
     def _run(self) -> None:
         self.thread_id = threading.get_ident()
-        self._outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(None)
+        self._suspend_outer(None)
         self.loop.run_forever()
 
     def _select(self, select: Callable[[float | None], R], timeout: float | None) -> R:
         # Greenlets share the running loop, and Django refuses blocking calls if it sees one.
         asyncio._set_running_loop(self._outer)
+        if self._outer_task is not None:
+            _tasks._swap_current_task(self._outer, self._outer_task)
         ready = select(timeout)
         if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our sockets
             threading.Event().wait()
-        self._outer = asyncio._get_running_loop()
-        asyncio._set_running_loop(self.loop)
+        self._suspend_outer(self.loop)
         return ready
+
+    def _suspend_outer(self, loop: asyncio.AbstractEventLoop | None) -> None:
+        """Replace the running loop of another greenlet by `loop`, until the next `_select`."""
+        self._outer, self._outer_task = asyncio._get_running_loop(), None
+        if sys.version_info >= (3, 14) and self._outer is not None:  # one current task per thread
+            self._outer_task = _tasks._swap_current_task(self._outer, None)
+        asyncio._set_running_loop(loop)
 
     def spawn(self, work: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Start `work` from any thread, without waiting for it."""

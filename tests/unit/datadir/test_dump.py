@@ -1,5 +1,7 @@
 from __future__ import annotations
 
+import json
+import sys
 from pathlib import Path
 from typing import Any
 
@@ -213,4 +215,9 @@ def test_rows_can_begin_at_a_key_and_an_unknown_bucket_is_rejected(database: Pat
 
 def test_overly_nested_txn_is_reported() -> None:
     data = entries.encode(entries.TXN, nested_txn(127, b""), 7)
-    assert decoded_entry(Entry(data=data)) == ("txn", {"error": "nested too deep to be shown"})
+    kind, fields = decoded_entry(Entry(data=data))
+    assert kind == "txn"
+    if sys.version_info < (3, 12):
+        assert fields == {"error": "nested too deep to be shown"}
+    else:  # comprehensions take no frames, so the stack suffices
+        assert json.dumps(fields, indent=1).count('"request_txn"') == 127

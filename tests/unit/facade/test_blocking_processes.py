@@ -79,7 +79,9 @@ with etcd.watch("n") as watch:
 assert asyncio._get_running_loop() is None
 
 async def main():
+    task = asyncio.current_task()
     assert etcd.get("n") == "5"
+    assert asyncio.current_task() is task
     await asyncio.sleep(0)
 
 asyncio.run(main())

@@ -3,10 +3,15 @@
 from __future__ import annotations
 
 import os
-import subprocess
 from pathlib import Path
 
 import pytest
+from cryptography.hazmat.primitives.serialization import (
+    BestAvailableEncryption,
+    Encoding,
+    PrivateFormat,
+    load_pem_private_key,
+)
 
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
@@ -48,8 +53,9 @@ def test_each_fault_names_the_file(
     good, nothing, text = certificates.peer, tmp_path / "nothing", tmp_path / "text"
     text.write_text("no PEM")
     encrypted = tmp_path / "encrypted.key"
-    command = ["openssl", "pkey", "-in", good.key, "-out", encrypted, "-aes256", "-passout"]
-    subprocess.run([*command, "pass:secret"], check=True)
+    key = load_pem_private_key(good.key.read_bytes(), None)
+    encryption = BestAvailableEncryption(b"secret")
+    encrypted.write_bytes(key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, encryption))
 
     def reported(pair: Pair, ca: Path | str = "", **more: object) -> str:
         return refusal(info(pair, ca, **more), kind)

@@ -220,6 +220,7 @@ async def test_rejected_side_gets_an_alert(
 @pytest.mark.parametrize(
     "suite", ["AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305_SHA256"]
 )
+@pytest.mark.integration
 async def test_alert_is_readable_with_each_cipher_suite(tmp_path: Path, suite: str) -> None:
     server = TlsServer(files(tmp_path, issued(member()), allowed_cns=("other",)), NO_LOG)
     acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)

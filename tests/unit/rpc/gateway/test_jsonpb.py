@@ -197,7 +197,7 @@ def test_enums_of_older_versions_have_other_names() -> None:
         ("'", "invalid character '\\'' looking for beginning of value"),
         ("\x7f", "invalid character '\\u007f' looking for beginning of value"),
         ("\u00e9", "invalid character '\u00c3' looking for beginning of value"),
-        ('{"a":' * 5_000, "exceeded max depth"),
+        pytest.param("[" * 500_000, "exceeded max depth", id="deeper than any Python parses"),
     ],
 )
 def test_invalid_json_fails_with_go_error_text(text: str, reason: str) -> None:
@@ -216,6 +216,7 @@ def _texts(values: Any) -> Any:
     return st.one_of(values, values.map(str))
 
 
+@pytest.mark.filterwarnings("ignore:invalid character .* URL-safe Base64")  # in protobuf, on 3.15
 @given(
     st.fixed_dictionaries(
         {},
