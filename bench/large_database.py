@@ -20,9 +20,9 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import grpc
-from tests.cluster import wait_for
 from tests.robustness.calls import Calls
 from tests.servers import Server, free_port
+from tests.waiting import wait_until
 
 from bench.backup_size import anonymous_mib, children_of
 from bench.data_files import make_snapshot
@@ -49,7 +49,7 @@ def put_until(done: threading.Event, target: str) -> float:
             put = calls.put_call.future(PutRequest(key=b"concurrent", value=bytes(VALUE_BYTES)))
             put.add_done_callback(lambda _, due_s=due_s: latencies.append(time.monotonic() - due_s))
             count, due_s = count + 1, due_s + PUT_INTERVAL_S
-        wait_for(lambda: len(latencies) == count or None, DEADLINE_S, "puts are unanswered")
+        wait_until(lambda: len(latencies) == count, "puts are unanswered", timeout_s=DEADLINE_S)
     return sorted(latencies)[int(0.99 * (count - 1))] * 1000
 
 
@@ -102,7 +102,9 @@ def join(first: Server, second: Server) -> None:
                 return calls.get(b"a", serializable=True).header.revision >= revision or None
             return None
 
-        wait_for(caught_up, DEADLINE_S, "the new member does not catch up", pause_s=SAMPLE_S)
+        wait_until(
+            caught_up, "the new member does not catch up", timeout_s=DEADLINE_S, interval_s=SAMPLE_S
+        )
 
 
 def steps(name: str, rows: int, folder: Path) -> Iterator[Row]:
@@ -120,7 +122,7 @@ def steps(name: str, rows: int, folder: Path) -> Iterator[Row]:
         yield timed("first start", lambda: first.restart(deadline_s=DEADLINE_S))
         if not name.startswith("stock") and rows >= CHANGES_MIN:  # as after a minute of uptime
             index = first.data_dir / "member/snap/db.keys"
-            wait_for(lambda: index.exists() or None, DEADLINE_S, "the index is not saved")
+            wait_until(index.exists, "the index is not saved", timeout_s=DEADLINE_S)
         save = [*etcdctl, "snapshot", "save", snapshot]
         yield timed("snapshot", lambda: run(*save), first.target)
         snapshot.unlink()

@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from tests.certificates import Certificates
-from tests.cluster import wait_for
 from tests.servers import Server, ServerError, free_port, is_healthy
+from tests.waiting import wait_until
 
 from bench.facts import machine_facts
 from bench.loadgen import LoadError, build, load, start_beside
@@ -90,7 +90,7 @@ def three_members(command: str, certs: Certificates) -> Iterator[Members]:
             for server, port in zip(servers, ports, strict=True):
                 server.extra_flags = [*flags, f"--listen-metrics-urls=http://127.0.0.1:{port}"]
                 server.start()
-            wait_for(lambda: all(map(is_healthy, ports)) or None, 60, f"{command}: not healthy")
+            wait_until(lambda: all(map(is_healthy, ports)), f"{command}: not healthy", timeout_s=60)
             tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
             yield Members(servers, ports, {**tls, "clients": WORKERS})
         finally:

@@ -16,13 +16,11 @@ import json
 import shutil
 import signal
 import tempfile
-import time
 import urllib.request
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 import grpc
 import pytest
@@ -47,11 +45,8 @@ from tests.waiting import wait_until
 READY_S = 60.0
 ELECTION_S = 60.0
 CATCH_UP_S = 60.0
-POLL_S = 0.02
 CALL_S = 5.0
 LOG_TAIL_CHARS = 3000
-
-T = TypeVar("T")
 
 
 def command_of(kind: str) -> tuple[list[str], list[str]]:
@@ -78,23 +73,6 @@ def start_member(
         client_port=client_port,
         wait=wait,
     )
-
-
-def wait_for(
-    what: Callable[[], T | None], deadline_s: float, problem: str, *, pause_s: float = POLL_S
-) -> T:
-    """The first answer of `what` that is not None.
-
-    Raises:
-        AssertionError: there was none in time.
-    """
-    give_up = time.monotonic() + deadline_s
-    while True:
-        found = what()
-        if found is not None:
-            return found
-        assert time.monotonic() < give_up, f"{problem} (waited {deadline_s} s)"
-        time.sleep(pause_s)
 
 
 @dataclass(slots=True)

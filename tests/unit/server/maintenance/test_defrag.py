@@ -20,7 +20,6 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key
 from kvorum.storage.online_defrag import Rewrite
 from tests.rows import hash_all
-from tests.waiting import async_wait_until
 
 HASH_WORKER = "kvorum.server.workers.hash"
 DEADLINE_S = 60.0
@@ -134,20 +133,32 @@ async def test_stop_during_defrag_keeps_old_file(
     assert backend.range(KEY, b"", None) == rows
 
 
+@pytest.mark.pure
+@pytest.mark.parametrize("is_copied", [False, True])
 async def test_snapshot_received_during_defrag_wins(
-    backend: Backend, defragmenter: Defragmenter
+    backend: Backend,
+    workers: DatabaseWorkers,
+    defragmenter: Defragmenter,
+    monkeypatch: pytest.MonkeyPatch,
+    is_copied: bool,
 ) -> None:
     """On a member that applies nothing: it waits for just that database."""
     received = backend.path.with_name("received.db")
     with Backend.open(received, fsync=False) as leaders:
         leaders.put(KEY, revision_key(2 * ROWS, 0), b"leader's")
-    call = asyncio.ensure_future(defragmenter.defragment())
-    copy = backend.path.with_name("db.tmp.1")
+    run = workers.run
+
+    async def run_and_receive(*arguments: str) -> None:
+        if not is_copied:
+            backend.replace(received)
+        await run(*arguments)
+        if is_copied:
+            backend.replace(received)
+
+    monkeypatch.setattr(workers, "run", run_and_receive)
     async with asyncio.timeout(DEADLINE_S):
-        await async_wait_until(copy.exists)
-        backend.replace(received)
         with pytest.raises(StatusError, match="replaced by the leader's"):
-            await call
+            await defragmenter.defragment()
     backend.put(META, b"k", b"goes on")
     backend.maybe_commit_nowait()
     backend.commit()
