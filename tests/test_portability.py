@@ -77,8 +77,9 @@ def test_importing_the_clients_loads_nothing_of_the_server() -> None:
     )
     modules = [name.split(".") for name in done.stdout.split()]
     packages = {path[0] for path in modules} - sys.stdlib_module_names
-    # `kvorum__mypyc` is the native code of the compiled build.
-    assert packages - {"google", "kvorum__mypyc"} == {"kvorum"}, done.stderr
+    # The native code of the compiled build, and a module that Python 3.15's `traceback` imports.
+    packages -= {"kvorum__mypyc", "_missing_stdlib_info"}
+    assert packages - {"google"} == {"kvorum"}, done.stderr
     assert {path[1] for path in modules if path[0] == "kvorum" and path[1:]} <= CLIENT_PARTS
 
 
