@@ -99,6 +99,17 @@ def test_compiled_functions_bind_each_exception_type_to_its_own_name() -> None:
     assert not reused
 
 
+def test_compiled_modules_define_no_coroutine() -> None:
+    """mypyc cancels one by a call that Python 3.12 deprecates: an error under `-W error`."""
+    coroutines = [
+        f"{name_of(path)}:{node.name}"
+        for path in compiled()
+        for node in ast.walk(tree_of(path))
+        if isinstance(node, ast.AsyncFunctionDef)
+    ]
+    assert not coroutines
+
+
 def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
     modules = {"kvorum." + name_of(path)[:-3].replace("/", ".") for path in compiled()}
 

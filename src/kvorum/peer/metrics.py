@@ -58,7 +58,9 @@ def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
     sending = {
         to: peer
         for to, peer in peers.items()
-        if any(peer.snapshots_s.counts) or peer.snapshot_failures or peer.is_sent_snapshot
+        if any(peer.snapshots.durations_s.counts)
+        or peer.snapshots.failures
+        or peer.snapshots.is_sending
     }
     return {
         "etcd_network_known_peers": {(own, other): 1 for other in (own, *peers)},
@@ -83,16 +85,16 @@ def peer_values(transport: PeerTransport, metrics: PeerMetrics) -> Values:
             (to,): peer.prober.round_trips_s for to, peer in peers.items()
         },
         "etcd_network_snapshot_send_success": {
-            (to,): sum(peer.snapshots_s.counts) for to, peer in sending.items()
+            (to,): sum(peer.snapshots.durations_s.counts) for to, peer in sending.items()
         },
         "etcd_network_snapshot_send_total_duration_seconds": {
-            (to,): peer.snapshots_s for to, peer in sending.items()
+            (to,): peer.snapshots.durations_s for to, peer in sending.items()
         },
         "etcd_network_snapshot_send_failures": {
-            (to,): peer.snapshot_failures for to, peer in sending.items()
+            (to,): peer.snapshots.failures for to, peer in sending.items()
         },
         "etcd_network_snapshot_send_inflights_total": {
-            (to,): int(peer.is_sent_snapshot) for to, peer in sending.items()
+            (to,): int(peer.snapshots.is_sending) for to, peer in sending.items()
         },
         **_received_snapshots(metrics),
     }

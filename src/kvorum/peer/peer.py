@@ -9,13 +9,11 @@ Source: docs/facts/peer.md, "Streams".
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Sequence
 from dataclasses import replace
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
-from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.messages import MessageEncoder
@@ -23,7 +21,7 @@ from kvorum.peer.msgapp import MsgAppEncoder
 from kvorum.peer.options import LEGACY_BEFORE, ONE_AT_A_TIME, PeerOptions
 from kvorum.peer.pipeline import Pipeline
 from kvorum.peer.prober import Prober
-from kvorum.peer.snapshots import send_snapshot
+from kvorum.peer.snapshots import SnapshotSender
 from kvorum.peer.stream_reader import StreamKind, StreamReader
 from kvorum.peer.stream_writer import StreamWriter
 from kvorum.peer.urls import UrlPicker
@@ -31,12 +29,10 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.versions import Version
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.server.interfaces.peers import (
-    PeerError,
     RaftHandler,
     RemovedSenderError,
     WrongTargetError,
 )
-from kvorum.server.metrics.families import TRANSFER_SECONDS
 
 
 class Remote:
@@ -53,16 +49,10 @@ class Remote:
         self.id = member_id
         self.urls = UrlPicker(urls)
         self.failures = 0
-        self.snapshot_failures = 0
-        self.snapshots_s = Histogram(TRANSFER_SECONDS)
-        """The duration of sent snapshots."""
+        self.snapshots = SnapshotSender(member_id, self.urls, port, options, log)
         self._port = port
         self._options = options
         self._log = log
-        self._snapshot: asyncio.Task[None] | None = None
-        self._can_copy_lmdb = True
-        self._failures_in_a_row = 0
-        """Failed snapshot transfers since the last success."""
         self.pipeline = Pipeline(
             self.urls, options, removed=port.removed_from_cluster, done=self._posted
         )
@@ -70,7 +60,7 @@ class Remote:
     def send(self, message: Message) -> None:
         """Send a message, or drop it and report the peer unreachable."""
         if message.type == MessageType.SNAP:
-            self._send_snapshot(message)
+            self.snapshots.send(message)
         elif not self._take(message):
             self.failures += 1
             self._port.report_unreachable(self.id)
@@ -80,13 +70,7 @@ class Remote:
 
     def stop(self) -> None:
         self.pipeline.stop()
-        if self._snapshot is not None:
-            self._snapshot.cancel()
-
-    @property
-    def is_sent_snapshot(self) -> bool:
-        """Whether a snapshot to it is in flight."""
-        return self._snapshot is not None and not self._snapshot.done()
+        self.snapshots.cancel()
 
     def _take(self, message: Message) -> bool:
         return self.pipeline.send(message)
@@ -96,43 +80,6 @@ class Remote:
         if error is not None:
             self.failures += 1
             self._port.report_unreachable(self.id)
-
-    def _send_snapshot(self, message: Message) -> None:
-        if self._snapshot is not None:
-            self._snapshot.cancel()  # Raft has requested a newer one
-        self._snapshot = asyncio.ensure_future(self._run_snapshot(message))
-
-    async def _run_snapshot(self, message: Message) -> None:
-        port, fields = self._port, {"to": f"{self.id:x}"}
-        assert message.snapshot is not None
-        index, started_s = message.snapshot.metadata.index, monotonic_s()
-        self._log.info("sending database snapshot", snapshot_index=index, **fields)
-        # The receiver may reject the LMDB format (another byte order, say), which can look like any
-        # broken connection. So every third attempt is in bbolt.
-        offers_lmdb = self._can_copy_lmdb and self._failures_in_a_row % 3 < 2
-        try:
-            size_bytes = await send_snapshot(
-                message, self.urls, self._options, port, offers_lmdb=offers_lmdb
-            )
-        except Exception as error:
-            self.snapshot_failures += 1
-            self._failures_in_a_row += 1
-            # liblmdb refuses to copy a file with leaked pages, whose rows are sound.
-            self._can_copy_lmdb &= isinstance(error, PeerError)
-            self._log.warn(
-                "failed to send database snapshot", snapshot_index=index, error=error, **fields
-            )
-            port.report_unreachable(self.id)
-            # Delay the report: Raft resends immediately.
-            await asyncio.sleep(self._options.limits.snapshot_retry_s)
-            port.report_snapshot(self.id, ok=False)
-        else:
-            self._failures_in_a_row = 0
-            self.snapshots_s.observe(monotonic_s() - started_s)
-            self._log.info(
-                "sent database snapshot", snapshot_index=index, bytes=size_bytes, **fields
-            )
-            port.report_snapshot(self.id, ok=True)
 
 
 class Peer(Remote):

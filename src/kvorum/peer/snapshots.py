@@ -12,12 +12,15 @@ Source: docs/facts/peer.md, "Sending a snapshot".
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractContextManager, ExitStack, closing
 from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import DecodeError
+from kvorum.histogram import Histogram
+from kvorum.logs.logger import Logger
 from kvorum.peer.buffer import PeerBuffer, block_of
 from kvorum.peer.download import IncomingFile
 from kvorum.peer.http import PeerHttpError
@@ -25,7 +28,8 @@ from kvorum.peer.options import PeerOptions, request_headers
 from kvorum.peer.pipeline import check_response, connection_to
 from kvorum.peer.urls import UrlPicker
 from kvorum.proto.raftpb import Message, MessageType
-from kvorum.server.interfaces.peers import RaftHandler, SnapshotBytes
+from kvorum.server.interfaces.peers import PeerError, RaftHandler, SnapshotBytes
+from kvorum.server.metrics.families import TRANSFER_SECONDS
 from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
@@ -39,6 +43,68 @@ RESPONSE_TIMEOUT_S: Final = 600.0
 
 Kvorum first converts and indexes the database, in about 6 s of CPU for 500 MB. Stock waits forever.
 """
+
+
+class SnapshotSender:
+    """Sends snapshots to one member, one at a time, and reports each result to Raft."""
+
+    def __init__(
+        self, to: int, urls: UrlPicker, port: RaftHandler, options: PeerOptions, log: Logger
+    ) -> None:
+        self.failures = 0
+        self.durations_s = Histogram(TRANSFER_SECONDS)
+        self._to = to
+        self._urls = urls
+        self._port = port
+        self._options = options
+        self._log = log
+        self._task: asyncio.Task[None] | None = None
+        self._can_copy_lmdb = True
+        self._failures_in_a_row = 0
+
+    @property
+    def is_sending(self) -> bool:
+        return self._task is not None and not self._task.done()
+
+    def send(self, message: Message) -> None:
+        self.cancel()  # Raft has requested a newer one
+        self._task = asyncio.ensure_future(self._run(message))
+
+    def cancel(self) -> None:
+        if self._task is not None:
+            self._task.cancel()
+
+    async def _run(self, message: Message) -> None:
+        port, fields = self._port, {"to": f"{self._to:x}"}
+        assert message.snapshot is not None
+        index, started_s = message.snapshot.metadata.index, monotonic_s()
+        self._log.info("sending database snapshot", snapshot_index=index, **fields)
+        # The receiver may reject the LMDB format (another byte order, say), which can look like any
+        # broken connection. So every third attempt is in bbolt.
+        offers_lmdb = self._can_copy_lmdb and self._failures_in_a_row % 3 < 2
+        try:
+            size_bytes = await send_snapshot(
+                message, self._urls, self._options, port, offers_lmdb=offers_lmdb
+            )
+        except Exception as error:
+            self.failures += 1
+            self._failures_in_a_row += 1
+            # liblmdb refuses to copy a file with leaked pages, whose rows are sound.
+            self._can_copy_lmdb &= isinstance(error, PeerError)
+            self._log.warn(
+                "failed to send database snapshot", snapshot_index=index, error=error, **fields
+            )
+            port.report_unreachable(self._to)
+            # Delay the report: Raft resends immediately.
+            await asyncio.sleep(self._options.limits.snapshot_retry_s)
+            port.report_snapshot(self._to, ok=False)
+        else:
+            self._failures_in_a_row = 0
+            self.durations_s.observe(monotonic_s() - started_s)
+            self._log.info(
+                "sent database snapshot", snapshot_index=index, bytes=size_bytes, **fields
+            )
+            port.report_snapshot(self._to, ok=True)
 
 
 async def send_snapshot(

@@ -8,7 +8,7 @@ Source: names and meaning of go-grpc-prometheus, as in stock etcd.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
@@ -146,7 +146,7 @@ class Audit(Protocol):
         """Return whether a request must `wait_room` before it starts."""
         ...
 
-    async def wait_room(self) -> None: ...
+    def wait_room(self) -> Awaitable[None]: ...
 
     def report(self, path: str, call: EndedCall) -> None: ...
 

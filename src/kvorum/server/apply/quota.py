@@ -17,7 +17,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Any, Final
 
 from kvorum.errors import NoSpaceError, WireError
@@ -28,6 +27,7 @@ from kvorum.proto.fast_requests import FastPut
 from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, PutRequest, RequestOp, TxnRequest
 from kvorum.proto.txns import txn_parts
 from kvorum.server.apply.alarms import Alarms
+from kvorum.server.interfaces.coroutines import raise_after
 
 PUT_OVERHEAD_BYTES: Final = 256
 LEASE_BYTES: Final = 64
@@ -69,13 +69,9 @@ class Quota:
 
     def reject_no_space(self) -> asyncio.Future[bytes]:
         """Return a Future that raises NoSpaceError once the alarm is replicated."""
-        return asyncio.ensure_future(self._refuse())
-
-    async def _refuse(self) -> bytes:
-        if (self._member_id, NOSPACE) not in self._alarms.active(NOSPACE):
-            with suppress(WireError):  # the request is rejected either way
-                await asyncio.shield(self._raise())
-        raise NoSpaceError
+        is_raised = (self._member_id, NOSPACE) in self._alarms.active(NOSPACE)
+        refusal = raise_after(None if is_raised else self._raise, NoSpaceError())
+        return asyncio.ensure_future(refusal)
 
     def note_growth(self, txn: TxnRequest | None = None) -> None:
         """Check the quota after an applied write. A `txn` counts only if it has a put.

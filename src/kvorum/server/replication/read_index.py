@@ -9,12 +9,13 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Coroutine
 from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.interfaces.clients import ReadResponse
+from kvorum.server.interfaces.coroutines import completion_of
 from kvorum.server.interfaces.read_scheduler import LongRead, ReadScheduler
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.applied_index import AppliedIndex
@@ -105,15 +106,13 @@ class Reads:
         index = self._node.read_index_nowait()
         return index is not None and index <= self._applied.index
 
-    async def wait_linearizable(self) -> None:
+    def wait_linearizable(self) -> Coroutine[Any, Any, None]:
         """Wait until everything committed before the call is applied here.
 
         Raises:
             UnavailableError: no leader responded in time.
         """
-        waiting = self.read(False, _empty_response, None)
-        if isinstance(waiting, asyncio.Future):
-            await waiting
+        return completion_of(lambda: self.read(False, _empty_response, None))
 
     def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""

@@ -18,7 +18,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from queue import SimpleQueue
 from typing import Any, Final
 
@@ -150,12 +150,12 @@ class WalWriter:
         else:
             self._write_s += _WEIGHT * (took_s - self._write_s)
 
-    async def stop(self, last_state: HardState | None) -> None:
+    def stop(self, last_state: HardState | None) -> Awaitable[None]:
         """Finish the submitted jobs, write `last_state` and close the WAL."""
         if last_state is not None:
             self.submit(AppendJob((), last_state, False, noop))
         self._queue.put(None)
-        await asyncio.to_thread(self._writer.join)
+        return asyncio.to_thread(self._writer.join)
 
     def _run(self) -> None:
         try:
