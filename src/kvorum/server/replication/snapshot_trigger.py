@@ -74,6 +74,8 @@ class SnapshotTrigger:
         self._leaves_log = False
         self._sealed: _Sealed | None = None
         self._writing = False
+        self._needs_purge = True
+        """A leader's snapshot, or a crash, may have left old files."""
         self.conf_state = opened.storage.initial_state()[1]
         """The applied configuration."""
 
@@ -109,12 +111,18 @@ class SnapshotTrigger:
         """Reset after a leader's snapshot has replaced the state."""
         self._is_requested = self._leaves_log = False
         self._sealed = None
+        self._needs_purge = True
         self._index = self._applied_index = snapshot.metadata.index
         self.conf_state = snapshot.metadata.conf_state
 
     def advance(self, node: Node) -> None:
         """Compact the log, and take a due snapshot a step further. Called every commit interval."""
         self._compact(node)
+        # A leader's snapshot is valid only once the hard state follows it. Until then, a restart
+        # needs the older files.
+        if self._needs_purge and not node.snapshots_in_flight():
+            self._needs_purge = False
+            node.disk.submit(WalJob(self._purge, lambda: None))
         sealed = self._sealed
         if self._is_due():
             # It may have become due after the last entry's batch was sealed: start another.
@@ -140,6 +148,9 @@ class SnapshotTrigger:
         self._files.save(snapshot)
         self._wal.save_snapshot(WalSnapshot(metadata.index, metadata.term, metadata.conf_state))
         self._wal.release_to(metadata.index)
+        self._purge()
+
+    def _purge(self) -> None:
         self._wal.purge(self._options.max_wals)
         self._files.purge(self._options.max_snapshots)
 
