@@ -57,7 +57,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
-.PHONY: lowest interop wheel release lint lint-workflows format docs lock bench bench-single clean
+.PHONY: simulate lowest interop wheel release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock36 stock37 kubernetes
 
 help:  ## list the targets
@@ -132,6 +132,10 @@ bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three 
 
 bench-single: $(VENV)/.interop $(STOCK)/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5.1 (half an hour)
 	$(BIN)/python -m bench.run $(BENCH)
+
+simulate: $(VENV)/.dev  ## simulate clusters on random seeds (MINUTES=10; SEED=N replays one)
+	@$(BIN)/python -m tests.simulation $(if $(MINUTES),--minutes=$(MINUTES)) \
+		$(if $(filter-out file,$(origin SEED)),--seed=$(SEED))
 
 robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running members (minutes)
 	$(PYTEST) -n $(PROCESS_JOBS) tests/robustness

@@ -13,7 +13,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, soak]
+        target: [test-all, soak, simulate MINUTES=120]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:

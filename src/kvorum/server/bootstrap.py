@@ -198,7 +198,7 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
                 f"cannot access data directory: {directory}: {(error.strerror or '').lower()}; "
                 "choose another --data-dir or make this one writable"
             ) from error
-    for directory in named_in if fsync else ():
+    for directory in sorted(named_in) if fsync else ():
         with suppress(OSError):  # the parent of a data directory may be unreadable
             fsync_directory(directory)
 

@@ -188,7 +188,7 @@ class SnapshotInstaller:
     async def _read(self, path: Path) -> StoredIndex:
         """Build the key index. This reads, and so validates, every page that is in use."""
         with LmdbFile.open(path) as database:
-            for name in set(database.bucket_names()) - {KEY.name} | {MARKS.name}:
+            for name in sorted({*database.bucket_names(), MARKS.name} - {KEY.name}):
                 for _ in database.rows(name):
                     await asyncio.sleep(0)
             indexer = self._downloads.get(path)

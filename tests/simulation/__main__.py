@@ -1,0 +1,177 @@
+"""`python -m tests.simulation`: runs random seeds on all cores, or replays and shrinks one."""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import multiprocessing
+import os
+import secrets
+import shutil
+import signal
+import sys
+import time
+import traceback
+from collections.abc import Collection, Iterable, Iterator
+from dataclasses import dataclass
+from multiprocessing.connection import Connection, wait
+from pathlib import Path
+
+from tests.simulation import random_run, seams, timeline
+from tests.simulation.cluster import scratch_directory
+from tests.simulation.kernel import Violation
+
+CPU_S_MAX = 300
+"""A run that takes more is in a loop that never yields."""
+TAIL_LINES = 40
+
+
+@dataclass
+class Result:
+    seed: int
+    check: str = ""
+    """The check that failed; empty if none did."""
+    detail: str = ""
+    simulated_s: float = 0.0
+    cpu_s: float = 0.0
+    timeline: Collection[str] = ()
+
+
+def _run(seed: int, skipped: Collection[int], shows: bool, root: Path, pipe: Connection) -> None:
+    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
+    result = Result(seed)
+    sim = random_run.simulation_of(seed, root).__enter__()
+    try:
+        random_run.run(sim, skipped)
+    except Violation as violation:
+        result.check, result.detail = violation.check, str(violation)
+    except Exception:
+        result.check, result.detail = "simulator", traceback.format_exc()
+    result.simulated_s, result.cpu_s = sim.kernel.now, time.process_time()
+    result.timeline = list(timeline.lines(sim.kernel)) if shows else ()
+    shutil.rmtree(sim.directory)
+    pipe.send(result)  # and exit without cleaning up
+
+
+def run_all(
+    runs: Iterable[tuple[int, Collection[int]]], jobs: int, *, shows: bool = False
+) -> Iterator[Result]:
+    """Run each seed, without some of its faults, in a process of its own."""
+    context, runs = multiprocessing.get_context("fork"), iter(runs)
+    running: dict[Connection, tuple[int, multiprocessing.Process]] = {}
+    seams.modules()
+    with scratch_directory() as root:
+        try:
+            while True:
+                for seed, skipped in itertools.islice(runs, jobs - len(running)):
+                    ours, theirs = context.Pipe(duplex=False)
+                    process = context.Process(
+                        target=_run, args=(seed, skipped, shows, root, theirs)
+                    )
+                    process.start()
+                    theirs.close()
+                    running[ours] = seed, process
+                if not running:
+                    return
+                for pipe in wait(list(running)):
+                    yield _result(pipe, *running.pop(pipe))
+        finally:
+            for _, process in running.values():
+                process.kill()
+                process.join()
+
+
+def _result(pipe: Connection, seed: int, process: multiprocessing.Process) -> Result:
+    with pipe:
+        try:
+            return pipe.recv()
+        except EOFError:
+            process.join()
+            if process.exitcode == -signal.SIGPROF:
+                return Result(seed, "hang", f"hang: no end after {CPU_S_MAX} s of CPU time")
+            return Result(seed, "crash", f"crash: the process exited with {process.exitcode}")
+        finally:
+            process.join()
+
+
+def run_one(seed: int, skipped: Collection[int] = (), *, shows: bool = False) -> Result:
+    (result,) = run_all([(seed, skipped)], 1, shows=shows)
+    return result
+
+
+def shrink(seed: int, check: str) -> set[int]:
+    """Return faults without which the seed still fails the same check."""
+    kept = [*(fault.number for fault in random_run.plan(seed)[1]), random_run.LASTING]
+    skipped: set[int] = set()
+    size = len(kept)
+    while size:
+        for chunk in [kept[start : start + size] for start in range(0, len(kept), size)][::-1]:
+            if run_one(seed, skipped.union(chunk)).check == check:
+                skipped.update(chunk)
+                kept = [number for number in kept if number not in skipped]
+        size = min(size // 2, len(kept))
+    return skipped
+
+
+def replay(seed: int, directory: Path) -> int:
+    result = run_one(seed, shows=True)
+    if result.check and result.timeline:
+        print(f"seed {seed} fails the check `{result.check}`; shrinking its faults", flush=True)
+        result = run_one(seed, shrink(seed, result.check), shows=True)
+    directory.mkdir(parents=True, exist_ok=True)
+    path = directory / f"{seed}.txt"
+    path.write_text("".join(f"{line}\n" for line in result.timeline))
+    lines = list(result.timeline)
+    before, tail = lines[:-TAIL_LINES], lines[-TAIL_LINES:]
+    milestones = [line for line in before if timeline.is_milestone(line)]
+    for line in (*milestones, "      ...", *tail):
+        print(line.partition("\n")[0][:200])
+    print(f"\nseed {seed}: {result.detail or 'passed'}\nthe whole timeline is in {path}")
+    return bool(result.check)
+
+
+def search(first: int, minutes: float, jobs: int) -> int:
+    print(f"running seeds from {first} for {minutes:g} minutes, {jobs} at a time", flush=True)
+    started_s, count, simulated_s, cpu_s = time.monotonic(), 0, 0.0, 0.0
+    seeds = itertools.takewhile(
+        lambda seed: seed == first or time.monotonic() < started_s + 60 * minutes,
+        itertools.count(first),
+    )
+    for result in run_all(((seed, ()) for seed in seeds), jobs):
+        count += 1
+        simulated_s += result.simulated_s
+        cpu_s += result.cpu_s
+        if result.check:
+            took = f"{time.monotonic() - started_s:.0f} s, {cpu_s:.0f} s of CPU time"
+            print(f"seed {result.seed} failed, after {count - 1} that passed and {took}")
+            print(f"{result.detail}\nto study it: make simulate SEED={result.seed}")
+            return 1
+    print(
+        f"{count} seeds passed: {simulated_s / 3600:.1f} h simulated in {cpu_s:.0f} s of CPU time"
+    )
+    return 0
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("--seed", type=int, help="replay this seed; with --minutes, start at it")
+    parser.add_argument("--minutes", type=float, help="how long to run seeds (default: 10)")
+    parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--timelines", type=Path, default=Path("build/simulation"))
+    arguments = parser.parse_args()
+    if arguments.jobs < 1:
+        parser.error("--jobs must be at least 1")
+    if arguments.minutes is not None and not arguments.minutes > 0:
+        parser.error("--minutes must be positive")
+    if arguments.seed is not None and arguments.minutes is None:
+        return replay(arguments.seed, arguments.timelines)
+    first = secrets.randbelow(10**12) if arguments.seed is None else arguments.seed
+    return search(first, arguments.minutes or 10, arguments.jobs)
+
+
+if __name__ == "__main__":
+    try:
+        sys.exit(main())
+    except KeyboardInterrupt:
+        sys.exit(130)

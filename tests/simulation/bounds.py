@@ -1,0 +1,118 @@
+"""Checks that nothing grows or waits without limit: logs, files, queues and leases."""
+
+from __future__ import annotations
+
+import contextlib
+from collections.abc import AsyncIterator
+from math import inf
+from typing import TYPE_CHECKING, Any
+
+from kvorum.server.replication import retention
+from tests.simulation.machine import Machine
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster import Simulation
+
+INTERVAL_S = 1.0
+GRACE_S = 5
+"""What a member without faults may take for a Raft snapshot, or to notice a deadline."""
+RELEASE_S = 30.0
+"""How long the log is retained after a snapshot was sent. Source: etcd."""
+ENTRY_BYTES_MIN = 200
+
+
+class MemberBounds:
+    """Watches one process of a member."""
+
+    def __init__(self, sim: Simulation, machine: Machine) -> None:
+        self._kernel, self._machine = sim.kernel, machine
+        self._process, self._server = machine.process, machine.server
+        self._applied: list[tuple[float, int]] = []
+        """Samples since its last fault."""
+        self._transfers: list[list[float]] = []
+        """The start of each snapshot transfer, and the end of its claim on the log."""
+        self._database_bytes = 0
+        self._open_snapshot = self._server.raft_api.snapshot_bytes
+        self._server.raft_api.snapshot_bytes = self._transfer
+        self._start_node, self._server.node.start = self._server.node.start, self._start
+
+    def _start(self, **options: Any) -> None:
+        """Begin after the initial corruption check, which waits for peers."""
+        self._start_node(**options)
+        self._kernel.after(INTERVAL_S, self._round)
+
+    @contextlib.asynccontextmanager
+    async def _transfer(self, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
+        claim, release_s = [self._kernel.now, inf], 0.0
+        self._transfers.append(claim)
+        try:
+            async with self._open_snapshot(*arguments, **options) as snapshot:
+                yield snapshot
+            release_s = RELEASE_S / self._process.rate
+        finally:
+            claim[1] = self._kernel.now + release_s
+
+    def _round(self) -> None:
+        server, now_s = self._server, self._kernel.now
+        if not self._process.is_alive or server.stopping.is_set() or server.failed.done():
+            return
+        self._kernel.after(INTERVAL_S, self._round)
+        self._database_bytes = max(self._database_bytes, server.state.backend.size())
+        if now_s <= self._machine.troubled_until_s:
+            self._applied.clear()
+        self._applied.append((now_s, server.state.applied.index))
+        if len(self._applied) > GRACE_S:
+            self._check_log()
+            self._check_files()
+            self._check_queues()
+
+    def _applied_at(self, time_s: float) -> int:
+        return next((index for at_s, index in reversed(self._applied) if at_s <= time_s), 0)
+
+    def _check(self, is_within: bool, subject: str) -> None:
+        self._kernel.check(is_within, "unbounded", lambda: f"{self._machine}: {subject}")
+
+    def _check_log(self) -> None:
+        server, since_s = self._server, self._kernel.now - GRACE_S
+        kept = server.options.snapshot_count + server.options.snapshot_catchup_entries
+        first = server.node._storage.first_index()
+        self._transfers = [claim for claim in self._transfers if claim[1] > since_s]
+        claimed_s = min([since_s, *(start_s - GRACE_S for start_s, _ in self._transfers)])
+        self._check(first >= self._applied_at(claimed_s) - kept, f"the Raft log starts at {first}")
+        room = max(retention.GROWTH_BYTES_MIN, self._database_bytes) // ENTRY_BYTES_MIN
+        is_within = first >= self._applied_at(since_s - GRACE_S) - kept - room
+        self._check(is_within, f"transfers retain the Raft log from {first}")
+
+    def _check_files(self) -> None:
+        options, applied = self._server.options, self._applied_at(self._kernel.now - GRACE_S)
+        snapshots = [int(path.stem[17:], 16) for path in options.snap_path.glob("0*.snap")]
+        newest = max(snapshots, default=0)
+        self._check(newest >= applied - options.snapshot_count, f"the last snapshot is at {newest}")
+        # A purge follows each snapshot. Files since the last check are not held against it.
+        old = sum(index <= applied for index in snapshots)
+        self._check(old <= options.max_snapshots + 1, f"{old} Raft snapshot files")
+        segments = [int(path.stem[17:], 16) for path in options.wal_path.glob("*.wal")]
+        stale = sum(index < applied - options.snapshot_count for index in segments) - 1
+        self._check(stale <= options.max_wals, f"{stale} WAL segments before the last snapshot")
+
+    def _check_queues(self) -> None:
+        server, late_s = self._server, self._process.monotonic() - GRACE_S
+        proposals = server.proposals.pending._by_data.values()
+        self._check(all(one.deadline_s > late_s for one in proposals), "a proposal is overdue")
+        late_s -= server.options.request_timeout_s
+        reads = (*server.reads._waiting, *(read for _, read in server.reads._behind))
+        self._check(all(one.requested_s > late_s for one in reads), "a read is overdue")
+
+
+def check_leases(sim: Simulation) -> None:
+    """A lease that nobody renews ends, once the cluster has had one leader and no fault."""
+    oracle, kernel = sim.oracle, sim.kernel
+    leases = oracle.model.now.leases
+    for lease_id in leases if sim.leader is not None else ():
+        lease = oracle.leases[lease_id]
+        start_s = max(lease.touched_s, oracle.term_started_s, sim.troubled_until_s, sim.elected_s)
+        # A new leader adds an election timeout, and spreads the expiries.
+        bound_s = 1.1 * (lease.ttl_s + 1 + len(leases) / 2) + GRACE_S
+        if kernel.now > start_s + bound_s:
+            kernel.check(False, "lease outlives its TTL", f"lease {lease_id}: {lease}".__str__)
+    kernel.after(INTERVAL_S, check_leases, sim)

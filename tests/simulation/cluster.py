@@ -1,0 +1,268 @@
+"""`Simulation`: a cluster of real members in one process, for scripts and for random runs."""
+
+from __future__ import annotations
+
+import asyncio
+import gc
+import importlib
+import itertools
+import os
+import shutil
+import sys
+import tempfile
+from collections.abc import Coroutine, Iterable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from math import inf
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any, Self
+
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.server import bootstrap
+from kvorum.wal import Wal
+from tests.simulation import bounds, machine, seams
+from tests.simulation.client import Client
+from tests.simulation.kernel import Kernel, Process, Violation
+from tests.simulation.loop import Loop
+from tests.simulation.machine import Machine
+from tests.simulation.network import Impairment, Network
+from tests.simulation.oracle import Oracle
+from tests.simulation.settings import Settings
+
+RECOVERY_S = 90.0
+"""The time that a cluster without faults gets for anything."""
+LEARNERS_MAX = 1
+
+
+@contextmanager
+def scratch_directory(parent: Path | None = None) -> Iterator[Path]:
+    """Create a temporary directory, in memory if possible."""
+    memory = "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+    path = Path(tempfile.mkdtemp(prefix="kvorum-simulation-", dir=parent or memory)).resolve()
+    try:
+        yield path
+    finally:
+        shutil.rmtree(path, ignore_errors=True)
+
+
+class Simulation:
+    """Use it as a context manager, outside of any event loop. A failed check raises `Violation`.
+
+    Attributes:
+        troubled_until_s: the end of the last fault.
+        is_eventful: clients may be slow, and go back in history.
+    """
+
+    def __init__(
+        self, seed: int, settings: Settings | None = None, root: Path | None = None
+    ) -> None:
+        self._root = root
+        self.settings = settings = settings or Settings()
+        self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
+        self.kernel = Kernel(seed)
+        self.network = Network(self.kernel, settings.network_latency_s)
+        self.oracle = Oracle(self.kernel, settings.drift, LEARNERS_MAX)
+        self.machines: list[Machine] = []
+        self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
+        self.graveyard: list[object] = []
+        """What killed processes have left. It must not be finalized while others run."""
+        self.troubled_until_s = self.elected_s = 0.0
+        self.is_eventful = True
+        self.client = Client(self, "script")
+        self.unique = itertools.count(1).__next__
+        self._patches = seams.Patches()
+
+    def __enter__(self) -> Self:
+        with self._patches as patches:
+            self.directory = patches.enter_context(scratch_directory(self._root))
+            self._install(patches)
+            patches.callback(self._end_processes)
+            clients = Process(self.kernel, "clients")
+            clients.host = self
+            self._loop = Loop(clients.spawn(lambda: self._loop.run_until_complete(_forever())))
+            for _ in range(self.settings.voters):
+                self.add_machine(joins=False)
+            for one in self.machines:
+                one.start()
+            bounds.check_leases(self)
+            self._patches = patches.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._patches.close()
+
+    def _install(self, patches: seams.Patches) -> None:
+        if gc.isenabled():  # it would run finalizers at times that the seed does not decide
+            gc.disable()
+            patches.callback(gc.enable)
+        seams.install(patches, self.kernel, self.network)
+        machine.install(patches, self.kernel, self._observe)
+        for path, value in self.settings.constants.items():
+            module, _, name = path.rpartition(".")
+            patches.set(importlib.import_module(f"kvorum.{module}"), name, value)
+        size = self.settings.segment_bytes
+        create, reopen = (partial(one, segment_bytes=size) for one in (Wal.create, Wal.open))
+        patches.set(bootstrap, "Wal", SimpleNamespace(create=create, open=reopen))
+
+    def _end_processes(self) -> None:
+        """Run what killed processes left unfinished now, while the seams make it fail."""
+        for process in self.kernel.processes:
+            process.kill()
+        with seams.Patches() as patches:
+            patches.set(sys, "unraisablehook", lambda _: None)
+            for process in self.kernel.processes:
+                for thread in list(process.threads):
+                    thread.unwind()
+                for task in list(process.tasks):
+                    _close(task.get_coro())
+        for one in self.machines:
+            one.disk.close()
+
+    def on_uncaught(self, error: BaseException) -> None:
+        """Fail on an error in a client."""
+        self.kernel.fail(error)
+
+    def _observe(self, observed: Machine) -> None:
+        server, name, oracle = observed.server, observed.name, self.oracle
+        node = server.node
+        apply, restore, role_changed = node._apply, node._restore, node._role_changed
+
+        def checked_apply(batch: list[Any]) -> None:
+            oracle.applying(name, batch)
+            apply(batch)
+            oracle.check_applied(name, server)
+
+        def checked_restore(snapshot: Any) -> None:
+            restore(snapshot)
+            oracle.check_state(name, server)
+
+        def noted_role() -> None:
+            self.elected_s = self.kernel.now
+            role_changed()
+
+        node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
+        oracle.check_state(name, server)
+        bounds.MemberBounds(self, observed)
+
+    # The cluster.
+
+    def add_machine(self, *, joins: bool = True) -> Machine:
+        added = Machine(self, len(self.machines) + 1, joins=joins)
+        self.machines.append(added)
+        self.network.machines[added.url] = added
+        return added
+
+    def members(self) -> list[Machine]:
+        """Return the machines in the committed membership."""
+        return [self.network.machines[url] for url, _ in self.oracle.model.now.members.values()]
+
+    def id_of(self, member: Machine) -> int:
+        members = self.oracle.model.now.members
+        return next(member_id for member_id, (url, _) in members.items() if url == member.url)
+
+    @property
+    def leader(self) -> Machine | None:
+        """The running member that leads the highest term."""
+        leaders = (one for one in self.machines if one.server and one.server.node.is_leader())
+        return max(leaders, key=lambda one: one.server.node.raw.term, default=None)
+
+    @property
+    def followers(self) -> list[Machine]:
+        return [one for one in self.members() if one is not self.leader]
+
+    # Time.
+
+    def run(self, seconds: float) -> None:
+        self.kernel.run(seconds)
+
+    def run_until(self, condition: Any, goal: str, seconds: float = RECOVERY_S) -> None:
+        end_s = self.kernel.now + seconds
+        while not condition():
+            if self.kernel.now >= end_s:
+                self.kernel.fail(Violation("liveness", f"not within {seconds:g} s: {goal}"))
+            self.run(0.05)
+
+    def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
+        """Run a client's coroutine in the background."""
+        task = self._loop.create_task(work)
+        task.add_done_callback(lambda _: task.cancelled() or task.result())
+        return task
+
+    def wait(self, work: Coroutine[Any, Any, Any], goal: str = "a response") -> Any:
+        """Run a client's coroutine to its result."""
+        task = self._loop.create_task(work)
+        if not self.kernel.run(RECOVERY_S, task.done):
+            self.kernel.fail(Violation("liveness", f"not within {RECOVERY_S:g} s: {goal}"))
+        return task.result()
+
+    def settle(self) -> None:
+        """Run until every member that is not held down serves, and has applied everything."""
+
+        def is_settled() -> bool:
+            return self.leader is not None and all(
+                one.is_serving and one.server.state.applied.index == self.oracle.index
+                for one in self.members() or self.machines
+                if not one.holds
+            )
+
+        self.run_until(is_settled, "all members catch up")
+
+    # Faults for scripts. `faults` has the random ones.
+
+    def crash(self, victim: Machine, *, power_loss: bool = True) -> None:
+        """Keep a member down until `restart`."""
+        self.kernel.note("fault", f"{victim} {'loses power' if power_loss else 'is killed'}")
+        self.troubled_until_s = inf
+        victim.holds += 1
+        victim.kill(power_loss=power_loss)
+
+    def restart(self, victim: Machine) -> None:
+        victim.holds -= 1
+        victim.start()
+
+    def cut(self, senders: Iterable[Machine], receivers: Iterable[Machine]) -> None:
+        """Drop all traffic in one direction, until `heal`."""
+        self.troubled_until_s = inf
+        self.network.impairments.append(Impairment([*senders], [*receivers], loss=1))
+
+    def isolate(self, victim: Machine) -> None:
+        self.cut([victim], self.machines)
+        self.cut(self.machines, [victim])
+
+    def heal(self) -> None:
+        self.network.impairments.clear()
+
+    # Requests for scripts. They go to the leader, unless a member is given.
+
+    def call(self, method: str, request: Any, at: Machine | None = None) -> Any:
+        if at is None:
+            self.run_until(lambda: self.leader and self.leader.is_serving, "a leader")
+        return self.wait(self.client.call(method, request, at or self.leader))
+
+    def put(self, key: bytes, lease: int = 0, at: Machine | None = None) -> bytes:
+        """Write a new value, and return it."""
+        value = b"%d" % self.unique()
+        self.call("KV/Put", rpc.PutRequest(key=key, value=value, lease=lease), at)
+        return value
+
+    def get(self, key: bytes, at: Machine | None = None) -> bytes | None:
+        kvs = self.call("KV/Range", rpc.RangeRequest(key=key), at).kvs
+        return kvs[0].value if kvs else None
+
+    def grant(self, ttl_s: int, keys: Iterable[bytes] = ()) -> int:
+        lease = self.call("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=self.unique(), TTL=ttl_s)).ID
+        for key in keys:
+            self.put(key, lease)
+        return lease
+
+
+async def _forever() -> None:
+    await asyncio.Event().wait()
+
+
+def _close(coroutine: Any) -> None:
+    for _ in range(100):  # a `finally` block may await
+        with suppress(BaseException):
+            coroutine.close()
+            return

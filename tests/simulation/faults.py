@@ -1,0 +1,237 @@
+"""Random faults. A run's list is drawn in advance, so that shrinking can leave some out."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager, ExitStack, contextmanager
+from dataclasses import dataclass
+from math import inf
+from random import Random
+
+from kvorum.proto.raftpb import Message, MessageType
+from tests.simulation.cluster import Simulation
+from tests.simulation.machine import Machine
+from tests.simulation.network import Impairment
+from tests.simulation.workload import draw_weights
+
+KINDS = {
+    **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),
+    **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
+    **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
+    **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
+}
+"""The highest weight of each."""
+LASTING_KINDS = ("power_loss", "isolate", "pause", "stalled_disk", "full_disk")
+"""What a minority may suffer from while the majority has to make progress."""
+TRIGGERS = (
+    *(MessageType.VOTE, MessageType.VOTE_RESP, MessageType.APP, MessageType.APP_RESP),
+    *(MessageType.SNAP, MessageType.TIMEOUT_NOW, MessageType.HEARTBEAT),
+)
+
+
+@dataclass(frozen=True)
+class Fault:
+    number: int
+    kind: str
+    at_s: float
+    duration_s: float
+
+
+def draw_faults(rng: Random, seconds: float) -> list[Fault]:
+    weights = draw_weights(rng, KINDS, rng.choice((0.15, 0.4, 0.9)))
+    pause_s, longest_s = rng.choice((0.5, 1.5, 4)), rng.choice((2, 6, 20))
+    faults, at_s = [], rng.choice((0, 2, 2))
+    while (at_s := at_s + rng.expovariate(1 / pause_s)) < seconds:
+        (kind,) = rng.choices([*weights], [*weights.values()])
+        duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - at_s)
+        faults.append(Fault(len(faults), kind, at_s, duration_s))
+    return faults
+
+
+def inject(sim: Simulation, fault: Fault, victim: Machine | None = None) -> ExitStack:
+    """Start a fault. It ends after its duration, or when the result is closed."""
+    rng = sim.kernel.rng(f"fault/{fault.number}")
+    members = sim.members() or sim.machines
+    chosen, takes_leader = rng.choice(members), rng.random() < 0.5
+    victim = victim or (takes_leader and sim.leader) or chosen
+    end_s = sim.kernel.now + fault.duration_s
+    stack = ExitStack()
+    stack.callback(sim.kernel.note, "fault", f"#{fault.number} {fault.kind} ends")
+    stack.callback(_note_end, sim, victim)
+    sim.kernel.note("fault", f"#{fault.number} {fault.kind} of {victim}, {fault.duration_s:.2f} s")
+    sim.troubled_until_s = max(sim.troubled_until_s, end_s)
+    victim.troubled_until_s = max(victim.troubled_until_s, end_s)
+    stack.enter_context(getattr(_Faults(sim, victim, rng, fault.duration_s), fault.kind)())
+    if fault.duration_s < inf:
+        sim.kernel.after(fault.duration_s, stack.close)
+    return stack
+
+
+def _note_end(sim: Simulation, victim: Machine) -> None:
+    for troubled in (sim, victim):
+        if troubled.troubled_until_s == inf:
+            troubled.troubled_until_s = sim.kernel.now
+
+
+class _Faults:
+    """Each public method returns a context manager, within which its fault lasts."""
+
+    def __init__(self, sim: Simulation, victim: Machine, rng: Random, duration_s: float) -> None:
+        self._sim, self._victim, self._rng, self._duration_s = sim, victim, rng, duration_s
+        self._kernel, self._all = sim.kernel, sim.machines
+
+    # Processes.
+
+    @contextmanager
+    def _down(self, victims: list[Machine], stop: Callable[[Machine], None]) -> Iterator[None]:
+        for victim in victims:
+            victim.holds += 1
+            stop(victim)
+        yield
+        for victim in victims:
+            victim.holds -= 1
+            if victim.has_started:
+                victim.start()
+
+    def kill(self) -> AbstractContextManager[None]:
+        return self._down([self._victim], Machine.kill)
+
+    def terminate(self) -> AbstractContextManager[None]:
+        return self._down([self._victim], Machine.terminate)
+
+    def power_loss(self) -> AbstractContextManager[None]:
+        return self._down([self._victim], lambda victim: victim.kill(power_loss=True))
+
+    def blackout(self) -> AbstractContextManager[None]:
+        return self._down(list(self._all), lambda victim: victim.kill(power_loss=True))
+
+    def _crash(self, victim: Machine) -> None:
+        power_loss = self._rng.random() < 0.8
+        self._kernel.note("fault", f"{victim} {'loses power' if power_loss else 'is killed'}")
+        victim.kill(power_loss=power_loss)
+        self._kernel.after(self._rng.choice((0.01, 1)), victim.start)
+
+    @contextmanager
+    def crash_at_fsync(self) -> Iterator[None]:
+        """Crash just before or after an fsync: any, or one of those after a rare event."""
+        victim, left = self._victim, self._rng.randint(1, 16)
+        is_armed = self._rng.random() < 0.3
+
+        def on_log(message: str) -> None:
+            nonlocal is_armed
+            is_armed |= any(
+                word in message for word in ("snapshot", "defrag", "starting", "compact")
+            )
+
+        def on_fsync() -> None:
+            nonlocal left
+            left -= is_armed
+            if left == 0:
+                self._kernel.after(0, self._crash, victim)
+                self._kernel.thread.sleep(1e-6)
+
+        victim.on_log, victim.disk.on_fsync = on_log, on_fsync
+        yield
+        victim.disk.on_fsync = lambda: None
+
+    @contextmanager
+    def crash_at_message(self) -> Iterator[None]:
+        """Crash the next member that sends a certain message, which may promise too much."""
+        network, kind = self._sim.network, self._rng.choice(TRIGGERS)
+
+        def on_message(sender: Machine, message: Message) -> None:
+            if message.type == kind:
+                network.on_message = lambda *_: None
+                delay_s = self._rng.choice((0, 3)) * network.latency_s * self._rng.random()
+                self._kernel.after(delay_s, self._crash, sender)
+
+        network.on_message = on_message
+        yield
+        network.on_message = lambda *_: None
+
+    @contextmanager
+    def pause(self) -> Iterator[None]:
+        process = self._victim.process
+        if process is not None:
+            process.pauses += 1
+        yield
+        if process is not None:
+            process.resume()
+
+    @contextmanager
+    def blocked_loop(self) -> Iterator[None]:
+        """Block the event loop, as a huge request does. The other threads run on."""
+        if (loop := self._victim.loop) is not None:
+            end_s = self._kernel.now + self._duration_s
+            loop.call_soon(lambda: loop.thread.sleep(max(0, end_s - self._kernel.now)))
+        yield
+
+    # Disks.
+
+    @contextmanager
+    def _disk(self, name: str, value: object, normal: object) -> Iterator[None]:
+        setattr(self._victim.disk, name, value)
+        yield
+        setattr(self._victim.disk, name, normal)
+
+    def slow_disk(self) -> AbstractContextManager[None]:
+        latency_s = self._rng.choice((0.05, 0.3))
+        return self._disk("latency_s", latency_s, self._sim.settings.disk_latency_s)
+
+    def stalled_disk(self) -> AbstractContextManager[None]:
+        return self._disk("is_stalled", True, False)
+
+    def full_disk(self) -> AbstractContextManager[None]:
+        return self._disk("is_full", True, False)
+
+    def failing_disk(self) -> AbstractContextManager[None]:
+        return self._disk("error_rate", self._rng.choice((0.05, 0.5)), 0)
+
+    # The network.
+
+    @contextmanager
+    def _impair(self, *impairments: Impairment) -> Iterator[None]:
+        for one in impairments:
+            shown = {name: value for name, value in vars(one).items() if value}
+            self._kernel.note("fault", f"    {shown}")
+        self._sim.network.impairments += impairments
+        yield
+        for one in impairments:
+            self._sim.network.impairments.remove(one)
+
+    def _separate(self, side: list[Machine], **how: float) -> AbstractContextManager[None]:
+        rest = [one for one in self._all if one not in side]
+        out, back = Impairment(side, rest, **how), Impairment(rest, side, **how)
+        return self._impair(*self._rng.choice(((out, back), (out, back), (out,), (back,))))
+
+    def _some(self) -> list[Machine]:
+        return [one for one in self._all if one is self._victim or self._rng.random() < 0.3]
+
+    def isolate(self) -> AbstractContextManager[None]:
+        return self._separate([self._victim], loss=1)
+
+    def partition(self) -> AbstractContextManager[None]:
+        return self._separate(self._some(), loss=1)
+
+    def cut_links(self) -> AbstractContextManager[None]:
+        links = [([one], [other]) for one in self._all for other in self._all if one is not other]
+        return self._impair(*(Impairment(*x, loss=1) for x in links if self._rng.random() < 0.3))
+
+    def hold(self) -> AbstractContextManager[None]:
+        """Delay traffic until the fault ends, as TCP does during a short partition."""
+        return self._separate(self._some(), held_until_s=self._kernel.now + self._duration_s)
+
+    def noise(self) -> AbstractContextManager[None]:
+        rng = self._rng
+        loss, delay_s = rng.choice((0, 0.05, 0.4)), rng.choice((0.01, 0.2, 1))
+        return self._impair(Impairment(self._all, self._all, loss=loss, delay_s=delay_s))
+
+    def reorder(self) -> AbstractContextManager[None]:
+        rng = self._rng
+        how = {
+            "duplication": rng.choice((0, 0.1, 0.5)),
+            "reordering": rng.choice((0.05, 0.5, 1)),
+            "delay_s": rng.choice((0.1, 1, 5)),
+        }
+        self._sim.troubled_until_s += how["delay_s"]
+        return self._impair(Impairment(self._all, self._all, **how))

@@ -1,0 +1,275 @@
+"""A machine: its disk, its member's process, and a supervisor that restarts it, as systemd does.
+
+The member is a real `embed.Member`, without sockets and TLS.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import traceback
+from collections.abc import Callable, Coroutine
+from pathlib import Path
+from types import SimpleNamespace
+from typing import TYPE_CHECKING, Any
+
+from kvorum.config.config import Config
+from kvorum.embed import member as embed
+from kvorum.errors import ConfigError
+from kvorum.logs.logger import Event, Logger
+from kvorum.peer.service import PeerService
+from kvorum.server.server import EtcdServer, RemovedError
+from tests.simulation.disk import Disk
+from tests.simulation.kernel import Kernel, Process, Violation
+from tests.simulation.loop import Loop
+from tests.simulation.seams import Patches
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster import Simulation
+
+RESTART_S = 1.0
+JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")
+"""A member cannot join while its peers are unreachable, or do not know of it yet."""
+
+
+class Machine:
+    """Attributes:
+    holds: the supervisor starts the member only while this is 0.
+    is_serving: the member accepts clients.
+    connections: what to do to each client or peer connection when the member closes it.
+    troubled_until_s: the end of the last fault of its process or disk.
+    """
+
+    def __init__(self, sim: Simulation, number: int, *, joins: bool) -> None:
+        self.name = f"m{number}"
+        self.url = f"http://10.0.0.{number}:2380"
+        self.kernel = sim.kernel
+        self.disk = Disk(sim.kernel, sim.directory / self.name, sim.settings.disk_latency_s)
+        self.process: Process | None = None
+        self.loop: Loop | None = None
+        self.server: EtcdServer | None = None
+        self.peer_service: PeerService | None = None
+        self.is_powered = True
+        self.has_started = self.has_joined = False
+        self.is_listening = self.is_serving = self.is_removed = False
+        self.holds = 0
+        self.connections: dict[object, Callable[[], object]] = {}
+        self.client_connections: dict[object, Callable[[], object]] = {}
+        self.troubled_until_s = 0.0
+        self._errors_at_start = 0
+        self.on_log: Callable[[str], object] = lambda message: None
+        self._sim = sim
+        self._joins = joins
+        drift = sim.settings.drift
+        self._rate = 1 + sim.kernel.rng(f"{self.name}/clock").uniform(-drift, drift)
+
+    def __repr__(self) -> str:
+        return self.name
+
+    @property
+    def is_paused(self) -> bool:
+        return self.process is not None and self.process.pauses > 0
+
+    def scratch(self) -> Path:
+        return self._sim.directory / f"scratch-{self.name}-{self.kernel.thread.process.pid}"
+
+    async def call(self, work: Coroutine[Any, Any, Any]) -> Any:
+        """Await `work` on the member's event loop, from a client's."""
+        own, done = asyncio.get_running_loop(), asyncio.Event()
+        task = self.loop.create_task(work)
+        task.add_done_callback(lambda _: own.call_soon(done.set))
+        await done.wait()
+        return task.result()
+
+    # The supervisor.
+
+    def start(self) -> None:
+        if self.process is not None or self.holds or self.is_removed:
+            return
+        self.kernel.note(self.name, "starting")
+        self.is_powered = self.has_started = True
+        self._errors_at_start = self.disk.errors
+        self._is_terminated = False
+        self._wake: Callable[[], object] = lambda: None
+        self.process = Process(self.kernel, self.name, self._rate, self._sim.settings.jitter_s)
+        self.process.host = self
+        self.loop = Loop(self.process.spawn(self._main))
+
+    def terminate(self) -> None:
+        """Send SIGTERM."""
+        if self.process is not None:
+            self._is_terminated = True
+            self._wake()
+
+    def kill(self, *, power_loss: bool = False) -> None:
+        """Send SIGKILL, or cut the power, which also loses writes that were not fsynced."""
+        self.is_powered &= not power_loss
+        self._exit()
+        if power_loss:
+            for process in self.kernel.processes:
+                if process.host is self:
+                    process.kill()
+            self.disk.lose_power()
+
+    def _exit(self) -> None:
+        if self.process is None:
+            return
+        self.process.kill()
+        self.close_clients()
+        self.close_peers()
+        self._sim.graveyard.append((self.server, self.loop))
+        self.process = self.loop = self.server = None
+        self.kernel.after(RESTART_S, self.start)
+
+    def close_clients(self) -> None:
+        self.is_serving = False
+        connections, self.client_connections = self.client_connections, {}
+        for close in connections.values():
+            close()
+
+    def close_peers(self) -> None:
+        self.is_listening, self.peer_service = False, None
+        for close in list(self.connections.values()):
+            close()
+        self.connections.clear()
+        for other in self._sim.machines:
+            if self.server is not None and other.server is not None:
+                peer = other.server.transport.peer(self.server.member_id)
+                if peer is not None:
+                    self.kernel.after(self._sim.settings.network_latency_s, peer.poll_soon)
+
+    # In the process.
+
+    def _main(self) -> None:
+        try:
+            self.loop.run_until_complete(self._serve())
+        except Exception as error:
+            self._check_explained(error)
+        self.kernel.note(self.name, "exited")
+        self._exit()
+
+    async def _serve(self) -> None:
+        """Run the member as the `etcd` command does."""
+        member = embed.Member(self._config(), Logger(self._log))
+        terminated, loop = asyncio.Event(), self.loop
+        self._wake = lambda: loop.call_soon(terminated.set)
+        if self._is_terminated:
+            return
+        signalled = asyncio.ensure_future(terminated.wait())
+        starting = asyncio.ensure_future(member.start())
+        await asyncio.wait((starting, signalled), return_when=asyncio.FIRST_COMPLETED)
+        if not starting.done():
+            starting.cancel()
+            await asyncio.wait((starting,))
+            if starting.cancelled():
+                return
+        starting.result()
+        failed = asyncio.ensure_future(member.wait_failed())
+        await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
+        if failed.done():
+            self._check_explained(failed.exception())
+        failed.cancel()
+        await member.stop()
+
+    def _config(self) -> Config:
+        sim = self._sim
+        peers = sim.members() if self._joins else sim.machines[: sim.settings.voters]
+        return Config(
+            name=self.name,
+            data_dir=self.disk.root / "data",
+            listen_peer_urls=(self.url,),
+            advertise_client_urls=(self.url.replace("2380", "2379"),),
+            initial_cluster=",".join(
+                f"{one.name}={one.url}" for one in dict.fromkeys((*peers, self))
+            ),
+            initial_cluster_state="existing" if self._joins else "new",
+            **sim.options,
+        )
+
+    def _log(self, event: Event) -> None:
+        if event.message != "starting an etcd server":
+            fields = (f"{name}={value}" for name, value in event.fields.items() if name != "error")
+            error = f": {event.fields['error']}" if "error" in event.fields else ""
+            self.kernel.note(self.name, event.message + error, *fields)
+            self.on_log(event.message)
+
+    def _check_explained(self, error: BaseException) -> None:
+        """Accept a fatal error only if the member was removed, or its disk has failed."""
+        text = str(error)
+        self.kernel.note(self.name, f"fatal error: {text}")
+        if isinstance(error, RemovedError):
+            self.is_removed = True
+            is_member = self in self._sim.members()
+            self.kernel.check(not is_member, "false removal", lambda: f"{self.name} has stopped")
+        elif not (
+            self._joins and isinstance(error, ConfigError) and text.startswith(JOIN_REFUSALS)
+        ):
+            self.on_uncaught(error)
+
+    def on_uncaught(self, error: BaseException) -> None:
+        cause: BaseException | None = error
+        while cause is not None and self.disk.errors > self._errors_at_start:
+            if any(text in str(cause) for text in ("Input/output error", "No space left")):
+                return
+            cause = cause.__cause__
+        detail = "".join(traceback.format_exception(error))
+        self.kernel.fail(Violation(f"unexpected {type(error).__name__}", f"{self.name}\n{detail}"))
+
+
+def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]) -> None:
+    """Replace the listeners of `embed.Member`, and have each new server observed."""
+
+    def server(*arguments: Any) -> EtcdServer:
+        machine = kernel.thread.process.host
+        machine.server = EtcdServer(*arguments)
+        machine.has_joined = True
+        observe(machine)
+        return machine.server
+
+    nothing = SimpleNamespace(
+        **dict.fromkeys(("client_urls", "http_urls", "metrics_urls", "peer", "secured"), ()),
+        **dict.fromkeys(("close", "stop", "watch_expiry", "values"), dict),
+    )
+    for name, value in {
+        "EtcdServer": server,
+        "Listener": lambda *_, **__: _PeerListener(kernel.thread.process.host),
+        "ClientServices": lambda *_: _ClientListener(kernel.thread.process.host),
+        "Security": lambda *_: nothing,
+        "Sockets": lambda *_: nothing,
+        "TUNING": SimpleNamespace(applied=lambda mlock: contextlib.nullcontext()),
+        "loading_state": contextlib.nullcontext,
+        "export_data_dir": lambda *_: asyncio.sleep(0),
+    }.items():
+        patches.set(embed, name, value)
+
+
+class _PeerListener:
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+
+    async def start(self) -> None:
+        self._machine.is_listening = True
+
+    def set_gateway(self, service: PeerService) -> None:
+        self._machine.peer_service = service
+
+    async def stop(self) -> None:
+        self._machine.close_peers()
+
+
+class _ClientListener:
+    services = SimpleNamespace(finish_leaderless=lambda: None)
+
+    def __init__(self, machine: Machine) -> None:
+        self._machine = machine
+
+    async def start_clients(self) -> None:
+        self._machine.is_serving = True
+
+    async def stop(self) -> None:
+        self._machine.close_clients()
+
+    async def start_metrics(self) -> None:
+        """Do nothing."""
+
+    close_audit_log = start_metrics

@@ -1,0 +1,175 @@
+"""The one true history: each entry goes to the model when the first member applies it.
+
+That order is the linearization. Every member's state and every response is checked against it.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Any
+
+from kvorum.mvcc.requests import apply_range
+from kvorum.proto import entries
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
+from kvorum.proto.raftpb import ConfChange, Entry, EntryType
+from kvorum.server.server import EtcdServer
+from tests.simulation.kernel import Kernel
+from tests.simulation.model import Model, Rejected, Summary, read
+from tests.simulation.timeline import describe
+
+UNIQUE_KINDS = ("put", "delete_range", "txn", "lease_grant")
+"""No client sends the same request of these kinds twice, so its bytes identify it."""
+ALL_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\xff")
+
+
+@dataclass
+class Outcome:
+    index: int
+    response: Any
+    """The model's response, or the `Rejected` error."""
+
+
+@dataclass
+class LeaseRecord:
+    ttl_s: int
+    promised_until_s: float = 0.0
+    """By the acknowledged grant and renewals, counted from when they were sent."""
+    touched_s: float = 0.0
+    """The last time at which a renewal may have reached a member."""
+    ended_s: float | None = None
+    is_revoked_by_client: bool = False
+
+
+class Oracle:
+    """Attributes:
+    log, states: the entries and the model after each, by index.
+    failed: the requests that a client was told have had no effect.
+    """
+
+    def __init__(self, kernel: Kernel, drift: float, learners_max: int) -> None:
+        self.model = Model()
+        self.log: list[Entry] = [Entry()]
+        self.states: list[Summary] = [self.model.now]
+        self.outcomes: dict[tuple[str, bytes], Outcome] = {}
+        self.failed: set[tuple[str, bytes]] = set()
+        self.leases: dict[int, LeaseRecord] = {}
+        self.term_started_s = 0.0
+        self._kernel = kernel
+        self._check = kernel.check
+        self._drift = drift
+        self._learners_max = learners_max
+
+    @property
+    def index(self) -> int:
+        return len(self.log) - 1
+
+    def applying(self, name: str, batch: list[Entry]) -> None:
+        for entry in batch:
+            if entry.index == len(self.log):
+                self._append(entry)
+            known = self.log[min(entry.index, self.index)]
+            self._check(
+                (known.index, known.term, known.data or b"")
+                == (entry.index, entry.term, entry.data or b""),
+                "state machine safety",
+                lambda: f"{name} applies {entry}, but another member applied {known}",  # noqa: B023
+            )
+
+    def _append(self, entry: Entry) -> None:
+        if entry.term != self.log[-1].term:
+            self.term_started_s = self._kernel.now
+        self.log.append(entry)
+        if entry.type != EntryType.NORMAL:
+            self.model.reconfigure(ConfChange.decode(entry.data or b""), self._learners_max)
+        elif entry.data and isinstance(request := entries.decode(entry.data), InternalRaftRequest):
+            for field, value in request.ListFields():
+                if field.name not in {"header", "ID", "v2"}:
+                    self._apply(field.name, value, request.header)
+        self.states.append(self.model.now)
+
+    def _apply(self, kind: str, request: Any, header: Any) -> None:
+        try:
+            response = self.model.apply(kind, request, header)
+        except Rejected as rejection:
+            response = rejection.with_traceback(None)
+        is_applied = not isinstance(response, Rejected)
+        shown = "entry", self.index, kind, request
+        self._kernel.note("log", *shown, *(() if is_applied else ("is rejected:", response)))
+        if kind in UNIQUE_KINDS:
+            key = kind, request.SerializeToString()
+            self._check(key not in self.outcomes, "applied twice", lambda: describe(*shown))
+            self._check(
+                not (is_applied and key in self.failed), "failed write", lambda: describe(*shown)
+            )
+            self.outcomes[key] = Outcome(self.index, response)
+        if kind == "alarm":
+            self._check(request.alarm != rpc.CORRUPT, "false alarm", lambda: describe(*shown))
+        elif kind == "lease_grant" and is_applied:
+            self.leases[request.ID].touched_s = self._kernel.now
+        elif kind == "lease_revoke" and is_applied:
+            self.leases[request.ID].ended_s = self._kernel.now
+            self._check_lease(request.ID)
+
+    # Leases.
+
+    def renewed(self, lease_id: int, sent_s: float) -> None:
+        lease = self.leases[lease_id]
+        until_s = sent_s + lease.ttl_s * (1 - 2 * self._drift)
+        lease.promised_until_s = max(lease.promised_until_s, until_s)
+        self._check(
+            lease.ended_s is None or lease.ended_s >= sent_s,
+            "lease renewed after its end",
+            lambda: f"lease {lease_id} ended at {lease.ended_s:.3f}",
+        )
+        self._check_lease(lease_id)
+
+    def _check_lease(self, lease_id: int) -> None:
+        lease = self.leases[lease_id]
+        if lease.ended_s is not None and not lease.is_revoked_by_client:
+            self._check(
+                lease.ended_s >= lease.promised_until_s,
+                "lease ended early",
+                lambda: f"lease {lease_id}: {lease}",
+            )
+
+    # Members.
+
+    def check_applied(self, name: str, server: EtcdServer) -> None:
+        """Compare what is cheap to read, after each batch."""
+        state, expected = server.state, self.states[server.state.applied.index]
+        actual = state.store.revision, state.auth.revision, state.alarms.no_space
+        wanted = expected.revision, expected.auth_revision, bool(expected.alarms)
+        self._check(
+            actual == wanted,
+            "divergence",
+            lambda: (
+                f"{name} at index {state.applied.index} has the revision, auth revision"
+                f" and NOSPACE {actual}, not {wanted}"
+            ),
+        )
+
+    def check_state(self, name: str, server: EtcdServer) -> None:
+        """Compare the whole state, as it was loaded from disk or from a snapshot."""
+        state, index = server.state, server.state.applied.index
+        self._check(index <= self.index, "divergence", lambda: f"{name} is at index {index}")
+        self.check_applied(name, server)
+        expected = self.states[index]
+        keys = self.model.keys[expected.revision]
+        members = {one.id: (one.peer_urls[0], one.is_learner) for one in state.cluster.members()}
+        stored = rpc.RangeResponse.FromString(apply_range(state.store, ALL_KEYS))
+        attached = {
+            lease_id: {key for key in keys if keys[key].lease == lease_id}
+            for lease_id in expected.leases
+        }
+        for subject, actual, wanted in (
+            ("keys", stored, read(keys, ALL_KEYS)),
+            ("compact revision", max(state.store.compact_revision, 0), expected.compacted),
+            ("leases", {one.id: set(one.keys or ()) for one in state.lessor.leases()}, attached),
+            ("members", members, expected.members),
+            ("voters", sorted(server._snapshotter.conf_state.voters), sorted(expected.voters)),
+            ("auth", state.auth.enabled, expected.auth_enabled),
+        ):
+            if actual != wanted:
+                detail = f"{name} at index {index} has the {subject} {actual}, not {wanted}"
+                self._check(False, "divergence", detail.__str__)

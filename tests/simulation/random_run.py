@@ -1,0 +1,142 @@
+"""One random run: faults, then a majority without any, then a healthy cluster."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection
+from contextlib import ExitStack
+from math import inf
+from pathlib import Path
+
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.server.server import EtcdServer
+from tests.simulation.client import Client
+from tests.simulation.cluster import Simulation
+from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject
+from tests.simulation.kernel import Kernel
+from tests.simulation.machine import Machine
+from tests.simulation.settings import draw_settings
+from tests.simulation.workload import Workload
+
+
+def plan(seed: int) -> tuple[float, list[Fault]]:
+    """Return how long the faults of a seed go on, and their list."""
+    rng = Kernel(seed).rng("faults")
+    seconds = rng.choice((10, 25, 50))
+    return seconds, draw_faults(rng, seconds)
+
+
+def simulation_of(seed: int, root: Path | None = None) -> Simulation:
+    return Simulation(seed, draw_settings(Kernel(seed).rng("settings")), root)
+
+
+def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
+    """Run the seed of `sim`, without the faults whose numbers are `skipped`."""
+    seconds, faults = plan(sim.kernel.seed)
+    sim.kernel.note("settings", str(sim.settings))
+    workload = Workload(sim)
+    for fault in faults:
+        if fault.number not in skipped:
+            sim.kernel.after(fault.at_s, inject, sim, fault)
+    sim.run(seconds + 0.001)
+    if LASTING not in skipped:
+        _check_majority_commits(sim)
+    _check_convergence(sim, workload)
+
+
+LASTING = -1
+"""The number that stands for the minority's lasting faults."""
+
+
+def _check_majority_commits(sim: Simulation) -> None:
+    rng = sim.kernel.rng("minority")
+    broken: dict[Machine, ExitStack] = {}
+    candidates = sim.members()
+    rng.shuffle(candidates)
+    if sim.leader in candidates and rng.random() < 0.5:
+        candidates.insert(0, sim.leader)
+    for number, victim in enumerate(dict.fromkeys(candidates), start=1_000):
+        if _has_quorum(sim, [*broken, victim]):
+            broken[victim] = inject(sim, Fault(number, rng.choice(LASTING_KINDS), 0, inf), victim)
+
+    async def keep_quorum() -> None:
+        while True:  # a membership change may still commit
+            if not _has_quorum(sim, broken):
+                broken.popitem()[1].close()
+                sim.troubled_until_s = inf if broken else sim.kernel.now
+            await asyncio.sleep(0.5)
+
+    keeper = sim.spawn(keep_quorum())
+    sim.kernel.note("phase", f"all but {[*broken]} must commit")
+    for _ in range(2):
+        sim.wait(_commit(sim, broken), "the majority commits")
+        sim.run(rng.choice((1, 8)))
+    keeper.cancel()
+    for fault in broken.values():
+        fault.close()
+
+
+def _has_quorum(sim: Simulation, broken: Collection[Machine]) -> bool:
+    """Return whether the others are a majority in every configuration that one of them may use."""
+    members, oracle = sim.members(), sim.oracle
+    healthy = [one for one in members if one not in broken and one.has_joined]
+    oldest = min(
+        (one.server.state.applied.index if one.server else 0 for one in healthy), default=0
+    )
+    urls = {one.url for one in healthy}
+    states = oracle.states[max(oldest, sim.settings.voters) :]
+    return not broken or all(
+        2 * sum(state.members[voter][0] in urls for voter in state.voters) > len(state.voters)
+        for state in states
+    )
+
+
+async def _commit(sim: Simulation, broken: Collection[Machine] = ()) -> None:
+    """Commit an entry that changes nothing, through any healthy member."""
+    client = Client(sim, f"probe{sim.unique()}")
+    client.timeout_s = 2
+    while True:
+        for member in sim.members():
+            nothing = rpc.DeleteRangeRequest(key=b"k-%d" % sim.unique())
+            if member not in broken and await client.attempt("KV/DeleteRange", nothing, member):
+                return
+        await asyncio.sleep(0.5)
+
+
+def _check_convergence(sim: Simulation, workload: Workload) -> None:
+    sim.kernel.note("phase", "no more faults")
+    sim.is_eventful = workload.is_running = False
+    sim.run_until(lambda: all(task.done() for task in workload.tasks), "the clients finish")
+    sim.wait(_commit(sim), "the cluster commits")
+    sim.run_until(lambda: not sim.oracle.model.now.leases, "all leases expire")
+    revision = sim.oracle.model.now.revision
+    sim.run_until(
+        lambda: not any(one.next_revision and one.missing(revision) for one in workload.watchers),
+        "the watchers get all events",
+    )
+    sim.settle()
+    for member in sim.members():
+        sim.oracle.check_state(member.name, member.server)
+    sim.wait(_compare_hashes(sim), "all members report their hash")
+
+
+async def _compare_hashes(sim: Simulation) -> None:
+    """Hash the keys and the whole database of each member, at a time when all are idle."""
+    while True:
+        index, servers = sim.oracle.index, [one.server for one in sim.members()]
+        if all(_is_idle(server, index) for server in servers):
+            hashes = [await one.call(_hashes(one.server)) for one in sim.members()]
+            if sim.oracle.index == index:
+                is_equal = len(set(hashes)) == 1
+                sim.kernel.check(is_equal, "unequal hashes", hashes.__str__)
+                return
+        await asyncio.sleep(0.1)
+
+
+def _is_idle(server: EtcdServer | None, index: int) -> bool:
+    state = server and server.state
+    return state is not None and state.applied.index == index and not state.store.compactions
+
+
+async def _hashes(server: EtcdServer) -> tuple[object, ...]:
+    return await server.api.hash_kv(0), await server.api.hash_database()

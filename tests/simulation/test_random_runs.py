@@ -1,0 +1,98 @@
+"""Fixed seeds of the random runs, and the simulator's own guarantees."""
+
+import os
+import shutil
+import subprocess
+import sys
+
+import pytest
+
+from kvorum.server.replication.read_index import Reads
+from tests.seeds import SEED
+from tests.simulation import __main__ as command
+from tests.simulation import mutations, random_run, timeline
+from tests.simulation.cluster import Simulation
+from tests.simulation.kernel import Violation
+from tests.simulation.settings import Settings
+
+
+def digest_of(seed):
+    with random_run.simulation_of(seed) as sim:
+        random_run.run(sim)
+        return timeline.digest(sim.kernel)
+
+
+@pytest.mark.parametrize("number", range(12))
+def test_random_run_passes_every_check(number):
+    with random_run.simulation_of(seed := 1_000 * SEED + number) as sim:
+        print(f"make simulate SEED={seed}")
+        random_run.run(sim)
+        assert sim.oracle.index > sim.settings.voters
+
+
+def test_same_seed_gives_same_timeline_in_another_process():
+    program = f"from {__name__} import digest_of; print(digest_of(6))"
+    other = subprocess.run(
+        [sys.executable, "-c", program],
+        env=os.environ | {"PYTHONHASHSEED": "random"},
+        cwd=mutations.ROOT,
+        stdout=subprocess.PIPE,
+        text=True,
+        check=True,
+    )
+    assert other.stdout.strip() == digest_of(6) != digest_of(4)
+
+
+def test_read_without_read_index_fails_the_check(monkeypatch):
+    with Simulation(SEED) as sim:
+        sim.settle()
+        lagging = sim.followers[0]
+        sim.isolate(lagging)
+        sim.put(b"k")
+        monkeypatch.setattr(Reads, "read", lambda _, __, respond, request: respond(request))
+        lagging.server.api._read = lagging.server.reads.read
+        with pytest.raises(Violation, match="stale read"):
+            sim.get(b"k", at=lagging)
+
+
+def test_power_loss_without_fsync_fails_a_check():
+    with Simulation(SEED, Settings(voters=1, options={"unsafe_no_fsync": True})) as sim:
+        sim.put(b"k")
+        sim.crash(member := sim.leader)
+        sim.restart(member)
+        with pytest.raises(Violation):
+            sim.get(b"k")
+
+
+def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
+    seed = next(seed for seed in range(100) if len(random_run.plan(seed)[1]) > 10)
+    needed = {2, 7}
+
+    def run_one(seed, skipped):
+        return command.Result(seed, "another check" if needed & skipped else "stale read")
+
+    monkeypatch.setattr(command, "run_one", run_one)
+    numbers = {random_run.LASTING, *range(len(random_run.plan(seed)[1]))}
+    assert numbers - command.shrink(seed, "stale read") == needed
+
+
+def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
+    package = shutil.copytree(mutations.ROOT / "src/kvorum", tmp_path / "kvorum")
+    mutations.mutate(package, [("server/server.py", "state.headers.set_term(raft.term)", "pass")])
+
+    def simulate(*arguments):
+        done = mutations.simulate(tmp_path, "--seed=1", *arguments)
+        assert done.returncode == 1
+        return done.stdout
+
+    assert "make simulate SEED=1\n" in simulate("--minutes=1", "--jobs=1")
+    assert "seed 1: header: " in simulate(f"--timelines={tmp_path}")
+    text = (tmp_path / "1.txt").read_text()
+    assert "became leader" in text
+    assert " fault " not in text
+
+
+def test_every_mutation_still_applies_to_the_source():
+    for edits in mutations.MUTATIONS.values():
+        for name, old, _ in edits:
+            assert (mutations.ROOT / "src/kvorum" / name).read_text().count(old) == 1, old

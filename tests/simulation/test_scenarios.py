@@ -1,0 +1,155 @@
+"""Scripted faults. Every check of a random run applies here too."""
+
+from math import inf
+
+import pytest
+
+from kvorum.errors import NoLeaderError, TimeoutLeaderFailError, WireError
+from kvorum.proto import rpc_pb2 as rpc
+from tests.seeds import SEED
+from tests.simulation.cluster import Simulation
+from tests.simulation.faults import Fault, inject
+from tests.simulation.settings import Settings
+
+
+@pytest.fixture
+def sim(request):
+    with Simulation(SEED, getattr(request, "param", None)) as simulation:
+        simulation.settle()
+        yield simulation
+
+
+def suffer(sim, victim, kind, seconds=inf):
+    return inject(sim, Fault(0, kind, 0, seconds), victim)
+
+
+def leader_and_terms(sim):
+    return sim.leader, [member.server.node.raw.term for member in sim.members()]
+
+
+def send_puts(sim, members, count):
+    requests = (rpc.PutRequest(key=b"k%d" % sim.unique()) for _ in range(count))
+    return [send(sim, "KV/Put", request, sim.client.rng.choice(members)) for request in requests]
+
+
+def send(sim, method, request, member):
+    """Return a task whose result is the error, or None."""
+
+    async def call():
+        try:
+            await sim.client.call(method, request, member)
+        except WireError as error:
+            return error
+        return None
+
+    return sim.spawn(call())
+
+
+def test_lease_expiry_after_leader_crash_deletes_keys(sim):
+    sim.grant(ttl_s=60, keys=[b"k"])
+    sim.crash(sim.leader)
+    sim.run(seconds=59)
+    assert sim.get(b"k") is not None
+    sim.run(seconds=10)
+    assert sim.get(b"k") is None
+
+
+def test_power_loss_of_all_members_keeps_acknowledged_write(sim):
+    value = sim.put(b"k")
+    for member in sim.machines:
+        sim.crash(member)
+    for member in sim.machines:
+        sim.restart(member)
+    assert sim.get(b"k") == value
+
+
+@pytest.mark.parametrize("fault", ["pause and kill", "kill", "transfer"])
+def test_requests_during_failover_are_answered_before_the_request_timeout(sim, fault):
+    leader, followers = sim.leader, sim.followers
+    writes, reads = [], []
+
+    def send_some():
+        writes.extend(send_puts(sim, followers, 20))
+        reads.extend(send(sim, "KV/Range", rpc.RangeRequest(key=b"k"), one) for one in followers)
+        sim.run(seconds=0.001)
+
+    send_some()
+    if fault == "pause and kill":
+        suffer(sim, leader, "pause")
+        send_some()
+    if fault == "transfer":
+        request = rpc.MoveLeaderRequest(targetID=sim.id_of(followers[0]))
+        reads.append(send(sim, "Maintenance/MoveLeader", request, leader))
+    else:
+        sim.crash(leader, power_loss=False)
+    send_some()
+    sim.run(seconds=5)
+    assert sim.leader in followers
+    assert [read.result() for read in reads] == [None] * len(reads)
+    for write in writes:
+        assert isinstance(write.result(), NoLeaderError | TimeoutLeaderFailError | None)
+
+
+@pytest.mark.parametrize("blocked", ["leader", "followers", "all"])
+def test_blocked_event_loop_causes_no_election(sim, blocked):
+    before, started_s = leader_and_terms(sim), sim.kernel.now
+    victims = {"leader": [sim.leader], "followers": sim.followers, "all": sim.members()}[blocked]
+    for victim in victims:
+        suffer(sim, victim, "blocked_loop", 6)
+    sim.put(b"k")
+    assert sim.kernel.now >= started_s + 6
+    sim.run(seconds=3)
+    assert leader_and_terms(sim) == before
+
+
+def test_leader_with_hung_event_loop_is_replaced(sim):
+    hung, followers = sim.leader, sim.followers
+    suffer(sim, hung, "blocked_loop", 600)
+    sim.run_until(lambda: sim.leader in followers, "a new leader", seconds=25)
+    sim.put(b"k")
+
+
+@pytest.mark.parametrize("sim", [Settings(disk_latency_s=0.0001)], indirect=True, ids=["fast disk"])
+@pytest.mark.parametrize("clients", [1, 20])
+def test_leader_with_hung_disk_is_replaced(sim, clients):
+    """With one client the event loop waits for the disk; with many, the WAL thread does."""
+    hung, followers = sim.leader, sim.followers
+    for _ in range(20):
+        sim.put(b"k")
+    with suffer(sim, hung, "stalled_disk"):
+        writes = send_puts(sim, [hung], clients)
+        sim.run_until(lambda: sim.leader in followers, "a new leader", seconds=4)
+        value = sim.put(b"k")
+    sim.run_until(lambda: all(write.done() for write in writes), "every write is answered")
+    assert sim.get(b"k", at=hung) == value
+
+
+def test_leader_that_cannot_receive_is_replaced(sim):
+    deaf, followers = sim.leader, sim.followers
+    sim.cut(followers, [deaf])
+    sim.run_until(lambda: sim.leader in followers, "a new leader", seconds=5)
+    value = sim.put(b"k")
+    sim.heal()
+    assert sim.get(b"k", at=deaf) == value
+
+
+FEW_FILES = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "max_snapshots": 1, "max_wals": 1}
+
+
+@pytest.mark.parametrize(
+    "sim", [Settings(options=FEW_FILES, segment_bytes=2_000)], indirect=True, ids=["few files"]
+)
+def test_member_that_only_receives_snapshots_purges_old_files(sim):
+    lagging = sim.followers[0]
+    for _ in range(3):
+        sim.isolate(lagging)
+        for _ in range(20):
+            sim.put(b"k")
+        sim.run(seconds=35)  # until the leader has released its log
+        sim.heal()
+        sim.settle()
+    sim.run(seconds=1)
+    assert len([*lagging.server.options.snap_path.glob("*.snap")]) == 1
+    sim.crash(lagging)
+    sim.restart(lagging)
+    sim.settle()
