@@ -24,7 +24,6 @@
 
 #define REAL(name) ((__typeof__(&name))dlsym(RTLD_NEXT, #name))
 #define SLOW_US 50000
-#define POLL_US 10000
 #define PAGE_BYTES 4096
 #define PARTS_MAX 1024 /* the kernel takes no more in one call */
 
@@ -132,8 +131,6 @@ static int flush(int fd, int (*real)(int)) {
     int64_t begun = log_size(); /* what is recorded later need not be flushed */
     if (has_fault("flush-slow", path))
         usleep(SLOW_US);
-    while (has_fault("flush-hangs", path))
-        usleep(POLL_US);
     int fails = has_fault("flush-fails", path) || takes_fault("flush-fails-once", path);
     int result = fails ? -1 : real(fd);
     if (fails)

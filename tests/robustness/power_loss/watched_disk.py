@@ -11,7 +11,6 @@ Faults, by name:
     flush-fails-once  the next one does
     flush-ignored     flushes succeed and do nothing
     flush-slow        they take 50 ms more
-    flush-hangs       they end when the fault does
     write-short       a write ends at the end of the first page of 4 KiB
     full              so it does, and one that begins a page is refused (ENOSPC)
     dies              the process dies at its next change or flush
