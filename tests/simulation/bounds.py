@@ -32,6 +32,7 @@ class MemberBounds:
         self._transfers: list[list[float]] = []
         """The start of each snapshot transfer, and the end of its claim on the log."""
         self._database_bytes = 0
+        self._start_index = self._server.state.applied.index
         self._open_snapshot = self._server.raft_api.snapshot_bytes
         self._server.raft_api.snapshot_bytes = self._transfer
         self._start_node, self._server.node.start = self._server.node.start, self._start
@@ -87,8 +88,10 @@ class MemberBounds:
         options, applied = self._server.options, self._applied_at(self._kernel.now - GRACE_S)
         snapshots = [int(path.stem[17:], 16) for path in options.snap_path.glob("0*.snap")]
         newest = max(snapshots, default=0)
+        if applied <= self._start_index:
+            return  # a snapshot that was due before a restart waits for the next entry, as in stock
         self._check(newest >= applied - options.snapshot_count, f"the last snapshot is at {newest}")
-        # A purge follows each snapshot. Files since the last check are not held against it.
+        # Files of the last GRACE_S do not count: their purge may be pending.
         old = sum(index <= applied for index in snapshots)
         self._check(old <= options.max_snapshots + 1, f"{old} Raft snapshot files")
         segments = [int(path.stem[17:], 16) for path in options.wal_path.glob("*.wal")]
