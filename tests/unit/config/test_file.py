@@ -178,7 +178,10 @@ def test_missing_file_has_os_error_text(tmp_path: Path) -> None:
         st.none() | st.booleans() | st.integers() | st.floats() | st.text() | st.lists(st.text()),
     )
 )
-@settings(suppress_health_check=[HealthCheck.function_scoped_fixture], max_examples=60)
+@settings(
+    suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
+    max_examples=60,
+)
 def test_arbitrary_values_give_config_or_config_error(
     tmp_path: Path, document: dict[str, object]
 ) -> None:
