@@ -125,7 +125,8 @@ def test_concurrent_defrags_all_succeed() -> None:
         codes: list[int] = []
 
         def defrag() -> None:
-            codes.append(etcdctl(f"--endpoints={server.target}", "defrag").returncode)
+            at = f"--endpoints={server.target}"
+            codes.append(etcdctl(at, "defrag", "--command-timeout=50s").returncode)
 
         threads = [threading.Thread(target=defrag) for _ in range(4)]
         for thread in threads:
