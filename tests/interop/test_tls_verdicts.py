@@ -28,6 +28,7 @@ from tests.waiting import wait_until
 
 CHAINS_PER_SEED = 60
 WAIT_S = 60.0
+IDLE_S = 15.0
 CONNECTIONS_MAX = 3
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
 DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
@@ -120,16 +121,17 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
         context = batch.context(number, ssl.PROTOCOL_TLS_SERVER)
         context.num_tickets = 0
         # A starting member cancels its first queries after 2 s, which on a loaded machine is in
-        # mid-handshake. That is no verdict, unlike an alert: wait until the member redials.
+        # mid-handshake. That is no verdict, unlike an alert: wait until the member redials. Stock
+        # may also finish that handshake, and keep the connection idle.
         with listeners[number] as listener:
             for _ in range(CONNECTIONS_MAX):
                 with listener.accept()[0] as plain:
-                    plain.settimeout(WAIT_S)
+                    plain.settimeout(IDLE_S)
                     try:
                         with context.wrap_socket(plain, server_side=True) as secured:
                             if request := secured.recv(100):
                                 return request.startswith(b"GET ")
-                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
+                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError, TimeoutError):
                         continue
                     except ssl.SSLError:
                         return False
