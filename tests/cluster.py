@@ -27,6 +27,7 @@ import pytest
 
 from kvorum.errors import PeerUrlExistsError
 from kvorum.proto.rpc_pb2 import (
+    AlarmRequest,
     HashKVRequest,
     HashKVResponse,
     MemberAddRequest,
@@ -347,6 +348,16 @@ def _accepts_reconfiguration(calls: Calls, peer_url: str) -> bool:
     raise AssertionError(f"{peer_url} was added twice")
 
 
+def _commits(target: str) -> bool:
+    """Send a proposal that changes nothing. One that is written to a broken stream is lost."""
+    with Calls(target) as calls:
+        try:
+            calls.alarm_call(AlarmRequest(action=AlarmRequest.GET), timeout=1)
+        except grpc.RpcError:
+            return False
+    return True
+
+
 @contextlib.contextmanager
 def start_cluster(
     kinds: Sequence[str] = ("kvorum", "kvorum", "kvorum"),
@@ -392,6 +403,8 @@ def start_cluster(
             for index in range(len(kinds)):
                 cluster.proxy.member_ids[cluster.status(index).header.member_id] = index
             cluster.proxy.reset_all()  # faults would not affect connections of unknown senders
+            for target in cluster.targets:
+                wait_until(partial(_commits, target), "the members reconnect", timeout_s=READY_S)
             cluster.wait_leader()
         yield cluster
     finally:
