@@ -24,11 +24,13 @@ from functools import cache, partial
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
 
+import bcrypt
 import lmdb
 
 from kvorum import durable, stacks
 from kvorum.peer import pipeline, transport
 from kvorum.server.replication import heartbeat_thread
+from kvorum.server.snapshots import sender
 from kvorum.server.workers import pool, worker
 from kvorum.storage import lmdb_file, lmdb_open
 from tests.simulation import kernel as primitives
@@ -67,6 +69,14 @@ def _like(module: ModuleType, **replaced: object) -> SimpleNamespace:
     return SimpleNamespace(**(vars(module) | replaced))
 
 
+class _OrderedSet(dict[object, None]):
+    def add(self, item: object) -> None:
+        self[item] = None
+
+    def discard(self, item: object) -> None:
+        self.pop(item, None)
+
+
 class Patches(contextlib.ExitStack):
     def set(self, owner: object, name: str, value: object) -> None:
         self.callback(setattr, owner, name, getattr(owner, name))
@@ -94,6 +104,8 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
     )
     for module in modules():
         patches.add(module, "open", partial(_open, kernel))
+    for module in (pipeline, pool, sender):  # their sets would iterate in the order of addresses
+        patches.add(module, "set", _OrderedSet)
     patches.set(lmdb_open, "lmdb", _like(lmdb, open=partial(Lmdb, kernel)))
     patches.set(lmdb_file, "_pinned", partial(workers.pin_copy, kernel, lmdb_file._pinned))
     errors = SimpleNamespace(
@@ -147,6 +159,9 @@ def _randomness(kernel: Kernel) -> list[tuple[object, object]]:
     def generator() -> random.Random:
         return random.Random(rng().random())
 
+    def salt(cost: int, prefix: bytes) -> bytes:
+        return b"$%s$%02d$%021d." % (prefix, cost, rng().getrandbits(64))
+
     simulated_secrets = SimpleNamespace(
         randbits=lambda count: rng().getrandbits(count),
         token_bytes=lambda count: rng().randbytes(count),
@@ -154,6 +169,7 @@ def _randomness(kernel: Kernel) -> list[tuple[object, object]]:
     )
     return [
         (secrets, simulated_secrets),
+        (bcrypt, _like(bcrypt, gensalt=salt)),
         (random, SimpleNamespace(Random=generator)),
         (random.Random, generator),
     ]

@@ -4,6 +4,7 @@ import os
 import shutil
 import subprocess
 import sys
+import zlib
 
 import pytest
 
@@ -19,7 +20,9 @@ from tests.simulation.settings import Settings
 def digest_of(seed):
     with random_run.simulation_of(seed) as sim:
         random_run.run(sim)
-        return timeline.digest(sim.kernel)
+        # The timeline abbreviates entries, whose bytes decide where a WAL segment ends.
+        entries = b"".join(entry.encode() for entry in sim.oracle.log)
+        return f"{timeline.digest(sim.kernel)}-{zlib.crc32(entries)}"
 
 
 @pytest.mark.parametrize("number", range(12))
