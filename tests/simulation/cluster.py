@@ -10,7 +10,7 @@ import os
 import shutil
 import sys
 import tempfile
-from collections.abc import Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
@@ -23,6 +23,7 @@ from kvorum.server import bootstrap
 from kvorum.wal import Wal
 from tests.simulation import bounds, machine, seams
 from tests.simulation.client import Client
+from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.loop import Loop
 from tests.simulation.machine import Machine
@@ -65,10 +66,13 @@ class Simulation:
         self.oracle = Oracle(self.kernel, settings.drift, LEARNERS_MAX)
         self.machines: list[Machine] = []
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
+        self.victims: dict[int, Machine] = {}
+        """By the number of a random fault."""
         self.graveyard: list[object] = []
         """What killed processes have left. It must not be finalized while others run."""
         self.troubled_until_s = self.elected_s = 0.0
         self.is_eventful = True
+        self.on_log: Callable[[Machine, str], object] = lambda member, message: None
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
         self._patches = seams.Patches()
@@ -144,6 +148,7 @@ class Simulation:
         node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
         oracle.check_state(name, server)
         bounds.MemberBounds(self, observed)
+        Durability(observed)
 
     # The cluster.
 

@@ -35,16 +35,24 @@ class Fault:
     kind: str
     at_s: float
     duration_s: float
+    repeats_victim: bool = False
+    """It hits the victim of the fault before it."""
 
 
 def draw_faults(rng: Random, seconds: float) -> list[Fault]:
     weights = draw_weights(rng, KINDS, rng.choice((0.15, 0.4, 0.9)))
     pause_s, longest_s = rng.choice((0.5, 1.5, 4)), rng.choice((2, 6, 20))
+    cascading = rng.choice((0, 0.5))
     faults, at_s = [], rng.choice((0, 2, 2))
     while (at_s := at_s + rng.expovariate(1 / pause_s)) < seconds:
         (kind,) = rng.choices([*weights], [*weights.values()])
         duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - at_s)
         faults.append(Fault(len(faults), kind, at_s, duration_s))
+        if rng.random() < cascading:  # as one ends, or meanwhile, another hits the same member
+            (kind,) = rng.choices([*weights], [*weights.values()])
+            next_s = at_s + duration_s * rng.choice((rng.random(), 1))
+            duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - next_s)
+            faults.append(Fault(len(faults), kind, next_s, duration_s, repeats_victim=True))
     return faults
 
 
@@ -53,7 +61,9 @@ def inject(sim: Simulation, fault: Fault, victim: Machine | None = None) -> Exit
     rng = sim.kernel.rng(f"fault/{fault.number}")
     members = sim.members() or sim.machines
     chosen, takes_leader = rng.choice(members), rng.random() < 0.5
-    victim = victim or (takes_leader and sim.leader) or chosen
+    earlier = fault.repeats_victim and sim.victims.get(fault.number - 1)
+    victim = victim or earlier or (takes_leader and sim.leader) or chosen
+    sim.victims[fault.number] = victim
     end_s = sim.kernel.now + fault.duration_s
     stack = ExitStack()
     stack.callback(sim.kernel.note, "fault", f"#{fault.number} {fault.kind} ends")

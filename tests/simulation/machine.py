@@ -58,6 +58,7 @@ class Machine:
         self.troubled_until_s = 0.0
         self._errors_at_start = 0
         self.on_log: Callable[[str], object] = lambda message: None
+        self.on_send: Callable[[Any], object] = lambda message: None
         self._sim = sim
         self._joins = joins
         drift = sim.settings.drift
@@ -192,6 +193,7 @@ class Machine:
             error = f": {event.fields['error']}" if "error" in event.fields else ""
             self.kernel.note(self.name, event.message + error, *fields)
             self.on_log(event.message)
+            self._sim.on_log(self, event.message)
 
     def _check_explained(self, error: BaseException) -> None:
         """Accept a fatal error only if the member was removed, or its disk has failed."""

@@ -108,6 +108,7 @@ class StreamPeer(Peer):
         """Do nothing: no stream has a buffer."""
 
     def send(self, message: Message) -> None:
+        self._machine.on_send(message)
         self._network.on_message(self._machine, message)
         super().send(message)
 

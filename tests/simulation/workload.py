@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import asyncio
+import re
+from collections import Counter
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -11,6 +13,7 @@ from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
+from tests.simulation.machine import Machine
 from tests.simulation.watcher import Watcher
 
 KEYS = [b"k%d" % number for number in range(8)]
@@ -233,6 +236,24 @@ class Workload:
         for watcher in self.watchers:
             sim.spawn(watcher.run())
         sim.spawn(self._start_added_members())
+        self._logged: Counter[str] = Counter()
+        self._reactor = Client(sim, "r")
+        if rng.random() < 0.6:
+            sim.on_log = self._react
+
+    def _react(self, member: Machine, message: str) -> None:
+        """Send a request at a rare moment: the less often a message was logged, the likelier."""
+        client, kind = self._reactor, re.sub(r"\w*\d\w*", "", message)
+        self._logged[kind] += 1
+        if self.is_running and member.is_serving and client.rng.random() < 2 / self._logged[kind]:
+            weights = client.rng.choice((self.weights, self.operations))
+            (name,) = client.rng.choices([*weights], [*weights.values()])
+            requests = Requests(self._sim, client.rng, self._value_bytes)
+            # Users and members are changed in order, by the operator alone.
+            if name not in {"change_auth", "reconfigure"} and (
+                request := getattr(requests, name)()
+            ):
+                self.tasks.append(self._sim.spawn(client.attempt(*request, member)))
 
     async def _send(self, client: Client, weights: dict[str, float], pause_s: float) -> None:
         rng, sim = client.rng, self._sim
