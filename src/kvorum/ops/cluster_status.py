@@ -14,8 +14,11 @@ from dataclasses import dataclass, replace
 from kvorum.client import Client
 from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, UnavailableError, WireError
-from kvorum.ops.connection_errors import reason_of
+from kvorum.ops import member_reads
+from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.foreign_endpoints import find_foreign_endpoints
+from kvorum.ops.member_reads import list_members, read_revision, wait_applied
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import (
     AlarmMember,
@@ -31,8 +34,7 @@ NO_QUORUM = (UnavailableError, StatusError)
 StatusError is included because a 3.4 member may respond with the code Unknown just before the
 client's deadline.
 """
-REQUEST_TIMEOUT_S = 3.0
-"""A member that does not respond within this time is unreachable."""
+REQUEST_TIMEOUT_S = member_reads.REQUEST_TIMEOUT_S
 REFUSED_S = 0.5
 """Long enough to learn whether a connection is refused."""
 ELECTION_S_MAX = 3.0
@@ -40,8 +42,6 @@ ELECTION_S_MAX = 3.0
 HEARTBEAT_S_MAX = 0.3
 """How long a member may take to hear of a new leader."""
 POLL_S = 0.1
-LAG_ENTRIES_MAX = 5_000
-"""A member whose applied index trails by more than this is lagging."""
 
 
 @dataclass(frozen=True)
@@ -60,6 +60,8 @@ class MemberView:
     """None if it is unreachable."""
     error: str = ""
     """Why it is unreachable."""
+    read_error: str = ""
+    """Why its linearizable read failed. A learner serves none, and must catch up instead."""
 
     @property
     def label(self) -> str:
@@ -89,6 +91,8 @@ class ClusterView:
     """A message for each of the client's endpoints that belongs to another cluster."""
     alarms_error: str = ""
     """Why the alarms are unknown."""
+    divergences: tuple[str, ...] = ()
+    """A message for each member whose linearizable read is older than another member's."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -105,13 +109,9 @@ class ClusterView:
 
     @property
     def healthy(self) -> tuple[MemberView, ...]:
-        """The voting members that are reachable and agree on the leader."""
+        """The voting members that agree on the leader and serve a linearizable read."""
         return tuple(
-            member
-            for member in self.voters
-            if member.status is not None
-            and self.leader_id
-            and member.status.leader == self.leader_id
+            member for member in self.voters if self.leader_id and not self.problem_of(member)
         )
 
     @property
@@ -120,6 +120,10 @@ class ClusterView:
 
     def member(self, member_id: int) -> MemberView | None:
         return next((member for member in self.members if member.id == member_id), None)
+
+    def label_of(self, member_id: int) -> str:
+        member = self.member(member_id)
+        return member.label if member else f"{member_id:x}"
 
     def named(self, word: str) -> list[MemberView]:
         """Return the members that match a name, an ID or a URL."""
@@ -153,6 +157,21 @@ class ClusterView:
                 )
         return min(known, default=since)
 
+    def problem_of(self, member: MemberView) -> str:
+        """Return why a member is unhealthy; empty if it is not."""
+        label = member.label
+        if member.status is None:
+            if member.name:
+                return f"{label} is unreachable: {member.error}"
+            return f"{label} has not been started ({', '.join(member.peer_urls)})"
+        if member.status.leader != self.leader_id:
+            return f"{label} has no leader, or a different one"
+        if member.read_error:
+            behind = max(one.applied_index for one in self.members) - member.applied_index
+            fails = "does not replicate" if member.is_learner else "fails a linearizable read"
+            return f"{label} is {behind} entries behind, and {fails}: {member.read_error}"
+        return ""
+
     def find_problems(self) -> list[str]:
         """Return a message for each health problem; empty if the cluster is healthy."""
         problems = list(self.foreign_endpoints)
@@ -165,27 +184,16 @@ class ClusterView:
             )
         if self.alarms_error:
             problems.append(f"the alarms cannot be read: {self.alarms_error}")
-        applied = max((member.applied_index for member in self.members), default=0)
-        for other in self.members:
-            if other.status is None:
-                problems.append(
-                    f"{other.label} is unreachable: {other.error}"
-                    if other.name
-                    else f"{other.label} has not been started ({', '.join(other.peer_urls)})"
-                )
-            elif other.status.leader != self.leader_id:
-                problems.append(f"{other.label} has no leader, or a different one")
-            elif (behind := applied - other.applied_index) > LAG_ENTRIES_MAX:
-                problems.append(f"{other.label} is {behind} entries behind")
+        problems += filter(None, map(self.problem_of, self.members))
+        problems += self.divergences
         for alarm in self.alarms:
-            member = self.member(alarm.memberID)
-            label = member.label if member else f"{alarm.memberID:x}"
+            label = self.label_of(alarm.memberID)
             problems.append(f"{label} has an active {alarm_name(alarm.alarm)} alarm")
         return problems
 
 
 async def fetch_cluster_status(client: Client) -> ClusterView:
-    """Fetch the member list, each member's Status and the active alarms.
+    """Fetch the member list and the alarms, and check that every member replicates.
 
     It waits for an election in progress, which would look like a loss of quorum. It also works
     without quorum: the member list is then one member's local view.
@@ -193,18 +201,49 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
     Raises:
         WireError: no endpoint is reachable.
     """
-    listed = await _list_members(client)
+    listed = await client.cluster.member_list(linearizable=False, timeout_s=2 * REQUEST_TIMEOUT_S)
+    view, responses = await _poll_members(client, listed, {})
+    if (source := _closest_to_leader(view)) is None:
+        view = replace(view, alarms_error="there is no leader")
+    else:
+        # The alarms come first. Their entry brings the member list of `source` up to date, and
+        # gives every member something to replicate, even in an idle cluster.
+        alarms, error = await _read_alarms(client, view, source.endpoint)
+        with suppress(*NO_QUORUM):
+            current = listed if error else await list_members(client, source.endpoint)
+            if current.members != listed.members:
+                listed = current
+                view, responses = await _poll_members(client, listed, responses)
+        view = replace(view, alarms=alarms, alarms_error=error)
+        if view.has_quorum or not error:
+            view = await _with_reads(client, view)
+    foreign = await find_foreign_endpoints(client, listed, view.leader_id, responses)
+    return replace(view, foreign_endpoints=foreign)
+
+
+async def _poll_members(
+    client: Client, listed: MemberListResponse, known: dict[str, StatusResponse | str]
+) -> tuple[ClusterView, dict[str, StatusResponse | str]]:
+    """Return the members' Status, once they agree on a leader or have had the time to."""
     urls = [*client.endpoints, *(url for member in listed.members for url in member.clientURLs)]
-    responses = await _fetch_statuses(client, urls)
+    responses = known | await _fetch_statuses(client, (url for url in urls if url not in known))
     view, started_s = _view_of(listed, client.endpoints, responses), monotonic_s()
-    while monotonic_s() - started_s < _time_to_agree_s(view):
+    is_stale = not view.has_quorum  # the unreachable members may have taken seconds
+    while is_stale or monotonic_s() - started_s < _time_to_agree_s(view):
         await asyncio.sleep(POLL_S)
         reached = [url for url, response in responses.items() if not isinstance(response, str)]
         responses |= await _fetch_statuses(client, reached)
-        view = _view_of(listed, client.endpoints, responses)
-    view = await _with_alarms(client, view)
-    foreign = await _foreign_endpoints(client, listed, view.leader_id, responses)
-    return replace(view, foreign_endpoints=foreign)
+        view, is_stale = _view_of(listed, client.endpoints, responses), False
+    return view, responses
+
+
+def _closest_to_leader(view: ClusterView) -> MemberView | None:
+    """Return the leader, or else the most advanced voter that knows one."""
+    return max(
+        (member for member in view.voters if member.status and member.status.leader),
+        key=lambda member: (member.id == view.leader_id, member.applied_index),
+        default=None,
+    )
 
 
 def _view_of(
@@ -241,13 +280,6 @@ def member_client(client: Client, member: MemberView) -> Client:
     return client.at(*([member.endpoint] if member.endpoint else member.client_urls))
 
 
-async def _list_members(client: Client) -> MemberListResponse:
-    try:
-        return await client.cluster.member_list(timeout_s=REQUEST_TIMEOUT_S)
-    except NO_QUORUM:  # a serializable read needs no quorum
-        return await client.cluster.member_list(linearizable=False, timeout_s=REQUEST_TIMEOUT_S)
-
-
 async def _fetch_statuses(client: Client, urls: Iterable[str]) -> dict[str, StatusResponse | str]:
     return dict(await asyncio.gather(*(_fetch_status(client, url) for url in dict.fromkeys(urls))))
 
@@ -263,69 +295,6 @@ async def _fetch_status(client: Client, url: str) -> tuple[str, StatusResponse |
         if "refused" in response:  # nothing is listening, so a longer timeout would not help
             break
     return url, response
-
-
-async def _foreign_endpoints(
-    client: Client,
-    listed: MemberListResponse,
-    leader_id: int,
-    responses: dict[str, StatusResponse | str],
-) -> tuple[str, ...]:
-    """Find the endpoints that do not belong to the cluster of `listed`.
-
-    Cluster IDs are not enough: a copied data directory and --force-new-cluster keep the ID.
-    """
-    cluster_id, messages = listed.header.cluster_id, []
-    first_url: dict[int, str] = {}
-    for url in dict.fromkeys(client.endpoints):
-        status = responses[url]
-        if isinstance(status, str):
-            continue
-        header = status.header
-        if header.cluster_id != cluster_id:
-            messages.append(f"{url} belongs to cluster {header.cluster_id:x}, not {cluster_id:x}")
-            continue
-        first = first_url.setdefault(header.member_id, url)
-        # An endpoint that stops responding proves nothing; learners do not serve MemberList.
-        with suppress(WireError):
-            if first != url and await _are_copies(client, first, url):
-                messages.append(
-                    f"{url} and {first} are separate copies of member {header.member_id:x}"
-                )
-            elif status.leader not in {0, leader_id} and (
-                all(status.leader != member.ID for member in listed.members)
-                or listed.header.member_id not in await _members_at(client, url)
-            ):
-                messages.append(
-                    f"{url} belongs to a separate cluster with the same id {cluster_id:x}"
-                )
-    return tuple(messages)
-
-
-async def _are_copies(client: Client, first: str, second: str) -> bool:
-    """Return whether two URLs that report the same member ID are different processes."""
-    before, between, after = [
-        await client.maintenance.status(url, timeout_s=REQUEST_TIMEOUT_S)
-        for url in (first, second, first)
-    ]
-    member_id = before.header.member_id
-    if not member_id == between.header.member_id == after.header.member_id:
-        return False  # a load balancer
-    # These never decrease within one process.
-    if not (
-        before.raftTerm <= between.raftTerm <= after.raftTerm
-        and before.header.revision <= between.header.revision <= after.header.revision
-    ):
-        return True
-    # Each copy has published its own name and client URLs.
-    records = [(await _members_at(client, url)).get(member_id) for url in (first, second, first)]
-    return records[1] not in (records[0], records[2])
-
-
-async def _members_at(client: Client, url: str) -> dict[int, Member]:
-    async with client.at(url) as single:
-        listed = await single.cluster.member_list(linearizable=False, timeout_s=REQUEST_TIMEOUT_S)
-    return {member.ID: member for member in listed.members}
 
 
 def _member_view(
@@ -367,15 +336,52 @@ def _leader(statuses: Sequence[StatusResponse], voters_count: int) -> int:
     return 0
 
 
-async def _with_alarms(client: Client, view: ClusterView) -> ClusterView:
-    """Read the alarms. That is a proposal, which a leader change may drop, so it is retried."""
+async def _read_alarms(
+    client: Client, view: ClusterView, endpoint: str
+) -> tuple[tuple[AlarmMember, ...], str]:
+    """Return the alarms, or why they are unknown. A leader change may drop this proposal."""
     deadline_s = monotonic_s() + 1.5 * REQUEST_TIMEOUT_S
     while True:
         try:
-            response = await client.maintenance.alarms(timeout_s=REQUEST_TIMEOUT_S)
+            response = await client.maintenance.alarms(endpoint, timeout_s=REQUEST_TIMEOUT_S)
         except NO_QUORUM as error:
             if not view.has_quorum or monotonic_s() > deadline_s:
-                return replace(view, alarms_error=reason_of(error))
+                return (), reason_of(error)
             await asyncio.sleep(POLL_S)
         else:
-            return replace(view, alarms=tuple(response.alarms))
+            return tuple(response.alarms), ""
+
+
+async def _with_reads(client: Client, view: ClusterView) -> ClusterView:
+    """Find the members that do not replicate, or that serve another history."""
+    commit_index = max((one.status.raftIndex for one in view.members if one.status), default=0)
+    revisions: dict[int, int] = {}
+
+    async def read(member: MemberView) -> MemberView:
+        if member.status is None or not member.status.leader:
+            return member
+        try:
+            if member.is_learner:
+                await wait_applied(client, member.endpoint, commit_index)
+            else:
+                revisions[member.id] = await read_revision(client, member.endpoint)
+        except WireError as error:
+            if not is_auth_error(error):  # as `etcdctl endpoint health`: it follows the ReadIndex
+                return replace(member, read_error=reason_of(error))
+        except TimeoutError:
+            return replace(member, read_error="it has not caught up")
+        return member
+
+    first = await asyncio.gather(*map(read, view.members))
+    newest = max(revisions.values(), default=0)
+    # A member may have responded just before a write. A later read must not be older.
+    late = [member for member in first if revisions.get(member.id, newest) < newest]
+    second = {member.id: member for member in await asyncio.gather(*map(read, late))}
+    members = tuple(second.get(member.id, member) for member in first)
+    divergences = tuple(
+        f"the members have diverged: {member.label} serves linearizable reads at revision"
+        f" {revisions[member.id]}, another member at {newest}"
+        for member in members
+        if not member.read_error and revisions.get(member.id, newest) < newest
+    )
+    return replace(view, members=members, divergences=divergences)

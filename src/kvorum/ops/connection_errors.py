@@ -7,7 +7,7 @@ from typing import Final
 from kvorum.client import ConnectDeadlineError, ConnectionFailedError, describe
 from kvorum.client.calls.dial import HANDSHAKE_FAILED
 from kvorum.client.calls.status import CLOSED
-from kvorum.errors import PermissionDeniedError, WireError
+from kvorum.errors import PermissionDeniedError, UserEmptyError, UserNotFoundError, WireError
 
 _WANTS_CERTIFICATE: Final = (
     "it requires a valid client certificate from its CA: pass --cert and --key"
@@ -40,6 +40,11 @@ _REASONS: Final = (
 def is_denied(error: WireError) -> bool:
     """Return whether the user lacks a permission. Before 3.6, some RPCs use another code."""
     return error.message.replace("auth:", "etcdserver:") == PermissionDeniedError.text
+
+
+def is_auth_error(error: WireError) -> bool:
+    """Return whether the member has rejected the caller, and not the request."""
+    return is_denied(error) or isinstance(error, UserEmptyError | UserNotFoundError)
 
 
 def reason_of(error: WireError) -> str:

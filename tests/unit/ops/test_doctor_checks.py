@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
+from random import Random
 
 import pytest
 
@@ -11,9 +12,10 @@ from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.evidence import Evidence, Hashes
-from kvorum.ops.doctor.findings import Check, Severity
+from kvorum.ops.doctor.findings import Check, Severity, overall_verdict
 from kvorum.ops.doctor.http_probes import HttpProbe, parse_metrics, quantile_s
-from kvorum.proto.rpc_pb2 import ResponseHeader, StatusResponse
+from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse
+from tests.seeds import seeds
 
 GB = 1_000_000_000
 
@@ -51,11 +53,45 @@ def found(judged: Evidence, subject: str) -> list[tuple[Severity, str]]:
     return [(one.severity, one.text) for one in run_checks(judged) if one.check.subject == subject]
 
 
+def test_doctor_has_a_problem_exactly_if_the_cluster_status_has() -> None:
+    for seed in seeds(300):
+        random = Random(seed)
+
+        def rarely(value, otherwise, random=random):
+            return value if random.random() < 0.07 else otherwise
+
+        members = []
+        for number in range(1, random.choice((2, 4, 6))):
+            one = member(number)
+            one.status.leader = rarely(random.choice((0, 2)), 1)
+            changes = {"status": rarely(None, one.status), "read_error": rarely("timeout", "")}
+            members.append(replace(one, is_learner=rarely(number > 1, False), **changes))
+        judged = evidence(*members)
+        view = replace(
+            judged.view,
+            leader_id=rarely(0, 1),
+            alarms=rarely((AlarmMember(memberID=1, alarm=random.randint(1, 3)),), ()),
+            alarms_error=rarely("timeout", ""),
+            divergences=rarely(("diverged",), ()),
+            foreign_endpoints=rarely(("foreign",), ()),
+        )
+        verdict = overall_verdict(run_checks(replace(judged, view=view)))
+        assert (verdict == "unhealthy") == bool(view.find_problems())
+
+
+@pytest.mark.parametrize(
+    ("problem", "severity"), [("not requested", Severity.NOTE), ("timed out", Severity.PROBLEM)]
+)
+def test_failed_data_comparison_is_a_problem(problem: str, severity: Severity) -> None:
+    judged = replace(evidence(member(1)), hashes=Hashes(problem=problem))
+    assert found(judged, "data") == [(severity, f"not compared between members: {problem}")]
+
+
 def test_unreadable_alarms_are_not_reported_as_none() -> None:
     healthy = evidence(member(1))
     stalled = replace(healthy, view=replace(healthy.view, alarms_error="timed out"))
     assert found(healthy, "alarms") == [(Severity.OK, "none")]
-    assert found(stalled, "alarms") == [(Severity.WARNING, "the alarms cannot be read: timed out")]
+    assert found(stalled, "alarms") == [(Severity.PROBLEM, "the alarms cannot be read: timed out")]
     assert stalled.view.find_problems() == ["the alarms cannot be read: timed out"]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
 from pathlib import Path
@@ -12,15 +11,15 @@ from kvorum.client import TlsOptions
 from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
-from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
+from kvorum.ops.doctor.health import HEALTH_CHECKS
 from kvorum.ops.doctor.http_probes import HttpProbe, days_until, quantile_s
-from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
-from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE, StatusResponse
+from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 from kvorum.tls.pem import read_chain
 
@@ -58,128 +57,6 @@ def check_own_certificates(tls: TlsOptions | None) -> Findings:
     for path in filter(None, (tls.ca_file, tls.cert_file) if tls else ()):
         until = min(cert.valid_until for cert in read_chain(path, any_label=True))
         yield certificate_finding(Path(path).name, path, until)
-
-
-def _endpoints(evidence: Evidence) -> Findings:
-    fix = (
-        "Pass the endpoints of one cluster only. If they should be one cluster, stop its clients, "
-        "keep one of the clusters, and add the other machines to it with empty data directories."
-    )
-    for text in evidence.view.foreign_endpoints:
-        yield Finding(PROBLEM, Check.ENDPOINTS, CLUSTER, "different clusters", text, fix)
-    if not evidence.view.foreign_endpoints:
-        text = "all reachable endpoints belong to one cluster"
-        yield Finding(OK, Check.ENDPOINTS, CLUSTER, f"cluster ID {evidence.view.id:x}", text)
-
-
-def _members(evidence: Evidence) -> Findings:
-    for member in evidence.view.members:
-        label = member.label
-        if member.status is None and member.name:
-            text = f"{label} is unreachable: {member.error}"
-            fix = f"Start it. If its disk is lost: `{replace_command(member)}`."
-            yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
-        elif member.status is None:
-            text = f"{label} was added and never started ({', '.join(member.peer_urls)})"
-            fix = (
-                "Start it with --initial-cluster-state=existing, or remove it: "
-                f"`{remove_command(member)}`."
-            )
-            yield Finding(PROBLEM, Check.MEMBER, label, "unstarted", text, fix)
-        elif member.is_learner:
-            text = f"{label} is a learner and does not vote"
-            fix = f"When it has caught up: `etcdctl member promote {member.id:x}`."
-            yield Finding(NOTE, Check.MEMBER, label, "learner", text, fix)
-        else:
-            yield Finding(OK, Check.MEMBER, label, "reachable", f"{label} is reachable")
-
-
-def _quorum(evidence: Evidence) -> Findings:
-    view = evidence.view
-    count, healthy = len(view.voters), len(view.healthy)
-    value = f"{healthy}/{count} healthy, {view.quorum} needed"
-    text = f"{healthy} of {count} voting members are healthy; quorum is {view.quorum}"
-    if not view.has_quorum:
-        fix = "Start the unreachable members. If their disks are lost: `kvorum recover-quorum`."
-        yield Finding(PROBLEM, Check.QUORUM, CLUSTER, value, text, fix)
-    elif count > 1 and healthy == view.quorum:
-        severity = WARNING if count > view.quorum else NOTE
-        text += ", so one more failure loses it"
-        fix = "Add a member: see `kvorum member add --help`."
-        if healthy < count:
-            fix = "Start, replace or remove the unhealthy members; until then none can be added."
-        yield Finding(severity, Check.QUORUM, CLUSTER, value, text, fix)
-    else:
-        yield Finding(OK, Check.QUORUM, CLUSTER, value, text)
-    if count > 1 and count % 2 == 0:
-        text = f"{count} voting members tolerate no more failures than {count - 1}"
-        fix = "Run an odd number of voting members."
-        yield Finding(NOTE, Check.CLUSTER_SIZE, CLUSTER, f"{count} voting members", text, fix)
-
-
-def _leader(evidence: Evidence) -> Findings:
-    view = evidence.view
-    if view.leader_id:
-        label = _label(view, view.leader_id)
-        yield Finding(OK, Check.LEADER, CLUSTER, label, f"the leader is {label}")
-    else:
-        fix = "Make sure that a quorum of the members runs and can reach each other's peer URLs."
-        yield Finding(PROBLEM, Check.LEADER, CLUSTER, "none", "there is no leader", fix)
-
-
-def _alarms(evidence: Evidence) -> Findings:
-    return alarm_findings(evidence.view)
-
-
-def alarm_findings(view: ClusterView) -> Findings:
-    for alarm in view.alarms:
-        member, label = view.member(alarm.memberID), _label(view, alarm.memberID)
-        if alarm.alarm == NOSPACE:
-            text = f"NOSPACE: {label} exceeded its backend quota, and the cluster rejects writes"
-            fix = (
-                "Delete keys that are not needed (`kvorum keys top`), then "
-                "`kvorum defrag --cluster --auto-disalarm`."
-            )
-            yield Finding(PROBLEM, Check.ALARMS, label, "NOSPACE", text, fix)
-        elif alarm.alarm == CORRUPT:
-            replace = replace_command(member) if member else "kvorum member replace --help"
-            text = f"CORRUPT: the data of {label} differs from that of the other members"
-            fix = f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`."
-            yield Finding(PROBLEM, Check.ALARMS, label, "CORRUPT", text, fix)
-    if view.alarms_error:
-        text = f"the alarms cannot be read: {view.alarms_error}"
-        fix = "Reading them is a Raft proposal. Check the quorum, and the members' disks."
-        yield Finding(WARNING, Check.ALARMS, CLUSTER, "unknown", text, fix)
-    elif not view.alarms:
-        yield Finding(OK, Check.ALARMS, CLUSTER, "none", "none")
-
-
-def _corruption(evidence: Evidence) -> Findings:
-    hashes = evidence.hashes
-    if hashes.problem:
-        text = f"not compared between members: {hashes.problem}"
-        yield Finding(NOTE, Check.HASH, CLUSTER, "not checked", text)
-        return
-    counts = Counter(hashes.by_member.values())
-    if len(counts) <= 1:
-        text = f"equal on {pluralize(len(hashes.by_member), 'member')} ({hashes.method})"
-        yield Finding(OK, Check.HASH, CLUSTER, text, text)
-        return
-    (common, count), *_ = counts.most_common()
-    if count <= len(hashes.by_member) // 2:
-        text = "the members' data differs, and no majority agrees"
-        fix = "Stop writing, take a snapshot of each member, and compare them."
-        yield Finding(PROBLEM, Check.HASH, CLUSTER, "mismatch", text, fix)
-        return
-    for member_id, value in hashes.by_member.items():
-        member = evidence.view.member(member_id)
-        if value != common and member is not None:
-            text = f"the data of {member.label} differs from the majority's"
-            fix = (
-                "A compaction may be in progress, so check again in a few minutes. If the "
-                f"mismatch persists: stop it, then `{replace_command(member)}`."
-            )
-            yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
 
 
 def _versions(evidence: Evidence) -> Findings:
@@ -355,7 +232,7 @@ def _disks(evidence: Evidence) -> Findings:
 
 def _network(evidence: Evidence) -> Findings:
     for member_id, ping_s in evidence.ping_s.items():
-        label, value = _label(evidence.view, member_id), f"{ping_s * 1000:.1f} ms"
+        label, value = evidence.view.label_of(member_id), f"{ping_s * 1000:.1f} ms"
         text = f"{label} responds in {value}"
         if ping_s > PING_S_MAX:
             fix = "Check the member's load, and the network between it and this machine."
@@ -473,12 +350,7 @@ def certificate_finding(
 
 
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
-    _endpoints,
-    _members,
-    _quorum,
-    _leader,
-    _alarms,
-    _corruption,
+    *HEALTH_CHECKS,
     _versions,
     _builds,
     _upgrade,
@@ -497,11 +369,6 @@ def _reachable(evidence: Evidence) -> Iterator[tuple[MemberView, HttpProbe | Non
     for member in evidence.view.members:
         if member.status is not None:
             yield member, evidence.probes.get(member.id)
-
-
-def _label(view: ClusterView, member_id: int) -> str:
-    member = view.member(member_id)
-    return member.label if member else f"{member_id:x}"
 
 
 def member_sizes(status: StatusResponse, probe: HttpProbe | None) -> Sizes:

@@ -11,8 +11,8 @@ from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView
-from kvorum.ops.doctor.checks import alarm_findings
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
+from kvorum.ops.doctor.health import alarm_findings
 from kvorum.ops.plural import pluralize
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember

@@ -3,18 +3,22 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import partial
 from time import monotonic
 
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status, member_client
-from kvorum.ops.consistency import Hashes, compare_members
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.consistency import Hashes, compare_members, has_auth_status
 from kvorum.ops.doctor.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.busy import Busiest, find_busiest
+from kvorum.ops.member_reads import read_revision
 
+NOT_REQUESTED = "not requested"
 PINGS_COUNT = 5
 BUSY_LATE_S_MAX = 15.0
 
@@ -31,7 +35,7 @@ class Evidence:
     read_s: float | None
     """The median latency of a linearizable read; None if it failed."""
     hashes: Hashes
-    busiest: Busiest | str = "not requested"
+    busiest: Busiest | str = NOT_REQUESTED
     """The hottest keys, or why they are unknown."""
     busy_s: float = 0.0
     """How long requests were sampled."""
@@ -74,11 +78,11 @@ async def collect_evidence(
         view=view,
         probes={member.id: probe for member, probe in zip(reached, plain, strict=True)},
         ping_s={member.id: s for member, s in zip(reached, pings, strict=True) if s is not None},
-        read_s=await _read_s(client),
-        hashes=await compare_members(client, reached, hash_s_max)
+        read_s=await _read_s(client, view.healthy[0]) if view.healthy else None,
+        hashes=await compare_members(client, view.healthy, hash_s_max, auth=has_auth_status(view))
         if hashes
-        else Hashes(problem="not requested"),
-        busiest=await _busiest(client, view, busy_s) if busy_s else "not requested",
+        else Hashes(problem=NOT_REQUESTED),
+        busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
         peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
     )
@@ -98,25 +102,19 @@ async def _busiest(client: Client, view: ClusterView, seconds: float) -> Busiest
 
 
 async def _ping_s(client: Client, member: MemberView) -> float | None:
-    times = []
-    async with member_client(client, member) as single:
-        try:
-            await single.maintenance.status()  # connect before timing
-            for _ in range(PINGS_COUNT):
-                begin = monotonic()
-                await single.maintenance.status()
-                times.append(monotonic() - begin)
-        except WireError:
-            return None
-    return sorted(times)[PINGS_COUNT // 2]
+    return await _median_s(partial(client.maintenance.status, member.endpoint))
 
 
-async def _read_s(client: Client) -> float | None:
+async def _read_s(client: Client, member: MemberView) -> float | None:
+    return await _median_s(partial(read_revision, client, member.endpoint))
+
+
+async def _median_s(request: Callable[[], Awaitable[object]]) -> float | None:
     times = []
     try:
         for _ in range(PINGS_COUNT):
             begin = monotonic()
-            await client.kv.get(b"\0", count_only=True)
+            await request()
             times.append(monotonic() - begin)
     except WireError:
         return None

@@ -35,6 +35,7 @@ class Check(Enum):
     QUORUM = "quorum", "quorum"
     CLUSTER_SIZE = "quorum", "cluster size"
     ALARMS = "alarms", "alarms"
+    REVISION = "data", "revision"
     HASH = "data", "data hash"
     VERSION = "versions", "version"
     KNOWN_BUGS = "versions", "known bugs"

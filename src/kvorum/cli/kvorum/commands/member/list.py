@@ -46,7 +46,8 @@ def cluster_document(view: ClusterView) -> dict[str, object]:
                 "db_size_bytes": member.status.dbSize if member.status else 0,
                 "peer_urls": member.peer_urls,
                 "client_urls": member.client_urls,
-                "error": member.error,
+                "error": member.error or member.read_error,
+                "healthy": bool(view.leader_id) and not view.problem_of(member),
             }
             for member in view.members
         ],

@@ -1,0 +1,175 @@
+"""Doctor's checks of cluster health. Each of `ClusterView.find_problems` is a problem here too."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+
+from kvorum.ops.cluster_status import ClusterView
+from kvorum.ops.consistency import HASH_KV, RANGE
+from kvorum.ops.doctor.evidence import NOT_REQUESTED, Evidence
+from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
+from kvorum.ops.members.plan import remove_command, replace_command
+from kvorum.ops.plural import pluralize
+from kvorum.proto.alarms import alarm_name
+from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE
+
+OK, NOTE, WARNING, PROBLEM = Severity
+
+
+def _endpoints(evidence: Evidence) -> Findings:
+    fix = (
+        "Pass the endpoints of one cluster only. If they should be one cluster, stop its clients, "
+        "keep one of the clusters, and add the other machines to it with empty data directories."
+    )
+    for text in evidence.view.foreign_endpoints:
+        yield Finding(PROBLEM, Check.ENDPOINTS, CLUSTER, "different clusters", text, fix)
+    if not evidence.view.foreign_endpoints:
+        text = "all reachable endpoints belong to one cluster"
+        yield Finding(OK, Check.ENDPOINTS, CLUSTER, f"cluster ID {evidence.view.id:x}", text)
+
+
+def _members(evidence: Evidence) -> Findings:
+    for member in evidence.view.members:
+        label = member.label
+        if member.status is None and member.name:
+            text = f"{label} is unreachable: {member.error}"
+            fix = f"Start it. If its disk is lost: `{replace_command(member)}`."
+            yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
+        elif member.status is None:
+            text = f"{label} was added and never started ({', '.join(member.peer_urls)})"
+            fix = (
+                "Start it with --initial-cluster-state=existing, or remove it: "
+                f"`{remove_command(member)}`."
+            )
+            yield Finding(PROBLEM, Check.MEMBER, label, "unstarted", text, fix)
+        elif text := evidence.view.problem_of(member):
+            value = "not replicating" if member.read_error else "no leader"
+            fix = "Check its server log, its disk, and the network to the other members' peer URLs."
+            yield Finding(PROBLEM, Check.MEMBER, label, value, text, fix)
+        elif member.is_learner:
+            text = f"{label} is a learner and does not vote"
+            fix = f"When it has caught up: `etcdctl member promote {member.id:x}`."
+            yield Finding(NOTE, Check.MEMBER, label, "learner", text, fix)
+        else:
+            yield Finding(OK, Check.MEMBER, label, "reachable", f"{label} is reachable")
+
+
+def _quorum(evidence: Evidence) -> Findings:
+    view = evidence.view
+    count, healthy = len(view.voters), len(view.healthy)
+    value = f"{healthy}/{count} healthy, {view.quorum} needed"
+    text = f"{healthy} of {count} voting members are healthy; quorum is {view.quorum}"
+    if not view.has_quorum:
+        fix = "Start the unreachable members. If their disks are lost: `kvorum recover-quorum`."
+        yield Finding(PROBLEM, Check.QUORUM, CLUSTER, value, text, fix)
+    elif count > 1 and healthy == view.quorum:
+        severity = WARNING if count > view.quorum else NOTE
+        text += ", so one more failure loses it"
+        fix = "Add a member: see `kvorum member add --help`."
+        if healthy < count:
+            fix = "Start, replace or remove the unhealthy members; until then none can be added."
+        yield Finding(severity, Check.QUORUM, CLUSTER, value, text, fix)
+    else:
+        yield Finding(OK, Check.QUORUM, CLUSTER, value, text)
+    if count > 1 and count % 2 == 0:
+        text = f"{count} voting members tolerate no more failures than {count - 1}"
+        fix = "Run an odd number of voting members."
+        yield Finding(NOTE, Check.CLUSTER_SIZE, CLUSTER, f"{count} voting members", text, fix)
+
+
+def _leader(evidence: Evidence) -> Findings:
+    view = evidence.view
+    if view.leader_id:
+        label = view.label_of(view.leader_id)
+        yield Finding(OK, Check.LEADER, CLUSTER, label, f"the leader is {label}")
+    else:
+        fix = "Make sure that a quorum of the members runs and can reach each other's peer URLs."
+        yield Finding(PROBLEM, Check.LEADER, CLUSTER, "none", "there is no leader", fix)
+
+
+def _alarms(evidence: Evidence) -> Findings:
+    return alarm_findings(evidence.view)
+
+
+def alarm_findings(view: ClusterView) -> Findings:
+    for alarm in view.alarms:
+        member, label = view.member(alarm.memberID), view.label_of(alarm.memberID)
+        if alarm.alarm == NOSPACE:
+            text = f"NOSPACE: {label} exceeded its backend quota, and the cluster rejects writes"
+            fix = (
+                "Delete keys that are not needed (`kvorum keys top`), then "
+                "`kvorum defrag --cluster --auto-disalarm`."
+            )
+            yield Finding(PROBLEM, Check.ALARMS, label, "NOSPACE", text, fix)
+        elif alarm.alarm == CORRUPT:
+            replace = replace_command(member) if member else "kvorum member replace --help"
+            text = f"CORRUPT: the data of {label} differs from that of the other members"
+            fix = f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`."
+            yield Finding(PROBLEM, Check.ALARMS, label, "CORRUPT", text, fix)
+        else:
+            name = alarm_name(alarm.alarm)
+            text, fix = f"{label} has an active {name} alarm", "Check its server log."
+            yield Finding(PROBLEM, Check.ALARMS, label, name, text, fix)
+    if view.alarms_error:
+        text = f"the alarms cannot be read: {view.alarms_error}"
+        fix = "Reading them is a Raft proposal. Check the quorum, and the members' disks."
+        yield Finding(PROBLEM, Check.ALARMS, CLUSTER, "unknown", text, fix)
+    elif not view.alarms:
+        yield Finding(OK, Check.ALARMS, CLUSTER, "none", "none")
+
+
+def _divergence(evidence: Evidence) -> Findings:
+    fix = (
+        "Stop writing, and take a snapshot of each member. Then restore all members from one "
+        "snapshot, or replace those that lack data."
+    )
+    for text in evidence.view.divergences:
+        yield Finding(PROBLEM, Check.REVISION, CLUSTER, "diverged", text, fix)
+
+
+def _corruption(evidence: Evidence) -> Findings:
+    hashes = evidence.hashes
+    if hashes.problem:
+        text = f"not compared between members: {hashes.problem}"
+        if hashes.problem == NOT_REQUESTED:
+            yield Finding(NOTE, Check.HASH, CLUSTER, "not checked", text)
+        else:
+            fix = (
+                "It needs a quorum and the root role. Raise --compare-timeout for a large "
+                "database, or skip it with --compare-data=false."
+            )
+            yield Finding(PROBLEM, Check.HASH, CLUSTER, "not checked", text, fix)
+        return
+    counts = Counter(hashes.by_member.values())
+    if len(counts) <= 1:
+        text = f"equal on {pluralize(len(hashes.by_member), 'member')} ({hashes.method})"
+        yield Finding(OK, Check.HASH, CLUSTER, text, text)
+        return
+    (common, count), *_ = counts.most_common()
+    if count <= len(hashes.by_member) // 2:
+        text = f"the members' data differs ({hashes.method}), and no majority agrees"
+        fix = "Stop writing, take a snapshot of each member, and compare them."
+        yield Finding(PROBLEM, Check.HASH, CLUSTER, "mismatch", text, fix)
+        return
+    for member_id, value in hashes.by_member.items():
+        member = evidence.view.member(member_id)
+        if value != common and member is not None:
+            text = f"the data of {member.label} differs from the majority's"
+            text += "" if hashes.method in {HASH_KV, RANGE} else f" in its {hashes.method}"
+            fix = (
+                "A compaction may be in progress, so check again in a few minutes. If the "
+                f"mismatch persists: stop it, then `{replace_command(member)}`."
+            )
+            yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
+
+
+HEALTH_CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
+    _endpoints,
+    _members,
+    _quorum,
+    _leader,
+    _alarms,
+    _divergence,
+    _corruption,
+)
