@@ -19,6 +19,7 @@ from time import monotonic
 from kvorum.client import Client, DeadlineExceededError, describe, parse_endpoint
 from kvorum.errors import CompactedError, UnavailableError, WireError
 from kvorum.golang.text import format_size
+from kvorum.ops.baseline import record_baseline, verify_baseline
 from kvorum.ops.cluster_status import (
     REQUEST_TIMEOUT_S,
     ClusterView,
@@ -102,8 +103,8 @@ async def defragment(
     """Defragment the members that match the rule.
 
     Raises:
-        RefusedError: a member is unhealthy; nothing was changed.
-        OperationError: the cluster did not become healthy again after a member.
+        RefusedError: a member is unhealthy, or its data differs; nothing was changed.
+        OperationError: after a member, the cluster is unhealthy or fails the verification.
         WireError: no endpoint is reachable.
     """
     view = await fetch_cluster_status(client)
@@ -120,6 +121,18 @@ async def defragment(
             "repair that first; see `kvorum doctor`",
         )
     revision = view.revision - options.keep_revisions
+    baseline = None
+    # Before the compaction, which erases the evidence of a mismatch.
+    if any(not member.is_learner for member in chosen) and not options.dry_run:
+        baseline = await record_baseline(client, view, _checked_voters(view, checked))
+
+    async def verified() -> ClusterView:
+        nonlocal baseline
+        view = await _wait_healthy(client, checked, report_progress)
+        if baseline is not None:
+            baseline = await verify_baseline(client, baseline, view, _checked_voters(view, checked))
+        return view
+
     if chosen and options.compaction and revision > 0:
         would = "would " if options.dry_run else ""
         report_progress(
@@ -128,10 +141,10 @@ async def defragment(
         )
         if not options.dry_run:
             await _compact(client, revision, report_progress)
+            view = await verified()
     turns: list[MemberResult] = []
     remaining = [member.id for member in chosen]
     while remaining:
-        view = await _wait_healthy(client, checked, report_progress)
         member = _next_member(view, remaining)
         remaining.remove(member.id)
         turns.append(await _process_member(client, view, member, options, report_progress))
@@ -140,6 +153,8 @@ async def defragment(
             break
         if remaining and turns[-1].outcome == "done":
             await asyncio.sleep(options.wait_s)
+        if turns[-1].outcome == "done" or (remaining and turns[-1].outcome == "failed"):
+            view = await verified()
     return await _finish(client, options, turns, report_progress)
 
 
@@ -193,12 +208,18 @@ def _problems(view: ClusterView, checked: Set[int] | None) -> list[str]:
             problems.append(f"{one.label} is unreachable: {one.error}")
         elif not one.status.leader:
             problems.append(f"{one.label} has no leader")
+        elif one.read_error:
+            problems.append(f"{one.label} fails a linearizable read: {one.read_error}")
         problems += [
             f"{one.label} has an active {alarm_name(alarm.alarm)} alarm"
             for alarm in alarms
             if alarm.memberID == one.id
         ]
     return problems
+
+
+def _checked_voters(view: ClusterView, checked: Set[int] | None) -> list[MemberView]:
+    return [member for member in view.voters if checked is None or member.id in checked]
 
 
 async def _compact(client: Client, revision: int, report_progress: ProgressCallback) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -213,6 +214,12 @@ async def test_unknown_error_of_a_promotion_counts_only_if_nothing_explains_it(
         return views[-1]
 
     monkeypatch.setattr(execute, "fetch_cluster_status", status)
+
+    async def baseline(*_: object) -> MagicMock:
+        return MagicMock()
+
+    monkeypatch.setattr(execute, "record_baseline", baseline)
+    monkeypatch.setattr(execute, "verify_baseline", baseline)
     client = SimpleNamespace(cluster=SimpleNamespace(member_promote=promote))
     steps = [one for one in plan_add(views[0], new("m3")) if one.action is Action.PROMOTE]
     running = PlanExecutor(client, print, print, 60).execute(steps)

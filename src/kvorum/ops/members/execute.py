@@ -6,7 +6,7 @@ Each step is idempotent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence, Set
 from functools import partial
 from typing import TypeVar
 
@@ -22,6 +22,7 @@ from kvorum.errors import (
     UnhealthyClusterError,
     WireError,
 )
+from kvorum.ops.baseline import record_baseline, verify_baseline
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
@@ -33,8 +34,6 @@ CHANGE_S_MAX = 30.0
 """The timeout of one membership change, which needs all members connected for 5 s."""
 SETTLE_S_MAX = 30.0
 """The timeout for the cluster to become healthy after the last step."""
-CAUGHT_UP_ENTRIES = 1_000
-"""A lag of this many entries counts as caught up: they arrive in less than a second."""
 
 ALREADY_APPLIED = (
     MemberExistsError,  # the ID is derived from the URLs and the current second
@@ -120,12 +119,18 @@ class PlanExecutor:
         """Execute the steps, wait until the cluster is healthy, and return its status.
 
         Raises:
+            RefusedError: the members' data differs, or cannot be compared.
+            VerificationError: the cluster does not continue the state before a step.
             OperationError: a step timed out or has become unsafe; running the command again resumes
                 from there.
         """
+        view = await self._settled(whole=not steps)
+        # A member that leaves may be the one with the wrong data.
+        leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
+        baseline = await record_baseline(self._client, view, _staying(view, leaving))
         for step in steps:
             self._report_progress(step.text)
-            target = step.target
+            target, member_ids = step.target, baseline.member_ids
             if isinstance(target, MemberView):
                 await self._remove(target, step)
             elif step.action is Action.ADD:
@@ -135,7 +140,12 @@ class PlanExecutor:
                 await self._join(target)
             else:
                 await self._promote(target)
-        view = await self._settled()
+            view = await self._settled(whole=step is steps[-1])
+            if isinstance(target, MemberView):
+                baseline = baseline.with_members(member_ids - {target.id})
+            else:
+                baseline = baseline.with_members(member_ids | {_find_member(view, target).id})
+            baseline = await verify_baseline(self._client, baseline, view, _staying(view, leaving))
         check_outcome(view, steps)
         return view
 
@@ -214,14 +224,20 @@ class PlanExecutor:
                 "server log, then run the same command again"
             ) from None
 
-    async def _settled(self) -> ClusterView:
-        """Return the cluster's status once it is healthy, or after the timeout."""
+    async def _settled(self, *, whole: bool) -> ClusterView:
+        """Return the status once a quorum or the `whole` cluster is healthy, or at the timeout."""
         deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
         while True:
             view = await fetch_cluster_status(self._client)
-            if not view.find_problems() or asyncio.get_running_loop().time() > deadline:
+            is_settled = not view.find_problems() if whole else view.has_quorum
+            if is_settled or asyncio.get_running_loop().time() > deadline:
                 return view
             await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _staying(view: ClusterView, leaving: Set[int]) -> Sequence[MemberView]:
+    """Return the healthy members that stay, or else those that they will get the data from."""
+    return [member for member in view.healthy if member.id not in leaving] or view.healthy
 
 
 def check_outcome(view: ClusterView, steps: Sequence[Step]) -> None:
@@ -259,12 +275,7 @@ def _progress(view: ClusterView, new: NewMember) -> str:
     if joined.status is None:
         urls = ", ".join(joined.client_urls)
         return f"it has started, but is not yet reachable at {urls}: {joined.error}"
-    ahead = max(
-        member.status.raftAppliedIndex for member in view.members if member.status is not None
-    )
-    if ahead - joined.status.raftAppliedIndex > CAUGHT_UP_ENTRIES:
-        return "it is catching up"
-    return _CAUGHT_UP
+    return "it is catching up" if view.problem_of(joined) else _CAUGHT_UP
 
 
 def _find_member(view: ClusterView, new: NewMember) -> MemberView:

@@ -7,12 +7,12 @@ distinguish a member that it has already removed from a mistyped name.
 from __future__ import annotations
 
 import json
-import os
 from contextlib import suppress
 from pathlib import Path
 
 from kvorum.durable import replace_file
 from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.state import state_dir
 
 
 def record_removal(view: ClusterView, member: MemberView) -> None:
@@ -20,9 +20,7 @@ def record_removal(view: ClusterView, member: MemberView) -> None:
     identifiers = [f"{member.id:x}", f"{member.id:016x}", member.name]
     identifiers += [*member.peer_urls, *member.client_urls]
     with suppress(OSError, RuntimeError):
-        state_dir = _state_dir(view)
-        state_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
-        replace_file(state_dir / f"{member.id:x}.json", json.dumps(identifiers).encode())
+        replace_file(_state_dir(view) / f"{member.id:x}.json", json.dumps(identifiers).encode())
 
 
 def was_removed(view: ClusterView, word: str) -> bool:
@@ -36,5 +34,4 @@ def was_removed(view: ClusterView, word: str) -> bool:
 
 
 def _state_dir(view: ClusterView) -> Path:
-    state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
-    return Path(state) / "kvorum" / "removed-members" / f"{view.id:x}"
+    return state_dir(f"removed-members/{view.id:x}")
