@@ -268,13 +268,14 @@ def test_local_restart_rejects_binary_that_member_user_cannot_run(old, command, 
 def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     unit = tmp_path / "member.service"
     unit.write_text(
-        "[Service]\nType=notify\nRestart=always\n"
+        "[Service]\nType=notify\nRestart=always\nEnvironmentFile=-/var/env\n"
         f"ExecStart=/var/tmp/etcd --data-dir=/var/lib/etcd {' '.join(QUICK)} $MORE\n"
     )
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(
             f"cd /var; cp {unit} /etc/systemd/system; cp {require_stock('3.6').etcd} /var/tmp\n"
             "systemctl start member; etcdctl put key value\n"
+            "echo ETCD_FORCE_NEW_CLUSTER=1 >/var/env; kvorum migrate --dry-run || rm /var/env\n"
             "kvorum migrate --local --binary=/opt/kvorum/bin/etcd --wait=60s\n"
             "kvorum migrate --to=etcd --local --binary=/var/tmp/etcd --wait=60s\n"
             "etcdctl get key --print-value-only"
@@ -285,3 +286,4 @@ def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
         "value",
     }
     assert lines <= set(done.stdout.splitlines()), done.stdout
+    assert "with ETCD_FORCE_NEW_CLUSTER in /var/env, a restart removes" in done.stdout

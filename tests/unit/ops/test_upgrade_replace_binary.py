@@ -14,7 +14,8 @@ import pytest
 
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.ops.upgrade.replace_binary import BinarySwap, TargetBinary, prepare
+from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
+from kvorum.ops.upgrade.swaps import BinarySwap
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.versions import Version
 

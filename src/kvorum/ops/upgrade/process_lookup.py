@@ -27,6 +27,14 @@ ORIGINAL_COMMAND_LINE: Final = "kvorum-command-line"
 
 
 @dataclass(frozen=True, slots=True)
+class Directories:
+    """The directories of a local member, by paths that outlast its process."""
+
+    data_dir: Path
+    wal_dir: Path
+
+
+@dataclass(frozen=True, slots=True)
 class Process:
     """A running member. Every method may raise OSError."""
 
@@ -54,6 +62,20 @@ class Process:
     def written(self, ending: str) -> Iterator[Path]:
         """Return the files with this suffix that it has open for writing, even in a container."""
         return (self.directory / "root" / name.lstrip("/") for _, name in self._links(ending))
+
+    def resolve(self, path: str) -> Path:
+        """Return a path that leads here to what `path` is for the process."""
+        return self.directory / ("root" if path.startswith("/") else "cwd") / path.lstrip("/")
+
+    def directories(self) -> Directories | None:
+        """Return its directories; None if they have no path outside its container."""
+        for database, segment in zip(self.written("/snap/db"), self.written(".wal"), strict=False):
+            inside = (database.parents[2], segment.parent)
+            outside = [Path("/", path.relative_to(self.directory / "root")) for path in inside]
+            pairs = zip(outside, inside, strict=True)
+            if all(path.exists() and path.samefile(own) for path, own in pairs):
+                return Directories(*outside)
+        return None
 
     def has_wal_owned_by(self, user: int) -> bool:
         """Return whether it writes a WAL that `user` owns and that is not world-writable."""
@@ -89,6 +111,15 @@ def find_process(cluster_id: int, member_id: int) -> Process | None:
         pids = ", ".join(str(one.pid) for one in processes)
         raise OperationError(f"several processes write a WAL of member {member_id:x}: {pids}")
     return processes[0] if processes else None
+
+
+def identity_of(pid: int) -> str:
+    """Return `PID:START`, which no later process shares; empty if it has exited."""
+    with suppress(OSError):
+        state, *fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        if state != b"Z":
+            return f"{pid}:{int(fields[18])}"
+    return ""
 
 
 def _wal_header(process: Process) -> bytes:

@@ -36,12 +36,21 @@ def system_call(*numbers: int) -> int:
 
 def _main() -> None:
     order = json.loads(os.environ[ORDER])
-    os.fchdir(order["folder"])
-    os.close(order["folder"])
+    folder = order["folder"]  # a descriptor of the running member's, or a path from the journal
+    if isinstance(folder, int):
+        os.fchdir(folder)
+        os.close(folder)
     if os.geteuid() == 0:
         os.setgroups(order["Groups"])
         os.setgid(order["Gid"][0])
         os.setuid(order["Uid"][0])
+    if isinstance(folder, str):  # only now, with no more than the member's permissions
+        os.chdir(folder)
+        for number, path in enumerate(order["logs"], start=1):
+            with suppress(OSError):
+                fd = os.open(path, os.O_WRONLY | os.O_APPEND | os.O_NOCTTY | os.O_NONBLOCK)
+                os.dup2(fd, number)
+                os.close(fd)
     for pidfd in order["pidfds"]:
         with suppress(ProcessLookupError):
             system_call(PIDFD_SEND_SIGNAL, pidfd, signal.SIGTERM, 0, 0)

@@ -1,8 +1,7 @@
 """Replaces the binary of a local member: a static Pod, a systemd unit or a plain process.
 
 In an upgrade, a stock member gets another binary or image, and a Kvorum member another
-`--emulated-version`. In a migration both change. Another process stops and starts the member: the
-kubelet, systemd or `reexec`. A run that is killed in between therefore does not leave it stopped.
+`--emulated-version`. In a migration both change.
 """
 
 from __future__ import annotations
@@ -10,11 +9,10 @@ from __future__ import annotations
 import json
 import os
 import re
-import stat
 import subprocess
 import sys
 import sysconfig
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
@@ -22,9 +20,8 @@ from pathlib import Path
 from shutil import which
 from typing import Final
 
-from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.ops.command_line import flags_of, is_kvorum
+from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.deploy.systemd import command_line
 from kvorum.ops.errors import OperationError, RefusedError
@@ -32,13 +29,24 @@ from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import reexec
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.reexec import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
+from kvorum.ops.upgrade.settings import settings_of, unit_of
+from kvorum.ops.upgrade.swaps import (
+    COMMAND_S_MAX,
+    BinarySwap,
+    file_swap,
+    output_of,
+    start_successor,
+)
 from kvorum.proto.versions import Version
 
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-kvorum-upgrade.conf"
 """systemd reads drop-ins in name order, and the last one wins."""
-COMMAND_S_MAX: Final = 60.0
+SUPERVISORS: Final = frozenset(
+    {"runsv", "s6-supervise", "supervise", "supervise-daemo", "supervisord", "circusd", "daemon"}
+)
+"""Parents that would restart the old binary, by the 15 characters of /proc/PID/comm."""
 
 OWN_FLAGS: Final = ("emulated-version", "format-on-stop", "leave-format")
 """Kvorum's flags that are dropped for stock etcd; the last is an alias."""
@@ -64,19 +72,6 @@ class TargetBinary:
         return replace(self, implementation=self.implementation or _implementation(args))
 
 
-@dataclass(frozen=True, slots=True)
-class BinarySwap:
-    """A prepared binary replacement and its rollback. Neither waits for the member."""
-
-    text: str
-    apply: Callable[[], None]
-    roll_back: Callable[[], None]
-    check: Callable[[], None] | None = None
-    """Polled after `apply`: raises OperationError once the new binary is known to have failed."""
-    repair: Callable[[], None] | None = None
-    """Polled after `roll_back`: does what the old binary needs in order to start."""
-
-
 def prepare(process: Process, target: TargetBinary) -> BinarySwap:
     """Detect how a member is started and prepare the replacement, without changing anything.
 
@@ -85,14 +80,15 @@ def prepare(process: Process, target: TargetBinary) -> BinarySwap:
         RefusedError: the member is started in an unsupported way.
         OperationError, OSError: the detection failed.
     """
-    args, variables = process.args(), process.variables()
-    if is_kvorum(args) and not target.implementation:
-        settings = {"config-file", "ETCD_CONFIG_FILE"}
-        if sources := settings & {*flags_of(args), *variables}:
-            raise RefusedError(
-                f"process {process.pid} has its version from {min(sources)}", _MANUAL_HINT
-            )
+    args = process.args()
     target = target.of(args)
+    version = settings_of(args, process).get(OWN_FLAGS[0])
+    # A flag overrides the variable, but not a key of the configuration file.
+    if target.implementation == KVORUM and version and version.is_in_file:
+        raise RefusedError(
+            f"process {process.pid} has its version from {version.source}",
+            f"remove that key, or {_MANUAL_HINT}",
+        )
     return (
         _prepare_pod(args, target)
         or _prepare_unit(process, target)
@@ -111,9 +107,8 @@ def _prepare_pod(args: list[str], target: TargetBinary) -> BinarySwap | None:
     path = target.manifest
     if not path.exists():
         return None
-    old = path.read_bytes()
     try:
-        pod = yaml.safe_load(old)
+        pod = yaml.safe_load(path.read_bytes())
         container = pod["spec"]["containers"][0]
         flags = [*container.get("command", [])[1:], *container.get("args", [])]
     except (yaml.YAMLError, LookupError, TypeError, AttributeError):
@@ -131,19 +126,14 @@ def _prepare_pod(args: list[str], target: TargetBinary) -> BinarySwap | None:
             kind = NAMES[_implementation(args)]
             raise ConfigError(f"{path} is a Pod of {kind}; pass the new image with --image")
         container["image"] = target.image
-    write = partial(replace_file, path, mode=stat.S_IMODE(path.stat().st_mode))
-    return BinarySwap(f"rewrite {path}", partial(write, as_yaml(pod).encode()), partial(write, old))
+    return file_swap(path, as_yaml(pod))
 
 
 def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
-    match = re.search(r"/([^/\n]+\.service)$", (process.directory / "cgroup").read_text(), re.M)
-    if match is None or not Path("/run/systemd/system").exists():
-        return None
-    unit = match[1]
-    if int(_output("systemctl", "show", "--value", "--property=MainPID", unit)) != process.pid:
+    if (found := unit_of(process)) is None:
         return None
     # Edit the unit's text, not the process's arguments, so that variables stay unexpanded.
-    text = re.sub(r"(?m)^\s*[#;].*\n", "", _output("systemctl", "cat", unit)).replace("\\\n", " ")
+    unit, text = found
     program, flags = re.findall(r"(?m)^\s*ExecStart *= *(\S+)(.*)", text)[-1]
     if not Path(program).name.startswith(("etcd", "python")):
         raise RefusedError(f"{unit} starts its member through {program}", _MANUAL_HINT)
@@ -154,23 +144,8 @@ def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
             ["", *old[_program_length(old) :]],
         )
     flags = " ".join(["", *_adapt_flags(old[1:], target.implementation, target.version)])
-    path = UNITS / f"{unit}.d" / DROP_IN
-
-    def restart(content: bytes | None) -> None:
-        if content is None:
-            path.unlink()
-        else:
-            path.parent.mkdir(exist_ok=True)
-            replace_file(path, content)
-        _output("systemctl", "daemon-reload")
-        _output("systemctl", "reset-failed", unit)  # it may have hit its start rate limit
-        _output("systemctl", "restart", "--no-block", unit)
-
-    return BinarySwap(
-        f"write {path} and restart {unit}",
-        partial(restart, f"[Service]\nExecStart=\nExecStart={program}{flags}\n".encode()),
-        partial(restart, path.read_bytes() if path.exists() else None),
-    )
+    drop_in = f"[Service]\nExecStart=\nExecStart={program}{flags}\n"
+    return file_swap(UNITS / f"{unit}.d" / DROP_IN, drop_in, unit)
 
 
 def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
@@ -191,6 +166,9 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
     # The variable names the main process of a unit: this one, or its supervisor.
     watched = variables.get("SYSTEMD_EXEC_PID") in {str(process.pid), str(*process.numbers("PPid"))}
     watched |= any((directory / "fd" / fd).is_socket() for fd in "12")  # the journal's
+    parent = Path(f"/proc/{process.numbers('PPid')[0]}/comm")
+    watched |= "SUPERVISOR_ENABLED" in variables
+    watched |= parent.exists() and parent.read_text(errors="replace").strip() in SUPERVISORS
     if watched or not all(
         (directory / link).samefile(f"/proc/self/{link}") for link in ("ns/mnt", "ns/net", "root")
     ):
@@ -218,30 +196,24 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
 
     # These stay open until exit: a rollback needs them, and a pipe must not lose its writer.
     stdout, stderr, cwd = output(1), output(2), os.open(directory / "cwd", os.O_PATH)
+    links = (directory / "fd" / fd for fd in "12")
+    logs = [os.readlink(link) if link.is_file() else "" for link in links]
+    folder = os.readlink(directory / "cwd")
     call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # still alive, so all of the above is about one process
-    pidfds, same = [pidfd], {"folder": cwd, "variables": variables}
+    order = {"folder": folder, "logs": logs, "variables": variables, **owner}
+    record = {"kind": "process", "old": old, "order": order}
+    pidfds = [pidfd]
     successors: list[subprocess.Popen[bytes]] = []
 
     def restart(args: list[str]) -> None:
-        order = json.dumps({"words": args, "pidfds": pidfds, **same, **owner})
-        started = subprocess.Popen(
-            [sys.executable, "-I", reexec.__file__],
-            env={**os.environ, reexec.ORDER: order},
-            pass_fds=[cwd, *pidfds],
-            stdin=subprocess.DEVNULL,
-            stdout=stdout,
-            stderr=stderr,
-            start_new_session=True,
-        )
-        pidfds.insert(0, system_call(PIDFD_OPEN, started.pid, 0))
-        successors.append(started)
+        successors.append(start_successor(record, args, pidfds, (stdout, stderr), folder=cwd))
 
     def check() -> None:
         if (code := successors[-1].poll()) is not None:
             raise OperationError(f"{new[0]} exited with {code}")
 
     text = f"stop process {process.pid} and start {new[0]} in its place"
-    return BinarySwap(text, partial(restart, new), partial(restart, old), check)
+    return BinarySwap(text, partial(restart, new), partial(restart, old), check, record=record)
 
 
 def _implementation(args: Sequence[str]) -> str:
@@ -288,7 +260,7 @@ def _resolve_binary(process: Process, target: TargetBinary) -> str:
             else "a member runs here"
         )
         raise ConfigError(f"{problem}, so --binary must name the etcd of {what}")
-    version_text = _output(path, "--version")
+    version_text = output_of(path, "--version")
     if ("Git SHA: kvorum" in version_text) != to_kvorum:
         raise ConfigError(f"--binary {path} is not {NAMES[target.implementation]}")
     first = version_text.partition("\n")[0]
@@ -324,15 +296,3 @@ def _runs_as(process: Process, program: str) -> bool:
 
 def _owner(process: Process) -> dict[str, list[int]]:
     return {name: process.numbers(name) for name in ("Uid", "Gid", "Groups")}
-
-
-def _output(*args: str) -> str:
-    try:
-        done = subprocess.run(
-            args, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
-        )
-    except subprocess.TimeoutExpired as error:
-        raise OperationError(str(error)) from None
-    if done.returncode != 0:
-        raise OperationError(f"`{' '.join(args)}` failed: {done.stderr.strip()}")
-    return done.stdout

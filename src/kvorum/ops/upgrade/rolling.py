@@ -1,25 +1,28 @@
 """A rolling restart into another version or implementation, one member at a time.
 
-The binary may be replaced by `replace_binary`, a shell command or the operator; this module only
-waits until the member reports the target. An interrupted run is therefore simply repeated, and
-finished members are skipped.
+The binary may be replaced by `replace_binary`, a shell command or the operator. This module waits
+until the member reports the target, and verifies the cluster against the baseline in the journal.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import WireError
+from kvorum.ops.baseline import VerificationError, record_baseline, verify_baseline
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.errors import OperationError, ProgressCallback
-from kvorum.ops.implementation import KVORUM, NAMES, implementation_of
+from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.implementation import implementation_of
 from kvorum.ops.members.execute import transfer_leadership
+from kvorum.ops.upgrade.journal import Entry, Journal
 from kvorum.ops.upgrade.preflight import minor_version
-from kvorum.ops.upgrade.replace_binary import BinarySwap
+from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
+from kvorum.ops.upgrade.target import Target, pending_members
 from kvorum.proto.versions import Version
 
 POLL_INTERVAL_S = 0.5
@@ -27,43 +30,12 @@ POLL_INTERVAL_S = 0.5
 _OLD_BINARY_STARTS = (
     "its old binary still starts on its data as long as another member is not upgraded"
 )
-_EXPORT_FIRST = (
-    "Kvorum starts on its data directory as it is, and stock etcd after an export with etcdutl"
-    " migrate --format stock"
+EXPORT_FIRST = (
+    "Kvorum starts on its data directory as it is, and stock etcd after `etcdutl migrate"
+    " --data-dir=DIR --format=etcd`"
 )
 
-RestartMember = Callable[[MemberView], Awaitable[BinarySwap | None]]
-"""Restarts a member with the new binary, or prompts for that; may return a rollback."""
-Verify = Callable[[ClusterView], Awaitable[None]]
-"""Raises OperationError if the cluster fails verification after a member's restart."""
-
-
-@dataclass(frozen=True, slots=True)
-class Target:
-    """The version and the implementation that a member is to run."""
-
-    version: Version
-    implementation: str = ""
-    """Empty: either implementation."""
-
-    def __str__(self) -> str:
-        if self.implementation == KVORUM:
-            return f"Kvorum (emulating etcd {self.version.short})"
-        return f"{NAMES.get(self.implementation, '')} {self.version.short}".lstrip()
-
-    async def is_run_by(self, client: Client, member: MemberView) -> bool:
-        if minor_version(member) != self.version.cluster:
-            return False
-        implementation = self.implementation
-        return (
-            not implementation or await implementation_of(client, member.endpoint) == implementation
-        )
-
-
-async def pending_members(client: Client, view: ClusterView, target: Target) -> list[MemberView]:
-    """Return the members that do not run `target` yet, the leader last."""
-    pending = [member for member in view.members if not await target.is_run_by(client, member)]
-    return sorted(pending, key=lambda member: (member.id == view.leader_id, member.label))
+PrepareRestart = Callable[[MemberView], Awaitable[BinarySwap]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,71 +44,218 @@ class RollingRestart:
 
     Attributes:
         wait_s: the timeout, per member, for the cluster to be healthy again.
+        cluster_version_at: returns the cluster version that an endpoint reports, if it does.
     """
 
     client: Client
-    target: Target
-    restart_member: RestartMember
+    journal: Journal
     report_progress: ProgressCallback
     wait_s: float
-    verify: Verify | None = None
+    cluster_version_at: Callable[[str], Awaitable[Version | None]]
 
-    async def run(self) -> ClusterView:
-        """Restart every pending member; return the status once the cluster is healthy again.
+    async def resume(self, is_wanted: Callable[[Target], bool], *, local: bool) -> None:
+        """Finish the restart that an earlier run began, and roll back its members that are down.
+
+        Args:
+            is_wanted: whether this run has that target too.
+            local: members of this machine may be restarted.
+        """
+        for entry in list(self.journal.entries.values()):
+            view = await self._view()
+            member = view and view.member(entry.id)
+            is_up = bool(member and member.status)
+            if (view and not member) or (is_up and not entry.is_restarting):
+                continue
+            self.journal.lock()
+            log = self.journal.path.with_name(f"member-{entry.id:x}.log")
+            swap = resume_swap(entry.swap, self._ids(entry), log, local=local)
+            self.report_progress(
+                f"{entry.label} {'is up' if is_up else 'is down'} after an interrupted run"
+                f" (journal {self.journal.path})"
+            )
+            with self._interruptible(entry):
+                await self._resume(entry, swap, is_up=is_up, is_wanted=is_wanted(entry.new))
+
+    async def _resume(
+        self, entry: Entry, swap: BinarySwap, *, is_up: bool, is_wanted: bool
+    ) -> None:
+        if swap.roll_back is None:
+            if entry.is_restarting:
+                await self._wait_finished(swap)
+                if not is_up:
+                    self.report_progress(f"  waiting for it. If needed, start it: {_advice(entry)}")
+                await self._wait_healthy(f"{entry.label} did not come back")
+            return
+        if entry.is_restarting and (is_up or is_wanted):
+            if not (is_up and await self._runs(entry, entry.new)):
+                swap.apply()
+            with suppress(OperationError):
+                await self._wait_healthy("", entry, entry.new, swap.check)
+                return
+            if await self._runs(entry, entry.old):  # the restart had not begun
+                return
+        if obstacle := await self._rollback_obstacle(entry):
+            raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
+        self.report_progress(f"  restarting it with {entry.old}, as before that run")
+        await self._roll_back(entry, swap, f"{entry.label} did not come back with {entry.old}")
+
+    async def check_data(self, view: ClusterView) -> None:
+        """Record the baseline, or verify that of an interrupted run. Raises RefusedError."""
+        journal, baseline = self.journal, self.journal.baseline
+        journal.endpoints = [*self.client.endpoints]
+        journal.endpoints += (url for member in view.members for url in member.client_urls)
+        if baseline is None or not journal.entries:
+            journal.baseline = await record_baseline(self.client, view)
+            return
+        if not any(entry.is_restarting for entry in journal.entries.values()):
+            baseline = baseline.with_members({member.id for member in view.members})
+        try:
+            journal.baseline = await verify_baseline(self.client, baseline, view)
+        except VerificationError as error:
+            raise RefusedError(
+                f"the cluster does not continue its state before an interrupted run: {error}",
+                f"{self._remedy()}. If the change is intended, delete {journal.path}",
+            ) from None
+        for entry in journal.entries.values():
+            entry.is_restarting = False
+
+    async def run(self, target: Target, prepare: PrepareRestart) -> ClusterView:
+        """Restart every pending member, after `check_data`; return the verified status.
 
         Raises:
-            OperationError: a member did not come back. The others keep running.
+            OperationError: a member did not come back, or the verification failed. The other
+                members keep running.
         """
         view = await self._wait_healthy("the cluster is not healthy")
-        while pending := await pending_members(self.client, view, self.target):
+        await self._verify(view, "before the first restart")
+        while pending := await pending_members(self.client, view, target):
             member = pending[0]
             if member.id == view.leader_id and len(view.healthy) > 1:
                 await transfer_leadership(self.client, view, member, self.report_progress)
-            view = await self._move(member)
-            self.report_progress(f"{member.label} runs {self.target}, and the cluster is healthy")
+            old = Target(minor_version(member) or target.version)
+            if target.implementation:
+                old = Target(old.version, await implementation_of(self.client, member.endpoint))
+            swap = await prepare(member)
+            entry = self.journal.entries[member.id] = Entry(
+                id=member.id,
+                label=member.label,
+                endpoint=member.endpoint,
+                old=old,
+                new=target,
+                swap=swap.record,
+            )
+            self.journal.save()
+            with self._interruptible(entry):
+                view = await self._restart(entry, swap)
+            await self._verify(view, f"after the restart of {member.label}")
+            entry.is_restarting = False
+            self.journal.save()
+            self.report_progress(f"{member.label} runs {target}, and the cluster is healthy")
+        self.journal.delete()
         return view
 
-    async def _move(self, member: MemberView) -> ClusterView:
-        old = Target(minor_version(member) or self.target.version)
-        if self.target.implementation:
-            old = Target(old.version, await implementation_of(self.client, member.endpoint))
-        swap = await self.restart_member(member)
-        failure = f"{member.label} did not come back with {self.target}"
+    async def _restart(self, entry: Entry, swap: BinarySwap) -> ClusterView:
+        failure = f"{entry.label} did not come back with {entry.new}"
         try:
-            view = await self._wait_healthy(
-                failure, member, self.target, swap.check if swap else None
-            )
-        except OperationError as error:
-            if swap is None or not await self._may_restart(member):
-                advice = _EXPORT_FIRST if self.target.implementation else _OLD_BINARY_STARTS
+            swap.apply()
+            self.journal.save()  # the record now names the process that `apply` has started
+            await self._wait_finished(swap)
+            return await self._wait_healthy(failure, entry, entry.new, swap.check)
+        except (OperationError, OSError) as error:
+            obstacle = swap.roll_back and await self._rollback_obstacle(entry)
+            if swap.roll_back is None or obstacle:
+                advice = f"it is not rolled back: {obstacle}" if obstacle else _advice(entry)
                 raise OperationError(
-                    f"{error}. Check its server log; {advice}. Then run the same command again"
+                    f"{error}. {entry.label} may be down. Check its server log; {advice}. Then run"
+                    " the same command again"
                 ) from None
             self.report_progress(f"{failure}: rolling it back")
-            swap.roll_back()
-            await self._wait_healthy(f"{failure}, nor after the rollback", member, old, swap.repair)
+            await self._roll_back(entry, swap, f"{failure}, nor after the rollback")
             raise OperationError(f"{error}. It was rolled back. Check its server log") from None
-        if self.verify is not None:
-            await self.verify(view)
-        return view
 
-    async def _may_restart(self, member: MemberView) -> bool:
-        """Return whether a restart is safe: the member is down, or the cluster is healthy."""
+    async def _roll_back(self, entry: Entry, swap: BinarySwap, failure: str) -> None:
+        assert swap.roll_back is not None
+        entry.is_restarting = False
+        self.journal.save()
+        swap.roll_back()
+        self.journal.save()
+        view = await self._wait_healthy(failure, entry, entry.old, swap.repair)
+        await self._verify(view, f"after the rollback of {entry.label}")
+        del self.journal.entries[entry.id]
+        self.journal.save()
+
+    async def _rollback_obstacle(self, entry: Entry) -> str:
+        """Return why a rollback would do harm; empty if it would not."""
+        for endpoint in dict.fromkeys(self.journal.endpoints):
+            version = await self.cluster_version_at(endpoint)
+            if version is not None and version > entry.old.version:
+                return f"the cluster version is {version.short}, so {entry.old} would not start"
+        view = await self._view()
+        member = view and view.member(entry.id)
+        if view and member is None:
+            return "it is no longer a member"
+        if view and member and member in view.healthy and view.find_problems():
+            return "the cluster needs it while another member is unhealthy"
+        return ""
+
+    async def _verify(self, view: ClusterView, when: str) -> None:
+        assert self.journal.baseline is not None
         try:
-            view = await fetch_cluster_status(self.client)
+            self.journal.baseline = await verify_baseline(self.client, self.journal.baseline, view)
+        except VerificationError as error:
+            raise VerificationError(
+                f"the verification failed {when}: {error}. To recover, {self._remedy()}"
+            ) from None
+
+    def _remedy(self) -> str:
+        remedy = "check the data directory and the flags of the restarted member"
+        path = self.journal.backup.get("path")
+        return f"{remedy}; {path} is a snapshot from before the run" if path else remedy
+
+    def _ids(self, entry: Entry) -> tuple[int, int]:
+        assert self.journal.baseline is not None
+        return self.journal.baseline.cluster_id, entry.id
+
+    @contextmanager
+    def _interruptible(self, entry: Entry) -> Iterator[None]:
+        try:
+            yield
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            self.report_progress(
+                f"interrupted: {entry.label} may be down. A restart in progress continues, but"
+                " nothing verifies it or rolls it back until you run the same command again"
+            )
+            raise
+
+    async def _view(self) -> ClusterView | None:
+        try:
+            return await fetch_cluster_status(self.client)
         except WireError:
-            return True
-        now = view.member(member.id)
-        return now is not None and (now.status is None or not view.find_problems())
+            return None
+
+    async def _runs(self, entry: Entry, target: Target) -> bool:
+        view = await self._view()
+        member = view.member(entry.id) if view else None
+        return member is not None and await target.is_run_by(self.client, member)
+
+    async def _wait_finished(self, swap: BinarySwap) -> None:
+        deadline = asyncio.get_running_loop().time() + self.wait_s
+        while swap.is_running():
+            if asyncio.get_running_loop().time() > deadline:
+                raise OperationError(f"--restart-command still runs after {self.wait_s:g} s")
+            await asyncio.sleep(POLL_INTERVAL_S / 10)
 
     async def _wait_healthy(
         self,
         failure: str,
-        member: MemberView | None = None,
+        entry: Entry | None = None,
         target: Target | None = None,
         on_poll: Callable[[], None] | None = None,
     ) -> ClusterView:
-        """Return the cluster once it is healthy, and `member` runs `target`."""
+        """Return the cluster once it is healthy, and the member of `entry` runs `target`.
+
+        It also returns a healthy cluster without that member, for the verification to report.
+        """
         deadline = asyncio.get_running_loop().time() + self.wait_s
         while True:
             try:
@@ -144,7 +263,7 @@ class RollingRestart:
             except WireError as error:  # the only endpoint may be the member that restarts
                 problems = [reason_of(error)]
             else:
-                now = member and view.member(member.id)
+                now = entry and view.member(entry.id)
                 problems = view.find_problems()
                 if not problems and (
                     not (now and target) or await target.is_run_by(self.client, now)
@@ -159,3 +278,7 @@ class RollingRestart:
                 except OperationError as error:
                     raise OperationError(f"{failure} ({error})") from None
             await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _advice(entry: Entry) -> str:
+    return EXPORT_FIRST if entry.new.implementation else _OLD_BINARY_STARTS

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from kvorum.cli.kvorum.commands.upgrade.rolling import check_restarts
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
@@ -42,6 +43,7 @@ async def _check(operation: Operation) -> None:
     view = await fetch_cluster_status(operation.client)
     target, findings = await run_preflight(operation, view)
     pending = members_to_upgrade(view, target)
+    findings += await check_restarts(operation, view, pending)
     blocked = any(finding.blocks for finding in findings)
     lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
     if not pending:

@@ -6,7 +6,6 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import chdir
 from dataclasses import fields, replace
-from pathlib import Path
 from typing import Any, Final
 
 from kvorum.cli.etcd.flags import Exit, load
@@ -20,11 +19,11 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.upgrade.migration import Directories, check_disk_space
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding
 from kvorum.ops.upgrade.process_lookup import Process
-from kvorum.ops.upgrade.replace_binary import COMMAND_S_MAX, OWN_FLAGS, arguments_for
-from kvorum.ops.upgrade.rolling import Target
+from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
+from kvorum.ops.upgrade.swaps import COMMAND_S_MAX
+from kvorum.ops.upgrade.target import Target
 from kvorum.option import Section
 from kvorum.proto.versions import Version
 from kvorum.server.options import V2_SKIP_CHECK
@@ -64,31 +63,12 @@ def check_member(
             member.label, f"{target} rejects its configuration: {error}".rstrip("."), advice
         )
         return
-    directories = directories_of(process)
     if process and target.implementation == KVORUM:
         yield from _check_v2_data(process, arguments)
-    if directories or not process:
-        yield from check_disk_space(member, directories)
-    else:
+    if process and not process.directories():
         problem = "its data directory is not visible outside its container"
-        advice = "Check that there is disk space for a second database; a rollback cannot export it"
+        advice = "A rollback cannot export it"
         yield Finding(member.label, problem, advice, blocks=False)
-
-
-def directories_of(process: Process | None) -> Directories | None:
-    """Return the member's directories; None if they have no path outside its container."""
-    if process is None:
-        return None
-    for database, segment in zip(
-        process.written("/snap/db"), process.written(".wal"), strict=False
-    ):
-        inside = (database.parents[2], segment.parent)
-        outside = [Path("/", path.relative_to(process.directory / "root")) for path in inside]
-        if all(
-            path.exists() and path.samefile(own) for path, own in zip(outside, inside, strict=True)
-        ):
-            return Directories(*outside)
-    return None
 
 
 def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:

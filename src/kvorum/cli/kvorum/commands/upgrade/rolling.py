@@ -1,26 +1,32 @@
-"""Flags, the backup and the restarts shared by `kvorum upgrade run` and `kvorum migrate`."""
+"""The flags, journal, backup and restarts shared by `kvorum upgrade run` and `kvorum migrate`."""
 
 from __future__ import annotations
 
-import asyncio
+import json
 import os
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.kvorum.runner import Operation, OwnerT
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
-from kvorum.cli.shared.stdio import STDERR
 from kvorum.clock import unix_ms
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.errors import OperationError
+from kvorum.ops.command_line import command_line_of
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.upgrade.journal import Journal, open_journal
+from kvorum.ops.upgrade.preflight import Finding
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.ops.upgrade.replace_binary import MANIFEST, BinarySwap, TargetBinary, prepare
-from kvorum.ops.upgrade.rolling import Target
+from kvorum.ops.upgrade.replace_binary import MANIFEST, TargetBinary, prepare
+from kvorum.ops.upgrade.restart_safety import Need, check_disk_space, check_restart
+from kvorum.ops.upgrade.rolling import RollingRestart
+from kvorum.ops.upgrade.swaps import BinarySwap, command_swap, manual_swap
+from kvorum.ops.upgrade.target import Target
+from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
 WAIT_NS = 600 * NS
@@ -44,7 +50,7 @@ _FLAGS = (
     flag("image", STRING, "", "with --local: the new image, for a static Pod"),
     flag("manifest", PATH, "", "with --local: the static Pod's manifest  [default: kubeadm's]"),
     flag("backup", PATH, "", "file for the backup  [default: before-TARGET.db]"),
-    flag("wait", DURATION, WAIT_NS, "timeout for a member to become healthy  [default: 10m]"),
+    flag("wait", DURATION, WAIT_NS, "timeout for a restart, and then for health  [default: 10m]"),
 )
 
 
@@ -65,8 +71,69 @@ def check_flags(call: Context) -> None:
         raise ConfigError(f"--backup: {directory} is not a writable directory")
 
 
-def wait_s(call: Context) -> float:
-    return call.get_int("wait") / NS
+@asynccontextmanager
+async def resumed(operation: Operation) -> AsyncIterator[RollingRestart]:
+    """Yield the cluster's rolling restart, once the members of an interrupted one are up."""
+    call, client = operation.call, operation.client
+    check_flags(call)
+    cluster_id, unreachable = 0, None
+    try:
+        cluster_id = (await client.cluster.member_list(linearizable=False)).header.cluster_id
+    except WireError as error:
+        unreachable = error
+
+    async def cluster_version_at(endpoint: str) -> Version | None:
+        with suppress(ValueError, LookupError, TypeError, ConfigError):
+            document = json.loads(await operation.http_get(endpoint, "/version"))
+            return parse_version(document["etcdcluster"]).cluster
+        return None
+
+    def is_wanted(target: Target) -> bool:
+        to = call.get_str("to")
+        return to in {"", target.implementation} or to.startswith(target.version.short)
+
+    with open_journal(cluster_id, client.endpoints, _backup_path(call, "").parent) as journal:
+        if unreachable is not None and (operation.dry_run or not journal.entries):
+            raise unreachable
+        wait_s = call.get_int("wait") / NS
+        restart = RollingRestart(
+            client, journal, operation.report_progress, wait_s, cluster_version_at
+        )
+        if not operation.dry_run:
+            await restart.resume(is_wanted, local=call.get_bool("local"))
+        elif journal.entries:
+            operation.report_progress(f"would resume the interrupted run in {journal.path}")
+        yield restart
+
+
+async def check_restarts(
+    operation: Operation,
+    view: ClusterView,
+    pending: Sequence[MemberView],
+    journal: Journal | None = None,
+    to: str = "",
+    needs: Sequence[Need] = (),
+) -> list[Finding]:
+    """Return what makes it dangerous to restart `pending`.
+
+    With the `journal` of a run, its backup and its other `needs` must fit on their devices.
+    """
+    findings: list[Finding] = []
+    reached = [member for member in pending if member.status is not None]
+    is_local = bool(operation.call.flag_set.values.get("local"))
+    for member in reached:
+        process = find_process(view.id, member.id)
+        args = await command_line_at(operation, member) or (process.args() if process else [])
+        keeps_directory = is_local and process is not None
+        findings += check_restart(member.label, args, process, keeps_directory=keeps_directory)
+    if journal and reached and not (journal.entries and _own_backup(operation.call, journal, to)):
+        size = max(member.status.dbSize for member in reached if member.status)
+        needs = [*needs, Need("--backup", _backup_path(operation.call, to).parent, size)]
+    return [*findings, *check_disk_space(needs)]
+
+
+async def command_line_at(operation: Operation, member: MemberView) -> list[str]:
+    return command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))
 
 
 def prepare_swap(
@@ -110,46 +177,59 @@ def show_plan(
     operation.result(with_legacy_fields(document, local="here"), "\n".join(lines))
 
 
-async def restart_or_prompt(
+def announce_restart(
     operation: Operation, member: MemberView, target: Target, swap: BinarySwap | None, hint: str
-) -> None:
-    """Restart a member by `swap` or --restart-command, or else prompt the operator with `hint`."""
+) -> BinarySwap:
+    """Return the restart by `swap` or --restart-command, or prompt the operator with `hint`."""
     report, command = operation.report_progress, operation.call.get_str("restart-command")
     if swap is None and not command:
         report(f"{member.label}: stop it, and start {target} on the same data")
         if hint:
             report(f"  {hint}")
-        return
+        return manual_swap()
     report(f"{member.label}: restarting it with {target} on the same data")
-    if swap is not None:
-        report(f"  local member: will {swap.text}")
-        swap.apply()
-    else:
-        await _run_command(command, member, target)
+    if swap is None:
+        variables = {"MEMBER": member.name, "VERSION": target.version.short}
+        return command_swap(command, member.name, variables)
+    report(f"  local member: will {swap.text}")
+    return swap
 
 
-async def _run_command(text: str, member: MemberView, target: Target) -> None:
-    """Run --restart-command for one member."""
-    process = await asyncio.create_subprocess_shell(
-        text,
-        stdin=asyncio.subprocess.DEVNULL,
-        stdout=STDERR,  # stdout is reserved for the result
-        env={**os.environ, "MEMBER": member.name, "VERSION": target.version.short},
-    )
-    code = await process.wait()
-    if code != 0:
-        raise OperationError(f"--restart-command exited with {code} for {member.name}")
+async def back_up(
+    operation: Operation, journal: Journal, pending: Sequence[MemberView], to: str
+) -> None:
+    """Save a snapshot from a member that still runs the old binary, which can then restore it.
 
-
-async def back_up(operation: Operation, pending: Sequence[MemberView], to: str) -> None:
-    """Save a snapshot from a member that still runs the old binary, which can then restore it."""
-    path = _free_path(operation, Path(operation.call.get_str("backup") or f"before-{to}.db"))
+    A resumed run keeps its snapshot, or replaces it if no member has changed yet.
+    """
+    journal.lock()
+    requested, own = _backup_path(operation.call, to), _own_backup(operation.call, journal, to)
+    if own and journal.entries:
+        operation.report_progress(f"{own} is the snapshot from before the interrupted run")
+        return
+    path = own or _free_path(operation, requested)
     source = next(member for member in pending if member.endpoint)  # the leader comes last
     operation.report_progress(f"saving a snapshot of {source.label} to {path}")
     with SnapshotFile(str(path)) as file:
         async for part in operation.client.maintenance.snapshot(source.endpoint):
             file.write(part.blob)
         file.finish()
+    mtime_ns = path.stat().st_mtime_ns
+    journal.backup = {"for": [to, str(requested)], "path": str(path), "mtime_ns": mtime_ns}
+    journal.save()
+
+
+def _backup_path(call: Context, to: str) -> Path:
+    return Path(call.get_str("backup") or f"before-{to}.db").absolute()
+
+
+def _own_backup(call: Context, journal: Journal, to: str) -> Path | None:
+    """Return the snapshot that an earlier run with the same target has saved, if it is intact."""
+    if journal.backup.get("for") == [to, str(_backup_path(call, to))]:
+        path = Path(journal.backup["path"])
+        if path.exists() and path.stat().st_mtime_ns == journal.backup["mtime_ns"]:
+            return path
+    return None
 
 
 def _free_path(operation: Operation, requested: Path) -> Path:

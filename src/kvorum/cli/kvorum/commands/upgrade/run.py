@@ -11,10 +11,11 @@ from kvorum.cli.kvorum.runner import Operation, connection_flags, dry_run_flag, 
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.command_line import command_line_of, is_kvorum
+from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.upgrade.preflight import members_to_upgrade
-from kvorum.ops.upgrade.replace_binary import BinarySwap
-from kvorum.ops.upgrade.rolling import RollingRestart, Target
+from kvorum.ops.upgrade.rolling import RollingRestart
+from kvorum.ops.upgrade.swaps import BinarySwap
+from kvorum.ops.upgrade.target import Target
 
 
 @command(
@@ -25,7 +26,8 @@ from kvorum.ops.upgrade.rolling import RollingRestart, Target
 It runs the checks of `kvorum upgrade check` and takes a backup. Then it names the next member:
 replace its binary and restart it on the same data directory. --restart-command does that with a
 shell command, which gets the member's name in $MEMBER. --local does it for the processes, systemd
-units and static Pods of this machine, and rolls a member back if it fails.
+units and static Pods of this machine, and rolls a member back if it fails. After each restart,
+every member must continue the cluster's IDs, revision and hash from before it.
 
 To resume after an interruption, run the same command again. Until the last member is upgraded, --to
 with the old version rolls back.
@@ -46,45 +48,49 @@ def run(call: Context) -> None:
 
 
 async def _run(operation: Operation) -> None:
+    async with rolling.resumed(operation) as restart:
+        await _upgrade(operation, restart)
+
+
+async def _upgrade(operation: Operation, restart: RollingRestart) -> None:
     call, client = operation.call, operation.client
-    rolling.check_flags(call)
     view = await fetch_cluster_status(client)
     view.require_one_cluster()
     version, findings = await run_preflight(operation, view)
     target, pending = Target(version), members_to_upgrade(view, version)
+    findings += await rolling.check_restarts(
+        operation, view, pending, restart.journal, version.short
+    )
     for finding in findings:
         operation.report_progress(finding.text)
-    if pending and any(finding.blocks for finding in findings):
+    if any(finding.blocks for finding in findings) and (pending or view.find_problems()):
         operation.refuse(
             f"the cluster cannot be upgraded to {target} now",
             "resolve the blockers above",
         )
     local = rolling.plan_local(call, view, pending, target)
+    await restart.check_data(view)
     if pending:
         operation.report_progress("the preflight checks passed")
     if operation.dry_run:
         rolling.show_plan(operation, version.short, pending, local)
         return
     if pending:
-        await rolling.back_up(operation, pending, version.short)
-    restart_member = partial(_restart_member, operation, view, target)
-    view = await RollingRestart(
-        client, target, restart_member, operation.report_progress, rolling.wait_s(call)
-    ).run()
+        await rolling.back_up(operation, restart.journal, pending, version.short)
+    view = await restart.run(target, partial(_prepare_restart, operation, view, target))
     operation.result(
         {"moved": [finding.label for finding in pending], **cluster_document(view)},
         format_cluster(view),
     )
 
 
-async def _restart_member(
+async def _prepare_restart(
     operation: Operation, view: ClusterView, target: Target, member: MemberView
-) -> BinarySwap | None:
+) -> BinarySwap:
     # Prepared again, because the member may have restarted since the plan.
     swap = rolling.prepare_swap(operation.call, view, member, target)
     hint = ""
-    if is_kvorum(command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))):
+    if is_kvorum(await rolling.command_line_at(operation, member)):
         flag = f"--emulated-version={target.version.short}"
         hint = f"it is a Kvorum member: restart the same binary with {flag}"
-    await rolling.restart_or_prompt(operation, member, target, swap, hint)
-    return swap
+    return rolling.announce_restart(operation, member, target, swap, hint)

@@ -1,0 +1,149 @@
+"""Finds what makes a restart dangerous, although the member runs well now."""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from kvorum.golang.text import format_size
+from kvorum.ops.command_line import flags_of
+from kvorum.ops.upgrade.preflight import Finding
+from kvorum.ops.upgrade.process_lookup import Process
+from kvorum.ops.upgrade.settings import (
+    CONFIG_FILE,
+    Setting,
+    forcing_setting,
+    settings_of,
+    unit_of,
+    unit_settings,
+)
+
+_FILES: Final = re.compile(r"(cert|key|ca|crl)-file$")
+_EPHEMERAL: Final = {
+    "kubernetes.io~empty-dir": "an emptyDir volume",
+    "systemd-private-": "a directory of systemd's PrivateTmp",
+}
+_RESTART_FIRST: Final = "Remove it, and restart the member with its current binary"
+
+
+def check_restart(
+    label: str, args: Sequence[str], process: Process | None, *, keeps_directory: bool
+) -> Iterator[Finding]:
+    """Yield the findings that make it dangerous to restart a member.
+
+    Args:
+        label: the member's.
+        args: its command line; empty if it is unknown.
+        process: its process, if it runs on this machine.
+        keeps_directory: it will be restarted in the same working directory.
+    """
+    try:
+        settings = settings_of(args, process)
+    except (OSError, ValueError) as error:
+        problem = f"its configuration file cannot be read: {error}"
+        yield Finding(label, problem, "A restart reads it again, so repair it")
+        return
+    unit = unit_of(process) if process else None
+    on_disk = unit_settings(*unit) if unit else {}
+    if setting := forcing_setting(settings) or forcing_setting(on_disk):
+        problem = f"with {setting.source}, a restart removes all other members"
+        # Flags and variables may be taken from the running process, and a file is read again.
+        yield Finding(label, problem, "Remove it" if setting.is_in_file else _RESTART_FIRST)
+    name = settings.get("name", Setting("default", "")).value
+    data_dir = settings.get("data-dir", Setting(f"{name}.etcd", "the default data directory"))
+    if process is None:
+        problem = "it does not run on this machine, so only its command line was checked"
+        advice = (
+            "Run this command with --dry-run on its machine, as root, to check its variables, its"
+            " files and its free disk space"
+        )
+        yield Finding(label, problem, advice, blocks=False)
+    else:
+        edited = on_disk.get("data-dir") if CONFIG_FILE not in flags_of(args) else None
+        if edited and not {*edited.value} & {*"$%"}:  # systemd would expand these
+            data_dir = edited
+        # The command line of a program that embeds a member has none of its settings.
+        if keeps_directory or settings.keys() & {"name", "data-dir", "listen-client-urls"}:
+            yield from _check_paths(label, settings, data_dir, process)
+    is_known = process is not None or "data-dir" in settings
+    if is_known and not keeps_directory and not data_dir.value.startswith("/"):
+        problem = f"its data directory {data_dir.value} is a relative path"
+        advice = "Restart it in the same working directory, or it starts empty"
+        yield Finding(label, problem, advice, blocks=False)
+
+
+def _check_paths(
+    label: str, settings: Mapping[str, Setting], data_dir: Setting, process: Process
+) -> Iterator[Finding]:
+    wal_dir = settings.get("wal-dir", Setting("", ""))
+    if not wal_dir.value:
+        wal_dir = Setting(f"{data_dir.value}/member/wal", data_dir.source)
+    for setting, suffix, ending in ((data_dir, "/member/snap", "/snap/db"), (wal_dir, "", ".wal")):
+        configured = process.resolve(setting.value + suffix)
+        used = [path.parent for path in process.written(ending)]
+        if not any(configured.exists() and configured.samefile(path) for path in used):
+            problem = f"{setting.source} ({setting.value}) does not lead to the files that it uses"
+            yield Finding(label, problem, "It would start without its data; correct the path")
+            return
+        if kind := _ephemeral_storage(process, used[0]):
+            problem = f"its data is on {kind}, which a restart discards"
+            yield Finding(label, problem, "Replace the member: `kvorum member replace`")
+            return
+    for name, setting in settings.items():
+        if _FILES.search(name) and setting.value and not process.resolve(setting.value).exists():
+            problem = f"{setting.source} names {setting.value}, which no longer exists"
+            yield Finding(label, problem, "A restart reads it again, so restore it")
+
+
+def _ephemeral_storage(process: Process, path: Path) -> str:
+    if (process.directory / "ns/mnt").samefile("/proc/self/ns/mnt"):
+        return ""
+    inside = Path("/", path.relative_to(process.directory / "root"))
+    return ephemeral_mount((process.directory / "mountinfo").read_text(), inside)
+
+
+def ephemeral_mount(mountinfo: str, path: Path) -> str:
+    """Return what kind of per-container storage `path` is on; empty if it outlasts a restart.
+
+    Source: proc_pid_mountinfo(5).
+    """
+    mounts = [line.split() for line in mountinfo.splitlines()]
+    # Of two mounts at one point, the later hides the earlier.
+    above = [fields for fields in reversed(mounts) if path.is_relative_to(fields[4])]
+    if not above:
+        return ""
+    fields = max(above, key=lambda fields: len(fields[4]))
+    root, point, kind = fields[3], fields[4], fields[fields.index("-", 6) + 1]
+    if (point, kind) == ("/", "overlay"):
+        return "the container's writable layer"
+    return next((text for mark, text in _EPHEMERAL.items() if mark in root), "")
+
+
+@dataclass(frozen=True, slots=True)
+class Need:
+    """Disk space that a run will use."""
+
+    purpose: str
+    directory: Path
+    size_bytes: int
+
+
+def check_disk_space(needs: Iterable[Need]) -> Iterator[Finding]:
+    """Yield a finding for each device that lacks the sum of its needs."""
+    by_device: dict[int, list[Need]] = defaultdict(list)
+    for need in needs:
+        by_device[os.stat(need.directory).st_dev].append(need)
+    for shared in by_device.values():
+        free = shutil.disk_usage(shared[0].directory).free
+        if free < sum(need.size_bytes for need in shared):
+            problem = f"{shared[0].directory} has {format_size(free)} of free disk space"
+            parts = " and ".join(
+                f"{format_size(one.size_bytes)} for {one.purpose}" for one in shared
+            )
+            yield Finding("", problem, f"Its device needs {parts}")

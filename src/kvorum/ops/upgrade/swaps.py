@@ -1,0 +1,225 @@
+"""Restarts of a member with another binary, and their rollbacks.
+
+Another process stops and starts the member: the kubelet, systemd, `reexec` or the operator's
+command. A run that is killed in between therefore does not leave it stopped. Each swap has a JSON
+record for the journal, from which a later run rebuilds it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+from kvorum.datadir.migrate import migrate
+from kvorum.durable import replace_file
+from kvorum.errors import ConfigError, KvorumError
+from kvorum.logs.logger import NO_LOG
+from kvorum.ops.errors import OperationError
+from kvorum.ops.upgrade import reexec
+from kvorum.ops.upgrade.process_lookup import Directories, find_process, identity_of
+from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
+from kvorum.storage.bbolt import is_bolt
+
+COMMAND_S_MAX: Final = 60.0
+STDERR: Final = 2
+Record = dict[str, Any]
+
+
+@dataclass(frozen=True, slots=True)
+class BinarySwap:
+    """A prepared binary replacement and its rollback. Neither waits for the member."""
+
+    text: str
+    apply: Callable[[], None]
+    roll_back: Callable[[], None] | None = None
+    check: Callable[[], None] | None = None
+    """Polled after `apply`: raises OperationError once the new binary is known to have failed."""
+    repair: Callable[[], None] | None = None
+    """Polled after `roll_back`: does what the old binary needs in order to start."""
+    is_running: Callable[[], bool] = lambda: False
+    """Whether the operator's command still runs; raises OperationError if it has failed."""
+    record: Record = field(default_factory=dict)
+
+    def with_export(self, directories: Directories) -> BinarySwap:
+        """Return a swap whose rollback exports the data directory, if Kvorum has imported it."""
+        assert self.roll_back is not None
+        self.record["export"] = [str(directories.data_dir), str(directories.wal_dir)]
+        return replace(self, repair=partial(_export_when_stopped, directories, self.roll_back))
+
+
+def manual_swap() -> BinarySwap:
+    """Return a restart by the operator."""
+    return BinarySwap("", lambda: None)
+
+
+def command_swap(command: str, name: str, variables: Mapping[str, str]) -> BinarySwap:
+    """Return the restart of member `name` by a shell command."""
+    record: Record = {"kind": "command"}
+    started: list[subprocess.Popen[bytes]] = []
+
+    def apply() -> None:
+        started.append(
+            subprocess.Popen(
+                command,
+                shell=True,
+                stdin=subprocess.DEVNULL,
+                stdout=STDERR,  # stdout is reserved for the result
+                env={**os.environ, **variables},
+                start_new_session=True,  # Ctrl-C must end neither it nor a member that it starts
+            )
+        )
+        record["process"] = identity_of(started[0].pid)
+
+    def is_running() -> bool:
+        if code := started[0].poll():
+            raise OperationError(f"--restart-command exited with {code} for {name}")
+        return code is None
+
+    return BinarySwap(command, apply, is_running=is_running, record=record)
+
+
+def file_swap(path: Path, new: str, unit: str = "") -> BinarySwap:
+    """Return a restart by a new manifest, or by a new drop-in of a systemd `unit`."""
+    old = os.fsdecode(path.read_bytes()) if path.exists() else None
+    mode = stat.S_IMODE(path.stat().st_mode) if path.exists() else 0o644
+    record = {"path": str(path.absolute()), "mode": mode, "unit": unit, "old": old, "new": new}
+    return _file_swap({"kind": "file", **record})
+
+
+def _file_swap(record: Record) -> BinarySwap:
+    path, unit = Path(record["path"]), record["unit"]
+
+    def write(text: str | None) -> None:
+        if text is None:
+            path.unlink(missing_ok=True)
+        else:
+            path.parent.mkdir(exist_ok=True)
+            replace_file(path, os.fsencode(text), mode=record["mode"])
+        if unit:
+            output_of("systemctl", "daemon-reload")
+            output_of("systemctl", "reset-failed", unit)  # it may have hit its start rate limit
+            output_of("systemctl", "restart", "--no-block", unit)
+
+    text = f"write {path} and restart {unit}" if unit else f"rewrite {path}"
+    apply, roll_back = partial(write, record["new"]), partial(write, record["old"])
+    return BinarySwap(text, apply, roll_back, record=record)
+
+
+def start_successor(
+    record: Record, words: Sequence[str], pidfds: list[int], outputs: Sequence[int], **order: object
+) -> subprocess.Popen[bytes]:
+    """Start a process that stops those in `pidfds`, and then runs `words` as the recorded user."""
+    order = {**record["order"], **order, "words": words, "pidfds": pidfds}
+    folder = order["folder"]
+    started = subprocess.Popen(
+        [sys.executable, "-I", reexec.__file__],
+        env={**os.environ, reexec.ORDER: json.dumps(order)},
+        pass_fds=[*pidfds, *([folder] if isinstance(folder, int) else [])],
+        stdin=subprocess.DEVNULL,
+        stdout=outputs[0],
+        stderr=outputs[1],
+        start_new_session=True,
+    )
+    pidfds.insert(0, system_call(PIDFD_OPEN, started.pid, 0))
+    record["process"] = identity_of(started.pid)
+    return started
+
+
+def resume_swap(record: Record, ids: tuple[int, int], log: Path, *, local: bool) -> BinarySwap:
+    """Rebuild the swap of an interrupted run. Its `apply` only completes one that had begun.
+
+    Args:
+        record: from the journal.
+        ids: the cluster ID and the member ID.
+        log: where a restarted process writes, unless it had a log file of its own.
+        local: a member of this machine may be restarted.
+    """
+    kind = record.get("kind")
+    if kind == "command":
+        return replace(manual_swap(), is_running=partial(_is_alive, record))
+    if kind is None or not local:
+        return manual_swap()
+    swap = _resume_file(record) if kind == "file" else _resume_process(record, ids, log)
+    if swap.roll_back and "export" in record:
+        return swap.with_export(Directories(*map(Path, record["export"])))
+    return swap
+
+
+def _resume_file(record: Record) -> BinarySwap:
+    path, swap = Path(record["path"]), _file_swap(record)
+    text = os.fsdecode(path.read_bytes()) if path.exists() else None
+    if text == record["new"]:
+        return swap
+    if text != record["old"]:  # edited since
+        return manual_swap()
+
+    def check() -> None:
+        raise OperationError(f"{path} is unchanged")
+
+    return replace(swap, apply=lambda: None, check=check)
+
+
+def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySwap:
+    def check() -> None:
+        if not _is_alive(record):
+            raise OperationError("its process has exited")
+
+    def roll_back() -> None:
+        pids = [int(record["process"].partition(":")[0])] if _is_alive(record) else []
+        pids += [process.pid] if (process := find_process(*ids)) else []
+        pidfds = []
+        for pid in pids:
+            with suppress(ProcessLookupError):
+                pidfds.append(system_call(PIDFD_OPEN, pid, 0))
+        output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        try:
+            start_successor(record, record["old"], pidfds, (output, output))
+        finally:
+            for fd in (output, *pidfds):
+                os.close(fd)
+
+    return BinarySwap("", lambda: None, roll_back, check, record=record)
+
+
+def _is_alive(record: Record) -> bool:
+    identity = record.get("process")
+    return bool(identity and identity == identity_of(int(identity.partition(":")[0])))
+
+
+def _export_when_stopped(directories: Directories, restart: Callable[[], None]) -> None:
+    """Export a directory that Kvorum has imported, and then `restart` stock etcd on it.
+
+    It does nothing while the directory is stock's or in use, so it can be called repeatedly.
+    """
+    data_dir = directories.data_dir
+    try:
+        if is_bolt(data_dir / "member" / "snap" / "db"):
+            return
+        migrate(data_dir, log=NO_LOG, format="stock", wal_dir=directories.wal_dir)
+    except (KvorumError, OSError) as error:
+        if isinstance(error, ConfigError) and "in use" in str(error):
+            return
+        raise OperationError(f"{data_dir} could not be exported: {error}") from None
+    restart()
+
+
+def output_of(*args: str) -> str:
+    """Run a program. Raises OperationError if it fails or hangs."""
+    try:
+        done = subprocess.run(
+            args, capture_output=True, text=True, timeout=COMMAND_S_MAX, check=False
+        )
+    except subprocess.TimeoutExpired as error:
+        raise OperationError(str(error)) from None
+    if done.returncode != 0:
+        raise OperationError(f"`{' '.join(args)}` failed: {done.stderr.strip()}")
+    return done.stdout

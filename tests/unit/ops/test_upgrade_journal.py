@@ -1,0 +1,72 @@
+"""The journal of a rolling restart."""
+
+import pytest
+
+from kvorum.ops.baseline import Baseline
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.upgrade.journal import Entry, open_journal
+from kvorum.ops.upgrade.swaps import file_swap, resume_swap
+from kvorum.ops.upgrade.target import Target
+from kvorum.proto.versions import Version
+
+URL = "http://10.0.0.1:2379"
+BASELINE = Baseline(
+    cluster_id=2**64 - 1,
+    member_ids=frozenset({1, 2**63}),
+    revision=9,
+    method="HashKV",
+    hash=7,
+    compact_revision=0,
+    auth_revision=1,
+    raft_index=20,
+)
+
+
+@pytest.fixture
+def journal(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
+    with open_journal(BASELINE.cluster_id, [URL], tmp_path) as journal:
+        journal.baseline, journal.endpoints = BASELINE, [URL]
+        old, new = Target(Version(3, 5), "etcd"), Target(Version(3, 5), "kvorum")
+        journal.entries[1] = Entry(
+            id=1, label="m", endpoint=URL, old=old, new=new, swap={"a": "\udcff"}
+        )
+        journal.save()
+        yield journal
+
+
+@pytest.mark.parametrize(("cluster_id", "url"), [(BASELINE.cluster_id, "b"), (0, URL), (5, URL)])
+def test_journal_is_found_by_cluster_id_or_endpoint(journal, cluster_id, url, tmp_path):
+    found = open_journal(cluster_id, [url], tmp_path)
+    assert (found.baseline, found.entries) == (BASELINE, journal.entries)
+    assert not open_journal(5, ["b"], tmp_path).entries
+    assert journal.path.stat().st_mode & 0o077 == 0
+
+
+def test_second_run_is_refused(journal, tmp_path):
+    with open_journal(0, [URL], tmp_path) as second, pytest.raises(RefusedError, match="another"):
+        second.save()
+
+
+@pytest.mark.parametrize("content", ["", "[]", '{"format": 2}', '{"format": 1, "baseline": 1}'])
+def test_damaged_journal_is_refused_by_path(journal, content, tmp_path):
+    journal.path.write_text(content)
+    with pytest.raises(RefusedError, match=journal.path.name):
+        open_journal(BASELINE.cluster_id, [], tmp_path)
+
+
+def test_journal_falls_back_without_a_writable_home(tmp_path, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", "/dev/null")
+    assert open_journal(1, [], tmp_path).path.parent == tmp_path
+
+
+def test_resumed_rollback_restores_manifest_unless_it_was_edited(tmp_path):
+    path = tmp_path / "etcd.yaml"
+    path.write_bytes(b"old \xff\r\n")
+    swap = file_swap(path, "new")
+    swap.apply()
+    assert resume_swap(swap.record, (1, 1), path, local=False).roll_back is None
+    resume_swap(swap.record, (1, 1), path, local=True).roll_back()
+    assert path.read_bytes() == b"old \xff\r\n"
+    path.write_text("edited")
+    assert resume_swap(swap.record, (1, 1), path, local=True).roll_back is None
