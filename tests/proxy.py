@@ -52,9 +52,11 @@ class _Flow:
     Args:
         link_of: finds the link for the two members.
         target: who was dialled.
+        stalled: the members that get no entries.
     """
 
-    def __init__(self, link_of: Callable[[int, int], Link], target: int) -> None:
+    def __init__(self, link_of: Callable[[int, int], Link], target: int, stalled: set[int]) -> None:
+        self._stalled = stalled
         self._link_of = link_of
         self._target = target
         self.path = ""
@@ -69,7 +71,11 @@ class _Flow:
         self.there, self.back = Link(), Link()
         if source < 0:
             return
-        if path.startswith("/raft/stream"):
+        if path.startswith("/raft/stream/msgapp") and source in self._stalled:
+            self.back = Link(blocked=True)  # without the stream, entries would take the other one
+        elif path in {"/raft", "/raft/snapshot"} and self._target in self._stalled:
+            self.there = Link(blocked=True)
+        elif path.startswith("/raft/stream"):
             # Nothing is sent but the request itself, and that waits for who is to answer.
             self.back = self._link_of(self._target, source)
             self.there = self.back
@@ -96,6 +102,7 @@ class Proxy:
         self.change: Change | None = None
         self.ports: list[int] = []
         self.resets = 0
+        self._stalled: set[int] = set()
         self._loop = asyncio.new_event_loop()
         self._tasks: set[asyncio.Task[None]] = set()
         self._servers: list[asyncio.Server] = []
@@ -119,6 +126,11 @@ class Proxy:
                 self.link(a, b).blocked = True
                 if both_ways:
                     self.link(b, a).blocked = True
+
+    def stall(self, member: int) -> None:
+        """Let heartbeats reach a member, but no entries, as an MTU black hole does."""
+        self._stalled.add(member)
+        self.reset_all()
 
     def pairs(self) -> list[tuple[int, int]]:
         """Both directions between all members."""
@@ -192,7 +204,7 @@ class Proxy:
         self, target: int, reader: asyncio.StreamReader, writer: asyncio.StreamWriter
     ) -> None:
         up_reader, up_writer = await asyncio.open_connection("127.0.0.1", self._targets[target])
-        flow = _Flow(self.link, target)
+        flow = _Flow(self.link, target, self._stalled)
         try:
             pumps = [
                 asyncio.ensure_future(self._pump(self._sent(reader, flow), up_writer)),

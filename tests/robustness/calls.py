@@ -54,6 +54,9 @@ class Calls:
         self.member_add_call = self._unary(
             "Cluster/MemberAdd", rpc.MemberAddRequest, rpc.MemberAddResponse
         )
+        self.member_list_call = self._unary(
+            "Cluster/MemberList", rpc.MemberListRequest, rpc.MemberListResponse
+        )
         self.watch_call = self.channel.stream_stream(
             "/etcdserverpb.Watch/Watch",
             request_serializer=rpc.WatchRequest.SerializeToString,
