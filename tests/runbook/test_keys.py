@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import base64
+import json
 import re
 import threading
 from collections.abc import Iterator
@@ -153,6 +154,22 @@ def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None
     told = answer_of("keys", "undelete", "/gone/", "--prefix", "--without-lease", at)
     assert (told["created"], values(calls, b"/gone/")[b"/gone/leased"]) == (1, b"leased")
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED
+
+
+def test_keys_undelete_prefix_after_compaction_names_its_horizon() -> None:
+    with start_server() as server, Calls(server.target) as calls:
+        words = ("keys", "undelete", "/a/", "--prefix", f"--endpoints={server.target}")
+        calls.put(b"/a/1")
+        calls.put(b"/a/2")
+        compacted = delete(calls, b"/a/1")
+        told = answer_of(*words, "--dry-run")
+        assert (told["created"], told["compact_revision"], told["notes"]) == (1, 0, [])
+        calls.compact(compacted)
+        delete(calls, b"/a/2")
+        done = kvorum(*words, "--output=json")
+        told = json.loads(done.stdout)
+        assert (told["created"], told["compact_revision"]) == (1, compacted)
+        assert f"note: the history is compacted at revision {compacted}" in done.stderr
 
 
 def test_keys_busy_finds_hot_key(server: Server, calls: Calls) -> None:

@@ -7,7 +7,7 @@ was written meanwhile. It creates a new revision like any other, so it can be ro
 from __future__ import annotations
 
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvorum.client import Client, compare_mod, op_delete, op_put
 from kvorum.errors import (
@@ -21,7 +21,7 @@ from kvorum.golang.quote import quote
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import Range, is_in_range
-from kvorum.ops.keys.reader import Difference, changes, differences, oldest_revision
+from kvorum.ops.keys.reader import FIRST_REVISION, Difference, changes, differences, oldest_revision
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest
 from kvorum.proto.versions import Version
@@ -53,6 +53,8 @@ class Plan:
     skipped: tuple[KeyValue, ...]
     """Keys that are skipped because their lease has expired; restored, they would never expire."""
     notes: tuple[str, ...] = ()
+    compact_revision: int | None = None
+    """For an undelete: keys that were deleted up to this revision are lost. 0 if there is none."""
 
 
 async def plan_rollback(
@@ -112,7 +114,8 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     """
     now, count = await _revision_and_count(client, keys)
     deleted: dict[bytes, int] = {}
-    async for event in changes(client, keys, await oldest_revision(client, keys), now):
+    oldest = await oldest_revision(client, keys)
+    async for event in changes(client, keys, oldest, now):
         if event.type == Event.DELETE:
             deleted[event.kv.key] = event.kv.mod_revision
         else:
@@ -127,7 +130,8 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     _, end = keys
     if not deleted and not end and not count:
         raise await _compacted_error(client, keys, "this key")
-    return builder.plan(keys, now, count)
+    compacted = oldest if oldest > FIRST_REVISION else 0
+    return replace(builder.plan(keys, now, count), compact_revision=compacted)
 
 
 async def require_range_guards(client: Client, instead: str) -> None:

@@ -97,8 +97,9 @@ async def _rollback(operation: Operation) -> None:
     "KEY",
     "Restore a deleted key with its last value",
     """\
-The restore is one atomic transaction. Existing keys are not touched. With --kubernetes an object is
-restored as it was before its deletion began, with its namespace, and without deleted owners.
+The restore is one atomic transaction. Existing keys are not touched, and keys that were deleted
+before the last compaction cannot be restored. With --kubernetes an object is restored as it was
+before its deletion began, with its namespace, and without deleted owners.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
@@ -140,7 +141,13 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
         )
     for change in plan.changes:
         operation.report_progress(show(change))
-    for note in plan.notes:
+    notes = list(plan.notes)
+    if plan.compact_revision and plan.keys[1]:  # a single key is either found or refused
+        notes.append(
+            f"the history is compacted at revision {plan.compact_revision}: keys that were deleted "
+            "up to there are not restored, and are only in backups"
+        )
+    for note in notes:
         operation.report_progress(f"note: {note}")
     for kv in plan.skipped:
         operation.report_progress(
@@ -173,6 +180,8 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
             for change in plan.changes
         ],
         "skipped": [to_json(kv) for kv in plan.skipped],
-        "notes": list(plan.notes),
+        "notes": notes,
     }
+    if plan.compact_revision is not None:
+        document["compact_revision"] = plan.compact_revision
     operation.result(with_legacy_fields(document, skipped="left_out"), text)
