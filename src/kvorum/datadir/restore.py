@@ -11,6 +11,7 @@ directories"; `--bump-revision` and `--mark-compacted`: etcd pull request 16029.
 from __future__ import annotations
 
 import os
+from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -74,8 +75,11 @@ def restore(
     progress: Progress | None = None,
     *,
     resolve: Resolve = resolve,
+    before_commit: Callable[[Path, Path], None] | None = None,
 ) -> None:
     """Create the data directory of a member of a new cluster from a snapshot.
+
+    `before_commit` gets the staged data directory and WAL directory. It may convert them, or raise.
 
     Raises:
         ConfigError: The options conflict with each other, the snapshot or existing files.
@@ -97,7 +101,10 @@ def restore(
         _check_integrity(source, options)
         _check_disk_space(source, staging)
         with staging:
-            _build(source, options, cluster, staging, log, progress)
+            snap_dir, wal_dir = staging.make()
+            _build(source, options, cluster, snap_dir, wal_dir, log, progress)
+            if before_commit is not None:
+                before_commit(staging.staged, wal_dir)
             staging.commit()
     log.info("restored snapshot", **places)
 
@@ -164,11 +171,11 @@ def _build(
     source: DatabaseFile,
     options: RestoreOptions,
     cluster: Bootstrap,
-    staging: Staging,
+    snap_dir: Path,
+    wal_dir: Path,
     log: Logger,
     progress: Progress | None,
 ) -> None:
-    snap_dir, wal_dir = staging.make()
     is_hashed = source.kind == "bbolt" and not options.skip_hash_check
     with ChecksumVerifier(source.path, skip_last=HASH_BYTES if is_hashed else None) as total:
         try:

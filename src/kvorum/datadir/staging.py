@@ -1,7 +1,7 @@
 """Atomic creation of a data directory: build it under a temporary name, then rename it.
 
     data directory is missing   <data-dir>.restoring-<pid>          renamed to <data-dir>
-    exists and is empty         <data-dir>/member.restoring-<pid>   renamed to <data-dir>/member
+    exists and is empty         <data-dir>/member.restoring-<pid>   its `member` is moved up
 
 An empty data directory may be a mount point, which a rename cannot replace. A separate `--wal-dir`
 is built as `<wal-dir>.restoring-<pid>` and renamed first: a WAL without a data directory is
@@ -40,12 +40,12 @@ class Staging:
         suffix = f"{MARK}{os.getpid()}"
         self._in_place = data_dir.is_dir()
         if self._in_place:
-            self._member = data_dir / f"member{suffix}"
-            self._moves = [(self._member, data_dir / "member")]
+            self.staged = data_dir / f"member{suffix}"
+            """A complete data directory until `commit`, apart from a separate WAL."""
+            self._moves = [(self.staged / "member", data_dir / "member")]
         else:
-            built = data_dir.with_name(data_dir.name + suffix)
-            self._member = built / "member"
-            self._moves = [(built, data_dir)]
+            self.staged = data_dir.with_name(data_dir.name + suffix)
+            self._moves = [(self.staged, data_dir)]
         self._wal_is_separate = wal_dir is not None and not _is_below(wal_dir, self._moves[0][1])
         self._wal_in_place = self._wal_is_separate and self.wal_dir.is_dir()
         if self._wal_in_place:
@@ -94,7 +94,7 @@ class Staging:
 
     def data_place(self) -> Path:
         """Return an existing directory on the filesystem that will hold the data directory."""
-        return _nearest(self._moves[-1][0])
+        return _nearest(self.staged)
 
     def wal_place(self) -> Path:
         """Return an existing directory on the filesystem that will hold the WAL."""
@@ -102,15 +102,15 @@ class Staging:
 
     def make(self) -> tuple[Path, Path]:
         """Create the staging directories, and return the paths for the database and the WAL."""
-        self._tops = [self._moves[-1][0]]
+        self._tops = [self.staged]
         if self._wal_is_separate:
             self._tops.append(self._wal)
         for top in self._tops:
             self._make_parents(top)
             self._locks.append(_make_locked(top))
-        snap = self._member / "snap"
+        snap = self.staged / "member" / "snap"
         # Path.mkdir(parents=True) would give parents the default mode.
-        for path in (self._member, snap, *reversed(self._wal.parents)):
+        for path in (snap.parent, snap, *reversed(self._wal.parents)):
             if not path.exists():
                 path.mkdir(mode=DIRECTORY_MODE)
         return snap, self._wal
@@ -139,6 +139,8 @@ class Staging:
             fsync_directory(final.parent)
         if self._wal_in_place:
             self._wal.rmdir()
+        if self._in_place:
+            self.staged.rmdir()
         for parent in self._made:
             fsync_directory(parent.parent)
         self._committed = True
