@@ -77,7 +77,7 @@ _WITHOUT_V2_DATA: Final = (
 
 
 @dataclass(slots=True)
-class _Opened:
+class OpenedParts:
     """The opened parts of a data directory."""
 
     source: DatabaseFile
@@ -119,7 +119,7 @@ def export_to_etcd(
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
         remove_temp_files(member.snap_dir)
-        opened = _open(source, member.snap_dir, wal_dir)
+        opened = open_parts(source, member.snap_dir, wal_dir)
         try:
             version = _target(opened.cluster, target)
             log.info(
@@ -137,7 +137,7 @@ def export_to_etcd(
                 META: _meta_rows(opened, version),
             }
             beside = write_temp_bolt(source, replaced, progress)
-            _write_snapshot(opened)
+            write_snapshot(opened)
         finally:
             opened.wal.close()
         replace_database(beside, member.database)
@@ -153,7 +153,8 @@ def export_to_etcd(
         )
 
 
-def _open(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> _Opened:
+def open_parts(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> OpenedParts:
+    """Open the WAL and read the membership. The caller closes the WAL."""
     if not (wal_dir.is_dir() and list_segments(wal_dir)):
         raise missing_wal_error(wal_dir)
     files = SnapshotFiles(snap_dir)
@@ -182,7 +183,7 @@ def _open(source: DatabaseFile, snap_dir: Path, wal_dir: Path) -> _Opened:
     except BaseException:
         wal.close()
         raise
-    return _Opened(source, wal, contents, files, cluster, index, snapshot)
+    return OpenedParts(source, wal, contents, files, cluster, index, snapshot)
 
 
 def _target(cluster: Cluster, target: Version | None) -> Version:
@@ -200,7 +201,7 @@ def _target(cluster: Cluster, target: Version | None) -> Version:
     return target.cluster
 
 
-def _check_wal(opened: _Opened, target: Version, force: bool, log: Logger) -> None:
+def _check_wal(opened: OpenedParts, target: Version, force: bool, log: Logger) -> None:
     """Fail, unless forced, if `target` cannot read the entries that are not applied yet."""
     tail = [entry for entry in opened.contents.entries if entry.index > opened.index]
     needed = min_etcd_version(tail, of_values=True)
@@ -240,7 +241,7 @@ def _lower_cluster_version(cluster: Cluster, target: Version, force: bool, log: 
     return True
 
 
-def _cluster_rows(opened: _Opened, target: Version, lowers: bool) -> list[Row]:
+def _cluster_rows(opened: OpenedParts, target: Version, lowers: bool) -> list[Row]:
     rows = _rows(opened.source, CLUSTER)
     if opened.cluster.version is not None:
         rows[CLUSTER_VERSION] = str(opened.cluster.version).encode()
@@ -249,7 +250,7 @@ def _cluster_rows(opened: _Opened, target: Version, lowers: bool) -> list[Row]:
     return sorted(rows.items())
 
 
-def _meta_rows(opened: _Opened, target: Version) -> list[Row]:
+def _meta_rows(opened: OpenedParts, target: Version) -> list[Row]:
     rows = _rows(opened.source, META)
     if target < V3_6:
         rows.pop(STORAGE_VERSION, None)
@@ -264,7 +265,7 @@ def _rows(source: DatabaseFile, bucket: Bucket) -> dict[bytes, bytes]:
     return {key: value for part in source.rows(bucket.name) for key, value in part}
 
 
-def _write_snapshot(opened: _Opened) -> None:
+def write_snapshot(opened: OpenedParts) -> None:
     """Write a Raft snapshot of the database's membership, and record it in the WAL."""
     index = opened.index
     if not index:
@@ -281,7 +282,7 @@ def _write_snapshot(opened: _Opened) -> None:
     opened.wal.save_snapshot(WalSnapshot(index, term, state))
 
 
-def _term(opened: _Opened) -> int:
+def _term(opened: OpenedParts) -> int:
     """Return the term of the entry at the consistent index."""
     entries = opened.contents.entries
     if entries and opened.index >= entries[0].index:

@@ -1,9 +1,13 @@
-"""A subprocess that starts a member on a restored backup, prints its KV hash and exits.
+"""The temporary member of backups, restores and recoveries: a subprocess that opens no socket.
 
     python -m kvorum.embed.offline_member REVISION
+        Start on the working directory, and print the KV hash. The directory is discarded.
 
-The working directory is the data directory. The member listens only on Unix sockets there, so other
-users cannot read the keys. The hash is computed in process, so no credentials are needed.
+    python -m kvorum.embed.offline_member force-new-cluster DATA_DIR WAL_DIR VERSION
+        Remove the other members, apply the whole WAL, and stop.
+
+It is called in process, so it needs no credentials. It exits when its stdin is closed, and so never
+outlives its parent. After a failure, the last line on stderr is the reason.
 """
 
 from __future__ import annotations
@@ -12,26 +16,49 @@ import asyncio
 import os
 import sys
 import threading
+from typing import Any, NoReturn
 
-from kvorum.embed.member import Config, Member
-from kvorum.errors import KvorumError
+from kvorum.config.config import Config
+from kvorum.embed.tuning import loading_state
+from kvorum.errors import ConfigError, KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS
+from kvorum.server.bootstrap import open_member
+from kvorum.server.server import EtcdServer
 
 
-async def _print_hash(revision: int) -> None:
-    config = Config(
-        data_dir=".",
-        listen_client_urls=("unix://clients:0",),
-        listen_peer_urls=("unix://peers:0",),
-        emulated_version=EMULATED_MINORS[-1],  # can read the data of every older version
-        unsafe_no_fsync=True,
-    )
-    member = Member(config, NO_LOG)
-    await member.start()
-    crc, _, _ = member.server.state.store.hash_kv(revision)
+def _open(**options: Any) -> EtcdServer:
+    # The real member's quota is unknown, and a smaller one would raise NOSPACE.
+    config = Config(quota_backend_bytes=-1, **options)
+
+    def refuse_bootstrap() -> NoReturn:
+        raise ConfigError(f"{config.wal_path} has no WAL")
+
+    with loading_state():
+        return EtcdServer(config, open_member(config, refuse_bootstrap, NO_LOG), NO_LOG)
+
+
+async def _print_hash(revision: str) -> None:
+    # The newest version can read the data of every older one.
+    server = _open(data_dir=".", emulated_version=EMULATED_MINORS[-1], unsafe_no_fsync=True)
+    await server.start()
+    crc, _, _ = server.state.store.hash_kv(int(revision))
     os.write(sys.stdout.fileno(), b"%d\n" % crc)
-    os._exit(0)  # the directory is discarded
+    os._exit(0)
+
+
+async def _force_new_cluster(data_dir: str, wal_dir: str, version: str) -> None:
+    server = _open(
+        data_dir=data_dir, wal_dir=wal_dir, emulated_version=version, force_new_cluster=True
+    )
+    # Only the WAL may change the data, or the result could not be compared with the original. A
+    # stopping member leaves compactions to its next start, and only a leader expires leases.
+    server.stopping.set()
+    server.node.start(at_once=False)
+    if server.failed.done():
+        server.failed.result()
+    server.state.caught_up()
+    await server.stop()
 
 
 def _end_with_parent() -> None:
@@ -41,7 +68,8 @@ def _end_with_parent() -> None:
 
 if __name__ == "__main__":
     threading.Thread(target=_end_with_parent, daemon=True).start()
+    task, *rest = sys.argv[1:]
     try:
-        asyncio.run(_print_hash(int(sys.argv[1])))
+        asyncio.run(_force_new_cluster(*rest) if task == "force-new-cluster" else _print_hash(task))
     except (KvorumError, OSError) as error:
         sys.exit(str(error))

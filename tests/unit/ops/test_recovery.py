@@ -1,21 +1,38 @@
-"""The safety copies of a recovery. tests/runbook/test_recover_quorum.py covers the rest."""
+"""The safety copies and the verification of a recovery.
+
+tests/runbook/test_recover_quorum.py covers the rest.
+"""
 
 from __future__ import annotations
 
 import asyncio
 import os
 import shutil
+import subprocess
+import sys
+from itertools import count
 from pathlib import Path
 
 import pytest
 
 from kvorum.cli.kvorum.commands.recover_quorum import most_advanced
-from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.datadir.hashkv import file_hash_kv
+from kvorum.datadir.inputs import open_input
+from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
+from kvorum.mvcc.revision import row_key
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.recovery.quorum import Survivor, force_new_cluster, read_survivors
-from kvorum.proto.rpc_pb2 import StatusResponse
+from kvorum.ops.errors import OperationError
+from kvorum.ops.recovery.quorum import force_new_cluster
+from kvorum.ops.recovery.snapshot import snapshot_of
+from kvorum.ops.recovery.survivor import Survivor, read_survivors
+from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
+from kvorum.proto.raftpb import Entry
+from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, StatusResponse
+from kvorum.storage import Backend
+from kvorum.storage.buckets import ALARM, KEY
+from kvorum.wal import Wal, valid_snapshot_entries
+from kvorum.wal.segments import list_segments
 from tests.cluster import start_member
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import answer_of
@@ -40,7 +57,7 @@ async def test_abandoned_recovery_copy_is_not_reused(
             await asyncio.gather(*(member.stop() for member in members))
     reported: list[str] = []
     survivor = Survivor.read(tmp_path / "m1")
-    kept = await force_new_cluster(survivor, reported.append)
+    kept = force_new_cluster(survivor, reported.append).copy
     assert kept.name == "m1.before-recovery-2"
     assert "left from an abandoned recovery" in reported[0]
     copies = [Survivor.read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
@@ -72,7 +89,7 @@ def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path:
         with pytest.raises(ConfigError, match="one WAL directory for each"):
             read_survivors([member.data_dir] * 2, [wal_dir])
 
-        snapshot = snapshot_of_newest([member.data_dir], tmp_path, print, [wal_dir])
+        snapshot = snapshot_of(Survivor.read(member.data_dir, wal_dir), tmp_path)
         assert file_hash_kv(snapshot).hash_revision == 2
         assert files_of(wal_dir) == before
 
@@ -105,9 +122,108 @@ async def test_safety_copy_follows_links_and_is_flushed_first(
         fsync(fd)
 
     monkeypatch.setattr(os, "fsync", record)
-    copy = await force_new_cluster(Survivor.read(tmp_path / "m1"), print)
+    copy = force_new_cluster(Survivor.read(tmp_path / "m1"), print).copy
     assert files_of(copy / "member" / "wal") == before != files_of(tmp_path / "wal")
     assert {path.lstat().st_ino for path in copy.rglob("*")} <= flushed
+
+
+async def stopped_member(directory: Path, *unapplied: InternalRaftRequest) -> Path:
+    """Return the data directory of a member whose WAL has a segment for each unapplied request."""
+    async with member_of(directory, "m1", {"m1": new_url()}) as member:
+        await async_wait_until(lambda: member.server.state.cluster.version)
+    wal_dir = directory / "m1" / "member" / "wal"
+    wal, contents = Wal.open(wal_dir, valid_snapshot_entries(wal_dir)[-1], segment_bytes=1)
+    with wal:
+        for index, request in enumerate(unapplied, contents.last_index + 1):
+            request.header.ID = index
+            entry = Entry(
+                term=contents.hard_state.term, index=index, data=request.SerializeToString()
+            )
+            wal.save(None, [entry], must_sync=True)
+    return directory / "m1"
+
+
+def put(key: bytes, value: bytes = b"value") -> InternalRaftRequest:
+    return InternalRaftRequest(put=PutRequest(key=key, value=value))
+
+
+@pytest.mark.integration
+async def test_recovery_with_unapplied_writes_and_compaction_applies_them(tmp_path: Path) -> None:
+    data_dir = await stopped_member(
+        tmp_path,
+        put(b"a", bytes(1 << 20)),
+        put(b"b", bytes(1 << 20)),
+        InternalRaftRequest(delete_range=DeleteRangeRequest(key=b"a")),
+        InternalRaftRequest(compaction=CompactionRequest(revision=4)),
+    )
+    baseline = force_new_cluster(Survivor.read(data_dir), print).baseline
+    assert (baseline.revision, baseline.compact_revision) == (4, 4)
+    async with member_of(tmp_path, "m1", {"m1": new_url()}) as member:
+        assert member.server.state.store.revision == 4
+
+
+@pytest.mark.integration
+async def test_recovery_with_data_that_differs_from_copy_fails(tmp_path: Path) -> None:
+    data_dir = await stopped_member(tmp_path, put(b"a"), put(b"b"))
+    async with member_of(tmp_path, "m1", {"m1": new_url()}):
+        pass
+    shutil.copytree(data_dir, tmp_path / "m1.recovering")
+    with Backend.open(data_dir / "member" / "snap" / "db") as backend:
+        backend.delete(KEY, row_key(2))
+    with pytest.raises(OperationError, match=r"(?s)key hash: expected.*original is in"):
+        force_new_cluster(Survivor.read(data_dir), print)
+    assert (tmp_path / "m1.recovering").exists()
+
+
+@pytest.mark.extended
+async def test_recovery_of_database_over_default_quota_raises_no_alarm(tmp_path: Path) -> None:
+    data_dir = await stopped_member(tmp_path, put(b"a"))
+    database = data_dir / "member" / "snap" / "db"
+    with Backend.open(database, fsync=False) as backend:  # free pages count towards the quota
+        for number in range(33):
+            backend.put(ALARM, b"%d" % number, bytes(64 << 20))
+            backend.commit()
+        for number in range(33):
+            backend.delete(ALARM, b"%d" % number)
+    try:
+        assert database.stat().st_size > 2 << 30
+        assert force_new_cluster(Survivor.read(data_dir), print).baseline.revision == 2
+        with open_input(database) as recovered:
+            assert recovered.last(ALARM.name) is None
+    finally:
+        shutil.rmtree(tmp_path)
+
+
+KILLED_RECOVERY = """\
+import os, sys
+from pathlib import Path
+from kvorum.ops.recovery.quorum import Survivor, force_new_cluster
+allowed = iter(range(int(sys.argv[2])))
+def die(event, _):
+    if event in ("os.rename", "os.remove") and next(allowed, None) is None:
+        os._exit(9)
+sys.addaudithook(die)
+force_new_cluster(Survivor.read(Path(sys.argv[1])), print)
+"""
+
+
+@pytest.mark.extended
+async def test_recovery_killed_at_any_rename_or_unlink_starts_and_resumes(tmp_path: Path) -> None:
+    original = await stopped_member(tmp_path, put(b"a"), put(b"b"))
+    assert len(list_segments(original / "member" / "wal")) == 3
+    for allowed in count():
+        data_dir = shutil.copytree(original, tmp_path / "trial" / "m1")
+        command = (sys.executable, "-c", KILLED_RECOVERY, data_dir, str(allowed))
+        if (code := await asyncio.to_thread(subprocess.call, command)) == 0:
+            break
+        assert code == 9
+        shutil.copytree(data_dir, tmp_path / "trial" / "started")
+        async with member_of(tmp_path / "trial", "started", {"started": new_url()}) as member:
+            assert member.server.state.store.revision == 3
+        assert verify_data_dir(tmp_path / "trial" / "started") == []
+        assert force_new_cluster(Survivor.read(data_dir), print).baseline.revision == 3
+        shutil.rmtree(tmp_path / "trial")
+    assert allowed > 6
 
 
 def test_survivor_that_kept_campaigning_is_not_the_newest() -> None:

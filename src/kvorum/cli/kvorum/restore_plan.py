@@ -8,6 +8,7 @@ from pathlib import Path
 from kvorum.cli.shared.cobra import Context
 from kvorum.clock import unix_ms
 from kvorum.cluster.urls import parse_initial_cluster
+from kvorum.datadir.baseline import Baseline
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.migrate import parse_target_version
 from kvorum.datadir.restore import RestoreOptions
@@ -16,6 +17,7 @@ from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog import Backup
 from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.implementation import STOCK
+from kvorum.ops.recovery.restore import derived_token, fresh_token
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
     NEWEST_STOCK,
@@ -64,7 +66,7 @@ def stock_version(
 def members(
     call: Context, backup: Backup | None, report_progress: ProgressCallback
 ) -> list[RestoreOptions]:
-    """Return the restore options of each member, without the snapshot and the final bump."""
+    """Return the restore options of each member, without the snapshot, final bump and token."""
     data_dir, wal_dir = call.get_str("data-dir"), call.get_str("wal-dir")
     given, kubernetes = call.flag_set.changed, call.get_bool("kubernetes")
     options = RestoreOptions(
@@ -119,13 +121,31 @@ def members(
     ]
 
 
+def lacks_shared_token(call: Context, planned: list[RestoreOptions]) -> bool:
+    """Return whether other members are restored by other runs, with no token to share."""
+    return "initial-cluster-token" not in call.flag_set.changed and not _is_whole(planned)
+
+
+def token(
+    call: Context, planned: list[RestoreOptions], source_cluster_id: str, baseline: Baseline
+) -> str:
+    """Return the `initial_cluster_token` for all members that start with `baseline`."""
+    if "initial-cluster-token" in call.flag_set.changed:
+        return planned[0].initial_cluster_token
+    return fresh_token() if _is_whole(planned) else derived_token(source_cluster_id, baseline)
+
+
+def _is_whole(planned: list[RestoreOptions]) -> bool:
+    return len(planned) == len(parse_initial_cluster(planned[0].initial_cluster))
+
+
 def bump(call: Context, planned: list[RestoreOptions], snapshot: Path, revision: int) -> int:
     """Return the `bump_revision` for all members of a restore of `revision`."""
     amount = planned[0].bump_revision
     if not amount:
         return 0
-    is_whole = len(planned) == len(parse_initial_cluster(planned[0].initial_cluster))
-    if is_whole and "bump-revision" not in call.flag_set.changed and _clock_revision() > revision:
+    is_default = "bump-revision" not in call.flag_set.changed
+    if _is_whole(planned) and is_default and _clock_revision() > revision:
         amount = _clock_revision() - revision
     # The bump counts from the last row, and a compaction may have removed the newest rows.
     amount += revision - bumped(snapshot, 0)

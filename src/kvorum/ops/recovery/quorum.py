@@ -1,12 +1,13 @@
 """Recovery from permanent quorum loss: the most up-to-date survivor becomes a new cluster.
 
-`etcd --force-new-cluster` runs once, offline, on the survivor's data directory. The member is then
-started as usual, and others join it. A directory in stock etcd's format keeps that format.
+It works offline, on the survivor's data directory. The member is then started as usual, and others
+join it. A directory in stock etcd's format keeps that format.
 
     1. The directory and its WAL are copied to `DIR.recovering`. While that exists, the recovery is
         incomplete.
-    2. The member runs with --force-new-cluster until it is the only member, and stops.
-    3. The copy is renamed to `DIR.before-recovery-1`.
+    2. A temporary member applies the WAL and removes the others, as `--force-new-cluster` does.
+    3. The member gets a new ID (`datadir.member_id`).
+    4. The directory is verified against the copy, which is then renamed to `DIR.before-recovery-1`.
 
 After an interruption, the recovery resumes from step 1 or 2.
 """
@@ -14,168 +15,38 @@ After an interruption, the recovery resumes from step 1 or 2.
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import os
+import secrets
 import shutil
-import signal
-import socket
-import subprocess
-import sys
-from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import zip_longest
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from urllib.parse import urlsplit
 
-from kvorum.datadir.dump import dump_bucket, find_wal_directory
-from kvorum.datadir.dump_requests import decoded_metadata
-from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
-from kvorum.datadir.stopped import StoppedMember
+from kvorum.cluster.member import Member
+from kvorum.datadir.baseline import Baseline, Identity, verify_result
+from kvorum.datadir.export_etcd import export_to_etcd
+from kvorum.datadir.member_id import replace_member_id
+from kvorum.datadir.ownership import chown_to_member
 from kvorum.durable import fsync_directory
-from kvorum.errors import ConfigError
+from kvorum.errors import KvorumError
+from kvorum.logs.logger import NO_LOG
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
-from kvorum.ops.plural import pluralize
+from kvorum.ops.recovery.survivor import Survivor, replay, run_temporary_member
 from kvorum.proto.versions import NEWEST_STOCK, parse_version
 from kvorum.storage.bbolt import is_bolt
-from kvorum.wal import read_wal, valid_snapshot_entries
 
 CONNECT_TIMEOUT_S = 3.0
-ANY_PORT = "http://127.0.0.1:0"
-NOTICE_BYTES_MAX = 4_096
-POLL_S = 0.2
-LOG_TAIL_CHARS = 2_000
-
-_PROGRAM = """\
-import ctypes, os, signal, sys
-ctypes.CDLL(None).prctl(1, signal.SIGKILL)  # PR_SET_PDEATHSIG: die with the parent
-if os.getppid() != int(sys.argv.pop(1)):
-    sys.exit("the parent process has already exited")
-from kvorum.cli.etcd import main
-main()
-"""
 
 
-@dataclass(frozen=True)
-class KnownMember:
-    """A member as recorded in a survivor's database."""
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """The verified result of a recovery."""
 
-    id: int
-    name: str
-    peer_urls: tuple[str, ...]
-
-
-@dataclass(frozen=True)
-class Survivor:
-    """The data directory of a stopped member."""
-
-    data_dir: Path
-    wal_dir: Path
-    """With symbolic links resolved."""
-    cluster_id: int
-    member_id: int
-    last_term: int
-    last_index: int
-    cluster_version: str
-    """The minor version, such as `3.5`."""
-    members: tuple[KnownMember, ...]
-
-    @classmethod
-    def read(cls, data_dir: Path, wal_dir: Path | None = None) -> Survivor:
-        """Read a data directory; `wal_dir` is the member's --wal-dir, if it has one.
-
-        Raises:
-            ConfigError: it is not a data directory, or is in use.
-            CorruptionError: it is corrupt.
-        """
-        with StoppedMember(data_dir) as stopped:
-            database = stopped.database
-        if wal_dir is None and not (data_dir / "member" / "wal").exists():
-            raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, pass that too")
-        wal_dir = find_wal_directory(wal_dir or data_dir / "member" / "wal").resolve()
-        contents = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
-        last = contents.entries[-1] if contents.entries else contents.start
-        versions = [
-            row.value.decode()
-            for row in dump_bucket(database, "cluster")
-            if row.key == b"clusterVersion"
-        ]
-        if not versions:
-            raise ConfigError(f"{data_dir}: its cluster has never had a leader")
-        members = tuple(
-            KnownMember(
-                int(row.fields["id"]),
-                row.fields.get("name", ""),
-                tuple(row.fields.get("peerURLs", ())),
-            )
-            for row in dump_bucket(database, "members")
-        )
-        short = ".".join(versions[0].split(".")[:2])
-        metadata = decoded_metadata(contents.metadata)
-        ids = metadata["cluster_id"], metadata["node_id"]
-        return cls(data_dir, wal_dir, *ids, last.term, last.index, short, members)
-
-    def copy_member_to(self, target: Path) -> None:
-        """Copy database, snapshots and WAL into `target/member`, wherever links or flags put them.
-
-        Raises:
-            OSError
-        """
-        snap_dir = self.data_dir / "member" / "snap"
-        owner = (snap_dir / "db").stat().st_uid
-        (target / "member").mkdir(mode=0o700, parents=True)
-        for source, name in ((snap_dir, "snap"), (self.wal_dir, "wal")):
-            (target / "member" / name).mkdir(mode=0o700)
-            for file in filter(Path.is_file, source.iterdir()):
-                if name == "wal" and file.suffix not in WAL_SUFFIXES:
-                    continue
-                # The member's user gets the copy: root must not follow a link to another's file.
-                is_own = file.stat().st_uid == owner
-                shutil.copy2(file, target / "member" / name, follow_symlinks=is_own)
-
-    @property
-    def others(self) -> tuple[KnownMember, ...]:
-        """The cluster's other members."""
-        others = [member for member in self.members if member.id != self.member_id]
-        return tuple(sorted(others, key=lambda member: member.name))
-
-    def has_served_since(self, copy: Survivor) -> bool:
-        """Return whether the member has been in a multi-member cluster since `copy` was made.
-
-        That takes an election. An interrupted recovery only adds entries of the old term.
-        """
-        return bool(self.others) and self.last_term > copy.last_term
-
-    @property
-    def _copy(self) -> Path:
-        return self.data_dir.with_name(f"{self.data_dir.name}.recovering")
-
-
-def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> list[Survivor]:
-    """Read data directories of one cluster; `wal_dirs` is empty or has one for each, in order.
-
-    Raises:
-        ConfigError: one is not a data directory or is in use, or they belong to different clusters.
-        CorruptionError: one is corrupt.
-    """
-    if wal_dirs and len(wal_dirs) != len(data_dirs):
-        raise ConfigError(
-            f"{pluralize(len(data_dirs), 'data directory', 'data directories')} and "
-            f"{pluralize(len(wal_dirs), 'WAL directory', 'WAL directories')}: "
-            "name one WAL directory for each, in the same order"
-        )
-    survivors = [Survivor.read(*pair) for pair in zip_longest(data_dirs, wal_dirs)]
-    for survivor in survivors:
-        if survivor.cluster_id != survivors[0].cluster_id:
-            raise ConfigError(
-                f"{survivor.data_dir} and {survivors[0].data_dir} belong to different clusters"
-            )
-    return survivors
-
-
-def most_recent(survivors: Iterable[Survivor]) -> Survivor:
-    """Return the survivor with the most up-to-date Raft log, as an election would choose."""
-    return max(survivors, key=lambda survivor: (survivor.last_term, survivor.last_index))
+    baseline: Baseline
+    identity: Identity
+    copy: Path
+    """The original directory."""
+    removed: tuple[Member, ...]
 
 
 def check_format(survivor: Survivor) -> None:
@@ -220,45 +91,61 @@ async def _is_listening(peer_url: str) -> bool:
     return True
 
 
-async def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> Path:
-    """Turn the directory into a single-member cluster; return the copy of the original.
+def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> Recovered:
+    """Turn the directory into a single-member cluster, and verify it.
 
     Raises:
-        OperationError: the recovery failed; the copy is kept.
+        OperationError: the recovery or its verification failed; the copy is kept.
     """
-    data_dir, copy = survivor.data_dir, survivor._copy
+    data_dir = survivor.data_dir
+    copy = data_dir.with_name(f"{data_dir.name}.recovering")
+    # An interrupted run leaves Kvorum's format, so the copy decides.
+    databases = [directory / "member" / "snap" / "db" for directory in (data_dir, copy)]
+    is_stock = any(path.exists() and is_bolt(path) for path in databases)
     if copy.exists() and survivor.has_served_since(Survivor.read(copy)):
-        report_progress(f"{copy} is left from an abandoned recovery; it is now {_keep(survivor)}")
+        report_progress(f"{copy} is left from an abandoned recovery; it is now {_keep(copy)}")
     if copy.exists():
         report_progress(f"an earlier run was interrupted; {copy} has the original directory")
     else:
         report_progress(f"backing up {data_dir}")
         _copy_atomically(survivor, copy)
-    is_stock = is_bolt(copy / "member" / "snap" / "db")
     report_progress("removing the other members (etcd --force-new-cluster)")
-    snap_dir = (data_dir / "member" / "snap").resolve()
     try:
-        with TemporaryDirectory() as sockets:
-            await _run_member(survivor, sockets, is_stock=is_stock)
-    finally:
-        chown_to_member(snap_dir, survivor.wal_dir, copy)
-    if is_stock != is_bolt(data_dir / "member" / "snap" / "db"):
+        original = Survivor.read(copy)
+        baseline, identity = _recover(survivor, original, is_stock=is_stock)
+    except (KvorumError, OSError) as error:
         raise OperationError(
-            f"{data_dir} could not be exported to stock etcd's format. Put {copy} in its place, "
-            "and start stock etcd on it as usual, once with --force-new-cluster"
-        )
-    if others := Survivor.read(data_dir, survivor.wal_dir).others:
-        names = ", ".join(member.name or f"{member.id:x}" for member in others)
-        raise OperationError(f"{data_dir} still has the members {names}; the original is in {copy}")
-    return _keep(survivor)
+            f"{data_dir} is not recovered: {error}\nThe original is in {copy}. Run the command "
+            "again, or put the original back and start its member once with --force-new-cluster"
+        ) from error
+    finally:
+        chown_to_member((data_dir / "member" / "snap").resolve(), survivor.wal_dir, copy)
+    return Recovered(baseline, identity, _keep(copy), original.others)
 
 
-def _keep(survivor: Survivor) -> Path:
+def _recover(
+    survivor: Survivor, original: Survivor, *, is_stock: bool
+) -> tuple[Baseline, Identity]:
+    data_dir, wal_dir = survivor.data_dir, survivor.wal_dir
+    baseline = replay(survivor, original)
+    member = replace_member_id(data_dir, wal_dir, 1 + secrets.randbits(63))
+    run_temporary_member(survivor)
+    if is_stock:
+        export_to_etcd(data_dir, wal_dir, None, force=False, log=NO_LOG, progress=None)
+    identity = Identity.of(
+        original.cluster_id, member.id, [member], "bbolt" if is_stock else "lmdb"
+    )
+    if problems := verify_result(data_dir, wal_dir, baseline, identity):
+        raise OperationError("; ".join(problems))
+    return baseline, identity
+
+
+def _keep(copy: Path) -> Path:
     """Rename the copy to its final name."""
-    data_dir, number = survivor.data_dir, 1
-    while (kept := data_dir.with_name(f"{data_dir.name}.before-recovery-{number}")).exists():
+    number = 1
+    while (kept := copy.with_suffix(f".before-recovery-{number}")).exists():
         number += 1
-    survivor._copy.rename(kept)
+    copy.rename(kept)
     fsync_directory(kept.parent)
     return kept
 
@@ -292,57 +179,3 @@ def _fsync_tree(top: Path) -> None:
                 with path.open("rb") as file:
                     os.fsync(file.fileno())
         fsync_directory(Path(directory))
-
-
-async def _run_member(survivor: Survivor, sockets: str, *, is_stock: bool) -> None:
-    """Run the member once. It has no TLS, so it listens only in the private directory `sockets`."""
-    flags = [
-        "--name=recovering",
-        f"--data-dir={survivor.data_dir}",
-        f"--wal-dir={survivor.wal_dir}",
-        f"--listen-client-urls=unix://{sockets}/clients",
-        f"--advertise-client-urls={ANY_PORT}",
-        f"--listen-peer-urls=unix://{sockets}/peers",
-        f"--initial-advertise-peer-urls={ANY_PORT}",
-        f"--initial-cluster=recovering={ANY_PORT}",
-        f"--emulated-version={survivor.cluster_version}",
-        "--force-new-cluster",
-        *(["--format-on-stop=etcd"] if is_stock else []),
-    ]
-    log_path = survivor.data_dir.with_name(f"{survivor.data_dir.name}.recovering.log")
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notices:
-        name = f"{sockets}/notices"
-        notices.bind(name)
-        notices.setblocking(False)
-        process = _start(flags, log_path, notify_socket=name)
-        is_ready = False
-        while not is_ready and process.poll() is None:
-            await asyncio.sleep(POLL_S)
-            with contextlib.suppress(BlockingIOError):
-                # Ready implies a leader, which can only be this member.
-                is_ready = b"READY=1" in notices.recv(NOTICE_BYTES_MAX)
-        if is_ready:
-            process.send_signal(signal.SIGTERM)
-        await asyncio.to_thread(process.wait)
-    if not is_ready or process.returncode != -signal.SIGTERM:
-        log_tail = log_path.read_text(errors="replace")[-LOG_TAIL_CHARS:]
-        raise OperationError(
-            "the member did not start as a single-member cluster. The end of "
-            f"{log_path}:\n{log_tail}"
-        )
-    log_path.unlink()
-
-
-def _start(flags: Sequence[str], log_path: Path, notify_socket: str) -> subprocess.Popen[bytes]:
-    """Start `etcd`, which reports readiness to the socket through sd_notify."""
-    # The real member's variables, such as those for TLS, would act as flags of this one.
-    env = {name: value for name, value in os.environ.items() if not name.startswith("ETCD_")}
-    with log_path.open("wb") as log:
-        return subprocess.Popen(
-            [sys.executable, "-P", "-c", _PROGRAM, str(os.getpid()), *flags],
-            env=env | {"NOTIFY_SOCKET": notify_socket},
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            start_new_session=True,
-        )

@@ -17,13 +17,10 @@ from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
-from kvorum.ops.recovery.quorum import (
-    check_format,
-    check_others_stopped,
-    force_new_cluster,
-    most_recent,
-    read_survivors,
-)
+from kvorum.ops.recovery.quorum import check_format, check_others_stopped, force_new_cluster
+from kvorum.ops.recovery.survivor import most_recent, read_survivors
+
+_LAST_STEP = "Verify the cluster: `kvorum doctor` with all endpoints must report no problem."
 
 
 @command(
@@ -34,8 +31,9 @@ from kvorum.ops.recovery.quorum import (
 Without --data-dir it queries the running members and prints the next steps. It changes nothing.
 
 With --data-dir, on the survivor's machine, it turns that data directory into a single-member
-cluster and keeps a copy of the original. The member must be stopped. Of several directories, the
-most up-to-date one is used. Then start the member as usual, and add the others again.
+cluster, and verifies it against a copy of the original. The member must be stopped. Of several
+directories, the most up-to-date one is used. Then start the member as usual, and add the others
+again.
 
   kvorum recover-quorum --endpoints=http://10.0.0.1:2379,http://10.0.0.2:2379
   kvorum recover-quorum --data-dir=/var/lib/etcd
@@ -69,6 +67,7 @@ async def _print_steps(operation: Operation) -> None:
         f"On the machine of {best.label}: kvorum recover-quorum --data-dir=DIR",
         f"Start {best.label} as usual.",
         "Add the others again, with empty data directories: kvorum member add NAME --peer-url=URL",
+        _LAST_STEP,
     ]
     numbered = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, start=1))
     document = {"newest": best.label, "next": steps, **cluster_document(view)}
@@ -119,13 +118,21 @@ async def _recover(operation: Operation) -> None:
             f"would turn {best.data_dir} into a single-member cluster",
         )
         return
-    copy = await force_new_cluster(best, operation.report_progress)
-    joining = [add_command(member.name, member.peer_urls) for member in best.others]
+    recovered = force_new_cluster(best, operation.report_progress)
+    copy, revision = recovered.copy, recovered.baseline.revision
+    joining = [add_command(member.name, member.peer_urls) for member in recovered.removed]
     lines = [
         f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
+        f"Verified at revision {revision}. The member's new ID is {recovered.identity.member_id}.",
         "Start the member as usual. Then add the others again, with empty data directories:",
         *(f"  {command_line}" for command_line in joining),
+        _LAST_STEP,
     ]
-    operation.result(
-        {"data_dir": str(best.data_dir), "copy": str(copy), "next": joining}, "\n".join(lines)
-    )
+    document = {
+        "data_dir": str(best.data_dir),
+        "copy": str(copy),
+        "revision": revision,
+        "member_id": recovered.identity.member_id,
+        "next": joining,
+    }
+    operation.result(document, "\n".join(lines))

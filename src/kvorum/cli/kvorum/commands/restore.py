@@ -2,29 +2,28 @@
 
 from __future__ import annotations
 
+import filecmp
 import os
 import shutil
 from collections.abc import Callable
 from contextlib import nullcontext
-from dataclasses import replace
+from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from typing import Final, TypeVar
 
 from kvorum.cli.etcdutl.commands.snapshot import restore as restore_command
 from kvorum.cli.kvorum import checklist, restore_plan
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.recovery_snapshot import snapshot_of_newest
 from kvorum.cli.kvorum.runner import FORMS, dry_run_flag, report_progress, show_result
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
-from kvorum.datadir.migrate import migrate
+from kvorum.datadir.baseline import Baseline
+from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, check_options
-from kvorum.datadir.restore import restore as restore_snapshot
 from kvorum.datadir.staging import Staging
-from kvorum.datadir.status import snapshot_status
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog import Backup, parse_time, read_catalog
 from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.errors import PART
@@ -37,18 +36,22 @@ from kvorum.ops.backup.restore import (
 )
 from kvorum.ops.backup.store import READ_BYTES, open_private, open_store
 from kvorum.ops.backup.workdir import WorkDir
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.recovery.restore import create_data_dir, fresh_token
+from kvorum.ops.recovery.snapshot import snapshot_of
+from kvorum.ops.recovery.survivor import most_recent, read_survivors
 from kvorum.proto.versions import Version
 
 OwnerT = TypeVar("OwnerT", bound=Callable[..., None])
 
+TOKEN: Final = "initial-cluster-token"
 SHARED_FLAGS: Final = frozenset(
     {
         "bump-revision",
         "initial-advertise-peer-urls",
         "initial-cluster",
-        "initial-cluster-token",
+        TOKEN,
         "mark-compacted",
         "name",
         "wal-dir",
@@ -59,7 +62,9 @@ SHARED_FLAGS: Final = frozenset(
 _TEXT = """\
 Without --to-revision or --to-time it restores the latest stored state. It restores exactly the \
 requested point, or fails and names the nearest ones. The result is the data directory of a member \
-of a new cluster; --all-members creates DIR/NAME for each member of --initial-cluster.
+of a new cluster; --all-members creates DIR/NAME for each member of --initial-cluster. Each is \
+read back and verified. Without --initial-cluster-token the cluster gets new IDs. If each machine \
+restores its own directory, pass all of them one new token.
 
 --bump-revision and --mark-compacted force clients to resynchronize, which Kubernetes needs. \
 --kubernetes sets both, and prompts for the steps before and after the restore.
@@ -70,7 +75,7 @@ of a new cluster; --all-members creates DIR/NAME for each member of --initial-cl
 
 def _shared_flags(owner: OwnerT) -> OwnerT:
     vars(owner).setdefault("flags", []).extend(
-        flag for flag in restore_command.flags if flag.name in SHARED_FLAGS
+        flag for flag in restore_command.flags if flag.name in SHARED_FLAGS - {TOKEN}
     )
     return owner
 
@@ -102,6 +107,7 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
 @flag("work-dir", PATH, "", "scratch space for three unencrypted databases  [default: $TMPDIR]")
 @flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS)
 @flag("kubernetes", BOOL, False, "follow the Kubernetes restore checklist, and bump the revision")
+@flag(TOKEN, STRING, "", "the token that determines the IDs  [default: a new one]")
 @dry_run_flag
 @_shared_flags
 def restore(call: Context) -> None:
@@ -115,14 +121,23 @@ def _restore(call: Context) -> None:
     _check_target(call)
     # Report flag errors before reading the store.
     if not saved:
-        version = restore_plan.stock_version(call, None, _silence)
+        restore_plan.stock_version(call, None, _silence)
         if not (kubernetes or call.get_bool("all-members")):
-            _check_member(restore_plan.members(call, None, _silence)[0], version)
+            _check_member(restore_plan.members(call, None, _silence)[0])
     source, backup = _source(call, target, report_progress)
     version = None if saved else restore_plan.stock_version(call, backup, report_progress)
     members = [] if saved else restore_plan.members(call, backup, report_progress)
     for member in members:  # before a large backup is downloaded
-        _check_member(member, version)
+        _check_member(member)
+    lines = list(checklist.LINES) if kubernetes else []
+    if members and restore_plan.lacks_shared_token(call, members):
+        advice = f"Restore every member with --{TOKEN}={fresh_token()}"
+        lines.insert(0, advice)
+        if not dry_run:
+            report_progress(
+                "warning: all members need the same token, so it is derived from the data, and a "
+                f"second restore of that data repeats the IDs. To avoid this: {advice}"
+            )
     work_dir = call.get_str("work-dir")
     created = [saved] if saved else [str(member.data_dir) for member in members]
     steps = checklist.prompt_steps() if kubernetes and not dry_run else nullcontext()
@@ -130,29 +145,52 @@ def _restore(call: Context) -> None:
         if kubernetes:  # more segments were stored while the operator stopped the cluster
             same = replace(target, lineage=backup.lineage) if backup else target
             source, _ = _source(call, same, _silence)
-        snapshot, revision, origin = source(scratch.directory)
-        document = {"from": origin, "revision": revision}
+        snapshot = source(scratch.directory)
+        revision = snapshot.baseline.revision
+        document = {"from": snapshot.origin, "revision": revision}
         if dry_run:
-            lines = checklist.LINES if kubernetes else ()
             text = "\n".join([f"would create {', '.join(created)}, revision {revision}", *lines])
             document |= {"would_create": created, "steps": lines}
             show_result(call, with_legacy_fields(document, would_create="would_make"), text)
             return
         if saved:
-            _save(snapshot, Path(saved))
-        bump = restore_plan.bump(call, members, snapshot, revision) if members else 0
-        if bump:
-            report_progress(
-                f"the members will start at revision {restore_plan.bumped(snapshot, bump)}"
-            )
-        for member in members:
-            report_progress(f"creating {member.data_dir}, revision {revision}")
-            _create_data_dir(replace(member, snapshot=snapshot, bump_revision=bump), version)
+            _save(snapshot.path, Path(saved))
+        else:
+            document |= _create_members(call, members, version, snapshot)
     show_result(
         call,
         with_legacy_fields(document | {"created": created}, created="made"),
         f"restored revision {revision} to {', '.join(created)}",
     )
+    if not kubernetes:  # its checklist has these steps
+        start = f"restore every member with --{TOKEN}={fresh_token()}, start" if saved else "start"
+        report_progress(f"Next: {start} all members, and run `kvorum doctor` with all endpoints.")
+
+
+def _create_members(
+    call: Context, members: list[RestoreOptions], stock: Version | None, snapshot: Snapshot
+) -> dict[str, str]:
+    """Create and verify the data directories; return the new cluster's fields of the result."""
+    baseline, revision = snapshot.baseline, snapshot.baseline.revision
+    if bump := restore_plan.bump(call, members, snapshot.path, revision):
+        baseline = baseline.bumped_to(restore_plan.bumped(snapshot.path, bump))
+        report_progress(f"the members will start at revision {baseline.revision}")
+    token = restore_plan.token(call, members, snapshot.cluster_id, baseline)
+    members = [
+        replace(member, snapshot=snapshot.path, bump_revision=bump, initial_cluster_token=token)
+        for member in members
+    ]
+    cluster_id = f"{check_options(members[0]).cluster_id:x}"
+    report_progress(f"the cluster ID is {cluster_id}, from --{TOKEN}={token}")
+    if cluster_id == snapshot.cluster_id:
+        report_progress(
+            "warning: that is the source's ID, so a member with the old data would be accepted. "
+            "Delete all old data directories, or restore with another token"
+        )
+    for member in members:
+        report_progress(f"creating {member.data_dir}, revision {revision}")
+        create_data_dir(member, stock, baseline)
+    return {"cluster_id": cluster_id, "initial_cluster_token": token}
 
 
 def _check_target(call: Context) -> None:
@@ -168,23 +206,41 @@ def _check_target(call: Context) -> None:
         raise ConfigError(
             f"--{name} applies to data directories; pass --data-dir, not --save-snapshot"
         )
-    _check_new(Path(saved), "--save-snapshot")
+    _check_new(Path(saved))
 
 
-def _check_member(member: RestoreOptions, stock: Version | None) -> None:
+def _check_member(member: RestoreOptions) -> None:
     check_options(member)
-    if stock is not None:
-        _check_new(member.data_dir, "--data-dir")
     Staging(member.data_dir, member.wal_dir).check()
 
 
-def _check_new(path: Path, flag_name: str) -> None:
+def _check_new(path: Path) -> None:
     if path.exists():
-        raise ConfigError(f"{path} exists; choose another {flag_name}, or move it away")
+        raise ConfigError(f"{path} exists; choose another --save-snapshot, or move it away")
 
 
-Source = Callable[[Path], tuple[Path, int, str]]
-"""Writes a snapshot file into a directory; returns the file, its revision and its origin."""
+@dataclass(frozen=True, slots=True)
+class Snapshot:
+    """A snapshot file of the state to restore."""
+
+    path: Path
+    baseline: Baseline
+    origin: str
+    cluster_id: str
+    """The source cluster's, in hex."""
+
+    @classmethod
+    def read(cls, path: Path, revision: int | None, origin: str, cluster_id: str) -> Snapshot:
+        """Record the file's baseline, which must be at `revision` if that is given."""
+        with open_input(path) as database:
+            baseline = Baseline.read(database)
+        if revision not in {None, baseline.revision}:
+            raise OperationError(f"{origin} gives revision {baseline.revision} for {revision}")
+        return cls(path, baseline, origin, cluster_id)
+
+
+Source = Callable[[Path], Snapshot]
+"""Writes a snapshot file into a directory."""
 
 
 def _source(
@@ -209,17 +265,7 @@ def _source(
             if not (path / "member").exists():
                 raise ConfigError(f"--from-data-dir: {path / 'member'}: no such file or directory")
 
-        def survivor(directory: Path) -> tuple[Path, int, str]:
-            snapshot = snapshot_of_newest(data_dirs, directory, report_progress, wal_dirs)
-            if target.revision is not None:
-                return (
-                    snapshot_at_revision(snapshot, None, target.revision, report_progress),
-                    target.revision,
-                    "data directory",
-                )
-            return snapshot, snapshot_status(snapshot).revision, "data directory"
-
-        return survivor, None
+        return partial(_from_data_dirs, data_dirs, wal_dirs, target.revision), None
     unpacker = Unpacker(map(Path, call.get_strings("age-identity")))
     store = open_store(url)
     catalog = read_catalog(store)
@@ -234,35 +280,29 @@ def _source(
             f" {backups[0].cluster_id}; `kvorum backup --list --store=STORE` shows the others"
         )
 
-    def stored(directory: Path) -> tuple[Path, int, str]:
+    def stored(directory: Path) -> Snapshot:
         snapshot, revision, used = build_snapshot(
             store, backups, target, unpacker, directory, report_progress
         )
-        return snapshot, revision, used.directory
+        return Snapshot.read(snapshot, revision, used.directory, used.cluster_id)
 
     return stored, backups[0]
 
 
-def _create_data_dir(options: RestoreOptions, stock: Version | None) -> None:
-    """Create one data directory. One for stock etcd is renamed into place after conversion."""
-    if stock is None:
-        restore_snapshot(options, NO_LOG)
-        return
-    final = options.data_dir
-    _check_new(final, "--data-dir")
-    converting = final.with_name(f"{final.name}.converting")
-    shutil.rmtree(converting, ignore_errors=True)
-    restore_snapshot(replace(options, data_dir=converting), NO_LOG)
-    migrate(
-        converting,
-        log=NO_LOG,
-        target_version=stock,
-        force=True,  # no member of the new cluster has run yet
-        format="stock",
-        wal_dir=options.wal_dir,
-    )
-    converting.rename(final)
-    fsync_directory(final.parent)
+def _from_data_dirs(
+    data_dirs: list[Path], wal_dirs: list[Path], revision: int | None, directory: Path
+) -> Snapshot:
+    survivors = read_survivors(data_dirs, wal_dirs)
+    chosen = most_recent(survivors)
+    for survivor in survivors:
+        report_progress(
+            f"{survivor.data_dir} ends at Raft index {survivor.last_index}, term "
+            f"{survivor.last_term}{': using it' if survivor is chosen else ''}"
+        )
+    path = snapshot_of(chosen, directory)
+    if revision is not None:
+        path = snapshot_at_revision(path, None, revision, report_progress)
+    return Snapshot.read(path, revision, "data directory", f"{chosen.cluster_id:x}")
 
 
 def _parse_target(call: Context) -> RestoreTarget:
@@ -279,7 +319,7 @@ def _parse_target(call: Context) -> RestoreTarget:
 
 def _save(snapshot: Path, final: Path) -> None:
     """Copy the snapshot atomically to its destination, which may be on another file system."""
-    _check_new(final, "--save-snapshot")
+    _check_new(final)
     part = final.with_name(final.name + PART)
     part.unlink(missing_ok=True)  # a leftover may have another mode
     try:
@@ -287,6 +327,8 @@ def _save(snapshot: Path, final: Path) -> None:
             shutil.copyfileobj(source, target, READ_BYTES)
             target.flush()
             os.fsync(target.fileno())
+        if not filecmp.cmp(snapshot, part, shallow=False):
+            raise OperationError(f"{final} was not created: it reads back with other content")
         part.rename(final)
     finally:
         part.unlink(missing_ok=True)
