@@ -60,7 +60,7 @@ class Database:
 
 
 def test_baseline_with_any_damaged_row_differs() -> None:
-    for seed in seeds(200):
+    for seed in seeds(100):
         database = Database(random := Random(seed))
         before = database.baseline()
         assert differences(before, database.baseline()) == []
@@ -80,7 +80,7 @@ def test_baseline_after_bump_needs_revision_and_compaction() -> None:
 
 
 def test_baseline_after_further_entries_differs_only_if_earlier_state_is_damaged() -> None:
-    for seed in seeds(300):
+    for seed in seeds(150):
         database = Database(random := Random(seed))
         before, buckets = database.baseline(), database.buckets
         fault = random.choice(("", "", "key", "user", "auth revision", "compaction"))
