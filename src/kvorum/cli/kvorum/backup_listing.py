@@ -47,3 +47,6 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
             for backup in lineage.backups
         ],
     )
+    for backup in lineage.backups:
+        if backup.without_quorum:
+            yield f"{backup.directory} was taken without a quorum, and may lack later writes"

@@ -67,6 +67,8 @@ _MANIFEST_FIELDS: Final = _REQUIRED_FIELDS | {
     "gap": list,
 }
 """The JSON types of manifest.json's fields, besides `folder` and `time`. An on-disk format."""
+_RARE_FIELDS: Final = {"without_quorum": bool, "supersedes": dict}
+"""Further fields, which are written only if they are set."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -123,6 +125,10 @@ class Backup:
     """See `lineage.witnesses_of`."""
     gap: list[int] = field(default_factory=list)
     """The first and last revision that neither this backup nor the lineage's earlier ones have."""
+    without_quorum: bool = False
+    """No member served a linearizable read, so the cluster may have had later revisions."""
+    supersedes: dict[str, int] = field(default_factory=dict)
+    """The cluster's other lineages that had reached a higher revision, and that revision."""
     segments: tuple[Segment, ...] = ()
     stranded: tuple[Segment, ...] = ()
     """Segments after a gap, which the chain does not reach."""
@@ -151,6 +157,7 @@ class Backup:
     def manifest(self) -> bytes:
         """Return the content of manifest.json."""
         fields = {key: getattr(self, key) for key in _MANIFEST_FIELDS}
+        fields |= {key: value for key in _RARE_FIELDS if (value := getattr(self, key))}
         document = {"folder": self.directory, **fields, "time": format_time(self.time_ms)}
         return json.dumps(document, indent=1).encode() + b"\n"
 
@@ -291,7 +298,7 @@ def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup
     if document.get("format", 1) not in range(1, FORMAT + 1):
         raise ValueError(f"it has format {document['format']!r}; upgrade Kvorum to read it")
     given = {}
-    for key, kind in {"folder": str, **_MANIFEST_FIELDS}.items():
+    for key, kind in {"folder": str, **_MANIFEST_FIELDS, **_RARE_FIELDS}.items():
         if key == "folder" or key in _REQUIRED_FIELDS or key in document:
             if type(document.get(key)) is not kind:
                 raise ValueError(f"{MANIFEST} is corrupt: the field {key} is missing or invalid")
@@ -302,6 +309,8 @@ def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup
         raise ValueError(f"{MANIFEST} is corrupt: its file name, time or checksum is invalid")
     if not all(map(_ROW.fullmatch, backup.witnesses)):
         raise ValueError(f"{MANIFEST} is corrupt: a witness is invalid")
+    if any(type(revision) is not int for revision in backup.supersedes.values()):
+        raise ValueError(f"{MANIFEST} is corrupt: the field supersedes is invalid")
     if backup.file not in files:
         raise ValueError(f"{backup.file} is missing")
     return backup

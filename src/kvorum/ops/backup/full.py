@@ -41,13 +41,24 @@ from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.errors import MANIFEST
 from kvorum.ops.backup.fanout import put_verified, run_on_stores, sha256_of
 from kvorum.ops.backup.fetch import revisions_of
-from kvorum.ops.backup.lineage import Lineage, divergence, group_lineages, witnesses_of
+from kvorum.ops.backup.lineage import (
+    Lineage,
+    divergence,
+    group_lineages,
+    superseded_by,
+    witnesses_of,
+)
 from kvorum.ops.backup.position import Position, read_position
-from kvorum.ops.backup.sources import choose_members, fetch_hash, matches_hash, member_hash
+from kvorum.ops.backup.sources import (
+    choose_members,
+    current_members,
+    fetch_hash,
+    matches_hash,
+    member_hash,
+)
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.cluster_status import (
-    NO_QUORUM,
     ClusterView,
     MemberView,
     fetch_cluster_status,
@@ -121,17 +132,12 @@ async def take_backup(
             backup, directory=new_directory_name(names, unix_ms()), file=f"full.db{packer.suffix}"
         )
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
-        # Only a cluster's latest lineage can continue: an older one ended with a restore.
         own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
-        for lineage in [lineage for lineage in own if lineage.id == watched_lineage] or own[-1:]:
-            with open_input(snapshot) as database:
-                is_watched = lineage.id == watched_lineage
-                reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
-            if reason:
-                report_progress(f"this starts a new lineage, after {lineage.id}: {reason}")
-            else:  # a watch has the revisions in between, even if they are not stored yet
-                gap = [] if is_watched else _gap(lineage, backup, report_progress)
-                backup = replace(backup, lineage=lineage.id, gap=gap)
+        watched = "" if backup.without_quorum else watched_lineage
+        backup = _with_lineage(
+            backup, own, position, snapshot, report_progress, new_lineage, watched
+        )
+        backup = replace(backup, supersedes=superseded_by(backup, own))
         packed, restored = Path(temp_dir, backup.file), Path(temp_dir, "restored")
         await asyncio.to_thread(_pack, packer, snapshot, packed)
         options = RestoreOptions(snapshot=snapshot, data_dir=restored)
@@ -164,6 +170,37 @@ def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
     return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
 
 
+def _with_lineage(
+    backup: Backup,
+    own: Sequence[Lineage],
+    position: Position,
+    snapshot: Path,
+    report_progress: ProgressCallback,
+    new_lineage: str,
+    watched: str,
+) -> Backup:
+    """Add the backup to the lineage that it continues, if any."""
+    # Only the latest can continue: an older one ended with a restore. A member without quorum may
+    # have missed that.
+    candidates = [lineage for lineage in own if lineage.id == watched] or (
+        own[::-1] if backup.without_quorum else own[-1:]
+    )
+    reasons = []
+    with open_input(snapshot) as database:
+        for lineage in candidates:
+            is_watched = lineage.id == watched
+            reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
+            if not reason:  # a watch has the revisions in between, even if they are not stored yet
+                gap = [] if is_watched else _gap(lineage, backup, report_progress)
+                return replace(backup, lineage=lineage.id, gap=gap)
+            reasons.append(f"this starts a new lineage, after {lineage.id}: {reason}")
+    if reasons and not backup.without_quorum:
+        report_progress(reasons[0])
+    elif reasons:
+        report_progress(f"this starts a new lineage: the store has revision {own[-1].newest}")
+    return backup
+
+
 def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) -> list[int]:
     first, last = lineage.newest + 1, backup.oldest - 1
     if first > last:
@@ -177,29 +214,35 @@ async def _receive_from_any(
 ) -> tuple[Backup, Position]:
     """Receive a snapshot from the best member whose hash a second member confirms."""
     members = choose_members(view)
-    for member in members[:-1]:
+    sources: list[tuple[MemberView, Position | None]] = [
+        *await current_members(client, view, members)
+    ]
+    if not sources:
+        sources = [(member, None) for member in sorted(members, key=lambda one: -one.applied_index)]
+    for source in sources[:-1]:
         try:
-            return await _receive_from(client, view, member, members, snapshot, report_progress)
+            return await _receive_from(client, view, *source, members, snapshot, report_progress)
         except HashMismatchError as error:
             report_progress(str(error))
-    return await _receive_from(client, view, members[-1], members, snapshot, report_progress)
+    return await _receive_from(client, view, *sources[-1], members, snapshot, report_progress)
 
 
 async def _receive_from(
     client: Client,
     view: ClusterView,
     member: MemberView,
+    position: Position | None,
     members: Sequence[MemberView],
     snapshot: Path,
     report_progress: ProgressCallback,
 ) -> tuple[Backup, Position]:
-    report_progress(f"taking a backup from {member.label}{_role(view, member)}")
+    """Receive a member's snapshot. `position` is None if it serves no linearizable read."""
+    without_quorum = position is None
+    role = ", which has no quorum" if without_quorum else _role(view, member)
+    report_progress(f"taking a backup from {member.label}{role}")
     others = [other for other in members if other is not member and not other.is_learner]
     async with member_client(client, member) as source:
-        try:
-            position = await read_position(source, serializable=not view.has_quorum)
-        except NO_QUORUM:
-            position = await read_position(source, serializable=True)
+        position = position or await read_position(source, serializable=True)
         implementation = await implementation_of(source)
         for _ in range(ATTEMPTS_MAX):
             await asyncio.to_thread(snapshot.unlink, missing_ok=True)
@@ -248,6 +291,7 @@ async def _receive_from(
         initial_cluster=",".join(voters),
         cross_checked_with=witness,
         raft_offset=position.raft_offset_min,
+        without_quorum=without_quorum,
     )
     return backup, position
 

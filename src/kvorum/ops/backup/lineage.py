@@ -27,6 +27,8 @@ from kvorum.storage.files import DatabaseFile
 
 WITNESSES_MAX: Final = 32
 """The limit for each of the two kinds of witness."""
+SUPERSEDED_MAX: Final = 1000
+"""Keeps a manifest within its size limit."""
 
 Span = tuple[int, int]
 """First and last revision."""
@@ -45,6 +47,11 @@ class Lineage:
     @property
     def last(self) -> Backup:
         return self.backups[-1]
+
+    @property
+    def with_quorum(self) -> list[Backup]:
+        """The backups that are known to have been the cluster's current state."""
+        return [backup for backup in self.backups if not backup.without_quorum]
 
     @property
     def newest(self) -> int:
@@ -82,19 +89,46 @@ class Lineage:
 
 
 def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
-    """Group backups, given oldest first. The lineage that was recorded last comes last."""
+    """Group backups, given in the order of writing. The most recent history comes last."""
     grouped: dict[str, list[Backup]] = {}
     for backup in backups:
-        grouped[backup.lineage] = [*grouped.pop(backup.lineage, ()), backup]
+        if not backup.without_quorum:  # only a quorum shows that a history is still the cluster's
+            grouped[backup.lineage] = grouped.pop(backup.lineage, [])
+        grouped.setdefault(backup.lineage, []).append(backup)
     lineages = [Lineage(found) for found in grouped.values()]
-    # A single backup that could not verify continuity must not hide a service's ongoing lineage.
-    for lineage in lineages[:-1]:
-        last = lineages[-1]
-        is_ahead = lineage.newest > last.newest and lineage.newest_ms > last.newest_ms
-        if is_ahead and lineage.last.cluster_id == last.last.cluster_id:
+    lineages.sort(key=lambda lineage: (1, 0) if lineage.with_quorum else (0, lineage.newest))
+    for lineage in sorted(lineages[:-1], key=lambda lineage: not lineage.with_quorum):
+        if _is_ahead(lineage, lineages):
             lineages.remove(lineage)
             lineages.append(lineage)
     return lineages
+
+
+def _is_ahead(lineage: Lineage, lineages: Sequence[Lineage]) -> bool:
+    """Return whether a lineage is more recent than the last one, which was written after it."""
+    last = lineages[-1]
+    own = [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
+    if last not in own or not last.with_quorum:
+        return False
+    superseded = last.with_quorum[-1].supersedes.get(lineage.id)
+    if not lineage.with_quorum:  # its member may hold any of the cluster's earlier histories
+        others = (other.newest_known for other in own if other is not lineage)
+        return superseded is None and lineage.newest > max(others)
+    # A single backup that could not verify continuity must not hide a service's ongoing lineage.
+    current = Lineage(lineage.with_quorum)
+    if superseded is None:  # written concurrently, or by an earlier release
+        return current.newest > last.newest and current.newest_ms > last.newest_ms
+    return current.newest > max(last.newest, superseded)
+
+
+def superseded_by(backup: Backup, lineages: Iterable[Lineage]) -> dict[str, int]:
+    """Return `Backup.supersedes` for a new backup."""
+    higher = [
+        (lineage.id, lineage.newest_known)
+        for lineage in lineages
+        if lineage.id != backup.lineage and lineage.newest_known > backup.revision
+    ]
+    return {} if backup.without_quorum else dict(higher[-SUPERSEDED_MAX:])
 
 
 def format_ranges(spans: Iterable[Span]) -> str:

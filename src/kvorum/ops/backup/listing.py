@@ -32,6 +32,7 @@ def backup_document(backup: Backup) -> dict[str, object]:
         "segments": len(backup.segments),
         "stranded_segments": len(backup.stranded),
         "gap": backup.gap,
+        "without_quorum": backup.without_quorum,
     }
     return with_legacy_fields(document, segments="pieces")
 

@@ -64,6 +64,8 @@ class Recording:
         self.broken: BrokenChainError | None = None
         self._pinned: int | None = None
         """Segments after this revision stay in the spool for a full backup that is being taken."""
+        self._without_quorum_s: float | None = None
+        """When the last full backup was stored, if it was taken without a quorum."""
         self._stopping = asyncio.Event()
         self._is_stopped = False
 
@@ -80,6 +82,8 @@ class Recording:
     @property
     def wants_full(self) -> bool:
         """Whether a full backup is needed ahead of the schedule."""
+        if self._without_quorum_s is not None:  # another one would be no better
+            return self._is_polled_since(self._without_quorum_s)
         if not self.chains:
             return True
         return self.chains[-1].is_damaged or self.chains[-1].unpacked_bytes > CHANGES_BYTES_MAX
@@ -105,7 +109,10 @@ class Recording:
             self._pinned = None
 
     def attach(self, taken: StoredBackup) -> None:
-        """Start a chain on a new full backup."""
+        """Start a chain on a new full backup, unless that may be behind the cluster."""
+        self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
+        if taken.backup.without_quorum:
+            return
         chain = Chain(taken.backup, self._stores, taken.stores, self._metrics.report_progress)
         if self.chains:
             self.chains[-1].until = taken.backup.revision

@@ -176,10 +176,14 @@ class Service:
             recording.attach(taken)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
             metrics.gaps_total += 1
-        backup, self._newest, self._divergence = taken.backup, taken, ""
+        backup, self._newest = taken.backup, taken
         self._unpruned = set(self._stores)
         self._has_new_full.set()
-        metrics.succeeded("full")
+        if backup.without_quorum:
+            metrics.failed("full", f"{backup.member} has no quorum, so its backup may be stale")
+        else:
+            self._divergence = ""
+            metrics.succeeded("full")
         metrics.full_backups_total += 1
         metrics.full_revision, metrics.full_size_bytes = backup.revision, backup.size_bytes
         metrics.full_time_seconds, metrics.lineage = backup.time_ms / 1000, backup.lineage

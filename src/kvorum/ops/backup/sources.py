@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Sequence
 from contextlib import suppress
+from itertools import chain
 from pathlib import Path
 
 from kvorum.client import Client
@@ -11,7 +13,8 @@ from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.incremental import PointInTimeView
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
+from kvorum.ops.backup.position import Position, read_position
+from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, member_client
 from kvorum.ops.errors import OperationError
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
 from kvorum.proto.versions import Version
@@ -67,6 +70,28 @@ def choose_members(view: ClusterView) -> list[MemberView]:
             "snapshot save FILE` copies a member as it is"
         )
     return sorted(usable, key=rank, reverse=True)
+
+
+async def current_members(
+    client: Client, view: ClusterView, members: Sequence[MemberView]
+) -> list[tuple[MemberView, Position]]:
+    """Return those of `members` that serve a linearizable read, each with its position.
+
+    The status does not tell: a member that names the leader may receive no entries, and the peers
+    of one that seems alone may only be unreachable from here.
+    """
+
+    async def read(member: MemberView) -> list[tuple[MemberView, Position]]:
+        async with member_client(client, member) as source:
+            with suppress(*NO_QUORUM):
+                return [(member, await read_position(source))]
+        return []
+
+    voters = [member for member in members if not member.is_learner]
+    for _ in range(2 if view.has_quorum else 1):  # an election may fail the first round
+        if current := list(chain.from_iterable(await asyncio.gather(*map(read, voters)))):
+            return current
+    return []
 
 
 async def member_hash(member: Client, revision: int, compacted: int) -> HashKVResponse | None:

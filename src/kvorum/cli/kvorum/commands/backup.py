@@ -21,6 +21,7 @@ from kvorum.cli.kvorum.runner import (
 )
 from kvorum.cli.kvorum.status_page import status_page
 from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
@@ -50,11 +51,14 @@ SECOND_NS: Final = 10**9
 HEALTHY_PERIODS: Final = 6
 """The service is unhealthy when it lags by more than this many incremental intervals."""
 HEALTHY_S_MIN: Final = 30.0
+WITHOUT_QUORUM: Final = 4
+"""The exit code of a backup that is stored and verified, but may not be the cluster's state."""
 
 _TEXT = """\
 Without --once it runs as a service: a full backup at startup and on --schedule, and every \
 revision in between as incremental segments. Backups are taken from a follower if possible. Each \
-full backup is restored, started and compared with two members' hashes before it is stored.
+full backup is restored, started and compared with two members' hashes before it is stored. \
+With --once, the exit code is 4 if it was stored, but the cluster had no quorum.
 
 A store is a directory, or a URL such as s3://bucket/path, gs://, az:// or sftp://. Credentials \
 and endpoints come from the provider's standard environment variables.
@@ -231,6 +235,12 @@ async def _once(operation: Operation) -> None:
         having = " and ".join(sorted(store.url for store in taken.stores))
         raise OperationError(f"{stored.directory} is in {having}, but {'; '.join(failures)}")
     operation.result(backup_document(stored), f"{stored.directory}  revision {stored.revision}")
+    if stored.without_quorum:
+        raise CommandError(
+            WITHOUT_QUORUM,
+            f"{stored.directory} is stored, but {stored.member} has no quorum, so it may lack "
+            "acknowledged writes; check the cluster with `kvorum doctor`",
+        )
 
 
 async def _prune(operation: Operation, store: Store, newest: Backup, directory: Path) -> None:
