@@ -33,6 +33,7 @@ from kvorum.ops.backup.retention import Retention
 from kvorum.ops.backup.service import Service, ServiceOptions
 from kvorum.ops.backup.sources import matches_hash, member_hash
 from kvorum.ops.backup.store import DirectoryStore
+from kvorum.ops.backup.timeline import Timestamp
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
@@ -209,13 +210,13 @@ async def test_backup_overtaken_by_compaction_is_retried_or_dropped(
 ) -> None:
     receive, compactions = full.receive_snapshot, list(range(full.ATTEMPTS_MAX + 1))
 
-    async def overtaken(source: Client, path: Path) -> int:
-        time_ms = await receive(source, path)
+    async def overtaken(source: Client, path: Path) -> Timestamp:
+        started = await receive(source, path)
         if compactions:
             put = await source.kv.put(b"key", b"%d" % compactions.pop())
             await source.kv.compact(put.header.revision, physical=True)
             await source.kv.put(b"key", b"later")
-        return time_ms
+        return started
 
     monkeypatch.setattr(full, "receive_snapshot", overtaken)
     store = DirectoryStore(tmp_path)

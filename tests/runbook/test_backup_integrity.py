@@ -8,9 +8,9 @@ from contextlib import asynccontextmanager
 import pytest
 
 from kvorum.client import Client, op_put
-from kvorum.clock import unix_ms
+from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import ConfigError
-from kvorum.ops.backup import recording
+from kvorum.ops.backup import recording, timeline
 from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.errors import MANIFEST, StoreError
@@ -103,8 +103,8 @@ async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
 async def test_segments_that_the_members_hash_refutes_cannot_be_restored(tmp_path, monkeypatch):
     add = Spool.add
 
-    def losing_a_write(spool, revision, events, since_ms):
-        add(spool, revision, events[:1], since_ms)
+    def losing_a_write(spool, revision, events, since_s):
+        add(spool, revision, events[:1], since_s)
 
     monkeypatch.setattr(Spool, "add", losing_a_write)
     async with serving(DirectoryStore(tmp_path), verify_interval_s=0.2) as (client, figures):
@@ -133,7 +133,8 @@ async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkey
     async with serving(DirectoryStore(tmp_path)) as (client, figures):
         known = await stored(client, figures)
         # As if the next revision came a minute after the last poll.
-        monkeypatch.setattr("kvorum.ops.backup.incremental.unix_ms", lambda: unix_ms() + 60_000)
+        monkeypatch.setattr(timeline, "unix_ms", lambda: unix_ms() + 60_000)
+        monkeypatch.setattr(timeline, "since_boot_s", lambda: since_boot_s() + 60)
         await stored(client, figures, b"missed")
     catalog = read_catalog(DirectoryStore(tmp_path))
     seen, late = catalog.backups[0].segments

@@ -20,7 +20,7 @@ from kvorum.client import EVERYTHING_AFTER, Client
 from kvorum.client.calls.methods import WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.watcher import cancel_error
-from kvorum.clock import monotonic_s, unix_ms
+from kvorum.clock import monotonic_s, since_boot_s
 from kvorum.errors import CompactedError, KvorumError, WireError
 from kvorum.ops.backup.incremental import Spool
 from kvorum.ops.backup.metrics import ServiceMetrics
@@ -73,7 +73,7 @@ class Capture:
         self._last_events: Sequence[Event] | None = None
         self._expects_replay = False
         self._last_response_s = 0.0
-        self._polled_ms = self._complete_ms = unix_ms()
+        self._polled_s = self._complete_s = since_boot_s()
         """The start of the last poll, and of the last one whose revision has been captured."""
 
     def poll_soon(self) -> None:
@@ -162,12 +162,12 @@ class Capture:
         if revision != self.revision + 1:
             raise BrokenChainError(f"the watch went from revision {self.revision} to {revision}")
         self._note_complete()
-        self._spool.add(revision, events, self._complete_ms)
+        self._spool.add(revision, events, self._complete_s)
         self.revision, self._last_events = revision, events
 
     def _note_complete(self) -> None:
         if self.position is not None and self.position.revision <= self.revision:
-            self._complete_ms = self._polled_ms
+            self._complete_s = self._polled_s
 
     async def _keep_polling(self, source: Client) -> None:
         while True:
@@ -189,7 +189,7 @@ class Capture:
 
     async def _poll(self, source: Client) -> Position:
         """Read the cluster's position, and check that its history has not diverged."""
-        captured, known, started_ms = self.revision, self.position, unix_ms()
+        captured, known, started_s = self.revision, self.position, since_boot_s()
         position = await read_position(source)
         if known is not None:
             reached = max(captured, known.revision)
@@ -201,7 +201,7 @@ class Capture:
             self.polls.pop()
         self.polls.append((position.requested_s, position.revision))
         self._note_complete()
-        self.position, self._polled_ms = position, started_ms
+        self.position, self._polled_s = position, started_s
         self._spool.notify()
         return position
 

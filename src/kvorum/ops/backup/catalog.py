@@ -5,6 +5,7 @@
         manifest.json                 written after the snapshot; it commits the backup
         <first>-<last>-<from ms>-<to ms>-<sha256>-<predecessor's sha256>-<witness>.changes.zst.age
         refuted-after-<revision>      later segments did not match the cluster
+        clock-step-<first>-by-<ms>    the clock was stepped before that segment; see `timeline`
 
 The leading number orders backups, because a clock can be set back. A segment's name holds all its
 metadata, so one listing shows a whole chain. Format 1 has no `format` field, no lineages and no
@@ -16,7 +17,7 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
 from typing import Final
@@ -32,6 +33,7 @@ SHA_DIGITS, PREDECESSOR_DIGITS = 32, 12
 """The lengths of the SHA-256 prefixes in a segment's name."""
 REFUTED: Final = "refuted-after-"
 """The prefix of the marker file that invalidates the segments after a revision."""
+CLOCK_STEP: Final = "clock-step-"
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX: Final = 10**14
@@ -43,6 +45,7 @@ _SEGMENT = re.compile(
 )
 _ROW = re.compile(r"[0-9a-f]{34}")
 _REFUTED = re.compile(rf"{REFUTED}(\d+)")
+_CLOCK_STEP = re.compile(rf"{CLOCK_STEP}(\d+)-by-(-?\d{{1,14}})")
 _REQUIRED_FIELDS: Final = {
     "file": str,
     "cluster_id": str,
@@ -87,6 +90,8 @@ class Segment:
     """A prefix of the checksum of the previous segment, or of the full backup."""
     witness: int = 0
     """The checksum of the first row of revision `last`; see `lineage.witness_of`."""
+    step_ms: int = 0
+    """How far the clock was stepped since the previous segment, or the full backup."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -145,7 +150,9 @@ class Backup:
 
     @property
     def newest_ms(self) -> int:
-        """The latest restorable time."""
+        """The time of the latest restorable revision."""
+        if any(segment.step_ms for segment in self.segments):
+            return self.segments[-1].end_ms
         return max(self.time_ms, self.segments[-1].end_ms if self.segments else 0)
 
     def ending_before(self, segment: Segment) -> Backup:
@@ -232,8 +239,13 @@ def segment_name(segment: Segment, suffix: str) -> str:
     )
 
 
-def parse_segments(files: Iterable[str]) -> list[Segment]:
+def clock_step_name(segment: Segment) -> str:
+    return f"{CLOCK_STEP}{segment.first}-by-{segment.step_ms}"
+
+
+def parse_segments(files: Collection[str]) -> list[Segment]:
     """Parse the segments among a directory's files, sorted by revision."""
+    steps = {int(read[1]): int(read[2]) for name in files if (read := _CLOCK_STEP.fullmatch(name))}
     segments = [
         Segment(
             name=name,
@@ -244,6 +256,7 @@ def parse_segments(files: Iterable[str]) -> list[Segment]:
             sha256=read[5],
             predecessor=read[6] or "",
             witness=int(read[7] or "0", 16),
+            step_ms=steps.get(int(read[1]), 0),
         )
         for name in files
         if (read := _SEGMENT.fullmatch(name))

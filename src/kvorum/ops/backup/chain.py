@@ -14,17 +14,20 @@ from kvorum.ops.backup.catalog import (
     PREDECESSOR_DIGITS,
     REFUTED,
     Backup,
+    clock_step_name,
     read_catalog,
     segment_name,
 )
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.fanout import put_verified, run_on_stores
+from kvorum.ops.backup.fanout import Work, put_marker, put_verified, run_on_stores
 from kvorum.ops.backup.fetch import check_files, fetch_full, fetch_segments
+from kvorum.ops.backup.full import StoredBackup
 from kvorum.ops.backup.incremental import SpooledSegment
 from kvorum.ops.backup.sources import choose_members, fetch_hash, matches_hash
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.backup.timeline import clock_step_ms
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import ProgressCallback
 
@@ -41,42 +44,46 @@ class Chain:
     """
 
     def __init__(
-        self,
-        backup: Backup,
-        stores: Sequence[Store],
-        complete: set[Store],
-        report_progress: ProgressCallback,
+        self, taken: StoredBackup, stores: Sequence[Store], report_progress: ProgressCallback
     ) -> None:
-        self.backup, self.complete = backup, complete
+        backup = taken.backup
+        self.backup, self.complete = backup, taken.stores
         self._stores, self._report_progress = stores, report_progress
         self.reached = self.verified = backup.revision
         self.until: int | None = None
         self.is_confirmed = False
         self.taken_s = monotonic_s()
         self.unpacked_bytes = 0
-        self._digest, self._end_ms = backup.sha256, backup.time_ms
+        self._digest, self._end_ms, self._boot_ms = backup.sha256, backup.time_ms, taken.boot_ms
         self._damaged: set[Store] = set()
 
     async def append(self, spooled: SpooledSegment, packer: Packer) -> None:
         """Store the next segment. Raises StoreError."""
-        # Times increase strictly along a chain, so that each listed time is unambiguous.
-        begin_ms = max(spooled.segment.begin_ms, self._end_ms + 1)
+        # Between clock steps times increase strictly, so that each listed time is unambiguous.
+        step_ms = clock_step_ms(self._boot_ms, spooled.boot_ms)
+        begin_ms = max(spooled.segment.begin_ms, self._end_ms + step_ms + 1)
         segment = replace(
             spooled.segment,
             begin_ms=begin_ms,
             end_ms=max(spooled.segment.end_ms, begin_ms),
             predecessor=self._digest[:PREDECESSOR_DIGITS],
+            step_ms=step_ms,
         )
         assert segment.first <= self.reached + 1 <= segment.last, (segment, self.reached)
-        self.complete &= await self._put(segment_name(segment, packer.suffix), spooled.path)
+        name = segment_name(segment, packer.suffix)
+
+        def put(store: Store) -> None:
+            if step_ms:  # first, because the segment's times are wrong without it
+                put_marker(store, f"{self.backup.directory}/{clock_step_name(segment)}")
+            put_verified(store, f"{self.backup.directory}/{name}", spooled.path)
+
+        self.complete &= await self._run(put)
         self.reached, self._digest, self._end_ms = segment.last, segment.sha256, segment.end_ms
+        self._boot_ms = spooled.boot_ms
         self.unpacked_bytes += spooled.unpacked_bytes
 
-    async def _put(self, name: str, path: Path) -> set[Store]:
-        def put(store: Store) -> None:
-            put_verified(store, f"{self.backup.directory}/{name}", path)
-
-        return await to_daemon_thread(run_on_stores, self._stores, put, self._report_progress)
+    async def _run(self, work: Work) -> set[Store]:
+        return await to_daemon_thread(run_on_stores, self._stores, work, self._report_progress)
 
     async def audit(self) -> dict[Store, Backup]:
         """List the chain in each store, and return those that have all of it.
@@ -96,7 +103,7 @@ class Chain:
                 if stored.newest >= reached and stored.sha256 == self.backup.sha256:
                     listed[store] = stored
 
-        await to_daemon_thread(run_on_stores, self._stores, read, self._report_progress)
+        await self._run(read)
         intact = {store: stored for store, stored in listed.items() if store not in self._damaged}
         if self.reached == reached or not intact:
             self.complete = set(intact)
@@ -156,8 +163,7 @@ class Chain:
         """Whether any store has a corrupt file of this chain."""
         return bool(self._damaged)
 
-    async def refute(self, directory: Path) -> None:
+    async def refute(self) -> None:
         """Mark the segments that no hash has confirmed, so that they are never restored."""
-        marker = directory / "refuted"
-        marker.write_text("The later segments did not match the hash of any member.\n")
-        await self._put(f"{REFUTED}{self.verified}", marker)
+        name = f"{self.backup.directory}/{REFUTED}{self.verified}"
+        await self._run(lambda store: put_marker(store, name))

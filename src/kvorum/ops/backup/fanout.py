@@ -10,6 +10,7 @@ import hashlib
 from collections.abc import Callable, Sequence
 from pathlib import Path
 from queue import Empty, SimpleQueue
+from tempfile import NamedTemporaryFile
 from threading import Thread
 from typing import Final
 from weakref import WeakKeyDictionary
@@ -111,3 +112,9 @@ def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
         raise StoreError(
             f"the store {store.url}: {name} was corrupt when read back, and was removed"
         )
+
+
+def put_marker(store: Store, name: str) -> None:
+    """Store an empty file, whose name is the information. It fits on a full disk."""
+    with NamedTemporaryFile() as empty:
+        store.put(name, Path(empty.name))

@@ -58,6 +58,7 @@ from kvorum.ops.backup.sources import (
 )
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.backup.timeline import Timestamp, read_clock
 from kvorum.ops.cluster_status import (
     ClusterView,
     MemberView,
@@ -96,6 +97,8 @@ class StoredBackup:
     """The stores that have it."""
     position: Position
     """The cluster's position just before the snapshot."""
+    boot_ms: int
+    """Identifies the setting of the clock that dated it; see `Timestamp`."""
 
 
 async def take_backup(
@@ -127,7 +130,7 @@ async def take_backup(
         report_progress(f"warning: {warning}")
     with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
         snapshot = Path(temp_dir, "full.db")
-        backup, position = await _receive_from_any(client, view, snapshot, report_progress)
+        backup, position, boot_ms = await _receive_from_any(client, view, snapshot, report_progress)
         backup = replace(
             backup, directory=new_directory_name(names, unix_ms()), file=f"full.db{packer.suffix}"
         )
@@ -144,7 +147,7 @@ async def take_backup(
         await asyncio.to_thread(restore, options, NO_LOG)
         await verify_restore(snapshot, restored, backup)
         backup, succeeded = await to_daemon_thread(_store, backup, packed, stores, report_progress)
-    return StoredBackup(backup, succeeded, position)
+    return StoredBackup(backup, succeeded, position, boot_ms)
 
 
 def _read_stores(
@@ -211,7 +214,7 @@ def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) ->
 
 async def _receive_from_any(
     client: Client, view: ClusterView, snapshot: Path, report_progress: ProgressCallback
-) -> tuple[Backup, Position]:
+) -> tuple[Backup, Position, int]:
     """Receive a snapshot from the best member whose hash a second member confirms."""
     members = choose_members(view)
     sources: list[tuple[MemberView, Position | None]] = [
@@ -235,7 +238,7 @@ async def _receive_from(
     members: Sequence[MemberView],
     snapshot: Path,
     report_progress: ProgressCallback,
-) -> tuple[Backup, Position]:
+) -> tuple[Backup, Position, int]:
     """Receive a member's snapshot. `position` is None if it serves no linearizable read."""
     without_quorum = position is None
     role = ", which has no quorum" if without_quorum else _role(view, member)
@@ -246,7 +249,7 @@ async def _receive_from(
         implementation = await implementation_of(source)
         for _ in range(ATTEMPTS_MAX):
             await asyncio.to_thread(snapshot.unlink, missing_ok=True)
-            time_ms = await receive_snapshot(source, snapshot)
+            started = await receive_snapshot(source, snapshot)
             compacted, revision = revisions_of(snapshot)
             # Concurrently, so that no compaction comes between the two.
             response, *second = await asyncio.gather(
@@ -280,7 +283,7 @@ async def _receive_from(
         member=member.label,
         revision=revision,
         compact_revision=compacted,
-        time_ms=time_ms,
+        time_ms=started.unix_ms,
         size_bytes=0,
         sha256="",
         hash_kv=response.hash,
@@ -293,7 +296,7 @@ async def _receive_from(
         raft_offset=position.raft_offset_min,
         without_quorum=without_quorum,
     )
-    return backup, position
+    return backup, position, started.boot_ms
 
 
 async def _cross_check(
@@ -346,9 +349,9 @@ def _role(view: ClusterView, member: MemberView) -> str:
     return ", a follower"
 
 
-async def receive_snapshot(source: Client, path: Path) -> int:
-    """Write a member's snapshot to a file; return the Unix time of its first chunk, in ms."""
-    started_ms = 0
+async def receive_snapshot(source: Client, path: Path) -> Timestamp:
+    """Write a member's snapshot to a file; return the time of its first chunk."""
+    started = None
     parts = source.maintenance.snapshot()
     with path.open("xb") as file:
         async with aclosing(parts):
@@ -357,14 +360,14 @@ async def receive_snapshot(source: Client, path: Path) -> int:
                     async with asyncio.timeout(SILENCE_S_MAX):
                         part = await anext(parts)
                 except StopAsyncIteration:
-                    return started_ms
+                    return started or read_clock()
                 except WireError:
                     raise  # a request's timeout is a TimeoutError too
                 except TimeoutError:
                     raise OperationError(
                         f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was aborted"
                     ) from None
-                started_ms = started_ms or unix_ms()
+                started = started or read_clock()
                 file.write(part.blob)
 
 

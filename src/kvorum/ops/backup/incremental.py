@@ -15,7 +15,6 @@ from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
-from kvorum.clock import unix_ms
 from kvorum.datadir.incremental import KEY_KIND, LATE_KIND, encode, encode_time
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import TOMBSTONE_MARK, row_key
@@ -25,6 +24,7 @@ from kvorum.ops.backup.lease_ttls import LeaseTtls
 from kvorum.ops.backup.lineage import witness_of
 from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.tasks import Backoff
+from kvorum.ops.backup.timeline import LATE_MS, clock_step_ms, read_clock
 from kvorum.proto.kv_pb2 import Event
 from kvorum.storage.buckets import encode_u64
 
@@ -32,8 +32,6 @@ MEMORY_BYTES_MAX: Final = 32 << 20
 """The limit for segments that wait to be packed."""
 DISK_BYTES_MAX: Final = 1 << 30
 SEGMENTS_MAX: Final = 20_000
-LATE_MS: Final = 15_000
-"""A revision that may be older than this on arrival has no usable timestamp. Three polls."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -53,12 +51,15 @@ class SpooledSegment:
     path: Path
     size_bytes: int
     unpacked_bytes: int
+    boot_ms: int
+    """Identifies the setting of the clock that dated it; see `Timestamp`."""
 
 
 @dataclass(slots=True)
 class _OpenSegment:
     first: int
     begin_ms: int
+    boot_ms: int
     last: int = 0
     end_ms: int = 0
     witness_row: bytes = b""
@@ -88,6 +89,7 @@ class Spool:
         self._open: _OpenSegment | None = None
         self._closed: deque[_OpenSegment] = deque()
         self._memory_bytes = self._disk_bytes = self._newest_ms = 0
+        self._boot_ms = read_clock().boot_ms
         self._changed = asyncio.Event()
 
     def notify(self) -> None:
@@ -107,12 +109,13 @@ class Spool:
             or len(self.segments) + len(self._closed) > SEGMENTS_MAX
         )
 
-    def add(self, revision: int, events: Sequence[Event], since_ms: int) -> None:
-        """Append, as backend rows, the events of a revision committed after `since_ms`."""
-        now_ms = self._newest_ms = max(self._newest_ms, unix_ms())  # a clock may be set back
+    def add(self, revision: int, events: Sequence[Event], since_s: float) -> None:
+        """Append, as backend rows, the events of a revision committed after `since_s` of uptime."""
+        now_ms = self._now_ms()
+        since_ms = self._boot_ms + int(since_s * 1000)
         is_late = now_ms - since_ms > LATE_MS
         begin_ms = since_ms if is_late else now_ms
-        unpacked = self._open = self._open or _OpenSegment(revision, begin_ms)
+        unpacked = self._open = self._open or _OpenSegment(revision, begin_ms, self._boot_ms)
         if is_late:
             unpacked.content += encode(LATE_KIND, encode_u64(since_ms))
         if now_ms != unpacked.end_ms:
@@ -133,6 +136,16 @@ class Spool:
                 unpacked.witness_row = stored
         if len(unpacked.content) >= self._incremental.size_bytes_max:
             self.close_segment()
+
+    def _now_ms(self) -> int:
+        """Return a time that does not go back within a segment."""
+        now = read_clock()
+        if step_ms := clock_step_ms(self._boot_ms, now.boot_ms):
+            self._metrics.report_progress(f"the clock was stepped by {step_ms / 1000:+.0f} s")
+            self.close_segment()
+            self._boot_ms, self._newest_ms = now.boot_ms, 0
+        self._newest_ms = max(self._newest_ms, now.unix_ms)
+        return self._newest_ms
 
     def close_segment(self) -> None:
         """Close the open segment."""
@@ -181,7 +194,7 @@ class Spool:
             sha256=sha256(packed).hexdigest()[:SHA_DIGITS],
             witness=witness_of(unpacked.witness_row, self._packer.suffix),
         )
-        return SpooledSegment(segment, path, len(packed), len(content))
+        return SpooledSegment(segment, path, len(packed), len(content), unpacked.boot_ms)
 
     def after(self, revision: int) -> SpooledSegment | None:
         """Return the first segment that goes beyond a revision."""

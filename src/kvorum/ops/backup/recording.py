@@ -113,7 +113,7 @@ class Recording:
         self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
         if taken.backup.without_quorum:
             return
-        chain = Chain(taken.backup, self._stores, taken.stores, self._metrics.report_progress)
+        chain = Chain(taken, self._stores, self._metrics.report_progress)
         if self.chains:
             self.chains[-1].until = taken.backup.revision
         else:
@@ -278,7 +278,7 @@ class Recording:
         # Hashes of another history would say nothing about these segments.
         await self.catch_up()
         if self.broken is None:
-            await chain.refute(self._directory)
+            await chain.refute()
             text = f"the segments after revision {chain.verified} do not match the members' hash"
             self._drop(chain, text)
             self._break(BrokenChainError(text))

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from math import ceil
 from pathlib import Path
 from typing import Final
 
@@ -14,12 +15,14 @@ from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
+from kvorum.golang.text import duration_text
 from kvorum.ops.backup.catalog import Backup, Catalog, Segment, format_time, sequence_number
 from kvorum.ops.backup.codec import Unpacker
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.fetch import fetch_full, fetch_segments, revisions_of
 from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.backup.store import Store, open_private
+from kvorum.ops.backup.timeline import Window, conflicting_revisions, windows_at, windows_of
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.plural import pluralize
 from kvorum.storage.snapshot_stream import SnapshotStream
@@ -36,7 +39,7 @@ class RestoreTarget:
     time_ms: int | None = None
     backup: str = ""
     lineage: str = ""
-    """If neither `backup` nor `lineage` is set, the lineage recorded last is used."""
+    """If neither `backup` nor `lineage` is set, the most recent lineage is used."""
 
 
 def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
@@ -52,7 +55,7 @@ def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
         found = _covering_revision(lineage, target.revision)
     elif target.time_ms is not None:
         same = _searched_by_time(lineages, lineage, target)
-        covering = (_covering_time(lineage, target.time_ms) for lineage in reversed(same))
+        covering = (_covering_time(_dated(one, target), target.time_ms) for one in reversed(same))
         found = next(filter(None, covering), [])
     else:
         _check_newest(catalog, lineage, target)
@@ -94,22 +97,35 @@ def _searched_by_time(
 def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
     """Prefer the latest backup before it: a later one has later users, roles and leases."""
     having = [backup for backup in lineage.backups if backup.oldest <= revision <= backup.newest]
+    having.sort(key=lambda backup: backup.revision)
     before = [backup for backup in reversed(having) if backup.revision <= revision]
     return before + [backup for backup in having if backup.revision > revision]
 
 
-def _covering_time(lineage: Lineage, time_ms: int) -> list[Backup]:
-    backups = lineage.backups
-    # While a full backup is taken, the previous chain records the changes and their times.
-    covering = [backup for backup in backups if backup.time_ms <= time_ms <= backup.newest_ms]
-    covering.sort(key=lambda one: one.time_ms != time_ms)
-    for backup in reversed(backups):  # or nothing changed between its end and a later backup
-        later = (
-            candidate for candidate in backups if candidate.time_ms >= time_ms > backup.newest_ms
+def _dated(lineage: Lineage, target: RestoreTarget) -> Sequence[Backup]:
+    """Return the backups that were the cluster's state at their time, or the one that is named."""
+    return lineage.backups if target.backup else lineage.with_quorum
+
+
+def _covering_time(backups: Sequence[Backup], time_ms: int) -> list[Backup]:
+    windows = windows_at(backups, time_ms)
+    if revisions := conflicting_revisions(windows, time_ms):
+        raise ConfigError(
+            f"the clock was set back, and showed {format_time(time_ms)} twice. Nearest: "
+            + " or ".join(f"--to-revision={revision}" for revision in revisions)
         )
-        if any(candidate.revision == backup.newest for candidate in later):
-            covering.append(backup)
-    return covering
+    # While a full backup is taken, the previous chain records the changes and their times.
+    covering = list({window.backup.directory: window.backup for window in windows}.values())
+    covering.sort(key=lambda one: one.time_ms != time_ms)
+    # Or nothing changed between a chain's end and a later backup, whose clock may have been ahead.
+    reached = max((one.revision for one in backups if one.time_ms <= time_ms), default=0)
+    reached = max(reached, *(window.bounds(time_ms)[0] for window in windows), 0)
+    later = {one.revision for one in backups if one.time_ms >= time_ms}
+    return covering + [
+        backup
+        for backup in reversed(backups)
+        if backup.newest_ms < time_ms and backup.newest in later and backup.newest >= reached
+    ]
 
 
 def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> None:
@@ -147,8 +163,9 @@ def _describe_missing(
         points = [
             end
             for searched in _searched_by_time(lineages, lineage, target)
-            for backup in searched.backups
-            for end in (backup.time_ms, backup.newest_ms)
+            for backup in _dated(searched, target)
+            for window in windows_of(backup)
+            for end in (window.begin_ms, window.end_ms)
         ]
         text = f"{where} does not record the state at {format_time(wanted)}"
     nearest = sorted(point for point in points if point < wanted)[-1:]
@@ -166,6 +183,7 @@ def _describe_missing(
             for other in others
             if _covering_revision(other, wanted)
         ][-NAMED_MAX:]
+    flags = flags or [f"--to-revision={lineage.newest}"]
     lines = [f"{text}. Nearest: {' or '.join(flags)}"]
     lines += [
         f"--lineage={lineage.id} (cluster {lineage.last.cluster_id}) has revisions"
@@ -216,39 +234,60 @@ def _build_from(
     directory: Path,
     report_progress: ProgressCallback,
 ) -> tuple[Path, int]:
-    segments = [segment for segment in backup.segments if _is_needed(backup, segment, target)]
+    windows = [] if target.time_ms is None else windows_at([backup], target.time_ms)
+    revision = target.revision or backup.newest
+    if windows and target.time_ms is not None:
+        revision = _revision_at(store, windows[-1], target.time_ms, unpacker, directory)
+    segments = [one for one in backup.segments if max(one.first, backup.revision + 1) <= revision]
     report_progress(
         f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
         f"{pluralize(len(segments), 'segment')}"
     )
     full, changes = directory / "full.db", directory / "changes"
     fetch_full(store, backup, unpacker, full)
-    fetch_segments(store, backup, segments, unpacker, changes, until=target.revision)
-    revision = target.revision or backup.newest
-    if target.time_ms is not None:
-        revision = max(revision_at(changes, target.time_ms), backup.revision)
-        known_ms = unobserved_since(changes, revision, target.time_ms)
-        if known_ms is not None:
-            raise ConfigError(
-                f"the service was disconnected from the cluster at {format_time(target.time_ms)}, "
-                "so the "
-                f"times of the revisions after {revision} are unknown. Nearest: "
-                f"--to-revision={revision}, the state at {format_time(known_ms)}, or a later "
-                "revision"
-            )
+    fetch_segments(store, backup, segments, unpacker, changes, until=revision)
+    report_progress(_describe_users(backup, revision, segments))
+    if backup.without_quorum:
+        report_progress(
+            f"warning: {backup.directory} was taken without a quorum, so the cluster may have "
+            f"acknowledged writes after revision {backup.revision}"
+        )
     if revision == backup.revision:
         return full, revision
-    if revision < backup.revision:
-        report_progress(
-            f"users, roles and alarms are those of the later revision {backup.revision}"
-        )
     return snapshot_at_revision(full, changes, revision, report_progress), revision
 
 
-def _is_needed(backup: Backup, segment: Segment, target: RestoreTarget) -> bool:
-    if target.revision is not None:
-        return max(segment.first, backup.revision + 1) <= target.revision
-    return target.time_ms is None or segment.begin_ms <= target.time_ms
+def _revision_at(
+    store: Store, window: Window, time_ms: int, unpacker: Unpacker, directory: Path
+) -> int:
+    """Return the revision at a time in a window, from the one segment that decides it."""
+    revision, highest = window.bounds(time_ms)
+    segment, changes = window.segment_at(time_ms), directory / "changes"
+    if segment is None or revision == highest:
+        return revision
+    fetch_segments(store, window.backup, [segment], unpacker, changes)
+    revision = max(revision_at(changes, time_ms), revision)
+    known_ms = unobserved_since(changes, revision, time_ms)
+    if known_ms is not None:
+        raise ConfigError(
+            f"the service was disconnected from the cluster at {format_time(time_ms)}, so the "
+            f"times of the revisions after {revision} are unknown. Nearest: "
+            f"--to-revision={revision}, the state at {format_time(known_ms)}, or a later revision"
+        )
+    return revision
+
+
+def _describe_users(backup: Backup, revision: int, segments: Sequence[Segment]) -> str:
+    """Say how old the state is that only full backups have."""
+    later = "the later " * (revision < backup.revision)
+    text = (
+        f"users, roles and alarms are those of {later}revision {backup.revision}, at "
+        f"{format_time(backup.time_ms)}"
+    )
+    if not segments:
+        return text
+    age_ms = segments[-1].end_ms - backup.time_ms - sum(segment.step_ms for segment in segments)
+    return f"{text}: up to {duration_text(ceil(age_ms / 1000))} older than the keys"
 
 
 def snapshot_at_revision(

@@ -8,7 +8,13 @@ from pathlib import Path
 from tempfile import NamedTemporaryFile
 
 from kvorum.errors import CorruptionError
-from kvorum.ops.backup.catalog import REFUTED, group_by_backup, parse_segments, read_catalog
+from kvorum.ops.backup.catalog import (
+    CLOCK_STEP,
+    REFUTED,
+    group_by_backup,
+    parse_segments,
+    read_catalog,
+)
 from kvorum.ops.backup.errors import MANIFEST
 from kvorum.ops.backup.fanout import put_verified
 from kvorum.ops.backup.fetch import download
@@ -44,7 +50,7 @@ def _copy_missing(
         missing = set(files).difference(existing.get(directory, ()))
         if not missing:
             continue
-        checksums = {name: "" for name in files if name.startswith(REFUTED)}
+        checksums = {name: "" for name in files if name.startswith((REFUTED, CLOCK_STEP))}
         checksums |= {segment.name: segment.sha256 for segment in parse_segments(files)}
         for backup in read_catalog(source, (f"{directory}/{file}" for file in files)).backups:
             # The manifest comes last, because it commits the backup.
