@@ -70,7 +70,7 @@ _MANIFEST_FIELDS: Final = _REQUIRED_FIELDS | {
     "gap": list,
 }
 """The JSON types of manifest.json's fields, besides `folder` and `time`. An on-disk format."""
-_RARE_FIELDS: Final = {"without_quorum": bool, "supersedes": dict}
+_RARE_FIELDS: Final = {"without_quorum": bool, "supersedes": dict, "is_for_auth": bool}
 """Further fields, which are written only if they are set."""
 
 
@@ -132,6 +132,8 @@ class Backup:
     """The first and last revision that neither this backup nor the lineage's earlier ones have."""
     without_quorum: bool = False
     """No member served a linearizable read, so the cluster may have had later revisions."""
+    is_for_auth: bool = False
+    """It was taken ahead of the schedule, only because users or roles had changed."""
     supersedes: dict[str, int] = field(default_factory=dict)
     """The cluster's other lineages that had reached a higher revision, and that revision."""
     segments: tuple[Segment, ...] = ()

@@ -110,6 +110,7 @@ async def take_backup(
     *,
     new_lineage: str = "",
     watched_lineage: str = "",
+    is_for_auth: bool = False,
 ) -> StoredBackup:
     """Take a full backup of the cluster, verify it, and store it in at least one store.
 
@@ -140,7 +141,7 @@ async def take_backup(
         backup = _with_lineage(
             backup, own, position, snapshot, report_progress, new_lineage, watched
         )
-        backup = replace(backup, supersedes=superseded_by(backup, own))
+        backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
         packed, restored = Path(temp_dir, backup.file), Path(temp_dir, "restored")
         await asyncio.to_thread(_pack, packer, snapshot, packed)
         options = RestoreOptions(snapshot=snapshot, data_dir=restored)

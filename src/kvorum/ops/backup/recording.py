@@ -16,7 +16,8 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.clock import monotonic_s
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, WireError
+from kvorum.ops.backup.auth_state import AuthState, has_auth_changed, read_auth_state
 from kvorum.ops.backup.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.chain import Chain
 from kvorum.ops.backup.codec import Packer
@@ -33,6 +34,8 @@ CHANGES_BYTES_MAX: Final = 1 << 30
 """A larger chain would make a restore slow, so it triggers a new full backup."""
 AUDIT_S: Final = 10.0
 """How often the latest chain is checked against the stores' listings."""
+AUTH_POLL_S_MIN, AUTH_POLL_S_MAX = 1.0, 5.0
+"""On stock etcd each poll of the users and roles is a Raft proposal."""
 POLL_S: Final = 0.05
 
 
@@ -42,6 +45,7 @@ class Recording:
     Attributes:
         chains: the active chains, the latest last.
         broken: the error that ended the capture; None while it runs.
+        has_auth_changed: the latest chain lacks a change of users or roles.
     """
 
     def __init__(
@@ -62,6 +66,9 @@ class Recording:
         self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
+        self.has_auth_changed = False
+        self._auth: AuthState | None = None
+        """The users and roles before the latest chain's snapshot; None if they are unknown."""
         self._pinned: int | None = None
         """Segments after this revision stay in the spool for a full backup that is being taken."""
         self._without_quorum_s: float | None = None
@@ -73,7 +80,8 @@ class Recording:
         """Run until cancelled. If the capture breaks, what was captured is still stored."""
         try:
             work = self._leases.run(), self._spool.run(), self._run_upload()
-            await race(self._run_capture(), *work, self._run_audits(), self._run_verifications())
+            checks = self._run_audits(), self._run_verifications(), self._run_auth_checks()
+            await race(self._run_capture(), *work, *checks)
         finally:
             shutil.rmtree(self._directory, ignore_errors=True)
 
@@ -81,7 +89,7 @@ class Recording:
 
     @property
     def wants_full(self) -> bool:
-        """Whether a full backup is needed ahead of the schedule."""
+        """Whether a full backup is needed ahead of the schedule, to restore the keys."""
         if self._without_quorum_s is not None:  # another one would be no better
             return self._is_polled_since(self._without_quorum_s)
         if not self.chains:
@@ -108,11 +116,31 @@ class Recording:
         finally:
             self._pinned = None
 
-    def attach(self, taken: StoredBackup) -> None:
+    async def read_auth(self) -> AuthState | None:
+        """Return the users and roles for `attach`. Call it before the snapshot is taken."""
+        if self._capture.position is not None:
+            with suppress(WireError):
+                return await read_auth_state(self._client, self._capture.position.status.version)
+        return None
+
+    async def check_auth(self) -> None:
+        """Update `has_auth_changed`. Raises WireError."""
+        chain, known, requested_s = self.chains[-1], self._auth, monotonic_s()
+        if known is None:  # a full backup helps only once they can be read
+            await self._client.auth.user_list()
+        if known is not None and not await has_auth_changed(self._client, known):
+            self._metrics.auth_complete_s = max(self._metrics.auth_complete_s, requested_s)
+            return
+        await self.catch_up()  # they also change with a restore, which must end the lineage first
+        self.has_auth_changed = self.chains[-1:] == [chain]
+
+    def attach(self, taken: StoredBackup, auth: AuthState | None) -> None:
         """Start a chain on a new full backup, unless that may be behind the cluster."""
+        self.has_auth_changed = False
         self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
         if taken.backup.without_quorum:
             return
+        self._auth, self._metrics.auth_complete_s = auth, taken.position.requested_s
         chain = Chain(taken, self._stores, self._metrics.report_progress)
         if self.chains:
             self.chains[-1].until = taken.backup.revision
@@ -245,6 +273,13 @@ class Recording:
             await asyncio.sleep(self._check_s)
             await self._checked("audit", self.audit())
 
+    async def _run_auth_checks(self) -> None:
+        period_s = min(max(self._incremental.interval_s, AUTH_POLL_S_MIN), AUTH_POLL_S_MAX)
+        while True:
+            await asyncio.sleep(period_s)
+            if self.chains and not self.has_auth_changed:
+                await self._checked("auth", self.check_auth(), "users and roles were not checked")
+
     async def _run_verifications(self) -> None:
         verified_s, connections = monotonic_s(), 1
         while True:
@@ -259,11 +294,16 @@ class Recording:
             if chain and chain.is_confirmed and await self._checked("check", self._verify(chain)):
                 verified_s, connections = monotonic_s(), max(opened, 1)
 
-    async def _checked(self, activity: str, check: Awaitable[None]) -> bool:
+    async def _checked(
+        self,
+        activity: str,
+        check: Awaitable[None],
+        failure: str = "the stored backup was not verified",
+    ) -> bool:
         try:
             await check
         except (KvorumError, OSError) as error:
-            self._metrics.failed(activity, f"the stored backup was not verified: {error}")
+            self._metrics.failed(activity, f"{failure}: {error}")
             return False
         self._metrics.succeeded(activity)
         self._spool.notify()

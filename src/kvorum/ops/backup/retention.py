@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Final
 
 from kvorum.client import Client
@@ -81,8 +82,11 @@ def expired_in_lineage(lineage: Lineage, retention: Retention, now: datetime) ->
     """Return the backups of a lineage that retention removes."""
     furthest = max(reversed(lineage.backups), key=lambda backup: backup.newest)
     directories = [backup.directory for backup in lineage.backups]
-    expired = expired_backups(directories, retention.keep, tiered=retention.tiered, now=now)
-    return [name for name in expired if name != furthest.directory]
+    # The rules apply again without the others, so that a burst of those cannot evict the history.
+    regular = [backup.directory for backup in lineage.with_quorum if not backup.is_for_auth]
+    expire = partial(expired_backups, keep=retention.keep, tiered=retention.tiered, now=now)
+    kept = set(regular).difference(expire(regular)) | {furthest.directory}
+    return [name for name in expire(directories) if name not in kept]
 
 
 async def apply_retention(
@@ -125,7 +129,7 @@ def remove_expired(
             expired += removable
     # A directory from the last day may still be being written. One with segments and a snapshot has
     # lost only its manifest, which the secondary store may have.
-    partial = [
+    incomplete = [
         directory
         for directory, removable in files.items()
         if MANIFEST not in removable
@@ -133,7 +137,7 @@ def remove_expired(
         and sequence_number(directory) < sequence_number(newest.directory)
         and now - time_of(directory) > _DAY
     ]
-    for directory in (*expired, *partial):
+    for directory in (*expired, *incomplete):
         # Latest segment first, snapshot last: after an interruption the rest is still valid.
         segments = [segment.name for segment in reversed(parse_segments(files[directory]))]
         rest = sorted(set(files[directory]).difference(segments), key=lambda one: one != MANIFEST)

@@ -35,6 +35,8 @@ FINISH_S_MAX: Final = 10.0
 """At shutdown, the timeout for capturing the last revisions."""
 END_S_MAX: Final = 15.0
 """At shutdown, the timeout for each step that needs a store, which may hang."""
+LAST_FULL_S_MAX: Final = 45.0
+"""At shutdown, the timeout for a full backup of changed users and roles."""
 STEADY_S: Final = 60.0
 """Unscheduled full backups back off to one per this many seconds."""
 
@@ -123,7 +125,10 @@ class Service:
         await race(self._take_all(recording), ending.wait())
         if recording.broken is None and recording.chains:
             text = "the cluster did not respond, so its last changes may be missing"
-            await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX)
+            if await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX):
+                text = "the last changes of users and roles may be missing"
+                work = self._attempt("auth", self._store_auth(recording))
+                await self._with_timeout(work, text, LAST_FULL_S_MAX)
         if recording.broken is not None:
             self._metrics.gaps_total += self._newest is not None
             self._metrics.failed("full", f"{recording.broken}; a new full backup is needed")
@@ -134,6 +139,12 @@ class Service:
         if ending.is_set():
             text = "a store is down or not responding, and lacks the last changes"
             await self._with_timeout(self._finish(recording), text)
+
+    async def _store_auth(self, recording: Recording) -> None:
+        if recording.chains and recording.broken is None:
+            await recording.check_auth()
+        if recording.has_auth_changed and recording.broken is None:
+            await self._take(recording, is_for_auth=True)
 
     async def _finish(self, recording: Recording) -> None:
         await recording.flush()
@@ -151,18 +162,19 @@ class Service:
     async def _take_all(self, recording: Recording) -> None:
         await recording.wait_open()
         backoff = Backoff(STEADY_S / 2)
+        is_for_auth = False
         while recording.broken is None:
             try:
-                await self._take(recording)
+                await self._take(recording, is_for_auth=is_for_auth)
             except (KvorumError, OSError) as error:
                 self._metrics.failed("full", f"the full backup failed: {error}; retrying")
                 await backoff.wait()
             else:
                 backoff.reset()
-                await self._wait_until_due(recording)
+                is_for_auth = await self._wait_until_due(recording)
 
-    async def _take(self, recording: Recording) -> None:
-        metrics = self._metrics
+    async def _take(self, recording: Recording, *, is_for_auth: bool) -> None:
+        metrics, auth = self._metrics, await recording.read_auth()
         with recording.pinned():
             taken = await take_backup(
                 self._client,
@@ -172,8 +184,9 @@ class Service:
                 metrics.report_progress,
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
+                is_for_auth=is_for_auth,
             )
-            recording.attach(taken)
+            recording.attach(taken, auth)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
             metrics.gaps_total += 1
         backup, self._newest = taken.backup, taken
@@ -189,23 +202,26 @@ class Service:
         metrics.full_time_seconds, metrics.lineage = backup.time_ms / 1000, backup.lineage
         metrics.report_progress(f"stored {backup.directory}, revision {backup.revision}")
 
-    async def _wait_until_due(self, recording: Recording) -> None:
-        """Return when a full backup is due: by the schedule, or because the chain needs one."""
+    async def _wait_until_due(self, recording: Recording) -> bool:
+        """Wait until a full backup is due. Return whether only users and roles call for it."""
         started_s, started = monotonic_s(), _now()
         due = self._plan.schedule.next(started)
-        while recording.broken is None and not recording.wants_full:
+        while not (recording.broken or recording.wants_full or recording.has_auth_changed):
             now = _now()
             if now < started:  # the clock was set back
                 started, due = now, self._plan.schedule.next(now)
             self._metrics.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
             self._metrics.full_due_time_seconds = due.timestamp()
             if now >= due:
-                return
+                return False
             await asyncio.sleep(POLL_S)
+        if recording.has_auth_changed and recording.broken is None:
+            self._metrics.report_progress("users or roles have changed; taking a full backup")
         self._metrics.full_due_time_seconds = _now().timestamp()
         if monotonic_s() - started_s >= STEADY_S:
             self._unscheduled.reset()
         await self._unscheduled.wait()
+        return not recording.wants_full and _now() < due
 
     # The stores.
 
@@ -257,8 +273,8 @@ class Service:
 
     async def _with_timeout(
         self, work: Coroutine[Any, Any, object], failure: str, seconds: float | None = None
-    ) -> None:
-        """Run a shutdown step with a timeout."""
+    ) -> bool:
+        """Run a shutdown step with a timeout. Return whether it finished."""
         try:
             async with asyncio.timeout(seconds or END_S_MAX):
                 await work
@@ -267,6 +283,9 @@ class Service:
                 self._metrics.failed("end", failure)
         except StoreError as error:
             self._metrics.failed("end", str(error))
+        else:
+            return True
+        return False
 
 
 async def _release_all(locks: Sequence[StoreLock]) -> None:

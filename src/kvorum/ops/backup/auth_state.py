@@ -1,0 +1,52 @@
+"""Detects changes of users and roles. They have no revision, so only a full backup has them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from kvorum.client import Client
+from kvorum.errors import Code, WireError, status_of
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.proto.versions import Version, parse_version
+
+AUTH_STATUS_SINCE: Final = Version(3, 5)
+
+
+@dataclass(frozen=True, slots=True)
+class AuthState:
+    """A fingerprint of a cluster's users and roles."""
+
+    has_status: bool
+    """It is from AuthStatus. Otherwise it has only the names, no passwords or permissions."""
+    fingerprint: object
+
+
+async def read_auth_state(client: Client, member_version: str) -> AuthState:
+    """Read the state by the best method that the cluster allows. Raises WireError."""
+    version = parse_version(member_version).cluster
+    has_status = version >= AUTH_STATUS_SINCE
+    if version == AUTH_STATUS_SINCE:  # stock proposes AuthStatus, which a 3.4 peer cannot apply
+        has_status = all(
+            member.status is not None and parse_version(member.status.version) >= version
+            for member in (await fetch_cluster_status(client)).members
+        )
+    return await _read(client, has_status)
+
+
+async def has_auth_changed(client: Client, known: AuthState) -> bool:
+    """Return whether the users or roles may differ from `known`. Raises WireError."""
+    try:
+        return (await _read(client, known.has_status)).fingerprint != known.fingerprint
+    except WireError as error:
+        if status_of(error) == Code.UNIMPLEMENTED:  # the cluster was downgraded
+            return True
+        raise
+
+
+async def _read(client: Client, has_status: bool) -> AuthState:
+    if has_status:
+        status = await client.auth.status()
+        return AuthState(has_status, (status.enabled, status.authRevision))
+    users, roles = await client.auth.user_list(), await client.auth.role_list()
+    return AuthState(has_status, (list(users.users), list(roles.roles)))
