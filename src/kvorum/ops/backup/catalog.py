@@ -6,6 +6,7 @@
         <first>-<last>-<from ms>-<to ms>-<sha256>-<predecessor's sha256>-<witness>.changes.zst.age
         refuted-after-<revision>      later segments did not match the cluster
         clock-step-<first>-by-<ms>    the clock was stepped before that segment; see `timeline`
+        removed-through-<revision>-<number>   retention removed this lineage's backups up to there
 
 The leading number orders backups, because a clock can be set back. A segment's name holds all its
 metadata, so one listing shows a whole chain. Format 1 has no `format` field, no lineages and no
@@ -31,9 +32,12 @@ FORMAT: Final = 2
 MANIFEST_BYTES_MAX: Final = 1 << 16
 SHA_DIGITS, PREDECESSOR_DIGITS = 32, 12
 """The lengths of the SHA-256 prefixes in a segment's name."""
+FULL: Final = "full.db"
+"""The name of a snapshot, before the suffixes of its packing."""
 REFUTED: Final = "refuted-after-"
 """The prefix of the marker file that invalidates the segments after a revision."""
 CLOCK_STEP: Final = "clock-step-"
+REMOVED: Final = "removed-through-"
 
 EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _TIME_MS_MAX: Final = 10**14
@@ -46,6 +50,7 @@ _SEGMENT = re.compile(
 _ROW = re.compile(r"[0-9a-f]{34}")
 _REFUTED = re.compile(rf"{REFUTED}(\d+)")
 _CLOCK_STEP = re.compile(rf"{CLOCK_STEP}(\d+)-by-(-?\d{{1,14}})")
+_REMOVED = re.compile(rf"{REMOVED}(\d+)-(\d+)")
 _REQUIRED_FIELDS: Final = {
     "file": str,
     "cluster_id": str,
@@ -72,6 +77,9 @@ _MANIFEST_FIELDS: Final = _REQUIRED_FIELDS | {
 """The JSON types of manifest.json's fields, besides `folder` and `time`. An on-disk format."""
 _RARE_FIELDS: Final = {"without_quorum": bool, "supersedes": dict, "is_for_auth": bool}
 """Further fields, which are written only if they are set."""
+
+Owner = tuple[str, str]
+"""A cluster ID and a lineage. Clusters that were started with the same flags share the ID."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -139,6 +147,15 @@ class Backup:
     segments: tuple[Segment, ...] = ()
     stranded: tuple[Segment, ...] = ()
     """Segments after a gap, which the chain does not reach."""
+
+    @property
+    def owner(self) -> Owner:
+        return self.cluster_id, self.lineage
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """Its place in its lineage. Numbers alone repeat if a store was down."""
+        return self.revision, sequence_number(self.directory)
 
     @property
     def oldest(self) -> int:
@@ -264,6 +281,12 @@ def parse_segments(files: Collection[str]) -> list[Segment]:
         if (read := _SEGMENT.fullmatch(name))
     ]
     return sorted(segments, key=lambda one: (one.first, one.last))
+
+
+def removed_through(files: Iterable[str]) -> tuple[int, int]:
+    """Return the highest `Backup.order` that the markers among some files record as removed."""
+    orders = ((int(read[1]), int(read[2])) for name in files if (read := _REMOVED.fullmatch(name)))
+    return max(orders, default=(0, 0))
 
 
 def group_by_backup(names: Iterable[str]) -> dict[str, list[str]]:

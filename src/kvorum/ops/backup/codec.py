@@ -43,7 +43,8 @@ class Packer:
         self._recipients = [_recipient(recipient) for recipient in recipients]
         self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
-        self.suffix = COMPRESSED + (ENCRYPTED if self._recipients else "")
+        self.encrypts = bool(self._recipients)
+        self.suffix = COMPRESSED + (ENCRYPTED if self.encrypts else "")
         """The file name suffix of its output."""
 
     def pack(self, source: BinaryIO, target: BinaryIO) -> None:

@@ -1,11 +1,11 @@
-"""Errors and file names common to all backup stores."""
+"""Errors, file names and types common to all backup stores."""
 
 from __future__ import annotations
 
 import secrets
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import Final
+from typing import Final, NamedTuple
 
 from kvorum.errors import KvorumError
 
@@ -13,6 +13,18 @@ PART: Final = ".part"
 """The suffix of a file that is still being written."""
 MANIFEST: Final = "manifest.json"
 """Written last into a backup's directory; it commits the backup."""
+
+
+class Upload(NamedTuple):
+    """An unfinished upload, which takes space but is in no listing."""
+
+    name: str
+    """The temporary file, or the object that a multipart upload will become."""
+    active_s: float
+    """The Unix time at which it last grew."""
+    is_alive: bool | None = None
+    """Whether its writer still runs; None if the store cannot tell."""
+    multipart_id: str = ""
 
 
 class StoreError(KvorumError):

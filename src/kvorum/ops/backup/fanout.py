@@ -1,7 +1,8 @@
 """Runs one operation on several stores concurrently; at least one must succeed.
 
-A hung store is abandoned, and gets no new work until its call returns. `sync_stores` later copies
-what it missed.
+A store that falls behind does not hold up the others. Its call goes on, and it gets no new work
+until that returns: whether it is slow or dead is for its transport's timeouts to decide.
+`StoreSync` then copies what it missed.
 """
 
 from __future__ import annotations
@@ -26,8 +27,8 @@ GRACE_S: Final = 10.0
 Work = Callable[[Store], object]
 Results = SimpleQueue[tuple[Store, Exception | None]]
 
-_hanging: WeakKeyDictionary[Store, Thread] = WeakKeyDictionary()
-"""The abandoned thread of each hung store."""
+_behind: WeakKeyDictionary[Store, Thread] = WeakKeyDictionary()
+"""The thread of each store that fell behind."""
 
 
 def run_on_stores(
@@ -50,9 +51,11 @@ def run_on_stores(
         return set(stores)
     errors, waiting, done, results = [], dict[Store, Thread](), set[Store](), Results()
     for store in stores:
-        if store in _hanging and _hanging[store].is_alive():
+        if is_busy(store):
             errors.append(
-                StoreError(f"the store {store.url} is not responding; it will be synced later")
+                StoreError(
+                    f"the store {store.url} is not responding in time; it will be synced later"
+                )
             )
             continue
         waiting[store] = Thread(target=_run, args=(store, work, results), daemon=True)
@@ -73,9 +76,9 @@ def run_on_stores(
             errors.append(error)
         else:
             raise error
-    _hanging.update(waiting)
+    _behind.update(waiting)
     errors += [
-        StoreError(f"the store {item.url} is not responding; it will be synced later")
+        StoreError(f"the store {item.url} is not responding in time; it will be synced later")
         for item in waiting
     ]
     if deadline_s is None:
@@ -83,6 +86,16 @@ def run_on_stores(
     for failure in errors:
         report_progress(str(failure))
     return done
+
+
+def is_busy(store: Store) -> bool:
+    """Return whether a store is still at work that `run_on_stores` did not wait for."""
+    return store in _behind and _behind[store].is_alive()
+
+
+def wait_until_idle(store: Store) -> None:
+    if is_busy(store):
+        _behind[store].join()
 
 
 def _run(store: Store, work: Work, results: Results) -> None:

@@ -15,12 +15,13 @@ import asyncio
 import os
 import secrets
 import sys
-from collections.abc import Sequence
-from contextlib import aclosing
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
+from functools import partial
 from pathlib import Path
 from subprocess import PIPE, STDOUT
-from tempfile import TemporaryDirectory
+from tempfile import NamedTemporaryFile, TemporaryDirectory
 from typing import Final
 
 from kvorum.client import Client
@@ -32,13 +33,15 @@ from kvorum.errors import WireError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.backup.catalog import (
     FORMAT,
+    FULL,
     Backup,
+    Owner,
     new_directory_name,
     read_catalog,
     sequence_number,
 )
 from kvorum.ops.backup.codec import Packer
-from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.errors import MANIFEST, StoreError
 from kvorum.ops.backup.fanout import put_verified, run_on_stores, sha256_of
 from kvorum.ops.backup.fetch import revisions_of
 from kvorum.ops.backup.lineage import (
@@ -90,7 +93,7 @@ class HashMismatchError(VerificationError):
 
 @dataclass(frozen=True, slots=True)
 class StoredBackup:
-    """A full backup that was just stored."""
+    """A full backup that was just taken."""
 
     backup: Backup
     stores: set[Store]
@@ -99,6 +102,8 @@ class StoredBackup:
     """The cluster's position just before the snapshot."""
     boot_ms: int
     """Identifies the setting of the clock that dated it; see `Timestamp`."""
+    owners: set[Owner]
+    """The cluster's lineages: this one, and those with its ID in the primary store."""
 
 
 async def take_backup(
@@ -111,12 +116,14 @@ async def take_backup(
     new_lineage: str = "",
     watched_lineage: str = "",
     is_for_auth: bool = False,
+    make_room: Callable[[StoredBackup], Awaitable[bool]] | None = None,
 ) -> StoredBackup:
     """Take a full backup of the cluster, verify it, and store it in at least one store.
 
     `work_dir` needs disk space for three databases. The caller may know more of the cluster's
     history than the snapshots show: `new_lineage` is the reason to start a new lineage, and
-    `watched_lineage` names the lineage whose every revision the caller has seen.
+    `watched_lineage` names the lineage whose every revision the caller has seen. If no store takes
+    the backup, `make_room` is called; if that frees anything, the upload is repeated.
 
     Raises:
         WireError: the Snapshot RPC failed.
@@ -125,21 +132,21 @@ async def take_backup(
         KvorumError, OSError: the test restore failed.
     """
     # List first, so that everything listed is older than the snapshot.
-    names, lineages = await to_daemon_thread(_read_stores, stores, report_progress)
+    names, lineages, primary = await to_daemon_thread(_read_stores, stores, report_progress)
     view = await fetch_cluster_status(client)
     for warning in view.foreign_endpoints:
         report_progress(f"warning: {warning}")
     with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
-        snapshot = Path(temp_dir, "full.db")
+        snapshot = Path(temp_dir, FULL)
         backup, position, boot_ms = await _receive_from_any(client, view, snapshot, report_progress)
-        backup = replace(
-            backup, directory=new_directory_name(names, unix_ms()), file=f"full.db{packer.suffix}"
-        )
+        directory = new_directory_name(names, unix_ms())
+        backup = replace(backup, directory=directory, file=FULL + packer.suffix)
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
         watched = "" if backup.without_quorum else watched_lineage
+        candidates = _candidates(backup, own, primary, watched)
         backup = _with_lineage(
-            backup, own, position, snapshot, report_progress, new_lineage, watched
+            backup, candidates, position, snapshot, report_progress, new_lineage, watched
         )
         backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
         packed, restored = Path(temp_dir, backup.file), Path(temp_dir, "restored")
@@ -147,24 +154,47 @@ async def take_backup(
         options = RestoreOptions(snapshot=snapshot, data_dir=restored)
         await asyncio.to_thread(restore, options, NO_LOG)
         await verify_restore(snapshot, restored, backup)
-        backup, succeeded = await to_daemon_thread(_store, backup, packed, stores, report_progress)
-    return StoredBackup(backup, succeeded, position, boot_ms)
+        checksum = await asyncio.to_thread(sha256_of, packed)
+        backup = replace(backup, size_bytes=packed.stat().st_size, sha256=checksum)  # noqa: ASYNC240
+        owners = {backup.owner, *(owner for owner in primary if owner[0] == backup.cluster_id)}
+        taken = StoredBackup(backup, set(), position, boot_ms, owners)
+        upload = partial(run_on_stores, stores, partial(_put, backup, packed), report_progress)
+        try:
+            return replace(taken, stores=await to_daemon_thread(upload))
+        except StoreError:
+            if make_room is None or not await make_room(taken):
+                raise
+        return replace(taken, stores=await to_daemon_thread(upload))
 
 
 def _read_stores(
     stores: Sequence[Store], report_progress: ProgressCallback
-) -> tuple[list[str], list[Lineage]]:
-    """Return the file names and the lineages of all stores together."""
+) -> tuple[list[str], list[Lineage], set[Owner]]:
+    """Return the file names and the lineages of all stores together, and the primary's lineages."""
     names: list[str] = []
-    backups: list[Backup] = []
+    backups: dict[Store, Sequence[Backup]] = {}
 
     def read(store: Store) -> None:
         own = store.names()
         names.extend(own)
-        backups.extend(read_catalog(store, own).backups)
+        backups[store] = read_catalog(store, own).backups
 
     run_on_stores(stores, read, report_progress)
-    return names[:], group_lineages(sorted(backups, key=lambda one: sequence_number(one.directory)))
+    merged = [backup for store in stores for backup in backups.get(store, ())]
+    lineages = group_lineages(sorted(merged, key=lambda one: sequence_number(one.directory)))
+    return names[:], lineages, {backup.owner for backup in backups.get(stores[0], ())}
+
+
+def _candidates(
+    backup: Backup, own: Sequence[Lineage], primary: Collection[Owner], watched: str
+) -> list[Lineage]:
+    """Return the lineages that a backup may continue, best first."""
+    if backup.without_quorum:  # its member may have missed the end of its history
+        return [*reversed(own)]
+    # Only the latest, since an older one ended with a restore. But the latest in a shared secondary
+    # store may be that of another cluster with the same ID.
+    in_primary = [lineage for lineage in own if lineage.last.owner in primary]
+    return [lineage for lineage in own if lineage.id == watched] or [*own[-1:], *in_primary[-1:]]
 
 
 def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
@@ -176,7 +206,7 @@ def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
 
 def _with_lineage(
     backup: Backup,
-    own: Sequence[Lineage],
+    candidates: Sequence[Lineage],
     position: Position,
     snapshot: Path,
     report_progress: ProgressCallback,
@@ -184,11 +214,6 @@ def _with_lineage(
     watched: str,
 ) -> Backup:
     """Add the backup to the lineage that it continues, if any."""
-    # Only the latest can continue: an older one ended with a restore. A member without quorum may
-    # have missed that.
-    candidates = [lineage for lineage in own if lineage.id == watched] or (
-        own[::-1] if backup.without_quorum else own[-1:]
-    )
     reasons = []
     with open_input(snapshot) as database:
         for lineage in candidates:
@@ -201,7 +226,8 @@ def _with_lineage(
     if reasons and not backup.without_quorum:
         report_progress(reasons[0])
     elif reasons:
-        report_progress(f"this starts a new lineage: the store has revision {own[-1].newest}")
+        newest = candidates[0].newest
+        report_progress(f"this starts a separate lineage; the store has revision {newest}")
     return backup
 
 
@@ -435,15 +461,15 @@ def _pack(packer: Packer, snapshot: Path, packed: Path) -> None:
         raise VerificationError("the packed backup does not unpack to the snapshot")
 
 
-def _store(
-    backup: Backup, packed: Path, stores: Sequence[Store], report_progress: ProgressCallback
-) -> tuple[Backup, set[Store]]:
-    backup = replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
-    manifest = packed.with_name(MANIFEST)
-    manifest.write_bytes(backup.manifest())
-
-    def put(store: Store) -> None:
-        put_verified(store, f"{backup.directory}/{backup.file}", packed, backup.sha256)
-        put_verified(store, f"{backup.directory}/{MANIFEST}", manifest)
-
-    return backup, run_on_stores(stores, put, report_progress)
+def _put(backup: Backup, packed: Path, store: Store) -> None:
+    snapshot, manifest = (f"{backup.directory}/{file}" for file in (backup.file, MANIFEST))
+    try:
+        put_verified(store, snapshot, packed, backup.sha256)
+        with NamedTemporaryFile(buffering=0) as file:  # a slow store outlives the directory
+            file.write(backup.manifest())
+            put_verified(store, manifest, Path(file.name))
+    except StoreError:
+        with suppress(StoreError):  # on a full store, the snapshot would block the next one
+            store.remove(manifest)
+            store.remove(snapshot)
+        raise

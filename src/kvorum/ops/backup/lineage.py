@@ -95,7 +95,7 @@ def group_lineages(backups: Iterable[Backup]) -> list[Lineage]:
         if not backup.without_quorum:  # only a quorum shows that a history is still the cluster's
             grouped[backup.lineage] = grouped.pop(backup.lineage, [])
         grouped.setdefault(backup.lineage, []).append(backup)
-    lineages = [Lineage(found) for found in grouped.values()]
+    lineages = [Lineage(sorted(found, key=lambda one: one.revision)) for found in grouped.values()]
     lineages.sort(key=lambda lineage: (1, 0) if lineage.with_quorum else (0, lineage.newest))
     for lineage in sorted(lineages[:-1], key=lambda lineage: not lineage.with_quorum):
         if _is_ahead(lineage, lineages):

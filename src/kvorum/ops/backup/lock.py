@@ -8,6 +8,7 @@ clocks are compared, and the lock of a killed service is taken over after `EXPIR
 from __future__ import annotations
 
 import asyncio
+import errno
 import secrets
 import socket
 from contextlib import suppress
@@ -33,12 +34,17 @@ LOCK_WAIT_S: Final = 2.0
 """How long to wait for a directory's lock, which `--once` holds while it applies retention."""
 
 
+class _NotRecordedError(StoreError):
+    """The lock is free, but cannot be written."""
+
+
 class StoreLock:
     """One process's handle on the lock of one store."""
 
     def __init__(self, store: Store, work_dir: Path, report_progress: ProgressCallback) -> None:
         self.store, self._report_progress = store, report_progress
-        self.is_held = False
+        self.is_uncontested = False
+        """It is held; or nobody holds it, but the store is too full to record that."""
         self.interval_s = 1.0 if isinstance(store, DirectoryStore) else HEARTBEAT_S
         """How often `renew` must be called."""
         self._me = f"{socket.gethostname()} {secrets.token_hex(8)}"
@@ -55,10 +61,10 @@ class StoreLock:
         """
         try:
             await self._renew()
-        except BaseException:
-            self.is_held = False
+        except BaseException as error:
+            self.is_uncontested = isinstance(error, _NotRecordedError)
             raise
-        self.is_held = True
+        self.is_uncontested = True
 
     async def _renew(self) -> None:
         if isinstance(self.store, DirectoryStore):
@@ -78,6 +84,10 @@ class StoreLock:
                 self._lock = self._lock or FileLock(store.directory / LOCK, wait_s=LOCK_WAIT_S)
             except ConfigError:
                 raise self._refusal(socket.gethostname()) from None
+            except OSError as error:
+                if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
+                    raise
+                raise _NotRecordedError(f"the store {store.url}: {error.strerror}") from error
 
     def _unlock(self) -> None:
         lock, self._lock = self._lock, None
@@ -100,7 +110,7 @@ class StoreLock:
         await self._check()
 
     async def release(self) -> None:
-        self.is_held = False
+        self.is_uncontested = False
         if self._lock is not None:
             self._unlock()
         elif self._beats:
@@ -130,5 +140,8 @@ class StoreLock:
 
     def _write(self) -> None:
         self._file.write_text(f"{self._me} {secrets.token_hex(4)}")
-        self.store.put(NAME, self._file)
+        try:
+            self.store.put(NAME, self._file)
+        except StoreError as error:  # servers have no common error for being full
+            raise _NotRecordedError(str(error)) from error
         self._beats += 1

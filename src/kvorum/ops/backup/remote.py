@@ -6,6 +6,7 @@ import asyncio
 import os
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
+from datetime import datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
@@ -13,6 +14,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.errors import (
     PART,
     StoreError,
+    Upload,
     install_hint,
     temp_name,
     translate_store_errors,
@@ -79,6 +81,16 @@ def _s3_http_session() -> type:
     return Session
 
 
+def _part_times(files: Any, **upload: Any) -> Iterator[datetime]:
+    """Yield when each part of a multipart upload was stored."""
+    while True:
+        page = files.call_s3("list_parts", **upload)
+        yield from (part["LastModified"] for part in page.get("Parts", ()))
+        if not page.get("IsTruncated"):
+            return
+        upload["PartNumberMarker"] = page["NextPartNumberMarker"]
+
+
 class RemoteStore:
     """A `Store` on an fsspec file system. Credentials and endpoints come from the environment.
 
@@ -119,6 +131,9 @@ class RemoteStore:
                 paths = files.find(root, prefix=f"{directory}/")  # one request, even if it is empty
             else:
                 paths = files.find(f"{root}/{directory}" if directory else root)
+            # adlfs lists a missing container as an empty one.
+            if not paths and self._protocol in AZURE and not files.exists(root.partition("/")[0]):
+                raise StoreError(f"the store {self.url}: the container does not exist")
         skipped = len(root.strip("/")) + 1
         names = (path.lstrip("/")[skipped:] for path in paths)
         # Neither is a file: the root, which older s3fs lists, and a web console's directory marker.
@@ -151,6 +166,30 @@ class RemoteStore:
     def remove(self, name: str) -> None:
         with self._session() as (files, root), suppress(FileNotFoundError):
             files.rm_file(f"{root}/{name}")
+
+    def uploads(self) -> list[Upload]:
+        """Return S3's multipart uploads. GCS and Azure discard theirs after a week."""
+        if self._protocol not in S3:
+            return []
+        uploads = []
+        with self._session() as (files, root):
+            bucket, _, prefix = f"{root}/".partition("/")
+            listed = files.call_s3("list_multipart_uploads", Bucket=bucket, Prefix=prefix)
+            for entry in listed.get("Uploads", ()):  # the first 1,000; the next run gets more
+                key, multipart_id = entry["Key"], entry["UploadId"]
+                if key.startswith(prefix):  # not every server applies the prefix
+                    with suppress(FileNotFoundError):  # it has just been finished
+                        times = _part_times(files, Bucket=bucket, Key=key, UploadId=multipart_id)
+                        active_s = max([entry["Initiated"], *times]).timestamp()
+                        uploads.append(Upload(key[len(prefix) :], active_s, None, multipart_id))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        with self._session() as (files, root), suppress(FileNotFoundError):
+            bucket, _, key = f"{root}/{upload.name}".partition("/")
+            files.call_s3(
+                "abort_multipart_upload", Bucket=bucket, Key=key, UploadId=upload.multipart_id
+            )
 
     @contextmanager
     def _session(self) -> Iterator[tuple[Any, str]]:

@@ -97,7 +97,6 @@ def _searched_by_time(
 def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
     """Prefer the latest backup before it: a later one has later users, roles and leases."""
     having = [backup for backup in lineage.backups if backup.oldest <= revision <= backup.newest]
-    having.sort(key=lambda backup: backup.revision)
     before = [backup for backup in reversed(having) if backup.revision <= revision]
     return before + [backup for backup in having if backup.revision > revision]
 
@@ -138,11 +137,9 @@ def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> 
             f"{instead}"
         )
     newest_ms = lineage.newest_ms
+    last_number = max(sequence_number(backup.directory) for backup in lineage.backups)
     for entry in () if target.backup or target.lineage else catalog.unusable:
-        if (
-            sequence_number(entry.directory) > sequence_number(lineage.last.directory)
-            or entry.newest_ms > newest_ms
-        ):
+        if sequence_number(entry.directory) > last_number or entry.newest_ms > newest_ms:
             raise OperationError(
                 f"the latest backup, {entry.directory}, cannot be restored: {entry.reason}. The "
                 "others "

@@ -1,12 +1,13 @@
 """Backup retention, applied to each lineage separately. A backup stays if any rule keeps it.
 
 A backup is removed together with its segments. A lineage always keeps its last backup, and the one
-that reaches its latest revision.
+that reaches its latest revision. A marker keeps the other store from copying a removed one back.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -15,15 +16,20 @@ from typing import Final
 from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.ops.backup.catalog import (
+    FULL,
+    REMOVED,
     Backup,
+    Owner,
     group_by_backup,
     parse_segments,
     read_catalog,
     sequence_number,
     time_of,
 )
-from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.errors import MANIFEST, StoreError, Upload
+from kvorum.ops.backup.fanout import put_marker
 from kvorum.ops.backup.fetch import check_files
+from kvorum.ops.backup.full import StoredBackup
 from kvorum.ops.backup.lineage import Lineage, group_lineages
 from kvorum.ops.backup.sources import is_corrupt
 from kvorum.ops.backup.store import Store
@@ -40,6 +46,8 @@ TIERS: Final = ((_HOUR, timedelta(0)), (_DAY, _HOUR), (7 * _DAY, _DAY), (28 * _D
 
 All backups for an hour, hourly for a day, daily for a week, weekly for four weeks.
 """
+IDLE_S_MAX: Final = 3600.0
+"""An upload that has not grown for this long is abandoned. Every transport times out sooner."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,58 +97,120 @@ def expired_in_lineage(lineage: Lineage, retention: Retention, now: datetime) ->
     return [name for name in expire(directories) if name not in kept]
 
 
+def retention_time(backups: Iterable[Backup], now: datetime) -> datetime:
+    """Return the time from which ages count. A clock that jumps ahead costs one day of backups."""
+    times = sorted(time_of(backup.directory) for backup in backups)
+    return min(now, times[-ALWAYS_KEPT] + _DAY) if len(times) >= ALWAYS_KEPT else now
+
+
+def is_abandoned(upload: Upload, now: datetime, *, needs_room: bool) -> bool:
+    """Return whether an upload of a backup's file will never be finished."""
+    directory, _, file = upload.name.partition("/")
+    if upload.is_alive or not sequence_number(directory) or "/" in file:
+        return False
+    return (
+        now.timestamp() - upload.active_s > IDLE_S_MAX
+        or (file.startswith(FULL) and now - time_of(directory) > _DAY)
+        # Not always, because earlier releases do not lock their temporary files.
+        or (needs_room and upload.is_alive is False)
+    )
+
+
 async def apply_retention(
     client: Client,
     store: Store,
     retention: Retention,
-    newest: Backup,
+    taken: StoredBackup,
     in_use: Collection[str],
     report_progress: ProgressCallback,
-) -> None:
-    """Apply retention after `newest` was stored. The caller holds the store's lock.
+) -> bool:
+    """Clean a store up after a full backup, even if that did not fit. The caller has the lock.
+
+    Returns:
+        Whether anything was removed.
 
     Raises:
         WireError, StoreError, CorruptionError: not everything was removed.
     """
+    now, needs_room = datetime.fromtimestamp(unix_ms() / 1000, UTC), store not in taken.stores
+    has_aborted = await to_daemon_thread(_abort_uploads, store, now, needs_room, report_progress)
     if is_corrupt(await fetch_cluster_status(client)):
         report_progress(f"retention skipped for {store.url}: the CORRUPT alarm is active")
-        return
-    now = datetime.fromtimestamp(unix_ms() / 1000, UTC)
-    for directory in await to_daemon_thread(remove_expired, store, retention, newest, in_use, now):
+        return has_aborted
+    expired = await to_daemon_thread(
+        remove_expired, store, retention, taken.backup, in_use, now, taken.owners
+    )
+    for directory in expired:
         report_progress(f"removed {directory} from {store.url}")
+    return has_aborted or bool(expired)
+
+
+def _abort_uploads(
+    store: Store, now: datetime, needs_room: bool, report_progress: ProgressCallback
+) -> bool:
+    has_aborted = False
+    try:
+        for upload in store.uploads():
+            if is_abandoned(upload, now, needs_room=needs_room):
+                store.abort(upload)
+                has_aborted = True
+                report_progress(f"removed the abandoned upload {upload.name} from {store.url}")
+    except StoreError as error:  # this takes permissions that a backup does not need
+        report_progress(f"warning: abandoned uploads were not cleaned up: {error}")
+    return has_aborted
 
 
 def remove_expired(
-    store: Store, retention: Retention, newest: Backup, in_use: Collection[str], now: datetime
+    store: Store,
+    retention: Retention,
+    newest: Backup,
+    in_use: Collection[str],
+    now: datetime,
+    owners: Collection[Owner] | None = None,
 ) -> list[str]:
-    """Remove expired and abandoned partial backups. Return the expired ones."""
+    """Remove expired and abandoned partial backups. Return the expired ones.
+
+    It covers the lineages of `newest`'s cluster ID; with `owners`, only those among them.
+    """
     names = store.names()
     files = group_by_backup(names)
+    own = [
+        backup
+        for backup in (read_catalog(store, names).backups if retention != Retention() else ())
+        if backup.cluster_id == newest.cluster_id and (owners is None or backup.owner in owners)
+    ]
     expired: list[str] = []
-    for lineage in group_lineages(
-        read_catalog(store, names).backups if retention != Retention() else ()
-    ):
-        if lineage.last.cluster_id == newest.cluster_id:
-            removable = [
-                name for name in expired_in_lineage(lineage, retention, now) if name not in in_use
-            ]
-            if removable and lineage.last.directory != newest.directory:
+    markers = []
+    for lineage in group_lineages(own):
+        directories = set(expired_in_lineage(lineage, retention, retention_time(own, now)))
+        removable = [one for one in lineage.backups if one.directory in directories - {*in_use}]
+        if removable:
+            if lineage.last.directory != newest.directory:
                 check_files(store, lineage.last)  # it may be all that the lineage has left
-            expired += removable
+            expired += [backup.directory for backup in removable]
+            # Its holder is removed only with a later marker, so they do not pile up.
+            revision, number = max(backup.order for backup in removable)
+            markers.append(f"{lineage.last.directory}/{REMOVED}{revision}-{number}")
     # A directory from the last day may still be being written. One with segments and a snapshot has
     # lost only its manifest, which the secondary store may have.
     incomplete = [
         directory
-        for directory, removable in files.items()
-        if MANIFEST not in removable
-        and len(parse_segments(removable)) in {0, len(removable)}
+        for directory, left in files.items()
+        if MANIFEST not in left
+        and not (parse_segments(left) and any(file.startswith(FULL) for file in left))
         and sequence_number(directory) < sequence_number(newest.directory)
         and now - time_of(directory) > _DAY
     ]
+    with suppress(StoreError):  # a full store may take them only afterwards
+        while markers:
+            put_marker(store, markers[-1])
+            markers.pop()
     for directory in (*expired, *incomplete):
         # Latest segment first, snapshot last: after an interruption the rest is still valid.
         segments = [segment.name for segment in reversed(parse_segments(files[directory]))]
         rest = sorted(set(files[directory]).difference(segments), key=lambda one: one != MANIFEST)
         for file in (*segments, *rest):
             store.remove(f"{directory}/{file}")
+    for marker in markers:
+        put_marker(store, marker)
     return expired

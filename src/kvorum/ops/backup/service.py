@@ -14,8 +14,10 @@ from kvorum.client import Client
 from kvorum.clock import monotonic_s, unix_ms
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.capture import DivergedError
+from kvorum.ops.backup.catalog import Owner
 from kvorum.ops.backup.codec import Packer
 from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fanout import is_busy, wait_until_idle
 from kvorum.ops.backup.full import StoredBackup, take_backup
 from kvorum.ops.backup.incremental import IncrementalOptions
 from kvorum.ops.backup.lock import StoreLock
@@ -23,7 +25,7 @@ from kvorum.ops.backup.metrics import ServiceMetrics
 from kvorum.ops.backup.recording import Recording
 from kvorum.ops.backup.retention import Retention, apply_retention
 from kvorum.ops.backup.store import Store
-from kvorum.ops.backup.sync_stores import sync_stores
+from kvorum.ops.backup.sync_stores import StoreSync
 from kvorum.ops.backup.tasks import Backoff, race
 from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.rules.schedule import Schedule
@@ -72,7 +74,11 @@ class Service:
         self._unscheduled = Backoff(STEADY_S)
         self._unpruned: set[Store] = set()
         self._has_store, self._has_new_full = asyncio.Event(), asyncio.Event()
-        self._damaged: set[str] = set()
+        self._owners: set[Owner] = set()
+        """The lineages to synchronize, including those from before a change of the cluster ID."""
+        self._sync = StoreSync(
+            stores, plan.retention, work_dir, metrics.report_progress, is_encrypted=packer.encrypts
+        )
 
     async def run(self, ending: asyncio.Event) -> None:
         """Take backups until `ending` is set, then store the remaining changes and return.
@@ -101,6 +107,7 @@ class Service:
                 self._metrics.failed(activity, str(error))
             else:
                 self._metrics.succeeded(activity)
+            if lock.is_uncontested:
                 self._has_store.set()
             await asyncio.sleep(lock.interval_s)
 
@@ -185,11 +192,13 @@ class Service:
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,
+                make_room=self._make_room,
             )
             recording.attach(taken, auth)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
             metrics.gaps_total += 1
         backup, self._newest = taken.backup, taken
+        self._owners = self._owners | taken.owners
         self._unpruned = set(self._stores)
         self._has_new_full.set()
         if backup.without_quorum:
@@ -234,33 +243,54 @@ class Service:
                     await self._has_new_full.wait()
             has_new_full = self._has_new_full.is_set()
             self._has_new_full.clear()
-            if self._metrics.stores_differ or has_new_full:
+            if self._newest is None:
+                continue
+            if any(map(is_busy, self._stores)):  # the others' retention must not wait for it
+                self._metrics.stores_differ = 1
+            elif self._metrics.stores_differ or has_new_full:
                 await self._sync_stores()
-            for lock in self._locks:
-                if lock.is_held and lock.store in self._unpruned:
-                    await self._prune(lock.store)
+            for store in self._unpruned.intersection(self._prunable()):
+                taken, is_final = self._newest, len(self._in_use(self._newest)) == 1
+                # Repeat while the previous backup receives segments, or the store gets copies.
+                if await self._attempt(f"retention {store.url}", self._prune(store, taken)) and (
+                    is_final and taken is self._newest and not self._metrics.stores_differ
+                ):
+                    self._unpruned.discard(store)
 
     async def _sync_stores(self) -> None:
-        if await self._attempt(
-            "copy", to_daemon_thread(sync_stores, self._stores, self._work_dir, self._damaged)
-        ):
+        for store in self._stores:
+            await to_daemon_thread(wait_until_idle, store)
+        if await self._attempt("copy", to_daemon_thread(self._sync.run, self._owners)):
             if self._recording is not None:
                 await self._attempt("audit", self._recording.audit())
             self._metrics.stores_differ = 0
         else:
             self._metrics.stores_differ = 1
 
-    async def _prune(self, store: Store) -> None:
-        assert self._newest is not None
+    def _prunable(self) -> list[Store]:
+        return [one.store for one in self._locks if one.is_uncontested and not is_busy(one.store)]
+
+    def _in_use(self, taken: StoredBackup) -> set[str]:
         assert self._recording is not None
-        newest = self._newest.backup
-        in_use = {newest.directory, *(chain.backup.directory for chain in self._recording.chains)}
-        work = apply_retention(
-            self._client, store, self._plan.retention, newest, in_use, self._metrics.report_progress
+        return {
+            taken.backup.directory,
+            *(chain.backup.directory for chain in self._recording.chains),
+        }
+
+    async def _prune(self, store: Store, taken: StoredBackup) -> bool:
+        retention, report_progress = self._plan.retention, self._metrics.report_progress
+        return await apply_retention(
+            self._client, store, retention, taken, self._in_use(taken), report_progress
         )
-        # The previous backup may still be receiving segments; the next round removes it.
-        if await self._attempt(f"retention {store.url}", work) and len(in_use) == 1:
-            self._unpruned.discard(store)
+
+    async def _make_room(self, taken: StoredBackup) -> bool:
+        has_room = False
+        for store in self._prunable():
+            try:
+                has_room |= await self._prune(store, taken)
+            except KvorumError as error:
+                self._metrics.report_progress(f"retention failed: {error}")
+        return has_room
 
     async def _attempt(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
         try:

@@ -18,6 +18,7 @@ from kvorum.ops.backup.errors import (
     MANIFEST,
     PART,
     StoreError,
+    Upload,
     install_hint,
     temp_name,
     translate_store_errors,
@@ -65,6 +66,19 @@ class SftpStore:
         weakref.finalize(self, _close_all, self._idle)
 
     def names(self, directory: str = "") -> list[str]:
+        return sorted(name for name in self._list(directory) if not name.endswith(PART))
+
+    def uploads(self) -> list[Upload]:
+        names, uploads = [name for name in self._list("") if name.endswith(PART)], []
+        for name in names:
+            with self._session() as ftp, suppress(FileNotFoundError):
+                uploads.append(Upload(name, ftp.stat(join(self._root, name)).st_mtime))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        self.remove(upload.name)
+
+    def _list(self, directory: str) -> list[str]:
         with self._session() as ftp:
             try:
                 if directory:
@@ -76,7 +90,7 @@ class SftpStore:
                         names += self._list_directory(ftp, entry.filename)
             except FileNotFoundError:
                 raise StoreError(f"the store {self.url}: no such directory") from None
-        return sorted(name for name in names if not name.endswith(PART))
+        return names
 
     def _list_directory(self, ftp: Any, directory: str) -> list[str]:
         try:

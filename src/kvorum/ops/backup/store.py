@@ -6,6 +6,7 @@ object store shows an object only when it is complete.
 
 from __future__ import annotations
 
+import fcntl
 import os
 import shutil
 from contextlib import suppress
@@ -15,7 +16,14 @@ from typing import BinaryIO, Final, Protocol
 
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.errors import MANIFEST, PART, StoreError, temp_name, translate_store_errors
+from kvorum.ops.backup.errors import (
+    MANIFEST,
+    PART,
+    StoreError,
+    Upload,
+    temp_name,
+    translate_store_errors,
+)
 from kvorum.ops.backup.remote import RemoteStore
 from kvorum.ops.backup.sftp import SftpStore
 
@@ -53,6 +61,12 @@ class Store(Protocol):
     def remove(self, name: str) -> None:
         """Remove a file if it exists."""
         ...
+
+    def uploads(self) -> list[Upload]:
+        """Return the unfinished uploads that the store does not expire by itself."""
+        ...
+
+    def abort(self, upload: Upload) -> None: ...
 
 
 def open_store(url: str, *, may_be_down: bool = False) -> Store:
@@ -99,6 +113,26 @@ class DirectoryStore:
             raise StoreError(f"the store {self.url}: the directory is missing or not mounted")
 
     def names(self, directory: str = "") -> list[str]:
+        return sorted(name for name in self._list(directory) if not name.endswith(PART))
+
+    def uploads(self) -> list[Upload]:
+        uploads = []
+        with translate_store_errors(self.url):
+            for name in self._list(""):
+                path = self.directory / name
+                if "/" in name and name.endswith(PART) and not path.parent.is_symlink():
+                    with suppress(FileNotFoundError):  # it has just been finished
+                        uploads.append(Upload(name, path.stat().st_mtime, _is_locked(path)))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        path = self.directory / upload.name
+        with translate_store_errors(self.url):
+            path.unlink(missing_ok=True)
+        with suppress(OSError):  # not empty
+            path.parent.rmdir()
+
+    def _list(self, directory: str) -> list[str]:
         with translate_store_errors(self.url):
             self.check_present()
             names = []
@@ -111,7 +145,7 @@ class DirectoryStore:
                     names.append(f"{entry}/{MANIFEST}")
                 except FileNotFoundError:
                     self.check_present()  # otherwise the entry was just removed concurrently
-        return sorted(one for one in names if not one.endswith(PART) and not one.startswith("."))
+        return [name for name in names if not name.startswith(".")]
 
     def put(self, name: str, source: Path) -> None:
         final = self.directory / name
@@ -126,10 +160,12 @@ class DirectoryStore:
                     source.open("rb") as original,
                     open(part, "wb", opener=open_private) as copy,
                 ):
+                    with suppress(OSError):  # it only tells `uploads` that the writer runs
+                        fcntl.flock(copy, fcntl.LOCK_EX)
                     shutil.copyfileobj(original, copy, READ_BYTES)
                     copy.flush()
                     os.fsync(copy.fileno())
-                os.replace(part, final)
+                    os.replace(part, final)
             except BaseException:
                 with suppress(OSError):
                     part.unlink(missing_ok=True)
@@ -150,6 +186,17 @@ class DirectoryStore:
                 left = list(path.parent.glob("*")) if path.parent.is_dir() else []
                 if all(path.suffix == PART for path in left):
                     shutil.rmtree(path.parent, ignore_errors=True)
+
+
+def _is_locked(path: Path) -> bool | None:
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except OSError:
+        return None
+    return False
 
 
 def open_private(path: str, flags: int) -> int:

@@ -25,6 +25,8 @@ class VerificationResult:
     """Errors in segments. Corrupt full backups are in `catalog.unusable`."""
     not_decrypted: list[str]
     """Encrypted backups of which only the checksums were verified."""
+    uploads: list[str]
+    """Unfinished uploads; empty if the store does not list them."""
 
 
 def verify_store(
@@ -47,7 +49,12 @@ def verify_store(
         except (StoreError, CorruptionError) as error:
             unusable.append(Unusable(backup.directory, str(error), backup.newest_ms))
     not_decrypted = [backup.directory for backup in backups if not unpacker.can_try(backup.file)]
-    return VerificationResult(Catalog(backups, unusable), damage, not_decrypted)
+    uploads = []
+    try:
+        uploads = [upload.name for upload in store.uploads()]
+    except StoreError as error:
+        report_progress(f"warning: unfinished uploads were not listed: {error}")
+    return VerificationResult(Catalog(backups, unusable), damage, not_decrypted, uploads)
 
 
 def _verify(

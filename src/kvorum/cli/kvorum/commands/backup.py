@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Awaitable
 from contextlib import aclosing
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
+from itertools import filterfalse
 from pathlib import Path
 from typing import Final
 
@@ -26,9 +29,11 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.backup.catalog import FORMAT, Backup, new_directory_name, read_catalog
+from kvorum.ops.backup.catalog import FORMAT, new_directory_name, read_catalog
 from kvorum.ops.backup.codec import Packer, Unpacker
-from kvorum.ops.backup.full import take_backup
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fanout import is_busy, wait_until_idle
+from kvorum.ops.backup.full import StoredBackup, take_backup
 from kvorum.ops.backup.incremental import IncrementalOptions
 from kvorum.ops.backup.lineage import Lineage, group_lineages
 from kvorum.ops.backup.listing import backup_document, catalog_document
@@ -38,7 +43,7 @@ from kvorum.ops.backup.retention import Retention, apply_retention, expired_in_l
 from kvorum.ops.backup.service import Service, ServiceOptions
 from kvorum.ops.backup.sources import choose_members, is_corrupt
 from kvorum.ops.backup.store import Store, open_store
-from kvorum.ops.backup.sync_stores import sync_stores
+from kvorum.ops.backup.sync_stores import StoreSync
 from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.backup.verification import verify_store
 from kvorum.ops.backup.workdir import WorkDir
@@ -158,7 +163,14 @@ def _verify(call: Context) -> None:
     if result.not_decrypted:
         encrypted = pluralize(len(result.not_decrypted), "backup is", "backups are")
         text += f"\n\n{encrypted} encrypted, and only checksums were verified; pass --age-identity"
-    document = {"problems": problems, "not_decrypted": result.not_decrypted}
+    if result.uploads:
+        text += "\n\nunfinished uploads, which a later backup removes if they are abandoned:\n"
+        text += "\n".join(result.uploads)
+    document = {
+        "problems": problems,
+        "not_decrypted": result.not_decrypted,
+        "unfinished_uploads": result.uploads,
+    }
     show_result(call, catalog_document(catalog) | document, text)
     if problems:
         raise OperationError("\n".join(["the store failed verification:", *problems]))
@@ -213,24 +225,22 @@ async def _once(operation: Operation) -> None:
         await _preview(operation, stores)
         return
     with _work_dir(call) as work_dir:
+        directory = work_dir.directory
         try:
             taken = await take_backup(
-                operation.client, stores, packer, work_dir.directory, operation.report_progress
+                operation.client,
+                stores,
+                packer,
+                directory,
+                report_progress,
+                make_room=partial(_make_room, operation, stores, directory),
             )
         except KvorumError:
             raise  # a request's timeout is an OSError too
         except OSError as error:
-            raise OperationError(
-                f"{error.filename or work_dir.directory}: {error.strerror}"
-            ) from None
-        stored, failures = taken.backup, []
-        steps = [to_daemon_thread(sync_stores, stores, work_dir.directory, set())]
-        steps += [_prune(operation, store, stored, work_dir.directory) for store in taken.stores]
-        for step in steps:
-            try:
-                await step
-            except (KvorumError, OSError) as error:
-                failures.append(str(error))
+            raise OperationError(f"{error.filename or directory}: {error.strerror}") from None
+        failures = await _maintain(operation, stores, taken, packer, directory)
+    stored = taken.backup
     if failures:
         having = " and ".join(sorted(store.url for store in taken.stores))
         raise OperationError(f"{stored.directory} is in {having}, but {'; '.join(failures)}")
@@ -243,20 +253,67 @@ async def _once(operation: Operation) -> None:
         )
 
 
-async def _prune(operation: Operation, store: Store, newest: Backup, directory: Path) -> None:
+async def _maintain(
+    operation: Operation, stores: list[Store], taken: StoredBackup, packer: Packer, directory: Path
+) -> list[str]:
+    """Apply retention to every store, and synchronize them. Return what failed."""
+    sync = StoreSync(
+        stores, _retention(operation.call), directory, report_progress, is_encrypted=packer.encrypts
+    )
+    behind = [store for store in stores if store not in taken.stores]
+    failures: list[str] = []
+
+    async def attempt(step: Awaitable[object]) -> None:
+        try:
+            await step
+        except (KvorumError, OSError) as error:
+            failures.append(str(error))
+
+    for store in taken.stores:
+        await attempt(_prune(operation, store, taken, directory))
+    for store in behind:  # it is slow, full or down
+        if is_busy(store):
+            report_progress(f"waiting for {store.url}")
+            await to_daemon_thread(wait_until_idle, store)
+        await _make_room(operation, [store], directory, taken)
+    await attempt(to_daemon_thread(sync.run, taken.owners))
+    for store in () if failures else behind:
+        await attempt(_prune(operation, store, taken, directory))
+    return failures
+
+
+async def _make_room(
+    operation: Operation, stores: list[Store], directory: Path, taken: StoredBackup
+) -> bool:
+    """Apply retention to stores that did not take a backup. Return whether that freed anything."""
+    has_room = False
+    for store in filterfalse(is_busy, stores):
+        try:
+            has_room |= await _prune(operation, store, taken, directory)
+        except KvorumError as error:
+            report_progress(f"retention failed: {error}")
+    return has_room
+
+
+async def _prune(operation: Operation, store: Store, taken: StoredBackup, directory: Path) -> bool:
     """Apply retention, unless a service holds the store's lock."""
-    retention = _retention(operation.call)
-    claim = StoreLock(store, directory, report_progress)
+    retention, in_use = _retention(operation.call), {taken.backup.directory}
+    lock = StoreLock(store, directory, report_progress)
     try:
-        if retention != Retention():
-            await claim.renew()
-        await apply_retention(
-            operation.client, store, retention, newest, {newest.directory}, report_progress
+        try:
+            if retention != Retention():
+                await lock.renew()
+        except StoreError:
+            if not lock.is_uncontested:
+                raise
+        return await apply_retention(
+            operation.client, store, retention, taken, in_use, report_progress
         )
     except RefusedError as error:
         report_progress(f"retention skipped: {error.reason}, and applies its own retention")
+        return False
     finally:
-        await claim.release()
+        await lock.release()
 
 
 async def _serve(operation: Operation) -> None:
