@@ -21,9 +21,10 @@ from kvorum.ops.backup.catalog import (
 from kvorum.ops.backup.codec import Packer, Unpacker
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.fanout import Work, put_marker, put_verified, run_on_stores
-from kvorum.ops.backup.fetch import check_files, fetch_full, fetch_segments
+from kvorum.ops.backup.fetch import fetch_full, fetch_segments
 from kvorum.ops.backup.full import StoredBackup
 from kvorum.ops.backup.incremental import SpooledSegment
+from kvorum.ops.backup.mirror import Mirror
 from kvorum.ops.backup.sources import choose_members, fetch_hash, matches_hash
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.threads import to_daemon_thread
@@ -109,8 +110,8 @@ class Chain:
             self.complete = set(intact)
         return intact
 
-    async def verify(self, client: Client, unpacker: Unpacker, directory: Path) -> bool:
-        """Read the chain back from the stores, and compare it with the members' hashes.
+    async def verify(self, client: Client, unpacker: Unpacker, mirror: Mirror) -> bool:
+        """Read new files back from the stores, and compare the chain with the members' hashes.
 
         Returns:
             False if members reported a hash and none matched the chain's. A store with a corrupt
@@ -125,9 +126,11 @@ class Chain:
         first, *others = choose_members(await fetch_cluster_status(client))
         # Hash before the download: the revision may be compacted meanwhile.
         response = await fetch_hash(client, first, revision, compacted)
-        with TemporaryDirectory(dir=directory, ignore_cleanup_errors=True) as temp_dir:
+        with TemporaryDirectory(
+            dir=mirror.store.directory.parent, ignore_cleanup_errors=True
+        ) as temp_dir:
             full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
-            if not await self._read_back(stored, unpacker, full, changes):
+            if not await self._read_back(stored, unpacker, mirror, full, changes):
                 return True
             verdict = await matches_hash(response, full, changes, revision)
             for member in others if verdict is False else ():
@@ -138,25 +141,37 @@ class Chain:
         return verdict is not False
 
     async def _read_back(
-        self, stored: dict[Store, Backup], unpacker: Unpacker, full: Path, changes: Path
+        self,
+        stored: dict[Store, Backup],
+        unpacker: Unpacker,
+        mirror: Mirror,
+        full: Path,
+        changes: Path,
     ) -> bool:
-        """Unpack the chain from one store and checksum the others. Return whether one is intact."""
-        is_unpacked = False
+        """Check each store's files, and unpack the chain. Return whether a store has it intact."""
+        intact = None
         for store, backup in stored.items():
             try:
-                if is_unpacked:
-                    await to_daemon_thread(check_files, store, backup)
-                    continue
-                await to_daemon_thread(fetch_full, store, backup, unpacker, full)
-                await to_daemon_thread(
-                    fetch_segments, store, backup, backup.segments, unpacker, changes
-                )
-                is_unpacked = True
+                await to_daemon_thread(mirror.update, store, backup)
+                intact = backup
             except CorruptionError as error:
-                self._report_progress(str(error))
-                self._damaged.add(store)
-                self.complete.discard(store)
-        return is_unpacked
+                self._set_damaged({store}, error)
+        if intact is None:
+            return False
+        try:
+            await to_daemon_thread(fetch_full, mirror.store, intact, unpacker, full)
+            await to_daemon_thread(
+                fetch_segments, mirror.store, intact, intact.segments, unpacker, changes
+            )
+        except CorruptionError as error:  # every store has these same bytes
+            self._set_damaged(set(stored), error)
+            return False
+        return True
+
+    def _set_damaged(self, stores: set[Store], error: CorruptionError) -> None:
+        self._report_progress(str(error))
+        self._damaged |= stores
+        self.complete -= stores
 
     @property
     def is_damaged(self) -> bool:

@@ -25,6 +25,7 @@ from kvorum.ops.backup.full import StoredBackup
 from kvorum.ops.backup.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.lease_ttls import LeaseTtls
 from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.mirror import Mirror
 from kvorum.ops.backup.store import Store
 from kvorum.ops.backup.tasks import Backoff, race
 
@@ -61,6 +62,7 @@ class Recording:
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
         self._directory = Path(mkdtemp(dir=work_dir))
+        self._mirror = Mirror(self._directory / "mirror")
         self._leases = LeaseTtls(client, metrics)
         self._spool = Spool(self._directory, packer, self._leases, incremental, metrics)
         self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
@@ -310,7 +312,7 @@ class Recording:
         return True
 
     async def _verify(self, chain: Chain) -> None:
-        if await chain.verify(self._client, self._packer.unpacker(), self._directory):
+        if await chain.verify(self._client, self._packer.unpacker(), self._mirror):
             self._metrics.verified_revision = max(self._metrics.verified_revision, chain.verified)
             if chain.is_damaged and not chain.complete:
                 self._drop(chain, f"{chain.backup.directory} is corrupt")
