@@ -19,6 +19,8 @@ from kvorum.ops.backup.errors import install_hint
 
 LEVEL: Final = 3
 """zstd's default: 300 MB/s or more on one core."""
+BLOCK_BYTES: Final = 4 << 20
+"""Large, because beside a busy thread each block waits 5 ms for the GIL."""
 COMPRESSED: Final = ".zst"
 ENCRYPTED: Final = ".age"
 PRIVATE: Final = "AGE-SECRET-KEY-"
@@ -51,7 +53,7 @@ class Packer:
         """Compress and encrypt a stream, in constant memory."""
         compressor = self._zstd.ZstdCompressor(level=LEVEL, write_checksum=True)
         if not self._recipients:
-            compressor.copy_stream(source, target)
+            compressor.copy_stream(source, target, read_size=BLOCK_BYTES, write_size=BLOCK_BYTES)
             return
         with compressor.stream_reader(source, closefd=False) as compressed:
             _age().encrypt_io(compressed, target, self._recipients)
@@ -94,7 +96,7 @@ class Unpacker:
         """
         try:
             if not name.endswith(ENCRYPTED):
-                self._zstd.ZstdDecompressor().copy_stream(source, target)
+                self._zstd.ZstdDecompressor().copy_stream(source, target, BLOCK_BYTES, BLOCK_BYTES)
                 return
             if not self._identities:
                 raise ConfigError(

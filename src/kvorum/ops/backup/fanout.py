@@ -17,6 +17,7 @@ from typing import Final
 from weakref import WeakKeyDictionary
 
 from kvorum.clock import monotonic_s
+from kvorum.ops.backup.codec import BLOCK_BYTES
 from kvorum.ops.backup.errors import StoreError
 from kvorum.ops.backup.store import Store, digest_of
 from kvorum.ops.errors import ProgressCallback
@@ -108,8 +109,11 @@ def _run(store: Store, work: Work, results: Results) -> None:
 
 
 def sha256_of(path: Path) -> str:
+    total = hashlib.sha256()
     with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
+        while block := file.read(BLOCK_BYTES):
+            total.update(block)
+    return total.hexdigest()
 
 
 def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:

@@ -1,8 +1,8 @@
 """Takes a full backup and verifies it.
 
     1. A member streams its snapshot into the work directory.
-    2. The snapshot must match the HashKV of this member and of a second one.
-    3. It is packed and unpacked; a member restored from the result must have the same hash.
+    2. A member restored from it must have the HashKV of this member and of a second one.
+    3. Meanwhile it is packed, and must unpack to the same bytes.
     4. It is stored, and read back from each store.
     5. The manifest is stored, which commits the backup.
 
@@ -12,8 +12,10 @@ An interruption leaves a directory without a manifest, which is never treated as
 from __future__ import annotations
 
 import asyncio
+import io
 import os
 import secrets
+import shutil
 import sys
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
@@ -22,7 +24,7 @@ from functools import partial
 from pathlib import Path
 from subprocess import PIPE, STDOUT
 from tempfile import NamedTemporaryFile, TemporaryDirectory
-from typing import Final
+from typing import Any, BinaryIO, Final, cast
 
 from kvorum.client import Client
 from kvorum.clock import unix_ms
@@ -127,7 +129,7 @@ async def take_backup(
 
     Raises:
         WireError: the Snapshot RPC failed.
-        UnprovedError: the verification failed, or could not be run. Nothing was stored.
+        VerificationError: the verification failed, or could not be run. Nothing was stored.
         StoreError: no store accepted the backup.
         KvorumError, OSError: the test restore failed.
     """
@@ -138,9 +140,9 @@ async def take_backup(
         report_progress(f"warning: {warning}")
     with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
         snapshot = Path(temp_dir, FULL)
-        backup, position, boot_ms = await _receive_from_any(client, view, snapshot, report_progress)
-        directory = new_directory_name(names, unix_ms())
-        backup = replace(backup, directory=directory, file=FULL + packer.suffix)
+        download = _Download(client, view, choose_members(view), packer, snapshot, report_progress)
+        backup, position, boot_ms = await download.run()
+        backup = replace(backup, directory=new_directory_name(names, unix_ms()))
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
         watched = "" if backup.without_quorum else watched_lineage
@@ -149,13 +151,7 @@ async def take_backup(
             backup, candidates, position, snapshot, report_progress, new_lineage, watched
         )
         backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
-        packed, restored = Path(temp_dir, backup.file), Path(temp_dir, "restored")
-        await asyncio.to_thread(_pack, packer, snapshot, packed)
-        options = RestoreOptions(snapshot=snapshot, data_dir=restored)
-        await asyncio.to_thread(restore, options, NO_LOG)
-        await verify_restore(snapshot, restored, backup)
-        checksum = await asyncio.to_thread(sha256_of, packed)
-        backup = replace(backup, size_bytes=packed.stat().st_size, sha256=checksum)  # noqa: ASYNC240
+        packed = Path(temp_dir, backup.file)
         owners = {backup.owner, *(owner for owner in primary if owner[0] == backup.cluster_id)}
         taken = StoredBackup(backup, set(), position, boot_ms, owners)
         upload = partial(run_on_stores, stores, partial(_put, backup, packed), report_progress)
@@ -239,91 +235,123 @@ def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) ->
     return [first, last]
 
 
-async def _receive_from_any(
-    client: Client, view: ClusterView, snapshot: Path, report_progress: ProgressCallback
-) -> tuple[Backup, Position, int]:
-    """Receive a snapshot from the best member whose hash a second member confirms."""
-    members = choose_members(view)
-    sources: list[tuple[MemberView, Position | None]] = [
-        *await current_members(client, view, members)
-    ]
-    if not sources:
-        sources = [(member, None) for member in sorted(members, key=lambda one: -one.applied_index)]
-    for source in sources[:-1]:
-        try:
-            return await _receive_from(client, view, *source, members, snapshot, report_progress)
-        except HashMismatchError as error:
-            report_progress(str(error))
-    return await _receive_from(client, view, *sources[-1], members, snapshot, report_progress)
+@dataclass(frozen=True, slots=True)
+class _Download:
+    """Leaves a verified `snapshot`, and its packed form beside it."""
 
+    client: Client
+    view: ClusterView
+    members: Sequence[MemberView]
+    packer: Packer
+    snapshot: Path
+    report_progress: ProgressCallback
 
-async def _receive_from(
-    client: Client,
-    view: ClusterView,
-    member: MemberView,
-    position: Position | None,
-    members: Sequence[MemberView],
-    snapshot: Path,
-    report_progress: ProgressCallback,
-) -> tuple[Backup, Position, int]:
-    """Receive a member's snapshot. `position` is None if it serves no linearizable read."""
-    without_quorum = position is None
-    role = ", which has no quorum" if without_quorum else _role(view, member)
-    report_progress(f"taking a backup from {member.label}{role}")
-    others = [other for other in members if other is not member and not other.is_learner]
-    async with member_client(client, member) as source:
-        position = position or await read_position(source, serializable=True)
-        implementation = await implementation_of(source)
-        for _ in range(ATTEMPTS_MAX):
-            await asyncio.to_thread(snapshot.unlink, missing_ok=True)
-            started = await receive_snapshot(source, snapshot)
-            compacted, revision = revisions_of(snapshot)
-            # Concurrently, so that no compaction comes between the two.
-            response, *second = await asyncio.gather(
-                member_hash(source, revision, compacted),
-                *(fetch_hash(client, member, revision, compacted) for member in others[:1]),
+    async def run(self) -> tuple[Backup, Position, int]:
+        """Use the best member whose hash a second one confirms. The number is `boot_ms`."""
+        sources: Sequence[tuple[MemberView, Position | None]] = await current_members(
+            self.client, self.view, self.members
+        ) or [(one, None) for one in sorted(self.members, key=lambda one: -one.applied_index)]
+        for source in sources[:-1]:
+            try:
+                return await self._from(*source)
+            except HashMismatchError as error:
+                self.report_progress(str(error))
+        return await self._from(*sources[-1])
+
+    async def _from(
+        self, member: MemberView, position: Position | None
+    ) -> tuple[Backup, Position, int]:
+        """Use one member. `position` is None if it serves no linearizable read."""
+        client, view, snapshot = self.client, self.view, self.snapshot
+        without_quorum = position is None
+        role = ", which has no quorum" if without_quorum else _role(view, member)
+        self.report_progress(f"taking a backup from {member.label}{role}")
+        others = [other for other in self.members if other is not member and not other.is_learner]
+        async with member_client(client, member) as source:
+            position = position or await read_position(source, serializable=True)
+            backup = replace(
+                self._describe(member, position),
+                implementation=await implementation_of(source),
+                without_quorum=without_quorum,
             )
-            verdict = await matches_hash(response, snapshot, None, revision)
-            if verdict is False:
-                raise HashMismatchError(
-                    f"the snapshot of {member.label} does not match that member's hash"
+            for _ in range(ATTEMPTS_MAX):
+                await asyncio.to_thread(snapshot.unlink, missing_ok=True)
+                started = await receive_snapshot(source, snapshot)
+                revisions = compacted, revision = revisions_of(snapshot)
+                # Concurrently, so that no compaction comes between the two.
+                response, *second = await asyncio.gather(
+                    member_hash(source, revision, compacted),
+                    *(fetch_hash(client, member, revision, compacted) for member in others[:1]),
                 )
-            if verdict and response is not None:
-                break
-            report_progress(
-                f"the member compacted revision {revision} before the copy was compared"
+                backup = replace(
+                    backup, revision=revision, compact_revision=compacted, time_ms=started.unix_ms
+                )
+                if response is not None and (verified := await self._verify(backup, response)):
+                    break
+                self.report_progress(
+                    f"the member compacted revision {revision} before the copy was compared"
+                )
+            else:
+                raise VerificationError(
+                    f"a compaction overtook the verification {ATTEMPTS_MAX} times, so nothing was "
+                    "stored. Set the compaction retention to more than a snapshot takes"
+                )
+        witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
+        if not witness and len(view.members) > 1:
+            self.report_progress(f"no second member could confirm the hash of {member.label}")
+        return replace(verified, cross_checked_with=witness), position, started.boot_ms
+
+    def _describe(self, member: MemberView, position: Position) -> Backup:
+        """Return what is known of a backup before its snapshot."""
+        voters = [f"{voter.label}={url}" for voter in self.view.voters for url in voter.peer_urls]
+        return Backup(
+            directory="",
+            file=FULL + self.packer.suffix,
+            cluster_id=position.cluster_id,
+            member=member.label,
+            revision=0,
+            compact_revision=0,
+            time_ms=0,
+            size_bytes=0,
+            sha256="",
+            hash_kv=0,
+            format=FORMAT,
+            server_version=position.status.version,
+            member_count=len(self.view.voters),
+            initial_cluster=",".join(voters),
+            raft_offset=position.raft_offset_min,
+        )
+
+    async def _verify(self, backup: Backup, response: HashKVResponse) -> Backup | None:
+        """Pack and restore the snapshot. Return None if it cannot be compared with `response`."""
+        cluster_id = f"{response.header.cluster_id:x}"
+        backup = replace(backup, cluster_id=cluster_id, hash_kv=response.hash)
+        packed, is_equal = await asyncio.gather(
+            asyncio.to_thread(_pack, self.packer, self.snapshot, backup),
+            self._restore(backup),
+            return_exceptions=True,  # both must have ended before the files are reused
+        )
+        # If the restored member has the hash, so has the file, which saves a pass over it.
+        verdict = is_equal is True or await matches_hash(
+            response, self.snapshot, None, backup.revision
+        )
+        if verdict is False:
+            raise HashMismatchError(
+                f"the snapshot of {backup.member} does not match that member's hash"
             )
-        else:
-            raise VerificationError(
-                f"a compaction overtook the verification {ATTEMPTS_MAX} times, so nothing was "
-                "stored. Set the compaction retention to more than a snapshot takes"
-            )
-    revisions = compacted, revision
-    witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
-    if not witness and len(view.members) > 1:
-        report_progress(f"no second member could confirm the hash of {member.label}")
-    voters = [f"{member.label}={url}" for member in view.voters for url in member.peer_urls]
-    backup = Backup(
-        directory="",
-        file="",
-        cluster_id=f"{response.header.cluster_id:x}",
-        member=member.label,
-        revision=revision,
-        compact_revision=compacted,
-        time_ms=started.unix_ms,
-        size_bytes=0,
-        sha256="",
-        hash_kv=response.hash,
-        format=FORMAT,
-        server_version=position.status.version,
-        implementation=implementation,
-        member_count=len(view.voters),
-        initial_cluster=",".join(voters),
-        cross_checked_with=witness,
-        raft_offset=position.raft_offset_min,
-        without_quorum=without_quorum,
-    )
-    return backup, position, started.boot_ms
+        if isinstance(packed, BaseException):
+            raise packed
+        if isinstance(is_equal, BaseException):
+            raise is_equal
+        return packed if verdict else None
+
+    async def _restore(self, backup: Backup) -> bool:
+        with TemporaryDirectory(dir=self.snapshot.parent, ignore_cleanup_errors=True) as temp_dir:
+            options = RestoreOptions(snapshot=self.snapshot, data_dir=Path(temp_dir, "restored"))
+            await asyncio.to_thread(restore, options, NO_LOG)
+            is_equal = await verify_restore(self.snapshot, options.data_dir, backup)
+            await asyncio.to_thread(shutil.rmtree, options.data_dir)
+        return is_equal
 
 
 async def _cross_check(
@@ -341,7 +369,7 @@ async def _cross_check(
     compaction revision and latest revision.
 
     Raises:
-        OutvotedError: all comparable members differ.
+        HashMismatchError: all comparable members differ.
     """
     (compacted, revision), differing = revisions, []
     for number, other in enumerate(others):
@@ -398,18 +426,20 @@ async def receive_snapshot(source: Client, path: Path) -> Timestamp:
                 file.write(part.blob)
 
 
-async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> None:
+async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool:
     """Start a member on a restored snapshot, and compare its hash with the snapshot's.
 
+    Returns:
+        Whether it is also the hash that the source member reported.
+
     Raises:
-        UnprovedError: it does not start, or the hashes differ.
+        VerificationError: it does not start, or the hashes differ.
     """
     compacted, revision = backup.compact_revision, backup.revision
     restored_hash = await _start_and_hash(data_dir, revision)
-    # The snapshot is known to have `hash_kv`. Scan it again only if the two differ, as they do
-    # when the source member had compacted further than its snapshot.
+    # They differ, for one, if the source member had compacted further than its snapshot.
     if restored_hash == backup.hash_kv:
-        return
+        return True
 
     def agrees() -> bool:
         with open_input(snapshot) as copy:
@@ -421,6 +451,7 @@ async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> None
         raise VerificationError(
             f"a member on the restored copy has different keys at revision {revision}"
         )
+    return False
 
 
 async def _start_and_hash(data_dir: Path, revision: int) -> int:
@@ -450,15 +481,28 @@ async def _start_and_hash(data_dir: Path, revision: int) -> int:
     return int(last)
 
 
-def _pack(packer: Packer, snapshot: Path, packed: Path) -> None:
-    """Pack the snapshot, then replace it with the unpacked result to verify the round trip."""
-    expected = sha256_of(snapshot)
-    with snapshot.open("rb") as source, packed.open("xb") as target:
+def _pack(packer: Packer, snapshot: Path, backup: Backup) -> Backup:
+    """Write the backup's file beside the snapshot, and verify the round trip."""
+    packed = snapshot.with_name(backup.file)
+    with snapshot.open("rb") as source, packed.open("wb") as target:
         packer.pack(source, target)
-    with packed.open("rb") as source, snapshot.open("wb") as target:
-        packer.unpacker().unpack(packed.name, source, target)
-    if sha256_of(snapshot) != expected:
-        raise VerificationError("the packed backup does not unpack to the snapshot")
+    with packed.open("rb") as source, snapshot.open("rb") as expected:
+        comparison = _Comparison(expected)
+        packer.unpacker().unpack(packed.name, source, cast(BinaryIO, comparison))
+        if not comparison.is_equal or expected.read(1):
+            raise VerificationError("the packed backup does not unpack to the snapshot")
+    return replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
+
+
+class _Comparison(io.RawIOBase):
+    """Compares what is written to it with a file."""
+
+    def __init__(self, expected: BinaryIO) -> None:
+        self._expected, self.is_equal = expected, True
+
+    def write(self, block: Any) -> int:
+        self.is_equal &= self._expected.read(len(block)) == block
+        return len(block)
 
 
 def _put(backup: Backup, packed: Path, store: Store) -> None:

@@ -13,12 +13,12 @@ from __future__ import annotations
 import zlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import islice
+from itertools import chain, islice
 from typing import Final
 
 from kvorum.datadir.hashkv import live_rows
-from kvorum.mvcc.keyvalue import without_value
-from kvorum.mvcc.revision import TOMBSTONE_MARK, main_of, row_key
+from kvorum.mvcc.keyvalue import key_of, without_value
+from kvorum.mvcc.revision import TOMBSTONE_MARK, first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog import FORMAT, Backup
 from kvorum.ops.backup.codec import ENCRYPTED
 from kvorum.ops.backup.position import Position
@@ -27,6 +27,7 @@ from kvorum.storage.files import DatabaseFile
 
 WITNESSES_MAX: Final = 32
 """The limit for each of the two kinds of witness."""
+CANDIDATES_MAX: Final = 10_000
 SUPERSEDED_MAX: Final = 1000
 """Keeps a manifest within its size limit."""
 
@@ -137,12 +138,28 @@ def format_ranges(spans: Iterable[Span]) -> str:
 
 def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
     """Return the snapshot's witnesses, by row key in hex; none if no key is alive."""
-    rows = list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
+    rows = _oldest_live_rows(snapshot, backup)
     if rows:
         first = max(backup.revision - WITNESSES_MAX, backup.compact_revision, 0) + 1
         rows += map(row_key, range(first, backup.revision + 1))
     checksums = ((row, _witness(snapshot, row, backup)) for row in rows)
     return {row.hex(): checksum for row, checksum in checksums if checksum is not None}
+
+
+def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
+    """Follow only the oldest keys. An index of all is needed only if too few of them are left."""
+    oldest: dict[bytes, bytes] = {}
+    start = b""
+    for row, stored in islice(chain.from_iterable(snapshot.rows(KEY.name)), CANDIDATES_MAX):
+        oldest[key_of(stored)], start = row, row + b"\0"
+    # Below the compaction revision each key has only one row.
+    for rows in snapshot.rows(KEY.name, max(start, first_row(max(backup.compact_revision, 0)))):
+        for _, stored in rows:
+            oldest.pop(key_of(stored), None)
+    alive = sorted(row for row in oldest.values() if not is_tombstone(row))
+    if len(alive) >= WITNESSES_MAX:
+        return alive[:WITNESSES_MAX]
+    return list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
 
 
 def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
