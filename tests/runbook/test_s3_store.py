@@ -186,3 +186,17 @@ def test_s3_missing_bucket_is_not_an_empty_store(s3: FaultyS3) -> None:
     for folder in ("", "a"):
         with pytest.raises(StoreError, match="bucket"):
             open_store("s3://missing/etcd").names(folder)
+
+
+def test_s3_multipart_upload_of_a_killed_writer_is_listed_and_aborted(s3: FaultyS3) -> None:
+    import s3fs  # noqa: PLC0415 - an extra
+
+    files, store = s3fs.S3FileSystem(skip_instance_cache=True), open_store(URL)
+    for key in ("of/etcd/a/full.db.zst", "of/etcd2/a/full.db.zst"):
+        place = {"Bucket": "backups", "Key": key}
+        place["UploadId"] = files.call_s3("create_multipart_upload", **place)["UploadId"]
+        files.call_s3("upload_part", PartNumber=1, Body=b"part", **place)
+    (upload,) = store.uploads()
+    assert upload.name == "a/full.db.zst"
+    store.abort(upload)
+    assert (store.uploads(), len(s3.backend.get_bucket("backups").multiparts)) == ([], 1)

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
 from pathlib import Path
@@ -8,8 +9,16 @@ import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog import Backup, Segment, segment_name
-from kvorum.ops.backup.errors import MANIFEST
-from kvorum.ops.backup.retention import ALWAYS_KEPT, Retention, expired_backups, remove_expired
+from kvorum.ops.backup.errors import MANIFEST, Upload
+from kvorum.ops.backup.lineage import Lineage
+from kvorum.ops.backup.retention import (
+    ALWAYS_KEPT,
+    Retention,
+    expired_backups,
+    expired_in_lineage,
+    is_abandoned,
+    remove_expired,
+)
 from kvorum.ops.backup.store import DirectoryStore
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
@@ -175,3 +184,50 @@ def test_stale_partial_files_are_removed(tmp_path: Path) -> None:
         names["last"],
         names["being written"],
     }
+
+
+@pytest.mark.parametrize("mark", ["is_for_auth", "without_quorum"])
+def test_burst_of_extra_backups_does_not_evict_the_regular_ones(tmp_path: Path, mark: str) -> None:
+    backups = [stored(tmp_path, directory(number, HOUR)) for number in range(1, 9)]
+    backups[3:] = [replace(backup, **{mark: True}) for backup in backups[3:]]
+    gone = expired_in_lineage(Lineage(backups), Retention(keep=2), NOW)
+    assert [int(name[:6]) for name in gone] == [1, 4, 5, 6]
+
+
+def test_tiered_retention_with_the_clock_a_year_ahead_keeps_the_history(tmp_path: Path) -> None:
+    for number in range(1, 7):
+        stored(tmp_path, directory(number, timedelta(days=7 - number)))
+    year = timedelta(days=365)
+    newest, store = stored(tmp_path, directory(7, -year)), DirectoryStore(tmp_path)
+    assert remove_expired(store, Retention(tiered=True), newest, (), NOW + year) == []
+
+
+@pytest.mark.parametrize(
+    ("name", "idle_s", "is_alive", "needs_room", "expected"),
+    [
+        (f"{directory(1, HOUR)}/full.db.zst.1.part", 60, None, True, False),
+        (f"{directory(1, HOUR)}/full.db.zst.1.part", 60, False, False, False),
+        (f"{directory(1, HOUR)}/full.db.zst.1.part", 60, False, True, True),
+        (f"{directory(1, HOUR)}/full.db.zst", 7200, None, False, True),
+        (f"{directory(1, 48 * HOUR)}/full.db.zst.1.part", 0, None, False, True),
+        (f"{directory(1, 48 * HOUR)}/full.db.zst.1.part", 7200, True, True, False),
+        (f"{directory(1, 48 * HOUR)}/1-2.changes.zst.1.part", 0, None, False, False),
+        ("downloads/film.part", 7200, False, True, False),
+    ],
+)
+def test_upload_is_abandoned_only_if_it_is_of_a_backup_and_nobody_writes_it(
+    name: str, idle_s: int, is_alive: bool | None, needs_room: bool, expected: bool
+) -> None:
+    upload = Upload(name, NOW.timestamp() - idle_s, is_alive)
+    assert is_abandoned(upload, NOW, needs_room=needs_room) == expected
+
+
+def test_directory_upload_is_alive_while_it_is_written(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    store, seen = DirectoryStore(tmp_path), list[Upload]()
+    (tmp_path / "source").touch()
+    monkeypatch.setattr("shutil.copyfileobj", lambda *_: seen.extend(store.uploads()))
+    store.put("a/file", tmp_path / "source")
+    (tmp_path / "a" / "killed.part").touch()
+    assert [upload.is_alive for upload in (*seen, *store.uploads())] == [True, False]
