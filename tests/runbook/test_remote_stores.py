@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import AbstractContextManager
+from hashlib import sha256
 from pathlib import Path
 from shutil import which
 
 import pytest
 
+from kvorum.ops.backup.errors import StoreError
+from kvorum.ops.backup.fanout import put_marker, put_verified
+from kvorum.ops.backup.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
 from tests.runbook.backups import (
@@ -64,6 +68,49 @@ def test_backup_service_writes_to_remote_store(
             assert service.wait(DEADLINE_S) == 0, (tmp_path / "log").read_text()
         told = answer_of("restore", f"--store={url}", f"--save-snapshot={snapshot}")
     assert (told["revision"], keys_in(snapshot)) == (3, {b"key": b"new"})
+
+
+@pytest.mark.parametrize("start_store", STORES)
+def test_remote_store_behaves_as_the_backups_assume(
+    start_store: Callable[[Path], AbstractContextManager[ObjectStore]],
+    tmp_path: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    source = tmp_path / "source"
+    with start_store(tmp_path) as (url, env, _):
+        for name, value in env.items():
+            monkeypatch.setenv(name, value)
+        store = open_store(url)
+        assert (store.names(), store.names("a")) == ([], [])
+        for content in (b"first", b"replaced" * 100_000):
+            source.write_bytes(content)
+            put_verified(store, "a/file", source)
+        put_marker(store, "ab/marker")
+        assert (store.names(), store.names("a")) == (["a/file", "ab/marker"], ["a/file"])
+        assert digest_of(store, "ab/marker") == sha256(b"").hexdigest()
+        for _ in range(2):
+            store.remove("a/file")
+        assert (store.names(), store.uploads()) == (["ab/marker"], [])
+        missing = url.replace("://backups/", "://mistyped/").replace("/store", "/mistyped")
+        with pytest.raises(StoreError):
+            open_store(missing).names()
+
+
+@needs_sshd
+@needs("paramiko")
+def test_sftp_upload_of_a_killed_writer_is_listed_and_aborted(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    with sftp_server(tmp_path) as (url, env, _):
+        for name, value in env.items():
+            monkeypatch.setenv(name, value)
+        store, part = open_store(url), tmp_path / "store" / "a" / "full.db.zst.0.part"
+        part.parent.mkdir()
+        part.touch()
+        (upload,) = store.uploads()
+        assert (upload.name, upload.active_s) == ("a/full.db.zst.0.part", int(part.stat().st_mtime))
+        store.abort(upload)
+    assert not part.parent.exists()
 
 
 @needs_sshd

@@ -36,17 +36,16 @@ async def read_auth_state(client: Client, member_version: str) -> AuthState:
 
 async def has_auth_changed(client: Client, known: AuthState) -> bool:
     """Return whether the users or roles may differ from `known`. Raises WireError."""
-    try:
-        return (await _read(client, known.has_status)).fingerprint != known.fingerprint
-    except WireError as error:
-        if status_of(error) == Code.UNIMPLEMENTED:  # the cluster was downgraded
-            return True
-        raise
+    return await _read(client, known.has_status) != known
 
 
 async def _read(client: Client, has_status: bool) -> AuthState:
     if has_status:
-        status = await client.auth.status()
-        return AuthState(has_status, (status.enabled, status.authRevision))
+        try:
+            status = await client.auth.status()
+            return AuthState(True, (status.enabled, status.authRevision))
+        except WireError as error:
+            if status_of(error) != Code.UNIMPLEMENTED:  # as after a downgrade
+                raise
     users, roles = await client.auth.user_list(), await client.auth.role_list()
-    return AuthState(has_status, (list(users.users), list(roles.roles)))
+    return AuthState(False, (list(users.users), list(roles.roles)))

@@ -139,7 +139,7 @@ def _age() -> Any:
 
 def _recipient(text: str) -> Any:
     age = _age()
-    if text.strip().startswith(PRIVATE):
+    if PRIVATE in text or "PRIVATE KEY" in text:  # also a whole key file
         raise ConfigError(  # never echo the private key
             "--age-recipient has a private key; pass the public one: `age-keygen -y KEY-FILE`"
         )
@@ -148,7 +148,8 @@ def _recipient(text: str) -> Any:
         return kind.Recipient.from_str(text.strip())
     except age.RecipientError:
         raise ConfigError(
-            f"{text!r} is not an age public key (age1…); `age-keygen` generates a key pair"
+            f"{text!r} is not an age public key of a supported type: X25519 (age1…), ssh-ed25519 "
+            "or ssh-rsa; `age-keygen` generates a key pair"
         ) from None
 
 

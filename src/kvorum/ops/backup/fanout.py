@@ -94,9 +94,11 @@ def is_busy(store: Store) -> bool:
     return store in _behind and _behind[store].is_alive()
 
 
-def wait_until_idle(store: Store) -> None:
-    if is_busy(store):
-        _behind[store].join()
+def wait_until_idle(store: Store, timeout_s: float | None = None) -> bool:
+    """Wait for the work that a store is busy with now. Return whether it has ended."""
+    if (thread := _behind.get(store)) is not None:
+        thread.join(timeout_s)
+    return thread is None or not thread.is_alive()
 
 
 def _run(store: Store, work: Work, results: Results) -> None:

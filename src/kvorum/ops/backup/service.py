@@ -7,6 +7,7 @@ from collections.abc import Coroutine, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from itertools import filterfalse
 from pathlib import Path
 from typing import Any, Final
 
@@ -33,6 +34,8 @@ from kvorum.rules.schedule import Schedule
 POLL_S: Final = 0.1
 SYNC_INTERVAL_S: Final = 15.0
 """The retry interval of store synchronization and retention."""
+BUSY_S_MAX: Final = 60.0
+"""How long a slow store may delay the retention of the other."""
 FINISH_S_MAX: Final = 10.0
 """At shutdown, the timeout for capturing the last revisions."""
 END_S_MAX: Final = 15.0
@@ -245,11 +248,10 @@ class Service:
             self._has_new_full.clear()
             if self._newest is None:
                 continue
-            if any(map(is_busy, self._stores)):  # the others' retention must not wait for it
-                self._metrics.stores_differ = 1
-            elif self._metrics.stores_differ or has_new_full:
-                await self._sync_stores()
-            for store in self._unpruned.intersection(self._prunable()):
+            idle = await self._wait_for_stores()
+            if self._metrics.stores_differ or has_new_full:
+                await self._sync_stores(idle)
+            for store in self._unpruned.intersection(idle, self._prunable()):
                 taken, is_final = self._newest, len(self._in_use(self._newest)) == 1
                 # Repeat while the previous backup receives segments, or the store gets copies.
                 if await self._attempt(f"retention {store.url}", self._prune(store, taken)) and (
@@ -257,10 +259,18 @@ class Service:
                 ):
                     self._unpruned.discard(store)
 
-    async def _sync_stores(self) -> None:
-        for store in self._stores:
-            await to_daemon_thread(wait_until_idle, store)
-        if await self._attempt("copy", to_daemon_thread(self._sync.run, self._owners)):
+    async def _wait_for_stores(self) -> list[Store]:
+        """Return the stores that have finished what the others did not wait for."""
+        return [
+            store
+            for store in self._stores
+            if await to_daemon_thread(wait_until_idle, store, BUSY_S_MAX)
+        ]
+
+    async def _sync_stores(self, idle: Sequence[Store] = ()) -> None:
+        if len(idle or await self._wait_for_stores()) < len(self._stores):
+            self._metrics.stores_differ = 1  # a copy would repeat its upload
+        elif await self._attempt("copy", to_daemon_thread(self._sync.run, self._owners)):
             if self._recording is not None:
                 await self._attempt("audit", self._recording.audit())
             self._metrics.stores_differ = 0
@@ -268,7 +278,7 @@ class Service:
             self._metrics.stores_differ = 1
 
     def _prunable(self) -> list[Store]:
-        return [one.store for one in self._locks if one.is_uncontested and not is_busy(one.store)]
+        return [one.store for one in self._locks if one.is_uncontested]
 
     def _in_use(self, taken: StoredBackup) -> set[str]:
         assert self._recording is not None
@@ -285,7 +295,7 @@ class Service:
 
     async def _make_room(self, taken: StoredBackup) -> bool:
         has_room = False
-        for store in self._prunable():
+        for store in filterfalse(is_busy, self._prunable()):
             try:
                 has_room |= await self._prune(store, taken)
             except KvorumError as error:

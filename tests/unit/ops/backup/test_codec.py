@@ -83,3 +83,13 @@ def test_invalid_keys_are_rejected(key: tuple[str, Path], tmp_path: Path) -> Non
         Unpacker([tmp_path / "empty"])
     with pytest.raises(ConfigError, match="no such file"):
         Unpacker([tmp_path / "missing"])
+
+
+@pytest.mark.parametrize(
+    "content",
+    ["# created: today\nAGE-SECRET-KEY-1HIDDEN", "-----BEGIN OPENSSH PRIVATE KEY-----\nHIDDEN"],
+)
+def test_key_file_as_recipient_is_rejected_and_not_echoed(content: str) -> None:
+    with pytest.raises(ConfigError, match="has a private key") as raised:
+        Packer([content])
+    assert "HIDDEN" not in str(raised.value)

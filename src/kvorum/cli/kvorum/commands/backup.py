@@ -210,6 +210,7 @@ def _would_remove(store: Store, view: ClusterView, rules: Retention, now: dateti
     if own and own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
         directory = new_directory_name(names, unix_ms())
         coming = replace(own[-1].last, directory=directory, revision=view.revision, segments=())
+        coming = replace(coming, without_quorum=False, is_for_auth=False)
         own[-1] = Lineage([*own[-1].backups, coming])
     return (
         []
