@@ -70,6 +70,7 @@ def test_backup_service_writes_to_remote_store(
     assert (told["revision"], keys_in(snapshot)) == (3, {b"key": b"new"})
 
 
+@pytest.mark.filterwarnings("ignore:You are using a Python version:FutureWarning")  # Google's
 @pytest.mark.parametrize("start_store", STORES)
 def test_remote_store_behaves_as_the_backups_assume(
     start_store: Callable[[Path], AbstractContextManager[ObjectStore]],

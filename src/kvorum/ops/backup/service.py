@@ -91,6 +91,7 @@ class Service:
         """
         try:
             await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
+            await self._with_timeout(self._retry_retention(), "")
         finally:
             await self._with_timeout(_release_all(self._locks), "")
         for lock in self._locks:  # a store that is still down fails the sync below
@@ -252,12 +253,24 @@ class Service:
             if self._metrics.stores_differ or has_new_full:
                 await self._sync_stores(idle)
             for store in self._unpruned.intersection(idle, self._prunable()):
-                taken, is_final = self._newest, len(self._in_use(self._newest)) == 1
-                # Repeat while the previous backup receives segments, or the store gets copies.
-                if await self._attempt(f"retention {store.url}", self._prune(store, taken)) and (
-                    is_final and taken is self._newest and not self._metrics.stores_differ
-                ):
-                    self._unpruned.discard(store)
+                await self._apply_retention(store, self._newest)
+
+    async def _apply_retention(self, store: Store, taken: StoredBackup) -> None:
+        # Repeat while the previous backup receives segments, or the store lacks the new one.
+        is_final = len(self._in_use(taken)) == 1 and (
+            store in taken.stores or not self._metrics.stores_differ
+        )
+        is_done = await self._attempt(f"retention {store.url}", self._prune(store, taken))
+        if is_done and is_final and taken is self._newest:
+            self._unpruned.discard(store)
+
+    async def _retry_retention(self) -> None:
+        """Keep an outage that is over from deciding the exit code."""
+        for lock in self._locks:
+            if f"retention {lock.store.url}" in self._metrics.errors and self._newest is not None:
+                with suppress(KvorumError):
+                    await lock.renew()
+                    await self._apply_retention(lock.store, self._newest)
 
     async def _wait_for_stores(self) -> list[Store]:
         """Return the stores that have finished what the others did not wait for."""
