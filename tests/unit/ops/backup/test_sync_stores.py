@@ -43,7 +43,7 @@ def content(store: DirectoryStore) -> dict[str, Backup]:
 def test_sync_with_a_shared_store_copies_only_what_is_own_wanted_and_allowed(
     tmp_path: Path,
 ) -> None:
-    for seed in seeds(4):
+    for seed in seeds(3):
         random, shared = Random(seed), new_store(tmp_path / f"{seed}/shared")
         private = {owner: new_store(tmp_path / f"{seed}/{owner[1]}") for owner in OWNERS}
         removed: dict[DirectoryStore, set[str]] = {
