@@ -322,7 +322,7 @@ def test_member_whose_hash_no_other_has_is_never_the_source(tmp_path):
             answer_of(
                 "restore", f"--store={stores[b'right' if index else b'wrong']}",
                 f"--data-dir={member.data_dir}", f"--name={member.name}",
-                f"--initial-cluster={cluster.initial_cluster}",
+                f"--initial-cluster={cluster.initial_cluster}", "--initial-cluster-token=same",
                 f"--initial-advertise-peer-urls={member.peer_url}",
             )  # fmt: skip
         cluster.start()

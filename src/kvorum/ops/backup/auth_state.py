@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.proto.versions import Version, parse_version
-
-AUTH_STATUS_SINCE: Final = Version(3, 5)
+from kvorum.ops.consistency import AUTH_STATUS_SINCE, has_auth_status
+from kvorum.proto.versions import parse_version
 
 
 @dataclass(frozen=True, slots=True)
@@ -27,10 +25,7 @@ async def read_auth_state(client: Client, member_version: str) -> AuthState:
     version = parse_version(member_version).cluster
     has_status = version >= AUTH_STATUS_SINCE
     if version == AUTH_STATUS_SINCE:  # stock proposes AuthStatus, which a 3.4 peer cannot apply
-        has_status = all(
-            member.status is not None and parse_version(member.status.version) >= version
-            for member in (await fetch_cluster_status(client)).members
-        )
+        has_status = has_auth_status(await fetch_cluster_status(client))
     return await _read(client, has_status)
 
 

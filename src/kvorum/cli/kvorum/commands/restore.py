@@ -90,7 +90,7 @@ def _shared_flags(owner: OwnerT) -> OwnerT:
 )
 @flag("from-wal-dir", STRINGS, [], "the --wal-dir of each --from-data-dir, in the same order")
 @flag("backup", STRING, "", "use this full backup and its segments, as named by --list")
-@flag("lineage", STRING, "", "use this lineage  [default: the one recorded last]")
+@flag("lineage", STRING, "", "use this lineage  [default: the most recent]")
 @flag("to-revision", UINT64, 0, "the last revision to restore")
 @flag("to-time", STRING, "", "the time to restore to, e.g. 2026-12-17T09:30:00Z (UTC by default)")
 @flag("age-identity", STRINGS, [], "file with the age private key of encrypted backups")
