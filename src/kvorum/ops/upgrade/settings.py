@@ -91,7 +91,8 @@ def unit_settings(unit: str, text: str) -> dict[str, Setting]:
         for path in sorted(glob(pattern.removeprefix("-"))):
             with suppress(PermissionError):  # only root can restart the unit
                 sources.append((path, _COMMENT.sub("", Path(path).read_text(errors="replace"))))
-    settings, words = {}, []
+    settings: dict[str, Setting] = {}
+    words: list[str] = []
     for source, content in sources:
         tight = re.sub(r"(?m)^([ \t]*\w+)[ \t]*=[ \t]*", r"\1=", content)
         variables = dict(word.partition("=")[::2] for word in _words(tight))
