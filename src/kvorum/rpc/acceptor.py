@@ -94,8 +94,8 @@ class Acceptor:
             if came_to is port:
                 handshake.give_up()
         if not any(secured for _, secured in self._ports.values()):
-            while self._threads:
-                self._threads.pop().stop()
+            threads, self._threads = self._threads, deque()
+            await asyncio.gather(*(thread.stop() for thread in threads))
 
     def opened(self) -> None:
         self._open += 1

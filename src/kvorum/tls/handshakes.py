@@ -150,6 +150,7 @@ class Handshakes:
         self._open: dict[Handshake, None] = {}
         """Oldest first, which is deadline order since all have the same timeout."""
         self._is_stopping = False
+        self._stopped = asyncio.Event()
         Thread(target=self._run, name="tls-handshakes", daemon=True).start()
 
     def begin(self, handshake: Handshake) -> None:
@@ -158,12 +159,20 @@ class Handshakes:
         if len(self._new) == 1:
             self._ringer.send(b"\0")
 
-    def stop(self) -> None:
-        """Stop the thread and close the unfinished connections."""
+    async def stop(self) -> None:
+        """Stop the thread, close the unfinished connections, and wait for every `on_done`."""
         self._is_stopping = True
         self._ringer.close()
+        await self._stopped.wait()
 
     def _run(self) -> None:
+        try:
+            self._serve()
+        finally:
+            with suppress(RuntimeError):  # the event loop is closed
+                self._loop.call_soon_threadsafe(self._stopped.set)
+
+    def _serve(self) -> None:
         while not self._is_stopping:
             wait_s = None
             if self._open:

@@ -148,6 +148,15 @@ async def test_members_accept_each_other(tmp_path: Path, kind: str, version: str
         assert await ask(b"hello") == b"member\nhello"
 
 
+async def test_acceptor_has_closed_unfinished_handshakes_when_it_stops(tmp_path: Path) -> None:
+    acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)
+    acceptor.start(port, Echo, Secured(TlsServer(files(tmp_path, issued(member())), NO_LOG)))
+    with socket.create_connection(port.getsockname()):
+        (handshake,) = await async_wait_until(lambda: [*acceptor._handshakes], "a handshake")
+        await acceptor.stop(port)
+        assert handshake.client.fileno() == -1
+
+
 @pytest.mark.parametrize("reason", REJECTED)
 def test_invalid_chain_is_rejected(reason: str) -> None:
     case = REJECTED[reason]()
