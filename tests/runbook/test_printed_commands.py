@@ -39,6 +39,7 @@ IN_THEIR_SITUATION = {
     "etcdctl downgrade cancel",
     "etcdctl downgrade enable 1",
     "etcdctl member promote 1",
+    "etcdutl migrate --data-dir=DIR --format=etcd",
     "kvorum defrag --cluster --auto-disalarm",
     "kvorum local-cluster --dir=1 stop",  # tests/test_up.py
     "kvorum member replace OLD",

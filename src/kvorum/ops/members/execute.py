@@ -130,7 +130,7 @@ class PlanExecutor:
         baseline = await record_baseline(self._client, view, _staying(view, leaving))
         for step in steps:
             self._report_progress(step.text)
-            target, member_ids = step.target, baseline.member_ids
+            target = step.target
             if isinstance(target, MemberView):
                 await self._remove(target, step)
             elif step.action is Action.ADD:
@@ -141,10 +141,7 @@ class PlanExecutor:
             else:
                 await self._promote(target)
             view = await self._settled(whole=step is steps[-1])
-            if isinstance(target, MemberView):
-                baseline = baseline.with_members(member_ids - {target.id})
-            else:
-                baseline = baseline.with_members(member_ids | {_find_member(view, target).id})
+            baseline = baseline.with_members(_intended_ids(baseline.member_ids, view, steps))
             baseline = await verify_baseline(self._client, baseline, view, _staying(view, leaving))
         check_outcome(view, steps)
         return view
@@ -233,6 +230,20 @@ class PlanExecutor:
             if is_settled or asyncio.get_running_loop().time() > deadline:
                 return view
             await asyncio.sleep(POLL_INTERVAL_S)
+
+
+def _intended_ids(before: Set[int], view: ClusterView, steps: Sequence[Step]) -> Set[int]:
+    """Return the member IDs after those changes of the plan that `view` shows.
+
+    A concurrent run of the same command may be some steps ahead.
+    """
+    ids = set(before)
+    for target in (step.target for step in steps):
+        if isinstance(target, NewMember):
+            ids |= {member.id for member in view.members if target.matches(member)}
+        elif view.member(target.id) is None:
+            ids.discard(target.id)
+    return ids
 
 
 def _staying(view: ClusterView, leaving: Set[int]) -> Sequence[MemberView]:
