@@ -123,6 +123,7 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
         # A starting member cancels its first queries after 2 s, which on a loaded machine is in
         # mid-handshake. That is no verdict, unlike an alert: wait until the member redials. Stock
         # may also finish that handshake, and keep the connection idle.
+        timeouts = 0
         with listeners[number] as listener:
             for _ in range(CONNECTIONS_MAX):
                 with listener.accept()[0] as plain:
@@ -131,10 +132,13 @@ def verdicts_on_peers(batch: Batch, command: list[str]) -> list[bool]:
                         with context.wrap_socket(plain, server_side=True) as secured:
                             if request := secured.recv(100):
                                 return request.startswith(b"GET ")
-                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError, TimeoutError):
+                    except TimeoutError:
+                        timeouts += 1
+                    except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
                         continue
                     except ssl.SSLError:
                         return False
+        assert timeouts < CONNECTIONS_MAX, f"no verdict on {batch.pairs[number]}"
         return False
 
     with ExitStack() as stack:
