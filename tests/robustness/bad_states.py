@@ -31,10 +31,15 @@ class Subject:
 
     def __init__(self, cluster, stack):
         self.cluster, self._stack = cluster, stack
-        self.intended = list(range(len(cluster.members)))
-        self.headers = [cluster.status(index).header for index in self.intended]
+        self.headers = {}
+        self.intend(range(len(cluster.members)))
         self.keys = set()
         self.writer = None
+
+    def intend(self, indexes):
+        """Expect these members from now on, with the IDs that they have now."""
+        self.intended = list(indexes)
+        self.headers |= {index: self.cluster.status(index).header for index in self.intended}
 
     def write(self, count):
         with Calls(self.cluster.targets[self.cluster.wait_leader()]) as calls:

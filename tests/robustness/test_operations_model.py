@@ -15,16 +15,20 @@ import pytest
 from kvorum.ops.command_line import is_kvorum
 from tests.cluster import command_of
 from tests.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
-from tests.runbook.background import background_runs
+from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery
+from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.ops_cli import DONE, FAILED, REFUSED, STATE
 from tests.seeds import seeds
+from tests.servers import free_port
 from tests.stock import require_stock
 from tests.waiting import wait_until
 
 ROLLING = ("migrate", "upgrade")
-COMMANDS = (*ROLLING, *ROLLING, "doctor", "member list", "member remove", "defrag")
+COMMANDS = (*ROLLING, *ROLLING, "doctor", "member list", "member add", "member remove", "defrag")
 SABOTAGES = ("empty_data_dir", "stale_data_dir", "force_new_cluster", "no_start")
 INTERRUPTIONS = ("ctrl_c", "kill", "kill_member_too")
+CUES = {"defrag": "defragmenting", "member add": "add m4", "member remove": "remove m3"}
+"""The output at which a command is interrupted."""
 HARMLESS_STATES = ("healthy", "force_new_cluster", "moved_data_dir")
 """Harmless until a restart."""
 
@@ -71,6 +75,10 @@ class Trial:
         self.case, self.subject, self.cluster, self._begin = case, subject, subject.cluster, begin
         self.stale = self.cluster.folder / "stale"
         self.is_sabotaged = False
+        self.new_urls = [
+            f"--{who}-url=http://127.0.0.1:{free_port()}" for who in ("peer", "client")
+        ]
+        self.added = None
         self.to = case.kind
         """The kind of member that the last run aims at."""
 
@@ -81,6 +89,8 @@ class Trial:
         case = self.case
         if case.command == "member remove":
             return ["member", "remove", "m3"]
+        if case.command == "member add":
+            return ["member", "add", "m4", *self.new_urls, "--wait=60s"]
         if case.command == "defrag":
             return ["defrag", "--cluster"]
         if case.command not in ROLLING:
@@ -98,13 +108,16 @@ class Trial:
         return [*words, "--local", "--wait=60s", *binary]
 
     def finish(self, run):
-        """Restart the members that the run asks for, and return its exit code."""
+        """Start or restart the members that the run asks for, and return its exit code."""
         restarted = []
 
         def is_over():
             for number in re.findall(r"(?m)^restart m(\d)$", run.text)[len(restarted) :]:
                 restarted.append(number)
                 self.restart(int(number) - 1)
+            if self.added is None and "Start m4" in run.text:
+                flags = run.command_of("m4")
+                self.added = start_with_printed_flags(self.cluster, self.case.kind, flags)
             return run.process.poll() is not None
 
         wait_until(is_over, lambda: run.text, timeout_s=200)
@@ -136,7 +149,7 @@ class Trial:
     def interrupt(self, run):
         case, subject = self.case, self.subject
         before = [subject.process(index) for index in subject.intended]
-        cue = {"defrag": "defragmenting", "member remove": "remove m3"}.get(case.command)
+        cue = CUES.get(case.command)
         if not run.wait_for_output(cue or "local member: will"):
             return
         if cue is None:
@@ -173,6 +186,8 @@ def check(case, tmp_path):
         is_gone = case.command == "member remove" and "there is no member m3" in run.text
         if case.command == "member remove" and (code in {DONE, FAILED} or is_gone):
             subject.intended.remove(2)
+        if trial.added is not None and code == DONE:
+            subject.intend([*subject.intended, trial.added])
         _check_outcome(trial, code if not is_gone else None, before)
         return run.text
 
@@ -205,7 +220,10 @@ def _check_outcome(trial, code, before):
 
 def test_exit_code_0_implies_all_data_on_all_members(tmp_path):
     for seed in seeds(1):
-        check(draw_case(Random(seed)), tmp_path)
+        if (random := Random(seed)).random() < 0.8:
+            check(draw_case(random), tmp_path)
+        else:
+            check_recovery(draw_recovery(random), tmp_path)
 
 
 def extended(*values):
@@ -236,3 +254,16 @@ def extended(*values):
 )
 def test_bad_state_is_named(case, text, tmp_path):
     assert text in check(case, tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("case", "text"),
+    [
+        extended(Recovery("recover-quorum", state="restored_alone"), "the members have diverged"),
+        extended(Recovery("recover-quorum", state="cut_off", kill_after_s=0.2), "Verified"),
+        extended(Recovery("restore --store", state="stalled", is_busy=True), "cluster"),
+    ],
+    ids=lambda value: value.command + "-" + value.state if isinstance(value, Recovery) else "",
+)
+def test_recovery_from_bad_state_is_whole_or_refused(case, text, tmp_path):
+    assert text in check_recovery(case, tmp_path)

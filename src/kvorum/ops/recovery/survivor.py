@@ -8,19 +8,20 @@ import subprocess
 import sys
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
-from itertools import zip_longest
+from itertools import pairwise, zip_longest
 from pathlib import Path
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.baseline import Baseline, differences
 from kvorum.datadir.dump import find_wal_directory
 from kvorum.datadir.dump_requests import decoded_metadata
+from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.ownership import WAL_SUFFIXES
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import index_of
 from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.plural import pluralize
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, parse_version
 from kvorum.storage.buckets import (
@@ -28,6 +29,7 @@ from kvorum.storage.buckets import (
     CLUSTER_VERSION,
     CONSISTENT_INDEX,
     FINISHED_COMPACT_REV,
+    KEY,
     MEMBERS,
     META,
 )
@@ -140,6 +142,7 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
     Raises:
         ConfigError: one is not a data directory or is in use, or they belong to different clusters.
         CorruptionError: one is corrupt.
+        RefusedError: their data has diverged.
     """
     if wal_dirs and len(wal_dirs) != len(data_dirs):
         raise ConfigError(
@@ -153,7 +156,25 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
             raise ConfigError(
                 f"{survivor.data_dir} and {survivors[0].data_dir} belong to different clusters"
             )
+    for pair in pairwise(sorted(survivors, key=lambda survivor: survivor.applied_index)):
+        _check_same_history(*pair)
     return survivors
+
+
+def _check_same_history(earlier: Survivor, later: Survivor) -> None:
+    """Refuse databases that one Raft log cannot have led to: the log would not rank them."""
+    with open_input(earlier.database) as first, open_input(later.database) as second:
+        old, new = (newest_revision(one, compact_revision(one)) for one in (first, second))
+        row = first.last(KEY.name)
+        has_row = row is None or second.get(KEY.name, row[0]) in {None, row[1]}
+    # An entry adds at most one revision.
+    if not (has_row and 0 <= new - old <= later.applied_index - earlier.applied_index):
+        raise RefusedError(
+            f"the members have diverged: {earlier.data_dir} has revision {old} at Raft index "
+            f"{earlier.applied_index}, and {later.data_dir} has revision {new} at "
+            f"{later.applied_index}",
+            "pass only the data directory whose data you trust",
+        )
 
 
 def most_recent(survivors: Iterable[Survivor]) -> Survivor:
