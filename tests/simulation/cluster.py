@@ -7,9 +7,11 @@ import gc
 import importlib
 import itertools
 import os
+import re
 import shutil
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -63,7 +65,7 @@ class Simulation:
         self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
         self.kernel = Kernel(seed)
         self.network = Network(self.kernel, settings.network_latency_s)
-        self.oracle = Oracle(self.kernel, settings.drift, LEARNERS_MAX)
+        self.oracle = Oracle(self.kernel, settings.voters, settings.drift, LEARNERS_MAX)
         self.machines: list[Machine] = []
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
         self.victims: dict[int, Machine] = {}
@@ -72,7 +74,9 @@ class Simulation:
         """What killed processes have left. It must not be finalized while others run."""
         self.troubled_until_s = self.elected_s = 0.0
         self.is_eventful = True
-        self.on_log: Callable[[Machine, str], object] = lambda member, message: None
+        self.on_event: list[Callable[[Machine, float], object]] = []
+        """Called when a member logs a message, with its rarity: 1/N for the Nth of its kind."""
+        self._logged: Counter[str] = Counter()
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
         self._patches = seams.Patches()
@@ -127,6 +131,12 @@ class Simulation:
         """Fail on an error in a client."""
         self.kernel.fail(error)
 
+    def note_log(self, member: Machine, message: str) -> None:
+        kind = re.sub(r"\w*\d\w*", "", message)
+        self._logged[kind] += 1
+        for callback in tuple(self.on_event):
+            callback(member, 1 / self._logged[kind])
+
     def _observe(self, observed: Machine) -> None:
         server, name, oracle = observed.server, observed.name, self.oracle
         node = server.node
@@ -136,6 +146,8 @@ class Simulation:
             oracle.applying(name, batch)
             apply(batch)
             oracle.check_applied(name, server)
+            if observed.is_serving:
+                oracle.check_term(name, server)
 
         def checked_restore(snapshot: Any) -> None:
             restore(snapshot)

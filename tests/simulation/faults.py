@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from random import Random
 
@@ -18,6 +18,7 @@ KINDS = {
     **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
+    "starved": 0.6,
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -37,23 +38,43 @@ class Fault:
     duration_s: float
     repeats_victim: bool = False
     """It hits the victim of the fault before it."""
+    waits: bool = False
+    """It starts when a member logs a rare message, and hits that member."""
 
 
 def draw_faults(rng: Random, seconds: float) -> list[Fault]:
     weights = draw_weights(rng, KINDS, rng.choice((0.15, 0.4, 0.9)))
     pause_s, longest_s = rng.choice((0.5, 1.5, 4)), rng.choice((2, 6, 20))
-    cascading = rng.choice((0, 0.5))
+    cascading, waiting = rng.choice((0, 0.5)), rng.choice((0, 0.3, 0.8))
     faults, at_s = [], rng.choice((0, 2, 2))
     while (at_s := at_s + rng.expovariate(1 / pause_s)) < seconds:
         (kind,) = rng.choices([*weights], [*weights.values()])
         duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - at_s)
-        faults.append(Fault(len(faults), kind, at_s, duration_s))
+        faults.append(Fault(len(faults), kind, at_s, duration_s, waits=rng.random() < waiting))
         if rng.random() < cascading:  # as one ends, or meanwhile, another hits the same member
             (kind,) = rng.choices([*weights], [*weights.values()])
             next_s = at_s + duration_s * rng.choice((rng.random(), 1))
             duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - next_s)
             faults.append(Fault(len(faults), kind, next_s, duration_s, repeats_victim=True))
     return faults
+
+
+def schedule(sim: Simulation, fault: Fault, end_s: float) -> None:
+    """Have a fault start at its time, or at a rare event after it. It is over by `end_s`."""
+    kernel, rng = sim.kernel, sim.kernel.rng(f"event/{fault.number}")
+
+    def on_event(member: Machine, rarity: float) -> None:
+        delay_s = rng.choice((0, 3)) * sim.network.latency_s * rng.random()
+        left_s = end_s - kernel.now - delay_s
+        if left_s > 0 and rng.random() < rarity:
+            sim.on_event.remove(on_event)
+            shortened = replace(fault, duration_s=min(fault.duration_s, left_s))
+            kernel.after(delay_s, inject, sim, shortened, member)
+
+    if fault.waits:
+        kernel.after(fault.at_s, sim.on_event.append, on_event)
+    else:
+        kernel.after(fault.at_s, inject, sim, fault)
 
 
 def inject(sim: Simulation, fault: Fault, victim: Machine | None = None) -> ExitStack:
@@ -175,6 +196,16 @@ class _Faults:
             end_s = self._kernel.now + self._duration_s
             loop.call_soon(lambda: loop.thread.sleep(max(0, end_s - self._kernel.now)))
         yield
+
+    @contextmanager
+    def starved(self) -> Iterator[None]:
+        """Make each thread wait for a CPU, so that other events fall between the steps of a job."""
+        process = self._victim.process
+        if process is not None:
+            process.jitter_s = self._rng.choice((0.01, 0.1))
+        yield
+        if process is not None:
+            process.jitter_s = self._sim.settings.jitter_s
 
     # Disks.
 

@@ -114,6 +114,9 @@ class Process:
         self._offset_s += 1e-9  # no two readings of a real clock are equal
         return self._offset_s + self.kernel.now * self.rate
 
+    def wait_for_cpu_s(self) -> float:
+        return self.jitter_s * self.rng.expovariate(1)
+
     def spawn(self, target: Callable[[], object]) -> Thread:
         thread = Thread(self, target)
         thread.wake()
@@ -150,9 +153,7 @@ class Thread:
         process.threads[self] = None
 
     def wake(self) -> None:
-        process = self.process
-        delay_s = process.jitter_s * process.rng.expovariate(1)
-        self.kernel.after(delay_s, self._resume, self._ticket)
+        self.kernel.after(self.process.wait_for_cpu_s(), self._resume, self._ticket)
 
     def park(self, timeout_s: float = inf) -> None:
         """Let others run, until `wake` or for `timeout_s` of virtual time."""

@@ -13,7 +13,7 @@ from typing import Any
 from tests.simulation.kernel import Thread
 
 ITERATION_S = 1e-5
-"""The time between two iterations of a busy loop, in which other threads run."""
+"""The least time between two iterations of a busy loop, in which other threads run."""
 
 
 class Loop(asyncio.AbstractEventLoop):
@@ -34,7 +34,7 @@ class Loop(asyncio.AbstractEventLoop):
         task = self.create_task(main)
         while not task.done():
             if ready:
-                thread.park(ITERATION_S)
+                thread.park(ITERATION_S + self.process.wait_for_cpu_s())
             else:
                 while timers and timers[0][2].cancelled():
                     heappop(timers)
@@ -109,6 +109,8 @@ class Loop(asyncio.AbstractEventLoop):
                 outcome(value)
 
         def job() -> None:
+            process = self.process
+            process.kernel.thread.sleep(process.host.disk.latency_s * process.rng.expovariate(1))
             try:
                 self.call_soon(settle, future.set_result, func(*args))
             except Exception as error:

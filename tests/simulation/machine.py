@@ -38,6 +38,7 @@ class Machine:
     is_serving: the member accepts clients.
     connections: what to do to each client or peer connection when the member closes it.
     troubled_until_s: the end of the last fault of its process or disk.
+    heard_s: when each peer sent the newest message that has arrived here.
     """
 
     def __init__(self, sim: Simulation, number: int, *, joins: bool) -> None:
@@ -56,6 +57,7 @@ class Machine:
         self.connections: dict[object, Callable[[], object]] = {}
         self.client_connections: dict[object, Callable[[], object]] = {}
         self.troubled_until_s = 0.0
+        self.heard_s: dict[Machine, float] = {}
         self._errors_at_start = 0
         self.on_log: Callable[[str], object] = lambda message: None
         self.on_send: Callable[[Any], object] = lambda message: None
@@ -193,7 +195,7 @@ class Machine:
             error = f": {event.fields['error']}" if "error" in event.fields else ""
             self.kernel.note(self.name, event.message + error, *fields)
             self.on_log(event.message)
-            self._sim.on_log(self, event.message)
+            self._sim.note_log(self, event.message)
 
     def _check_explained(self, error: BaseException) -> None:
         """Accept a fatal error only if the member was removed, or its disk has failed."""

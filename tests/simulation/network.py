@@ -116,15 +116,17 @@ class StreamPeer(Peer):
         other, network = self._other, self._network
         if other is None:
             return self.pipeline.send(message)
-        data, kind = message.encode(), message.type
+        sent, kind = (message.encode(), self._machine, network.kernel.now), message.type
         delays_s = network.arrivals(self._machine, other._machine, (self, kind == MessageType.APP))
         # No transport sends a proposal twice. It would be applied twice, as in stock.
         for delay_s in delays_s[:1] if kind == MessageType.PROP else delays_s:
-            network.kernel.after(delay_s, other._loop.call_soon, other._receive, data)
+            network.kernel.after(delay_s, other._loop.call_soon, other._receive, *sent)
         return True
 
-    def _receive(self, data: bytes) -> None:
+    def _receive(self, data: bytes, sender: Machine, sent_s: float) -> None:
         if not self._is_stopped:
+            heard_s = self._machine.heard_s
+            heard_s[sender] = max(sent_s, heard_s.get(sender, 0))
             self._process(Message.decode(data))
 
     def poll_soon(self) -> None:
@@ -260,6 +262,7 @@ class _Exchange:
     # The server.
 
     def _arrive(self, chunk: bytes, ended: bool) -> None:
+        self._target.heard_s[self._client.host] = self._kernel.now  # at the latest
         if self._server is None and not self._is_answered:
             if not self._target.is_listening:
                 return self._answer("connection refused")

@@ -47,7 +47,7 @@ class Oracle:
     failed: the requests that a client was told have had no effect.
     """
 
-    def __init__(self, kernel: Kernel, drift: float, learners_max: int) -> None:
+    def __init__(self, kernel: Kernel, voters: int, drift: float, learners_max: int) -> None:
         self.model = Model()
         self.log: list[Entry] = [Entry()]
         self.states: list[Summary] = [self.model.now]
@@ -55,6 +55,7 @@ class Oracle:
         self.failed: set[tuple[str, bytes]] = set()
         self.leases: dict[int, LeaseRecord] = {}
         self.term_started_s = 0.0
+        self.fewest_voters = self._first_voters = voters
         self._kernel = kernel
         self._check = kernel.check
         self._drift = drift
@@ -82,6 +83,8 @@ class Oracle:
         self.log.append(entry)
         if entry.type != EntryType.NORMAL:
             self.model.reconfigure(ConfChange.decode(entry.data or b""), self._learners_max)
+            if entry.index > self._first_voters:
+                self.fewest_voters = min(self.fewest_voters, len(self.model.now.voters))
         elif entry.data and isinstance(request := entries.decode(entry.data), InternalRaftRequest):
             for field, value in request.ListFields():
                 if field.name not in {"header", "ID", "v2"}:
@@ -148,6 +151,11 @@ class Oracle:
                 f" and NOSPACE {actual}, not {wanted}"
             ),
         )
+
+    def check_term(self, name: str, server: EtcdServer) -> None:
+        term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
+        is_current = term >= self.log[server.state.applied.index].term
+        self._check(is_current, "header", lambda: f"{name} has term {term} in its headers")
 
     def check_state(self, name: str, server: EtcdServer) -> None:
         """Compare the whole state, as it was loaded from disk or from a snapshot."""

@@ -12,7 +12,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
-from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject
+from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject, schedule
 from tests.simulation.kernel import Kernel
 from tests.simulation.machine import Machine
 from tests.simulation.settings import draw_settings
@@ -37,7 +37,7 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
     workload = Workload(sim)
     for fault in faults:
         if fault.number not in skipped:
-            sim.kernel.after(fault.at_s, inject, sim, fault)
+            schedule(sim, fault, seconds)
     sim.run(seconds + 0.001)
     if LASTING not in skipped:
         _check_majority_commits(sim)

@@ -131,6 +131,7 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
             f" {oracle.states[call.committed_index].revision} was committed"
         ),
     )
+    check(_has_heard_quorum(sim, call), "unconfirmed read", lambda: f"by {call.machine}")
     check(
         any(
             not state.auth_enabled or call.user == ROOT or (call.user and state.app_has_access)
@@ -138,6 +139,17 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
         ),
         "unauthorized read",
         lambda: f"by {call.user!r}",
+    )
+
+
+def _has_heard_quorum(sim: Simulation, call: Call) -> bool:
+    """Return whether a quorum's messages since the call have reached any member.
+
+    If not, only luck has kept a new leader from making the read stale.
+    """
+    return any(
+        1 + sum(at_s >= call.sent_s for at_s in one.heard_s.values()) > sim.oracle.fewest_voters / 2
+        for one in sim.machines
     )
 
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
-from collections import Counter
 from collections.abc import Callable
 from random import Random
 from typing import Any
@@ -47,7 +45,8 @@ class Requests:
         return max(1, self._rng.randint(now.compacted - 1, now.revision + 1))
 
     def _lease(self) -> int:
-        return self._rng.choice(list(self._sim.oracle.leases)[-4:] or [0])
+        live = self._flip(0.8) and [*self._model.now.leases]
+        return self._rng.choice(live or list(self._sim.oracle.leases)[-4:] or [0])
 
     def _compare(self) -> rpc.Compare:
         kv = self._model.keys[-1].get(key := self._key())
@@ -202,6 +201,7 @@ CLIENT_KINDS = {
     **dict.fromkeys(("compact", "revoke"), 0.1),
 }
 """The highest weight of each."""
+LEASE_KINDS = {"grant": 1.0, "renew": 1.0, "attach": 1.0, "revoke": 0.5, "time_to_live": 0.2}
 OPERATOR_KINDS = dict.fromkeys(
     ("defragment", "hash", "status", "disarm", "move_leader", "reconfigure", "change_auth"), 1.0
 )
@@ -217,7 +217,9 @@ class Workload:
     def __init__(self, sim: Simulation) -> None:
         self._sim, rng = sim, sim.kernel.rng("workload")
         self.is_running = True
-        self.weights = draw_weights(rng, CLIENT_KINDS, rng.choice((0.1, 0.5, 0.8)))
+        kinds = LEASE_KINDS if rng.random() < 0.25 else CLIENT_KINDS
+        share = rng.choice((0.1, 0.5, 0.8))
+        self.weights = draw_weights(rng, kinds, 0.8 if kinds is LEASE_KINDS else share)
         if "renew" in self.weights:
             self.weights.setdefault("grant", 0.2)
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
@@ -236,16 +238,28 @@ class Workload:
         for watcher in self.watchers:
             sim.spawn(watcher.run())
         sim.spawn(self._start_added_members())
-        self._logged: Counter[str] = Counter()
         self._reactor = Client(sim, "r")
         if rng.random() < 0.6:
-            sim.on_log = self._react
+            sim.on_event.append(self._react)
+        self._reread_share = rng.choice((0, 0.2, 1))
 
-    def _react(self, member: Machine, message: str) -> None:
-        """Send a request at a rare moment: the less often a message was logged, the likelier."""
-        client, kind = self._reactor, re.sub(r"\w*\d\w*", "", message)
-        self._logged[kind] += 1
-        if self.is_running and member.is_serving and client.rng.random() < 2 / self._logged[kind]:
+    def _reread(self, client: Client, method: str, request: Any) -> None:
+        """Read an acknowledged write at once, by preference from a member that claims to lead."""
+        sim, rng = self._sim, client.rng
+        if method == "KV/Put":
+            read = "KV/Range", rpc.RangeRequest(key=request.key)
+        elif method in {"Lease/LeaseGrant", "Lease/LeaseRevoke"}:
+            read = "Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=request.ID)
+        else:
+            return
+        leaders = [one for one in sim.machines if one.server and one.server.node.is_leader()]
+        for member in leaders if rng.random() < 0.7 else [rng.choice(sim.machines)]:
+            self.tasks.append(sim.spawn(self._reactor.attempt(*read, member)))
+
+    def _react(self, member: Machine, rarity: float) -> None:
+        """Send a request at a rare moment."""
+        client = self._reactor
+        if self.is_running and member.is_serving and client.rng.random() < 2 * rarity:
             weights = client.rng.choice((self.weights, self.operations))
             (name,) = client.rng.choices([*weights], [*weights.values()])
             requests = Requests(self._sim, client.rng, self._value_bytes)
@@ -267,7 +281,9 @@ class Workload:
                 machine = rng.choice([sim.leader or machine, *(sim.members() or sim.machines)])
             if request := make():
                 is_move = request[0] == "Maintenance/MoveLeader"
-                await client.attempt(*request, sim.leader if is_move else machine)
+                response = await client.attempt(*request, sim.leader if is_move else machine)
+                if response is not None and rng.random() < self._reread_share:
+                    self._reread(client, *request)
             await asyncio.sleep(rng.expovariate(1 / pause_s))
 
     async def _operate(self, client: Client, pause_s: float) -> None:
