@@ -40,6 +40,7 @@ endif
 SEEDED = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest \
 	$(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
 PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
+COMPILED_TIERS ?= fast integration
 # The packages that mypyc compiles, and clusters with stock members.
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
 	rpc server storage wal test_histogram.py) tests/smoke \
@@ -78,7 +79,7 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 	$(PYTEST) -n $(PROCESS_JOBS) --tier=extended
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
-	$(MAKE) test COMPILED=1 TESTS="--tier=fast --tier=integration $(COMPILED_TESTS)"
+	$(MAKE) test COMPILED=1 TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
 
 test-all:  ## every tier, every Python, the optimized build, the lowest dependencies, a release
 	.ci/packages

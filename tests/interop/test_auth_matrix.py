@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from functools import cache
 
+import pytest
+
 from kvorum.proto import rpc_pb2 as rpc
 from tests.interop.auth_matrix import (
     CALLERS,
@@ -80,6 +82,7 @@ def test_auth_matrix_matches_stock_36() -> None:
     assert differences(answers("3.6", stock=False), answers("3.6", stock=True)) == {}
 
 
+@pytest.mark.extended
 def test_auth_matrix_matches_stock_35_except_for_advisories() -> None:
     ours = answers("3.5", stock=False)
     check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))

@@ -20,7 +20,7 @@ from tests.servers import server_environment, start_server
 from tests.stock import require_stock_34, require_stock_35
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
-COSTLY = {"dead-endpoints", "globals", "users", "watch-interactive"}
+COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
 PATCHES = (b"3.5.1", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""

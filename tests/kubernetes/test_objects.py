@@ -83,6 +83,7 @@ def without_nulls(value: Any) -> Any:
     return list(map(without_nulls, value)) if isinstance(value, list) else value
 
 
+@pytest.mark.extended
 def test_builtin_kinds_decode_as_the_api_server_shows_them_and_apply_again(
     kube: Kubernetes,
 ) -> None:

@@ -110,6 +110,7 @@ def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     assert outcomes["stock's"] >= max(1, KILLS // 10), outcomes
 
 
+@pytest.mark.extended
 def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     stock = stock_binary("3.5")
     data_dir = copied(stock_dir, tmp_path)
@@ -142,6 +143,7 @@ def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> Non
     assert outcomes["ours"] >= max(1, KILLS // 10), outcomes
 
 
+@pytest.mark.extended
 def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     """What systemd does to a member whose stop takes too long."""
     stock = stock_binary("3.5")

@@ -409,7 +409,9 @@ def run(seed, kind, folder):
         assert world.counts["restores"] > STEPS
 
 
-@pytest.mark.parametrize("kind", ["stock3.5", "stock3.6", "kvorum"])
+@pytest.mark.parametrize(
+    "kind", [pytest.param("stock3.5", marks=pytest.mark.extended), "stock3.6", "kvorum"]
+)
 def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
     for seed in seeds(1):
         (folder := tmp_path / str(seed)).mkdir()

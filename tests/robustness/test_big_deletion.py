@@ -83,6 +83,7 @@ def what_held(cluster: Cluster, index: int) -> set[str]:
     [("kvorum", "kvorum", "kvorum"), ("kvorum3.5", "kvorum3.5", "stock3.5")],
     ids="+".join,
 )
+@pytest.mark.extended
 def test_large_delete_causes_no_election_and_no_failed_put(kinds: tuple[str, ...]) -> None:
     with start_cluster(kinds, flags_of=flags_of) as cluster, Calls(cluster.targets[0]) as calls:
         cluster.move_leader(0)

@@ -11,6 +11,8 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
 
+import pytest
+
 from kvorum.client import Client
 from kvorum.client.calls.transport import Failure
 from kvorum.ops.local.cluster import LocalCluster
@@ -88,7 +90,8 @@ async def under_load(cluster: LocalCluster) -> AsyncIterator[Load]:
             task.cancel()
 
 
-async def test_the_ca_is_replaced_under_load_and_no_request_fails(tmp_path: Path) -> None:
+@pytest.mark.extended
+async def test_ca_replacement_under_load_fails_no_request(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     cluster = LocalCluster(tmp_path, client_ports=ports[:3], peer_ports=ports[3:], secured=True)
     await asyncio.to_thread(cluster.start)

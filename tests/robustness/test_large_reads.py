@@ -8,6 +8,8 @@ from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
 from threading import Event
 
+import pytest
+
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
@@ -61,6 +63,7 @@ def held_bytes(cluster: Cluster, index: int) -> float:
     )
 
 
+@pytest.mark.extended
 def test_full_range_reads_are_consistent_and_cause_no_election() -> None:
     with start_cluster(flags=[f"--max-txn-ops={OPERATIONS}"]) as cluster:
         leader = cluster.wait_leader()

@@ -149,10 +149,12 @@ def test_cluster_progresses_with_partitioned_leader() -> None:
     run_rounds(KVORUM, CUTS, ())
 
 
+@pytest.mark.extended
 def test_cluster_progresses_with_delay_loss_and_reordering() -> None:
     run_rounds(KVORUM, SLOW, FAR_APART_FLAGS)
 
 
+@pytest.mark.extended
 def test_mixed_cluster_progresses_under_network_faults() -> None:
     run_rounds(MIXED, [deafen_leader, lose_a_tenth], TIGHT_FLAGS)
 

@@ -308,6 +308,7 @@ def test_lineage_goes_on_after_a_service_only_if_its_last_revision_is_unchanged(
     assert len({one.lineage for one in backups_of(str(tmp_path))}) == 1 + is_wiped
 
 
+@pytest.mark.extended
 def test_member_whose_hash_no_other_has_is_never_the_source(tmp_path):
     stores = {value: tmp_path / value.decode() for value in (b"right", b"wrong")}
     for value, store in stores.items():

@@ -379,7 +379,8 @@ def test_restore_from_data_dirs_picks_newest(kinds: tuple[str, ...], tmp_path: P
 
 
 @needs("moto", "s3fs")
-@pytest.mark.parametrize("number", [signal.SIGTERM, extended(signal.SIGKILL)], ids=["stop", "kill"])
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGKILL], ids=["stop", "kill"])
+@pytest.mark.extended
 def test_backup_to_s3_has_one_service_and_survives_kill(
     number: signal.Signals, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -128,6 +128,7 @@ def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
 
 
 @pytest.mark.parametrize("moved", [extended(0), pytest.param(1, marks=pytest.mark.soak), 2])
+@pytest.mark.extended
 def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, moved: int) -> None:
     with Writer(cluster.targets) as writer:
         allow_downgrade(cluster)

@@ -72,6 +72,7 @@ def test_migrate_round_trip_keeps_version_and_writes(version):
         assert (cluster.folder / "backup.db").exists()
 
 
+@pytest.mark.extended
 def test_migrate_resumes_or_rolls_back_after_kill(tmp_path):
     for seed in seeds(1):
         random = Random(seed)

@@ -19,7 +19,7 @@ def test_simulation_of_past_faults_is_safe_and_recovers(seed: int) -> None:
     simulate(seed)
 
 
-@pytest.mark.parametrize("count", [15, pytest.param(100, marks=pytest.mark.integration)])
+@pytest.mark.parametrize("count", [15, pytest.param(100, marks=pytest.mark.extended)])
 def test_simulation_of_random_faults_is_safe_and_recovers(count: int) -> None:
     for seed in seeds(count):
         simulate(seed)
