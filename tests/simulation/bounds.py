@@ -32,6 +32,8 @@ class MemberBounds:
         self._transfers: list[list[float]] = []
         """The start of each snapshot transfer, and the end of its claim on the log."""
         self._database_bytes = 0
+        self._compaction: tuple[object, ...] = ()
+        """The running compaction and its steps, one round ago."""
         self._start_index = self._server.state.applied.index
         self._open_snapshot = self._server.raft_api.snapshot_bytes
         self._server.raft_api.snapshot_bytes = self._transfer
@@ -62,6 +64,7 @@ class MemberBounds:
         if now_s <= self._machine.troubled_until_s:
             self._applied.clear()
         self._applied.append((now_s, server.state.applied.index))
+        self._check_compaction()
         if len(self._applied) > GRACE_S:
             self._check_log()
             self._check_files()
@@ -72,6 +75,14 @@ class MemberBounds:
 
     def _check(self, is_within: bool, subject: str) -> None:
         self._kernel.check(is_within, "unbounded", lambda: f"{self._machine}: {subject}")
+
+    def _check_compaction(self) -> None:
+        state, before = self._server.state, self._compaction
+        store, self._compaction = state.store, ()
+        may_run = not (store.revisions_read or state.backend.is_behind)
+        if store.compactions and may_run and len(self._applied) > 1:
+            self._compaction = store.compactions[0], sum(store.counters.compaction_pauses_ms.counts)
+            self._check(self._compaction != before, "a compaction makes no progress")
 
     def _check_log(self) -> None:
         server, since_s = self._server, self._kernel.now - GRACE_S

@@ -23,7 +23,7 @@ from typing import Any, Self
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, machine, seams
+from tests.simulation import bounds, machine, read_back, seams
 from tests.simulation.client import Client
 from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
@@ -132,6 +132,8 @@ class Simulation:
         self.kernel.fail(error)
 
     def note_log(self, member: Machine, message: str) -> None:
+        if message == "saved the key index":
+            read_back.check_saved_index(member, self.oracle.model)
         kind = re.sub(r"\w*\d\w*", "", message)
         self._logged[kind] += 1
         for callback in tuple(self.on_event):
@@ -161,6 +163,7 @@ class Simulation:
         oracle.check_state(name, server)
         bounds.MemberBounds(self, observed)
         Durability(observed)
+        read_back.observe_wal(observed)
 
     # The cluster.
 

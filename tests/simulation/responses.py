@@ -13,6 +13,7 @@ from tests.simulation.timeline import describe
 if TYPE_CHECKING:
     from tests.simulation.client import Call
     from tests.simulation.cluster import Simulation
+    from tests.simulation.machine import Machine
 
 WRITES = {
     "KV/Put": "put",
@@ -131,7 +132,8 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
             f" {oracle.states[call.committed_index].revision} was committed"
         ),
     )
-    check(_has_heard_quorum(sim, call), "unconfirmed read", lambda: f"by {call.machine}")
+    is_confirmed = any(_has_heard_quorum(sim, one, call.sent_s) for one in sim.machines)
+    check(is_confirmed, "unconfirmed read", lambda: f"by {call.machine}")
     check(
         any(
             not state.auth_enabled or call.user == ROOT or (call.user and state.app_has_access)
@@ -142,15 +144,13 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
     )
 
 
-def _has_heard_quorum(sim: Simulation, call: Call) -> bool:
-    """Return whether a quorum's messages since the call have reached any member.
+def _has_heard_quorum(sim: Simulation, member: Machine, since_s: float) -> bool:
+    """Return whether a member has messages that a quorum has sent since a time.
 
-    If not, only luck has kept a new leader from making the read stale.
+    Without them, only luck keeps another leader from contradicting it.
     """
-    return any(
-        1 + sum(at_s >= call.sent_s for at_s in one.heard_s.values()) > sim.oracle.fewest_voters / 2
-        for one in sim.machines
-    )
+    heard = sum(sent_s >= since_s for sent_s in member.heard_s.values())
+    return 1 + heard > sim.oracle.fewest_voters / 2
 
 
 def _check_lease(sim: Simulation, call: Call, response: Any) -> None:
@@ -158,6 +158,11 @@ def _check_lease(sim: Simulation, call: Call, response: Any) -> None:
     exists = method != "Revoke" and (response.TTL > 0 or getattr(response, "grantedTTL", 0) > 0)
     if exists and method in {"Grant", "KeepAlive"}:
         sim.oracle.renewed(lease_id, call.sent_s)
+        if (server := call.machine.server) is not None and server.node.is_leader():
+            # A new leader extends the leases by only that much.
+            since_s = call.sent_s - server.options.election_timeout_s * (1 + 2 * sim.settings.drift)
+            is_confirmed = _has_heard_quorum(sim, call.machine, since_s)
+            sim.kernel.check(is_confirmed, "unconfirmed renewal", lambda: f"by {call.machine}")
     sim.kernel.check(
         any((lease_id in state.leases) == exists for state in _during(sim, call)),
         "stale lease",

@@ -202,6 +202,7 @@ CLIENT_KINDS = {
 }
 """The highest weight of each."""
 LEASE_KINDS = {"grant": 1.0, "renew": 1.0, "attach": 1.0, "revoke": 0.5, "time_to_live": 0.2}
+UNCHANGING_KINDS = {"failed_txn": 1.0, "get": 0.5, "read_txn": 0.2}
 OPERATOR_KINDS = dict.fromkeys(
     ("defragment", "hash", "status", "disarm", "move_leader", "reconfigure", "change_auth"), 1.0
 )
@@ -217,9 +218,9 @@ class Workload:
     def __init__(self, sim: Simulation) -> None:
         self._sim, rng = sim, sim.kernel.rng("workload")
         self.is_running = True
-        kinds = LEASE_KINDS if rng.random() < 0.25 else CLIENT_KINDS
+        (kinds,) = rng.choices((CLIENT_KINDS, LEASE_KINDS, UNCHANGING_KINDS), (6, 3, 1))
         share = rng.choice((0.1, 0.5, 0.8))
-        self.weights = draw_weights(rng, kinds, 0.8 if kinds is LEASE_KINDS else share)
+        self.weights = draw_weights(rng, kinds, share if kinds is CLIENT_KINDS else 0.8)
         if "renew" in self.weights:
             self.weights.setdefault("grant", 0.2)
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
