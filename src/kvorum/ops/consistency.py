@@ -24,6 +24,7 @@ PAUSE_S: Final = 0.5
 """The delay before the second attempt; it grows with each further one."""
 READ_S_MAX: Final = 10.0
 AUTH_STATUS_SINCE: Final = Version(3, 5)
+HASH_KV_SINCE: Final = Version(3, 3)
 HASH_KV: Final = "HashKV"
 RANGE: Final = "Range"
 
@@ -98,11 +99,13 @@ async def _compare(
         auth_revision, older = await _newest(members, read_one)
         if older:
             return _mismatch(older, "auth revision")
-    method = HASH_KV
+    # Also where Kvorum emulates that version: stock must be able to repeat the hash.
+    versions = (parse_version(one.status.version).cluster for one in members if one.status)
+    method = RANGE if any(version < HASH_KV_SINCE for version in versions) else HASH_KV
     try:
         pairs = await hash_members(client, members, revision, method, s_max)
     except WireError as error:
-        # 3.2 has no HashKV; until 3.5.16 there is none at the compaction revision.
+        # Until 3.5.16 there is no HashKV at the compaction revision.
         if not isinstance(error, CompactedError) and status_of(error) != Code.UNIMPLEMENTED:
             raise
         method = RANGE
