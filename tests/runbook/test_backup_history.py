@@ -73,6 +73,8 @@ def test_backup_without_quorum_exits_with_4_and_hides_nothing(tmp_path):
     assert (good["without_quorum"], stale["without_quorum"]) == (False, True)
     assert stale["revision"] < revision == built(store, tmp_path)[1]
     assert "without a quorum" in built(store, tmp_path, backup=stale["name"])[2]
+    flags = (f"--store={tmp_path}", f"--backup={stale['name']}", f"--data-dir={tmp_path / 'new'}")
+    assert answer_of("restore", *flags, "--dry-run")["without_quorum"]
 
 
 @pytest.mark.extended

@@ -97,6 +97,17 @@ async def test_copies_of_one_data_directory_are_separate_clusters(
 
 
 @pytest.mark.integration
+async def test_hung_first_endpoint_is_reported_beside_the_healthy_members() -> None:
+    with start_cluster() as cluster:
+        cluster.move_leader(1)
+        cluster.pause(0)
+        async with Client(cluster.endpoints) as client:
+            view = await fetch_cluster_status(client)
+    assert [member.name for member in view.healthy] == ["m2", "m3"]
+    assert view.members[0].status is None
+
+
+@pytest.mark.integration
 async def test_member_started_with_force_new_cluster_is_a_separate_cluster() -> None:
     with start_cluster() as cluster:
         assert await foreign_among(*cluster.endpoints) == ()

@@ -147,7 +147,9 @@ def _restore(call: Context) -> None:
             source, _ = _source(call, same, _silence)
         snapshot = source(scratch.directory)
         revision = snapshot.baseline.revision
-        document = {"from": snapshot.origin, "revision": revision}
+        document: dict[str, object] = {"from": snapshot.origin, "revision": revision}
+        if snapshot.without_quorum:
+            document["without_quorum"] = True
         if dry_run:
             text = "\n".join([f"would create {', '.join(created)}, revision {revision}", *lines])
             document |= {"would_create": created, "steps": lines}
@@ -228,6 +230,7 @@ class Snapshot:
     origin: str
     cluster_id: str
     """The source cluster's, in hex."""
+    without_quorum: bool = False
 
     @classmethod
     def read(cls, path: Path, revision: int | None, origin: str, cluster_id: str) -> Snapshot:
@@ -284,7 +287,8 @@ def _source(
         snapshot, revision, used = build_snapshot(
             store, backups, target, unpacker, directory, report_progress
         )
-        return Snapshot.read(snapshot, revision, used.directory, used.cluster_id)
+        read = Snapshot.read(snapshot, revision, used.directory, used.cluster_id)
+        return replace(read, without_quorum=used.without_quorum)
 
     return stored, backups[0]
 

@@ -15,6 +15,8 @@ URL = "--peer-url=http://127.0.0.1:2380"
     [
         (["add"], 'required flag(s) "peer-url" not set'),
         (["add", URL], "expected the new member's name"),
+        (["add", "m4", "--peer-url=http://127.0.0.1:99999"], "between 1 and 65535"),
+        (["add", "m4", URL, "--client-url=http://127.0.0.1:0"], "between 1 and 65535"),
         (["add", "a,b", URL], "invalid member name 'a,b'"),
         (["add", "m4", "--peer-url=127.0.0.1:2380"], "write http:// or https:// before 127"),
         (["add", "m4", URL, "--start=docker"], "--start must be one of command, systemd, pod"),

@@ -199,6 +199,8 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
     if not start_file.parent.is_dir():
         raise CommandError(Outcome.WRONG_USE, f"no such directory: {start_file.parent}")
 
+    _check_ports(tuple(call.flag_set.values.get("client-url") or ()))
+
     async def work(operation: Operation) -> None:
         view = await fetch_cluster_status(operation.client)
         steps = plan(view)
@@ -321,6 +323,15 @@ def _new_member(name: str, urls: Sequence[str]) -> NewMember:
             text = f"peer URL of {name}: write http:// or https:// before {url}"
             raise CommandError(Outcome.WRONG_USE, text)
     try:
-        return NewMember(name, check_urls(urls))
+        return NewMember(name, _check_ports(check_urls(urls)))
     except ConfigError as error:
         raise CommandError(Outcome.WRONG_USE, f"peer URL of {name}: {error}") from None
+
+
+def _check_ports(urls: tuple[str, ...]) -> tuple[str, ...]:
+    """Reject what etcd accepts in a member list, although no member can listen there."""
+    for url in urls:
+        port = url.rpartition(":")[2]
+        if url.startswith("http") and port.isdecimal() and not 0 < int(port) < 2**16:
+            raise CommandError(Outcome.WRONG_USE, f"the port must be between 1 and 65535: {url}")
+    return urls

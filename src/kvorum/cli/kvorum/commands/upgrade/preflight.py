@@ -22,7 +22,7 @@ from kvorum.ops.implementation import KVORUM
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
-from kvorum.ops.upgrade.swaps import COMMAND_S_MAX
+from kvorum.ops.upgrade.swaps import COMMAND_S_MAX, output_of
 from kvorum.ops.upgrade.target import Target
 from kvorum.option import Section
 from kvorum.proto.versions import Version
@@ -165,4 +165,6 @@ def _check_for_stock(arguments: list[str], process: Process | None, program: str
             check=False,
         )
         if done.returncode != 0:
-            raise KvorumError(done.stderr.partition("\n")[0])
+            reason = done.stderr.partition("\n")[0]
+            version = output_of(program, "--version").partition("\n")[0]
+            raise KvorumError(f"{reason} ({program} reports {version!r})")
