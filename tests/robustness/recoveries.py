@@ -7,13 +7,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.robustness.bad_states import STATES, subject_of
+from tests.robustness.bad_states import subject_of
 from tests.runbook.background import RUN_S, background_runs
 from tests.runbook.ops_cli import DONE
 
 COMMANDS = ("recover-quorum", "restore --store", "restore --from-data-dir")
-MAY_FAIL = ("restored_alone", "wiped", "cut_off", "stalled", "paused", "killed")
-"""For a backup. Data directories are only unusable in the first two."""
+STATES = ("healthy", "killed", "paused", "stalled", "cut_off", "wiped", "restored_alone")
+DIVERGED = "restored_alone"
+"""In any other state a majority has all the data, so every command must succeed."""
 
 
 @dataclass(frozen=True)
@@ -31,7 +32,7 @@ def draw_recovery(random):
     return Recovery(
         random.choice(COMMANDS),
         kind=random.choice(("stock3.6", "kvorum3.6")),
-        state=random.choice([state for state in STATES if state in {"healthy", *MAY_FAIL}]),
+        state=random.choice(STATES),
         victim=random.randrange(3),
         is_busy=random.random() < 0.5,
         kill_after_s=random.choice((None, 1.5 * random.random() ** 2)),
@@ -49,12 +50,13 @@ def check_recovery(case, tmp_path):
             subject.keep_writing()
             subject.writer.wait_written(5)
             subject.writer.close()
+        (cluster.folder / "store").mkdir()
         store = f"--store={cluster.folder / 'store'}"
         if case.command == "restore --store":
             endpoints = f"--endpoints={','.join(cluster.endpoints)}"
             code, text = _finish(begin("backup", "--once", store, endpoints))
             if code != DONE:
-                assert case.state in MAY_FAIL
+                assert case.state == DIVERGED
                 return text
         for index in subject.intended:
             cluster.kill(index)
@@ -73,7 +75,7 @@ def check_recovery(case, tmp_path):
             _start_recovered(case, subject, text)
             assert subject.flaw() == ""
         else:
-            assert case.state in MAY_FAIL[:2]
+            assert case.state == DIVERGED
         return text
 
 

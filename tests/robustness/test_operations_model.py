@@ -261,7 +261,7 @@ def test_bad_state_is_named(case, text, tmp_path):
     [
         extended(Recovery("recover-quorum", state="restored_alone"), "the members have diverged"),
         extended(Recovery("recover-quorum", state="cut_off", kill_after_s=0.2), "Verified"),
-        extended(Recovery("restore --store", state="stalled", is_busy=True), "cluster"),
+        extended(Recovery("restore --store", state="stalled", is_busy=True), "restored revision"),
     ],
     ids=lambda value: value.command + "-" + value.state if isinstance(value, Recovery) else "",
 )
