@@ -29,7 +29,8 @@ from tests.waiting import wait_until
 CHAINS_PER_SEED = 60
 WAIT_S = 60.0
 IDLE_S = 15.0
-CONNECTIONS_MAX = 3
+CONNECTIONS_MAX = 10
+"""This many that end without an alert or a request count as a rejection."""
 ALLOWED_HOSTS = ("pod.store", "pod.store.", "db_1.store.test", "POD.store", "p*.store", "-a.store")
 DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
 """Of files with which stock works. See "Certificate errors" in docs/troubleshooting.md."""

@@ -208,7 +208,8 @@ def test_kill_9_during_snapshot_compaction_and_lease_expiry_loses_nothing() -> N
     rounds = compared = 0
     until = time.monotonic() + LOAD_S
     with start_server(extra_flags=FLAGS) as server:
-        while time.monotonic() < until or rounds < ROUNDS_MIN:
+        # A slow machine needs more rounds to reach a compaction.
+        while time.monotonic() < until or rounds < ROUNDS_MIN or not writers[0].compacted:
             kill_under_load(server, writers, hasher)
             server.restart()
             with Calls(server.target) as calls:
