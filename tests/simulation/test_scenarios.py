@@ -153,3 +153,16 @@ def test_member_that_only_receives_snapshots_purges_old_files(sim):
     sim.crash(lagging)
     sim.restart(lagging)
     sim.settle()
+
+
+def test_compaction_of_empty_keyspace_raises_no_alarm_for_lagging_member():
+    options = {"compact_hash_check": True, "compact_hash_check_time_s": 1}
+    with Simulation(SEED, Settings(options=options, disk_latency_s=0.02)) as sim:
+        sim.put(b"k")
+        sim.call("KV/Compact", rpc.CompactionRequest(revision=2))
+        sim.call("KV/DeleteRange", rpc.DeleteRangeRequest(key=b"k"))
+        sim.run(seconds=1)
+        sim.followers[0].disk.is_stalled = True
+        sim.call("KV/Compact", rpc.CompactionRequest(revision=3))
+        sim.run(seconds=4)
+        assert not sim.oracle.model.now.alarms

@@ -33,6 +33,8 @@ class CompactionHash(NamedTuple):
     value: int
     compact_revision: int
     revision: int
+    is_settled: bool = True
+    """False without a live key: HashKV then differs on a member that has yet to compact."""
 
 
 class CompactionHashes:
@@ -66,7 +68,7 @@ class CompactionHashing:
         previous: the previous compact revision, or `NEVER_COMPACTED`.
     """
 
-    __slots__ = ("_crc", "_keeps_any", "_previous", "_revision", "_start", "_store")
+    __slots__ = ("_crc", "_has_keys", "_keeps_any", "_previous", "_revision", "_start", "_store")
 
     def __init__(self, store: Store, revision: int, previous: int) -> None:
         self._store = store
@@ -75,7 +77,8 @@ class CompactionHashing:
         self._start = b""
         self._crc = int(google_crc32c.extend(0, KEY.name))
         # Count now: a later compaction makes the index drop the history needed for it.
-        self._keeps_any = self._find_kept()
+        self._has_keys = store.index.count_at(b"", b"", revision) > 0
+        self._keeps_any = self._has_keys or self._keeps_tombstone()
 
     def step(self) -> CompactionHash | None:
         """Hash the next rows. Returns the hash after the last."""
@@ -85,13 +88,11 @@ class CompactionHashing:
             self._crc, self._start = extended(self._crc, kept), rows[-1][0] + b"\0"
         if store.backend.range(KEY, self._start, end, limit=1):
             return None
-        return CompactionHash(self._crc, self._previous, self._revision)
+        return CompactionHash(self._crc, self._previous, self._revision, self._has_keys)
 
-    def _find_kept(self) -> bool:
-        """Return whether the compaction keeps any row up to its revision."""
+    def _keeps_tombstone(self) -> bool:
+        """Return whether the compaction keeps a tombstone of its own revision."""
         store, revision = self._store, self._revision
-        if store.index.count_at(b"", b"", revision):
-            return True
         if not store.rules.keep_tombstone_at_compact:
             return False
         newest = store.backend.scan(KEY, first_row(revision), first_row(revision + 1))

@@ -287,7 +287,7 @@ class State:
             }
         self._log.info("finished scheduled compaction", **fields)
         if self._options.version >= STORAGE_VERSION_SINCE and compaction.made is not None:
-            value, previous, revision = compaction.made
+            value, previous, revision, _ = compaction.made
             hashed = {"revision": revision, "compact_revision": previous}
             self._log.info("storing new hash", hash=value, **hashed)
 

@@ -176,6 +176,8 @@ class CorruptionChecker:
                 )
                 return True
             return False  # the skipped peers may have an older hash
+        if not ours.is_settled:
+            return False  # compared again in the next round
         await self._accuse(ours, by_hash, quorum=(others + 1) // 2 + 1)
         return True
 
