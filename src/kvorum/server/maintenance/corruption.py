@@ -177,7 +177,12 @@ class CorruptionChecker:
                 return True
             return False  # the skipped peers may have an older hash
         if not ours.is_settled:
-            return False  # compared again in the next round
+            self._log.warn(
+                "Skipped compaction hash",
+                revision=ours.revision,
+                reason="without a live key, a member that has yet to compact has another hash",
+            )
+            return False
         await self._accuse(ours, by_hash, quorum=(others + 1) // 2 + 1)
         return True
 
