@@ -49,6 +49,7 @@ class Call:
     method: str
     request: Any
     user: bytes
+    token: bytes | None
     sent_s: float
     committed_index: int
     """The last entry that any member had applied."""
@@ -72,7 +73,7 @@ class Client:
         sim = self.sim
         machine = machine or self.rng.choice(sim.members() or sim.machines)
         user = self.user if self.token else b""
-        call = Call(machine, method, request, user, sim.kernel.now, sim.oracle.index)
+        call = Call(machine, method, request, user, self.token, sim.kernel.now, sim.oracle.index)
         lease = self._note_lease(method, request)
         sim.kernel.note(self.name, "->", machine, method, request)
         try:
@@ -146,7 +147,7 @@ class Client:
         fast_parser = FAST_PARSERS.get(type(call.request))
         request = (fast_parser and fast_parser(raw)) or type(call.request).FromString(raw)
         try:
-            api = await self.api_of(server)
+            api = await self.api_of(server, call.token)
             service = call.method.partition("/")[0]
             method = (SERVICES.get(service) or _lease_methods)(api)[path][1]
             method = api.access.guarded(path, method)
@@ -160,9 +161,9 @@ class Client:
             call.machine.on_uncaught(error)
             settle(Unanswered("internal error"))
 
-    async def api_of(self, server: Any) -> MemberApi:
-        """Bind the API to this client, as `rpc.grpc.auth` does."""
-        callers, token = server.callers, self.token
+    async def api_of(self, server: Any, token: bytes | None) -> MemberApi:
+        """Bind the API to a token, as `rpc.grpc.auth` does."""
+        callers = server.callers
         if not callers.users.enabled:
             return server.api
         if not callers.caller(token, b"").is_known and callers.is_to_come(token):

@@ -63,7 +63,7 @@ class Watcher:
 
     async def _serve(self, machine: Machine) -> None:
         try:
-            api = await self.client.api_of(machine.server)
+            api = await self.client.api_of(machine.server, self.client.token)
         except WireError:
             return
         if self not in machine.client_connections:
