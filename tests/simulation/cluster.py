@@ -64,7 +64,7 @@ class Simulation:
         self.settings = settings = settings or Settings()
         self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
         self.kernel = Kernel(seed)
-        self.network = Network(self.kernel, settings.network_latency_s)
+        self.network = Network(self.kernel, settings.network_latency_s, self._note_event)
         self.oracle = Oracle(self.kernel, settings.voters, settings.drift, LEARNERS_MAX)
         self.machines: list[Machine] = []
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
@@ -75,8 +75,8 @@ class Simulation:
         self.troubled_until_s = self.elected_s = 0.0
         self.is_eventful = True
         self.on_event: list[Callable[[Machine, float], object]] = []
-        """Called when a member logs a message, with its rarity: 1/N for the Nth of its kind."""
-        self._logged: Counter[str] = Counter()
+        """Called when a member logs or sends a message, with its rarity: 1/N the Nth time."""
+        self._events: Counter[str] = Counter()
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
         self._patches = seams.Patches()
@@ -134,10 +134,12 @@ class Simulation:
     def note_log(self, member: Machine, message: str) -> None:
         if message == "saved the key index":
             read_back.check_saved_index(member, self.oracle.model)
-        kind = re.sub(r"\w*\d\w*", "", message)
-        self._logged[kind] += 1
+        self._note_event(member, re.sub(r"\w*\d\w*", "", message))
+
+    def _note_event(self, member: Machine, kind: str) -> None:
+        self._events[kind] += 1
         for callback in tuple(self.on_event):
-            callback(member, 1 / self._logged[kind])
+            callback(member, 1 / self._events[kind])
 
     def _observe(self, observed: Machine) -> None:
         server, name, oracle = observed.server, observed.name, self.oracle
@@ -157,6 +159,8 @@ class Simulation:
 
         def noted_role() -> None:
             self.elected_s = self.kernel.now
+            if node.is_leader():
+                oracle.elected_s.setdefault(node.raw.term, self.kernel.now)
             role_changed()
 
         node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
@@ -184,7 +188,7 @@ class Simulation:
     @property
     def leader(self) -> Machine | None:
         """The running member that leads the highest term."""
-        leaders = (one for one in self.machines if one.server and one.server.node.is_leader())
+        leaders = (one for one in self.machines if one.is_leader)
         return max(leaders, key=lambda one: one.server.node.raw.term, default=None)
 
     @property

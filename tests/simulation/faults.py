@@ -39,7 +39,7 @@ class Fault:
     repeats_victim: bool = False
     """It hits the victim of the fault before it."""
     waits: bool = False
-    """It starts when a member logs a rare message, and hits that member."""
+    """It starts when a member logs or sends a rare message, and hits that member."""
 
 
 def draw_faults(rng: Random, seconds: float) -> list[Fault]:

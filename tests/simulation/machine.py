@@ -73,6 +73,15 @@ class Machine:
     def is_paused(self) -> bool:
         return self.process is not None and self.process.pauses > 0
 
+    @property
+    def is_leader(self) -> bool:
+        return self.server is not None and self.server.node.is_leader()
+
+    def note_heard(self, sender: Machine, sent_s: float) -> None:
+        """Record a message. Only those that reach a leader can confirm anything."""
+        if self.is_leader:
+            self.heard_s[sender] = max(sent_s, self.heard_s.get(sender, 0))
+
     def scratch(self) -> Path:
         return self._sim.directory / f"scratch-{self.name}-{self.kernel.thread.process.pid}"
 

@@ -41,8 +41,11 @@ class Impairment:
 
 
 class Network:
-    def __init__(self, kernel: Kernel, latency_s: float) -> None:
+    def __init__(
+        self, kernel: Kernel, latency_s: float, on_event: Callable[[Machine, str], None]
+    ) -> None:
         self.kernel = kernel
+        self.on_event = on_event
         self.latency_s = latency_s
         self.machines: dict[str, Machine] = {}
         """By peer URL."""
@@ -110,6 +113,7 @@ class StreamPeer(Peer):
     def send(self, message: Message) -> None:
         self._machine.on_send(message)
         self._network.on_message(self._machine, message)
+        self._network.on_event(self._machine, f"sends {message.type}")
         super().send(message)
 
     def _take(self, message: Message) -> bool:
@@ -125,8 +129,7 @@ class StreamPeer(Peer):
 
     def _receive(self, data: bytes, sender: Machine, sent_s: float) -> None:
         if not self._is_stopped:
-            heard_s = self._machine.heard_s
-            heard_s[sender] = max(sent_s, heard_s.get(sender, 0))
+            self._machine.note_heard(sender, sent_s)
             self._process(Message.decode(data))
 
     def poll_soon(self) -> None:
@@ -262,7 +265,7 @@ class _Exchange:
     # The server.
 
     def _arrive(self, chunk: bytes, ended: bool) -> None:
-        self._target.heard_s[self._client.host] = self._kernel.now  # at the latest
+        self._target.note_heard(self._client.host, self._kernel.now)  # sent then at the latest
         if self._server is None and not self._is_answered:
             if not self._target.is_listening:
                 return self._answer("connection refused")

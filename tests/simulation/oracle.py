@@ -39,12 +39,14 @@ class LeaseRecord:
     """The last time at which a renewal may have reached a member."""
     ended_s: float | None = None
     is_revoked_by_client: bool = False
+    is_checkpointed: bool = False
 
 
 class Oracle:
     """Attributes:
     log, states: the entries and the model after each, by index.
     failed: the requests that a client was told have had no effect.
+    elected_s: when the leader of each term was elected.
     """
 
     def __init__(self, kernel: Kernel, voters: int, drift: float, learners_max: int) -> None:
@@ -55,6 +57,7 @@ class Oracle:
         self.failed: set[tuple[str, bytes]] = set()
         self.leases: dict[int, LeaseRecord] = {}
         self.term_started_s = 0.0
+        self.elected_s: dict[int, float] = {}
         self.fewest_voters = self._first_voters = voters
         self._kernel = kernel
         self._check = kernel.check
@@ -111,21 +114,33 @@ class Oracle:
         elif kind == "lease_grant" and is_applied:
             self.leases[request.ID].touched_s = self._kernel.now
         elif kind == "lease_revoke" and is_applied:
-            self.leases[request.ID].ended_s = self._kernel.now
-            self._check_lease(request.ID)
+            self._end_lease(request.ID)
+        elif kind == "lease_checkpoint":
+            for one in request.checkpoints:
+                self.leases[one.ID].is_checkpointed = True
 
     # Leases.
 
     def renewed(self, lease_id: int, sent_s: float) -> None:
         lease = self.leases[lease_id]
-        until_s = sent_s + lease.ttl_s * (1 - 2 * self._drift)
-        lease.promised_until_s = max(lease.promised_until_s, until_s)
+        self._promise(lease, sent_s)
         self._check(
             lease.ended_s is None or lease.ended_s >= sent_s,
             "lease renewed after its end",
             lambda: f"lease {lease_id} ended at {lease.ended_s:.3f}",
         )
         self._check_lease(lease_id)
+
+    def _end_lease(self, lease_id: int) -> None:
+        lease = self.leases[lease_id]
+        lease.ended_s = self._kernel.now
+        if not lease.is_checkpointed:  # a new leader starts the TTL again
+            self._promise(lease, self.elected_s.get(self.log[-1].term, 0))
+        self._check_lease(lease_id)
+
+    def _promise(self, lease: LeaseRecord, start_s: float) -> None:
+        until_s = start_s + lease.ttl_s * (1 - 2 * self._drift)
+        lease.promised_until_s = max(lease.promised_until_s, until_s)
 
     def _check_lease(self, lease_id: int) -> None:
         lease = self.leases[lease_id]

@@ -253,7 +253,7 @@ class Workload:
             read = "Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=request.ID)
         else:
             return
-        leaders = [one for one in sim.machines if one.server and one.server.node.is_leader()]
+        leaders = [one for one in sim.machines if one.is_leader]
         for member in leaders if rng.random() < 0.7 else [rng.choice(sim.machines)]:
             self.tasks.append(sim.spawn(self._reactor.attempt(*read, member)))
 
