@@ -57,6 +57,8 @@ class Call:
     """The last entry that this member had applied when the request arrived."""
     seen_term: int = 0
     """The term in that member's headers then."""
+    was_leader: bool = False
+    """That member was the leader then, so it did not forward the request."""
 
 
 class Client:
@@ -142,6 +144,7 @@ class Client:
 
     async def _handle(self, call: Call, server: Any, settle: Any) -> None:
         call.applied_index = server.state.applied.index
+        call.was_leader = server.node.is_leader()
         call.seen_term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
         raw, path = call.request.SerializeToString(), f"/etcdserverpb.{call.method}"
         fast_parser = FAST_PARSERS.get(type(call.request))

@@ -158,7 +158,8 @@ def _check_lease(sim: Simulation, call: Call, response: Any) -> None:
     exists = method != "Revoke" and (response.TTL > 0 or getattr(response, "grantedTTL", 0) > 0)
     if exists and method in {"Grant", "KeepAlive"}:
         sim.oracle.renewed(lease_id, call.sent_s)
-        if (server := call.machine.server) is not None and server.node.is_leader():
+        server = call.machine.server
+        if call.was_leader and call.machine.is_leader and server.node.raw.term == call.seen_term:
             # A new leader extends the leases by only that much.
             since_s = call.sent_s - server.options.election_timeout_s * (1 + 2 * sim.settings.drift)
             is_confirmed = _has_heard_quorum(sim, call.machine, since_s)
