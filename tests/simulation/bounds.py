@@ -66,9 +66,11 @@ class MemberBounds:
         self._applied.append((now_s, server.state.applied.index))
         self._check_compaction()
         if len(self._applied) > GRACE_S:
-            self._check_log()
-            self._check_files()
             self._check_queues()
+            # A snapshot that was due before a restart waits for the next entry, as in stock.
+            if self._applied_at(now_s - GRACE_S) > self._start_index:
+                self._check_log()
+                self._check_files()
 
     def _applied_at(self, time_s: float) -> int:
         return next((index for at_s, index in reversed(self._applied) if at_s <= time_s), 0)
@@ -99,8 +101,6 @@ class MemberBounds:
         options, applied = self._server.options, self._applied_at(self._kernel.now - GRACE_S)
         snapshots = [int(path.stem[17:], 16) for path in options.snap_path.glob("0*.snap")]
         newest = max(snapshots, default=0)
-        if applied <= self._start_index:
-            return  # a snapshot that was due before a restart waits for the next entry, as in stock
         self._check(newest >= applied - options.snapshot_count, f"the last snapshot is at {newest}")
         # Files of the last GRACE_S do not count: their purge may be pending.
         old = sum(index <= applied for index in snapshots)
