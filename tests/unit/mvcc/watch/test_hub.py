@@ -457,6 +457,15 @@ def test_revisions_of_a_replaced_store_are_read_from_history() -> None:
         assert later.take_texts() == ["0: created at 1"]
 
 
+def test_snapshot_one_revision_ahead_delivers_its_event() -> None:
+    with member() as m, member() as leader:
+        client = synced(m, start_revision=0)
+        leader.put(b"k")
+        m.hub.resync(leader.store)
+        m.catch_up()
+        assert client.take_texts() == ["0: +k@2 at 2"]
+
+
 # --- progress
 
 
