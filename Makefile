@@ -22,7 +22,7 @@ ifneq ($(PY),)
 override PYTHON := .stock/python$(PY)/bin/python
 endif
 
-# Files or directories for `make test`, whatever their tier. Empty: the fast tier (tests/tiers.py).
+# Paths for `make test`; soak tests also need --tier=soak. Empty: the fast tier (tests/tiers.py).
 TESTS ?=
 SEED ?= 1
 # Parallel test processes; the tests of a file stay in one. There are more than cores, because many
@@ -227,7 +227,8 @@ $(STOCK)/.done: | $(VENV)/bin/python
 	$(@D)/bin/etcd --version
 	@touch $@
 
-CONDA = rm -rf $(@D) && micromamba create --quiet --yes --prefix $(CURDIR)/$(@D) --channel conda-forge
+# Not --quiet, which also hides why it failed.
+CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(@D) --channel conda-forge
 
 .stock/3.2/.done .stock/3.3/.done:
 	$(CONDA) etcd=$(notdir $(@D))
