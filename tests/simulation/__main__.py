@@ -23,7 +23,7 @@ from tests.simulation.kernel import Violation
 
 CPU_S_MAX = 300
 """A run that takes more is in a loop that never yields."""
-TAIL_LINES = 40
+STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 
 
 @dataclass
@@ -38,7 +38,8 @@ class Result:
 
 
 def _run(seed: int, skipped: Collection[int], shows: bool, root: Path, pipe: Connection) -> None:
-    signal.signal(signal.SIGINT, signal.SIG_DFL)
+    for number in STOP_SIGNALS:
+        signal.signal(number, signal.SIG_DFL)
     signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
     result = Result(seed)
     sim = random_run.simulation_of(seed, root).__enter__()
@@ -115,20 +116,22 @@ def shrink(seed: int, check: str) -> set[int]:
 
 
 def replay(seed: int, directory: Path) -> int:
-    result = run_one(seed, shows=True)
-    if result.check and result.timeline:
-        print(f"seed {seed} fails the check `{result.check}`; shrinking its faults", flush=True)
-        result = run_one(seed, shrink(seed, result.check), shows=True)
     directory.mkdir(parents=True, exist_ok=True)
-    path = directory / f"{seed}.txt"
-    path.write_text("".join(f"{line}\n" for line in result.timeline))
-    lines = list(result.timeline)
-    before, tail = lines[:-TAIL_LINES], lines[-TAIL_LINES:]
-    milestones = [line for line in before if timeline.is_milestone(line)]
-    for line in (*milestones, "      ...", *tail):
-        print(line.partition("\n")[0][:200])
-    print(f"\nseed {seed}: {result.detail or 'passed'}\nthe whole timeline is in {path}")
+    result = run_one(seed, shows=True)
+    _show(result, directory / f"{seed}.txt")
+    if result.check and result.timeline:
+        count = len(random_run.plan(seed)[1]) + 1
+        print(f"\nshrinking its {count} faults, which takes many runs", flush=True)
+        skipped = shrink(seed, result.check)
+        print(f"another run, with {count - len(skipped)} of them, fails the same check:\n")
+        _show(run_one(seed, skipped, shows=True), directory / f"{seed}-shrunk.txt")
     return bool(result.check)
+
+
+def _show(result: Result, path: Path) -> None:
+    path.write_text("".join(f"{line}\n" for line in result.timeline))
+    print(timeline.summary(list(result.timeline)))
+    print(f"\nseed {result.seed}: {result.detail or 'passed'}\nthe whole timeline is in {path}")
 
 
 def search(first: int, minutes: float, jobs: int) -> int:
@@ -147,9 +150,7 @@ def search(first: int, minutes: float, jobs: int) -> int:
             print(f"seed {result.seed} failed, after {count - 1} that passed and {took}")
             print(f"{result.detail}\nto study it: make simulate SEED={result.seed}")
             return 1
-    print(
-        f"{count} seeds passed: {simulated_s / 3600:.1f} h simulated in {cpu_s:.0f} s of CPU time"
-    )
+    print(f"{count} seeds passed: {simulated_s:.0f} s simulated in {cpu_s:.0f} s of CPU time")
     return 0
 
 
@@ -171,7 +172,6 @@ def main() -> int:
 
 
 if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except KeyboardInterrupt:
-        sys.exit(130)
+    for stop_signal in STOP_SIGNALS:  # end the runs, and remove their files
+        signal.signal(stop_signal, lambda number, _: sys.exit(128 + number))
+    sys.exit(main())

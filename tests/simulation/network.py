@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 SILENCE_S = 5.0
 """A stream or request that hears nothing is closed after this time."""
+NOTED_MESSAGES = (MessageType.VOTE, MessageType.VOTE_RESP)
 
 
 @dataclass(eq=False)
@@ -111,10 +112,23 @@ class StreamPeer(Peer):
         """Do nothing: no stream has a buffer."""
 
     def send(self, message: Message) -> None:
+        if message.type in NOTED_MESSAGES:
+            self._note(message)
         self._machine.on_send(message)
         self._network.on_message(self._machine, message)
         self._network.on_event(self._machine, f"sends {message.type}")
         super().send(message)
+
+    def _note(self, message: Message) -> None:
+        receiver = self._network.machines[self.urls.pick()]
+        if message.type == MessageType.VOTE_RESP:
+            detail = "rejected" if message.reject else "granted"
+        else:
+            detail = f"with entry {message.index} of term {message.log_term}"
+        kind = MessageType(message.type).name
+        self._network.kernel.note(
+            self._machine.name, "=>", receiver, f"{kind} in term {message.term}, {detail}"
+        )
 
     def _take(self, message: Message) -> bool:
         other, network = self._other, self._network

@@ -90,7 +90,8 @@ def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
 
     assert "make simulate SEED=1\n" in simulate("--minutes=1", "--jobs=1")
     assert "seed 1: header: " in simulate(f"--timelines={tmp_path}")
-    text = (tmp_path / "1.txt").read_text()
+    assert "FAILED" in (tmp_path / "1.txt").read_text()
+    text = (tmp_path / "1-shrunk.txt").read_text()
     assert "became leader" in text
     assert " fault " not in text
 

@@ -12,13 +12,6 @@ from tests.simulation.faults import Fault, inject
 from tests.simulation.settings import Settings
 
 
-@pytest.fixture
-def sim(request):
-    with Simulation(SEED, getattr(request, "param", None)) as simulation:
-        simulation.settle()
-        yield simulation
-
-
 def suffer(sim, victim, kind, seconds=inf):
     return inject(sim, Fault(0, kind, 0, seconds), victim)
 

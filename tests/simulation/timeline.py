@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 
 from tests.simulation.kernel import Kernel
 
+TAIL_LINES = 40
 _NOISE = re.compile(
     r"(cluster_id|member_id): \d+ |\.{4,}|/\S*kvorum-simulation-\w+/"
     r"|(hashedPassword|password): \S+"  # the salt is not seeded
@@ -31,8 +32,14 @@ def digest(kernel: Kernel) -> str:
     return hashlib.sha256("\n".join(lines(kernel)).encode()).hexdigest()[:16]
 
 
-def is_milestone(line: str) -> bool:
-    """Return whether a line belongs into a summary of the run."""
+def summary(timeline: list[str]) -> str:
+    """Return the milestones of a run, and its end."""
+    before, tail = timeline[:-TAIL_LINES], timeline[-TAIL_LINES:]
+    shown = *filter(_is_milestone, before), "      ...", *tail
+    return "\n".join(line.partition("\n")[0][:200] for line in shown)
+
+
+def _is_milestone(line: str) -> bool:
     source, _, text = line[10:].partition(" ")
     is_step = text.lstrip().startswith("fatal error") or "became leader" in text
     return is_step or source in {"settings", "workload", "fault", "phase"}

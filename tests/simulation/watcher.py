@@ -72,6 +72,9 @@ class Watcher:
         sink.stream = self._stream = stream = api.new_watch_stream(sink)
         try:
             self._request.start_revision = self.next_revision
+            self._sim.kernel.note(
+                self.client.name, "->", machine, "watch", f"from revision {self.next_revision}"
+            )
             stream.handle(rpc.WatchRequest(create_request=self._request))
             while True:
                 await asyncio.sleep(self._rng.uniform(0, 4))
@@ -85,7 +88,9 @@ class Watcher:
         self._sim.kernel.note(self.client.name, "<-", sink.machine, "watch", response)
         self._check(response)
         if self._sim.is_eventful and self._rng.random() < self._stall_rate:
-            asyncio.get_running_loop().call_later(self._rng.uniform(0, 3), sink.stream.writable)
+            stall_s = self._rng.uniform(0, 3)
+            self._sim.kernel.note(self.client.name, f"stops reading for {stall_s:.2f} s")
+            asyncio.get_running_loop().call_later(stall_s, sink.stream.writable)
             return False
         return True
 
@@ -110,7 +115,10 @@ class Watcher:
             check(
                 len(events) == len(expected) and all(map(self._matches, events, expected)),
                 "watch",
-                lambda: f"from revision {first}, {describe('expected', *expected)}",
+                lambda: (
+                    f"{self.client.name} got the revisions {_revisions(events)}, and expected"
+                    f" {_revisions(expected)}:\n{describe(*expected)}"
+                ),
             )
             self.next_revision = max(first, last + 1)
 
@@ -120,6 +128,10 @@ class Watcher:
         ):
             return (event.type, event.kv) == (expected.type, expected.kv)
         return event == expected
+
+
+def _revisions(events: Sequence[Event]) -> list[int]:
+    return [one.kv.mod_revision for one in events]
 
 
 class _Sink:

@@ -1,0 +1,24 @@
+"""The `sim` fixture for scenarios. A failed scenario's report shows its timeline."""
+
+import pytest
+
+from tests.seeds import SEED
+from tests.simulation import timeline
+from tests.simulation.cluster import Simulation
+
+
+@pytest.fixture
+def sim(request):
+    """A settled cluster of three; parametrize it indirectly with other `Settings`."""
+    with Simulation(SEED, getattr(request, "param", None)) as simulation:
+        simulation.settle()
+        yield simulation
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item):
+    report = yield
+    if report.failed and isinstance(simulation := item.funcargs.get("sim"), Simulation):
+        lines = list(timeline.lines(simulation.kernel))
+        report.sections.append(("timeline", timeline.summary(lines)))
+    return report
