@@ -7,6 +7,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.restart_safety import (
     Need,
     check_disk_space,
@@ -14,6 +15,7 @@ from kvorum.ops.upgrade.restart_safety import (
     ephemeral_mount,
 )
 from kvorum.ops.upgrade.settings import forcing_setting, settings_of, unit_settings
+from kvorum.proto.etcdserver_pb2 import Metadata
 
 
 def process_with(directory, variables):
@@ -114,3 +116,17 @@ def test_disk_space_is_added_up_by_device(tmp_path):
     assert not list(check_disk_space([needs[0], Need("nothing", Path("/proc"), 0)]))
     (finding,) = check_disk_space(needs)
     assert "for --backup and" in finding.remediation
+
+
+def test_member_whose_data_directory_was_deleted_is_found_and_blocks(tmp_path):
+    wal_dir = tmp_path / "member/wal"
+    wal_dir.mkdir(parents=True)
+    with (wal_dir / "0.wal").open("wb", buffering=0) as segment:
+        segment.write(Metadata(NodeID=os.getpid(), ClusterID=2**60).SerializeToString())
+        shutil.rmtree(wal_dir.parent)
+        process = find_process(2**60, os.getpid())
+        assert process.pid == os.getpid()
+        args = ["etcd", f"--data-dir={tmp_path}"]
+        (finding,) = check_restart("m1", args, process, keeps_directory=True)
+    assert finding.blocks
+    assert "does not lead to the files that it uses" in finding.text

@@ -14,6 +14,7 @@ import stat
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import dataclass
+from itertools import chain
 from pathlib import Path
 from typing import Final
 
@@ -124,7 +125,9 @@ def identity_of(pid: int) -> str:
 
 def _wal_header(process: Process) -> bytes:
     with suppress(OSError):  # it has exited, or belongs to another user
-        for path in process.written(".wal"):
+        # A member runs on after its directory is deleted, but would not start again.
+        deleted = (link for link, _ in process._links(".wal (deleted)"))
+        for path in chain(process.written(".wal"), deleted):
             with path.open("rb") as file:
                 return file.read(HEAD_BYTES)
     return b""

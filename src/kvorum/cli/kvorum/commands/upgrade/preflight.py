@@ -65,7 +65,7 @@ def check_member(
         return
     if process and target.implementation == KVORUM:
         yield from _check_v2_data(process, arguments)
-    if process and not process.directories():
+    if process and any(process.written("/snap/db")) and not process.directories():
         problem = "its data directory is not visible outside its container"
         advice = "A rollback cannot export it"
         yield Finding(member.label, problem, advice, blocks=False)
