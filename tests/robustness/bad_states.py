@@ -48,6 +48,14 @@ class Subject:
                 calls.put(key, key)
                 self.keys.add(key)
 
+    def outgrow(self, index):
+        """Raise a member's revision and Raft index above any earlier ones, and compact."""
+        count = 50 + 2 * len(self.keys) + 2 * len(self.writer.acknowledged if self.writer else ())
+        with Calls(self.cluster.targets[index]) as calls:
+            for _ in range(count):
+                response = calls.put_call(PutRequest(key=b"filler"), timeout=CALL_S)
+            calls.compact(response.header.revision)
+
     def keep_writing(self):
         self.writer = self._stack.enter_context(Writer(self.cluster.endpoints))
 

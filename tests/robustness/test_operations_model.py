@@ -46,6 +46,8 @@ class Case:
     interruption: str = ""
     reverses: bool = False
     """After the interruption, the command is run with the old target."""
+    outgrows: bool = False
+    """An only member that has lost data takes writes and a compaction before the second try."""
 
 
 def draw_case(random):
@@ -67,6 +69,7 @@ def draw_case(random):
         interruption=random.choice(INTERRUPTIONS) if is_interrupted and not sabotage else "",
         # The last member of an upgrade cannot go back.
         reverses=(command, size) != ("upgrade", 1) and random.random() < 0.5,
+        outgrows=size == 1 and sabotage.endswith("data_dir") and random.random() < 0.5,
     )
 
 
@@ -209,6 +212,8 @@ def _check_outcome(trial, code, before):
     if case.state in HARMLESS_STATES and not trial.is_sabotaged:
         wait_until(lambda: not subject.flaw(), subject.flaw)
     if code == FAILED and trial.is_sabotaged:  # nor may a second try report success
+        if case.outgrows:
+            subject.outgrow(case.victim)
         code = trial.finish(trial.begin(*trial.words()))
         assert code != DONE or subject.flaw() == ""
     # Of a member that has lost everything, only the journal knows.
@@ -233,7 +238,10 @@ def extended(*values):
 @pytest.mark.parametrize(
     ("case", "text"),
     [
-        (Case("migrate", size=1, sabotage="empty_data_dir"), "data is lost: the revision went"),
+        (
+            Case("migrate", size=1, sabotage="empty_data_dir", outgrows=True),
+            "data is lost: the revision went",
+        ),
         (Case("migrate", size=1, state="force_new_cluster"), "removes all other members"),
         (Case("doctor", state="stalled"), "fails a linearizable read"),
         (Case("defrag", state="restored_alone"), "the members have diverged"),

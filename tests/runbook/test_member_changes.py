@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import signal
 import subprocess
 from pathlib import Path
 
@@ -101,6 +102,10 @@ def test_member_replace_reuses_name_and_urls(tmp_path: Path) -> None:
         words = ["member", "replace", "m3", "--name=m3", *urls, at(cluster)]
         run = begin(*words, "--start=systemd", f"--start-file={unit}")
         assert run.wait_for_output(f"Also written to {unit}")
+        run.process.send_signal(signal.SIGINT)
+        run.process.wait()
+        assert "interrupted: the membership change is unfinished" in run.text
+        run = begin(*words)
         lines = unit.read_text().replace("\\\n", "").splitlines()
         (line,) = [one for one in lines if one.startswith("ExecStart=")]
         flags = shlex.split(line.removeprefix("ExecStart="))[1:]

@@ -16,7 +16,7 @@ from tests.cluster import Cluster, command_of, start_cluster
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
 from tests.runbook.machine import start_machine
-from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, STATE, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_interrupted_commands import UPGRADES
 from tests.runbook.test_upgrade_command import at, move
 from tests.runbook.writer import Writer
@@ -86,6 +86,25 @@ def test_local_upgrade_restarts_kvorum_with_the_new_emulated_version() -> None:
         assert f"process {member.pid} " in answer_of(*words, "--dry-run")["here"]["m1"]
         assert cluster.running() == [0]
         assert answer_of(*words)["problems"] == []
+        assert cluster.status(0).version.startswith("3.6.")
+
+
+def test_upgrade_resumed_after_last_restart_keeps_its_version(tmp_path: Path) -> None:
+    with local_cluster(["kvorum3.5"]) as cluster, background_runs(tmp_path) as begin:
+        words, (member,) = (
+            ["upgrade", "run", at(cluster), f"--backup={tmp_path}/b"],
+            cluster.members,
+        )
+        run = begin(*words)
+        assert run.wait_for_output("m1: stop it, and start"), run.text
+        name = f"kvorum-journal-{cluster.status(0).header.cluster_id:x}.json"
+        journal = Path(STATE["XDG_STATE_HOME"], "kvorum/journals", name)
+        wait_until(lambda: "is_restarting" in journal.read_text(), "the restart is in the journal")
+        run.kill()
+        member.extra_flags = ["--emulated-version=3.6", *QUICK]
+        cluster.restart(0)
+        cluster.wait_version(0, "3.6")
+        assert answer_of(*words, "--local")["moved"] == []
         assert cluster.status(0).version.startswith("3.6.")
 
 

@@ -2,7 +2,7 @@
 
     baseline = await record_baseline(client, view)
     ...  # one step, and a wait until the cluster is healthy
-    baseline = await verify_baseline(client, baseline, view)
+    baseline = await verify_baseline(client, baseline, view, on_compacted=print)
 
 Members that agree with each other may all have lost their data, so each is also compared with the
 state before the step.
@@ -10,7 +10,7 @@ state before the step.
 
 from __future__ import annotations
 
-from collections.abc import Sequence, Set
+from collections.abc import Callable, Sequence, Set
 from dataclasses import dataclass, replace
 from typing import Final
 
@@ -26,6 +26,10 @@ HASH_S_MAX: Final = 600.0
 
 class VerificationError(OperationError):
     """The cluster does not continue its baseline, or that could not be checked."""
+
+
+class DataLossError(VerificationError):
+    """The members agree, but lack data that the baseline had."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -98,8 +102,12 @@ async def verify_baseline(
     baseline: Baseline,
     view: ClusterView,
     members: Sequence[MemberView] | None = None,
+    *,
+    on_compacted: Callable[[str], None],
 ) -> Baseline:
     """Check that `members`, by default all voters, agree and continue `baseline`.
+
+    `on_compacted` gets a note if a compaction leaves only the counters to compare.
 
     Returns:
         The baseline for the next step.
@@ -111,12 +119,14 @@ async def verify_baseline(
     baseline.check_identity(view)
     now = await _read(client, view, members)
     if regression := baseline.regression(now):
-        raise VerificationError(f"data is lost: {regression}")
+        raise DataLossError(f"data is lost: {regression}")
     earlier = await _hash_at(client, members[0], baseline, now)
-    if earlier not in {None, baseline.hash}:
-        raise VerificationError(
-            f"data is lost: the hash at revision {baseline.revision} has changed"
+    if earlier is None:
+        on_compacted(
+            f"after a compaction, the hash at revision {baseline.revision} cannot be compared"
         )
+    elif earlier != baseline.hash:
+        raise DataLossError(f"data is lost: the hash at revision {baseline.revision} has changed")
     return replace(now, auth_revision=now.auth_revision or baseline.auth_revision)
 
 

@@ -130,7 +130,9 @@ async def defragment(
         nonlocal baseline
         view = await _wait_healthy(client, checked, report_progress)
         if baseline is not None:
-            baseline = await verify_baseline(client, baseline, view, _checked_voters(view, checked))
+            baseline = await verify_baseline(
+                client, baseline, view, _checked_voters(view, checked), on_compacted=report_progress
+            )
         return view
 
     if chosen and options.compaction and revision > 0:

@@ -177,6 +177,15 @@ def test_replace_of_running_member_in_place_is_not_done(word: str, was_removed: 
         plan_replace(cluster("m1", "m2", "m3"), word, new("m3"), was_removed=was_removed)
 
 
+def test_unfinished_replace_removes_its_unreachable_replacement_only_by_id() -> None:
+    view = cluster("m1", "m2", "m3 gone")
+    with pytest.raises(RefusedError, match="m3 is the replacement that an unfinished run"):
+        plan_replace(view, "m3", new("m3"), was_removed=True, is_unfinished=True)
+    for word, is_unfinished in (("3", True), ("m3", False)):
+        steps = plan_replace(view, word, new("m3"), was_removed=True, is_unfinished=is_unfinished)
+        assert reported(steps)[0] == "remove m3"
+
+
 def test_removal_guard_recognizes_member_whose_status_has_changed() -> None:
     earlier = cluster("m1", "m2", "m3").members[1]
     earlier = replace(earlier, status=StatusResponse(leader=LEADER, raftIndex=7))
@@ -215,7 +224,7 @@ async def test_unknown_error_of_a_promotion_counts_only_if_nothing_explains_it(
 
     monkeypatch.setattr(execute, "fetch_cluster_status", status)
 
-    async def baseline(*_: object) -> MagicMock:
+    async def baseline(*_: object, **__: object) -> MagicMock:
         return MagicMock()
 
     monkeypatch.setattr(execute, "record_baseline", baseline)

@@ -6,7 +6,8 @@ Each step is idempotent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence, Set
+from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
+from contextlib import contextmanager
 from functools import partial
 from typing import TypeVar
 
@@ -22,11 +23,11 @@ from kvorum.errors import (
     UnhealthyClusterError,
     WireError,
 )
-from kvorum.ops.baseline import record_baseline, verify_baseline
+from kvorum.ops.baseline import VerificationError, record_baseline, verify_baseline
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
-from kvorum.ops.members.removals import record_removal
+from kvorum.ops.members.removals import finish_removals, record_removal
 
 RETRY_S = 0.2
 POLL_INTERVAL_S = 0.5
@@ -128,23 +129,48 @@ class PlanExecutor:
         # A member that leaves may be the one with the wrong data.
         leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
         baseline = await record_baseline(self._client, view, _staying(view, leaving))
+        report = self._report_progress
         for step in steps:
-            self._report_progress(step.text)
-            target = step.target
-            if isinstance(target, MemberView):
-                await self._remove(target, step)
-            elif step.action is Action.ADD:
-                add = partial(self._client.cluster.member_add, target.peer_urls, learner=True)
-                await self._change(add, step)
-            elif step.action is Action.JOIN:
-                await self._join(target)
-            else:
-                await self._promote(target)
-            view = await self._settled(whole=step is steps[-1])
-            baseline = baseline.with_members(_intended_ids(baseline.member_ids, view, steps))
-            baseline = await verify_baseline(self._client, baseline, view, _staying(view, leaving))
+            report(step.text)
+            with self._explained(step):
+                await self._take(step)
+                view = await self._settled(whole=step is steps[-1])
+                baseline = baseline.with_members(_intended_ids(baseline.member_ids, view, steps))
+                baseline = await verify_baseline(
+                    self._client, baseline, view, _staying(view, leaving), on_compacted=report
+                )
         check_outcome(view, steps)
+        finish_removals(view)
         return view
+
+    @contextmanager
+    def _explained(self, step: Step) -> Iterator[None]:
+        """Say what state an interruption or a failed verification leaves."""
+        try:
+            yield
+        except VerificationError as error:
+            raise VerificationError(
+                f"{error}. The last step is done ({step.text}). See `kvorum doctor`, then run the"
+                " same command again"
+            ) from None
+        except (KeyboardInterrupt, asyncio.CancelledError):
+            self._report_progress(
+                "interrupted: the membership change is unfinished. To resume, run the same command"
+                " again"
+            )
+            raise
+
+    async def _take(self, step: Step) -> None:
+        target = step.target
+        if isinstance(target, MemberView):
+            await self._remove(target, step)
+        elif step.action is Action.ADD:
+            add = partial(self._client.cluster.member_add, target.peer_urls, learner=True)
+            await self._change(add, step)
+        elif step.action is Action.JOIN:
+            await self._join(target)
+        else:
+            await self._promote(target)
 
     async def _remove(self, member: MemberView, step: Step) -> None:
         view = await fetch_cluster_status(self._client)

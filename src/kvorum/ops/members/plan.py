@@ -102,7 +102,12 @@ def plan_remove(view: ClusterView, word: str) -> list[Step]:
 
 
 def plan_replace(
-    view: ClusterView, word: str, new: NewMember, *, was_removed: bool = False
+    view: ClusterView,
+    word: str,
+    new: NewMember,
+    *,
+    was_removed: bool = False,
+    is_unfinished: bool = False,
 ) -> list[Step]:
     """Plan the replacement of a member, possibly at the same URL with an empty disk.
 
@@ -111,6 +116,7 @@ def plan_replace(
         word: the name, ID or URL of the old member.
         new: its replacement.
         was_removed: an earlier run has removed a member that matched `word`.
+        is_unfinished: that run has not ended well.
 
     Raises:
         ConfigError, RefusedError: for the reasons in `plan_remove` and `plan_add`.
@@ -137,6 +143,11 @@ def plan_replace(
         raise RefusedError(
             f"{old.label} still runs at {', '.join(old.peer_urls)}",
             "stop it first, unless it is the replacement already",
+        )
+    if is_unfinished and new.matches(old) and not old.has_id(word):
+        raise RefusedError(
+            f"{old.label} is the replacement that an unfinished run has added, and is unreachable",
+            f"start it, and run the same command again; to replace it too, pass its ID {old.id:x}",
         )
     if old in view.healthy:
         steps = plan_add(view, new)

@@ -14,21 +14,35 @@ from kvorum.durable import replace_file
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.state import state_dir
 
+_UNFINISHED = ".unfinished"
+
 
 def record_removal(view: ClusterView, member: MemberView) -> None:
     """Record a member before it is removed. Without a writable home, nothing is recorded."""
     identifiers = [f"{member.id:x}", f"{member.id:016x}", member.name]
     identifiers += [*member.peer_urls, *member.client_urls]
     with suppress(OSError, RuntimeError):
-        replace_file(_state_dir(view) / f"{member.id:x}.json", json.dumps(identifiers).encode())
+        for suffix in (_UNFINISHED, ".json"):
+            path = _state_dir(view) / f"{member.id:x}{suffix}"
+            replace_file(path, json.dumps(identifiers).encode())
 
 
-def was_removed(view: ClusterView, word: str) -> bool:
-    """Return whether `word` is the name, ID or URL of a recorded member that has been removed."""
+def finish_removals(view: ClusterView) -> None:
+    """Record that a membership change has ended well."""
+    with suppress(OSError, RuntimeError):
+        for path in _state_dir(view).glob(f"*{_UNFINISHED}"):
+            path.unlink()
+
+
+def was_removed(view: ClusterView, word: str, *, unfinished: bool = False) -> bool:
+    """Return whether `word` is the name, ID or URL of a recorded member that has been removed.
+
+    With `unfinished`, only if no membership change has ended well since.
+    """
     with suppress(OSError, RuntimeError, ValueError, TypeError):
         return any(
             view.member(int(path.stem, 16)) is None and word in json.loads(path.read_bytes())
-            for path in _state_dir(view).glob("*.json")
+            for path in _state_dir(view).glob(f"*{_UNFINISHED}" if unfinished else "*.json")
         )
     return False
 

@@ -20,7 +20,7 @@ from kvorum.ops.baseline import Baseline
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.state import state_dir
 from kvorum.ops.upgrade.target import Target
-from kvorum.proto.versions import parse_version
+from kvorum.proto.versions import Version, parse_version
 
 FORMAT: Final = 1
 _PREFIX: Final = "kvorum-journal-"
@@ -51,6 +51,8 @@ class Journal:
     entries: dict[int, Entry] = field(default_factory=dict)
     backup: dict[str, Any] = field(default_factory=dict)
     """The snapshot that the run has saved."""
+    has_lost_data: bool = False
+    """A verification has found that, and none has refuted it."""
     _lock: int | None = None
 
     def __enter__(self) -> Self:
@@ -79,12 +81,19 @@ class Journal:
             "baseline": asdict(self.baseline) | {"member_ids": sorted(self.baseline.member_ids)},
             "endpoints": self.endpoints,
             "backup": self.backup,
+            "has_lost_data": self.has_lost_data,
             "members": [
                 vars(entry) | {"old": _target_json(entry.old), "new": _target_json(entry.new)}
                 for entry in self.entries.values()
             ],
         }
         replace_file(self.path, json.dumps(document, indent=1).encode(), mode=0o600)
+
+    @property
+    def upgrade_version(self) -> Version | None:
+        """The newer version of an unfinished upgrade, or of its rollback."""
+        upgraded = (entry for entry in self.entries.values() if not entry.new.implementation)
+        return max((max(one.old.version, one.new.version) for one in upgraded), default=None)
 
     def delete(self) -> None:
         self.path.unlink(missing_ok=True)
@@ -138,6 +147,7 @@ def _read(path: Path) -> Journal:
             document["endpoints"],
             {entry.id: entry for entry in entries},
             document["backup"],
+            document.get("has_lost_data", False),
         )
     except (OSError, ValueError, LookupError, TypeError) as error:
         reason = f"the journal {path} of an interrupted run cannot be read: {error}"

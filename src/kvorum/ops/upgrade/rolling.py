@@ -13,7 +13,13 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import WireError
-from kvorum.ops.baseline import VerificationError, record_baseline, verify_baseline
+from kvorum.ops.baseline import (
+    Baseline,
+    DataLossError,
+    VerificationError,
+    record_baseline,
+    verify_baseline,
+)
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
@@ -106,11 +112,14 @@ class RollingRestart:
         journal.endpoints += (url for member in view.members for url in member.client_urls)
         if baseline is None or not journal.entries:
             journal.baseline = await record_baseline(self.client, view)
+            journal.has_lost_data = False
             return
-        if not any(entry.is_restarting for entry in journal.entries.values()):
+        is_unverified = any(entry.is_restarting for entry in journal.entries.values())
+        if not is_unverified:
             baseline = baseline.with_members({member.id for member in view.members})
         try:
-            journal.baseline = await verify_baseline(self.client, baseline, view)
+            # An only member has no other to agree with, and has had time to raise its counters.
+            await self._advance(baseline, view, needs_hash=is_unverified and len(view.voters) == 1)
         except VerificationError as error:
             raise RefusedError(
                 f"the cluster does not continue its state before an interrupted run: {error}",
@@ -165,10 +174,11 @@ class RollingRestart:
             obstacle = swap.roll_back and await self._rollback_obstacle(entry)
             if swap.roll_back is None or obstacle:
                 advice = f"it is not rolled back: {obstacle}" if obstacle else _advice(entry)
-                raise OperationError(
-                    f"{error}. {entry.label} may be down. Check its server log; {advice}. Then run"
-                    " the same command again"
-                ) from None
+                if await self._runs(entry, entry.new):  # another member is to blame
+                    state = f"{entry.label} is up. See `kvorum doctor`"
+                else:
+                    state = f"{entry.label} may be down. Check its server log; {advice}"
+                raise OperationError(f"{error}. {state}. Then run the same command again") from None
             self.report_progress(f"{failure}: rolling it back")
             await self._roll_back(entry, swap, f"{failure}, nor after the rollback")
             raise OperationError(f"{error}. It was rolled back. Check its server log") from None
@@ -201,11 +211,34 @@ class RollingRestart:
     async def _verify(self, view: ClusterView, when: str) -> None:
         assert self.journal.baseline is not None
         try:
-            self.journal.baseline = await verify_baseline(self.client, self.journal.baseline, view)
+            await self._advance(self.journal.baseline, view)
         except VerificationError as error:
             raise VerificationError(
                 f"the verification failed {when}: {error}. To recover, {self._remedy()}"
             ) from None
+
+    async def _advance(
+        self, baseline: Baseline, view: ClusterView, *, needs_hash: bool = False
+    ) -> None:
+        """Verify `baseline`, and replace it. Once data is lost, only an equal hash passes."""
+        journal = self.journal
+
+        def on_compacted(note: str) -> None:
+            if journal.has_lost_data:
+                raise VerificationError(f"an earlier check found lost data, and {note}")
+            if needs_hash:
+                raise VerificationError(note)
+            self.report_progress(note)
+
+        try:
+            journal.baseline = await verify_baseline(
+                self.client, baseline, view, on_compacted=on_compacted
+            )
+        except DataLossError:
+            journal.has_lost_data = True
+            journal.save()
+            raise
+        journal.has_lost_data = False
 
     def _remedy(self) -> str:
         remedy = "check the data directory and the flags of the restarted member"

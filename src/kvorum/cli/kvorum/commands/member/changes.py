@@ -16,6 +16,7 @@ from kvorum.cli.kvorum.runner import (
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
@@ -142,7 +143,12 @@ new one is promoted. The new member may reuse the name and URL of an unreachable
 def replace(call: Context) -> None:
     (old,) = _words(call, "expected one member: `kvorum member replace OLD`")
     new = _new_member(call.get_str("name"), call.get_strings("peer-url"))
-    _change(call, lambda view: plan_replace(view, old, new, was_removed=was_removed(view, old)))
+
+    def plan(view: ClusterView) -> list[Step]:
+        removed, unfinished = was_removed(view, old), was_removed(view, old, unfinished=True)
+        return plan_replace(view, old, new, was_removed=removed, is_unfinished=unfinished)
+
+    _change(call, plan)
 
 
 @command(
@@ -261,7 +267,8 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
         if view.find_problems():
             raise CommandError(Outcome.FAILED, None)
 
-    run_operation(call, work)
+    with cleanup_on_signal():
+        run_operation(call, work)
 
 
 def _versions(view: ClusterView) -> list[Version]:

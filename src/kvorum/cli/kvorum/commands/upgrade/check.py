@@ -63,10 +63,12 @@ async def _check(operation: Operation) -> None:
         raise CommandError(Outcome.FAILED, None)
 
 
-async def run_preflight(operation: Operation, view: ClusterView) -> tuple[Version, list[Finding]]:
+async def run_preflight(
+    operation: Operation, view: ClusterView, default: Version | None = None
+) -> tuple[Version, list[Finding]]:
     """Return the target version of --to and the preflight findings for it."""
     given = operation.call.get_str("to")
-    target = parse_version(given).cluster if given else next_version(view)
+    target = parse_version(given).cluster if given else default or next_version(view)
     command_lines = {}
     for member in view.members:
         if member.endpoint:

@@ -56,7 +56,8 @@ async def _upgrade(operation: Operation, restart: RollingRestart) -> None:
     call, client = operation.call, operation.client
     view = await fetch_cluster_status(client)
     view.require_one_cluster()
-    version, findings = await run_preflight(operation, view)
+    # After the last restart of an interrupted run, the next version is already another.
+    version, findings = await run_preflight(operation, view, restart.journal.upgrade_version)
     target, pending = Target(version), members_to_upgrade(view, version)
     findings += await rolling.check_restarts(
         operation, view, pending, restart.journal, version.short
@@ -71,7 +72,7 @@ async def _upgrade(operation: Operation, restart: RollingRestart) -> None:
     local = rolling.plan_local(call, view, pending, target)
     await restart.check_data(view)
     if pending:
-        operation.report_progress("the preflight checks passed")
+        operation.report_progress(f"the preflight checks passed for {target}")
     if operation.dry_run:
         rolling.show_plan(operation, version.short, pending, local)
         return
