@@ -236,15 +236,19 @@ async def _list_members(
         if listing.done() or len(client.endpoints) == 1:
             return await listing, {}
         tasks.append(polling := asyncio.ensure_future(_poll_any_list(client)))
-        return await listing, await polling
+        lists, responses = await polling
+        return lists[0] if lists and not listing.done() else await listing, responses
     finally:
         for task in tasks:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
 
-async def _poll_any_list(client: Client) -> dict[str, StatusResponse | str]:
-    """Return the Status of every member that any endpoint lists."""
+async def _poll_any_list(
+    client: Client,
+) -> tuple[list[MemberListResponse], dict[str, StatusResponse | str]]:
+    """Return the endpoints' member lists, in order, and the Status of every member in them."""
+    lists: dict[str, MemberListResponse] = {}
     polls: dict[str, asyncio.Task[tuple[str, StatusResponse | str]]] = {}
 
     def poll(urls: Iterable[str]) -> None:
@@ -253,14 +257,15 @@ async def _poll_any_list(client: Client) -> dict[str, StatusResponse | str]:
 
     async def poll_list_of(endpoint: str) -> None:
         with suppress(WireError):
-            listed = await list_members(client, endpoint)
+            listed = lists[endpoint] = await list_members(client, endpoint)
             poll(url for member in listed.members for url in member.clientURLs)
 
     async with asyncio.TaskGroup() as group:
         poll(client.endpoints)
         for endpoint in client.endpoints:
             group.create_task(poll_list_of(endpoint))
-    return dict(task.result() for task in polls.values())
+    ordered = [lists[endpoint] for endpoint in client.endpoints if endpoint in lists]
+    return ordered, dict(task.result() for task in polls.values())
 
 
 async def _poll_members(
