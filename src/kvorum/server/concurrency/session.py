@@ -28,6 +28,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.concurrency.interface import ConcurrencyClient, key_of, prefix_end, send_txn
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
+from kvorum.server.interfaces.coroutines import shared_result
 
 SESSION_TTL_S: Final = 60
 """The TTL of the lease granted to a caller that names none. Only the caller renews it."""
@@ -182,7 +183,7 @@ async def _see_through(response: Response, undo: Callable[[bytes], None]) -> byt
         return response
     future = asyncio.ensure_future(response)
     try:
-        return await asyncio.shield(future)
+        return await shared_result(future)
     except asyncio.CancelledError:
 
         def done(future: asyncio.Future[bytes]) -> None:

@@ -5,9 +5,21 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, NoReturn
+from typing import Any, NoReturn, TypeVar
 
 from kvorum.errors import WireError
+
+T = TypeVar("T")
+
+
+async def shared_result(future: asyncio.Future[T]) -> T:
+    """Await a future that goes on if the caller is cancelled.
+
+    Since Python 3.14, `asyncio.shield` prints a traceback if it fails after that.
+    """
+    future.add_done_callback(lambda done: done.cancelled() or done.exception())
+    await asyncio.wait((future,))
+    return future.result()
 
 
 async def completion_of(start: Callable[[], object]) -> None:
@@ -23,5 +35,5 @@ async def raise_after(
     """Raise `error` once the work has succeeded or failed. A cancellation leaves it running."""
     if start is not None:
         with suppress(WireError):
-            await asyncio.shield(start())
+            await shared_result(start())
     raise error

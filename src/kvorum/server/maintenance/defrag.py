@@ -24,6 +24,7 @@ import lmdb
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
+from kvorum.server.interfaces.coroutines import shared_result
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import COMMIT_POLL_S, DatabaseWorkers
 from kvorum.storage import Backend, CommitFailedError
@@ -76,8 +77,7 @@ class Defragmenter:
         """
         if self._next is None:
             self._next = asyncio.ensure_future(self._run_after(self._running))
-            self._next.add_done_callback(_forget)
-        await asyncio.shield(self._next)
+        await shared_result(self._next)
 
     async def stop(self) -> None:
         """Cancel running and queued defragmentations. Stop the workers first."""
@@ -209,9 +209,3 @@ async def _in_thread(work: Callable[[], None]) -> None:
     except asyncio.CancelledError:
         await asyncio.wait((done,))
         raise
-
-
-def _forget(task: asyncio.Task[None]) -> None:
-    """Retrieve the task's error, which is logged already and may have no waiter."""
-    if not task.cancelled():
-        task.exception()

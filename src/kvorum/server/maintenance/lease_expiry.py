@@ -43,6 +43,7 @@ from kvorum.lease.lessor import CHECKPOINTS_PER_BATCH_MAX, REVOKES_PER_S_MAX
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
 from kvorum.server.interfaces.clients import LeaseTtl
+from kvorum.server.interfaces.coroutines import shared_result
 from kvorum.server.options import ServerOptions
 from kvorum.server.workers.steps import sorted_in_steps
 
@@ -201,7 +202,7 @@ class LeaseManager:
 
     async def _after_reset(self, reset: asyncio.Future[bytes], lease_id: int, ttl_s: int) -> int:
         """Return the TTL once the checkpoint reset is applied, unless a revoke came first."""
-        await asyncio.shield(reset)  # other renewals may share it
+        await shared_result(reset)  # other renewals may share it
         if not self._lessor.exists(lease_id):
             raise LeaseNotFoundError
         return ttl_s
