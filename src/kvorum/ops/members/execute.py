@@ -23,7 +23,7 @@ from kvorum.errors import (
     UnhealthyClusterError,
     WireError,
 )
-from kvorum.ops.baseline import VerificationError, record_baseline, verify_baseline
+from kvorum.ops.baseline import DataLossError, VerificationError, record_baseline, verify_baseline
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
@@ -140,7 +140,8 @@ class PlanExecutor:
                     self._client, baseline, view, _staying(view, leaving), on_compacted=report
                 )
         check_outcome(view, steps)
-        finish_removals(view)
+        if not view.find_problems():
+            finish_removals(view)
         return view
 
     @contextmanager
@@ -148,6 +149,8 @@ class PlanExecutor:
         """Say what state an interruption or a failed verification leaves."""
         try:
             yield
+        except DataLossError:
+            raise  # a second run would take what is left as its baseline
         except VerificationError as error:
             raise VerificationError(
                 f"{error}. The last step is done ({step.text}). See `kvorum doctor`, then run the"

@@ -116,7 +116,7 @@ def plan_replace(
         word: the name, ID or URL of the old member.
         new: its replacement.
         was_removed: an earlier run has removed a member that matched `word`.
-        is_unfinished: that run has not ended well.
+        is_unfinished: that run has not succeeded.
 
     Raises:
         ConfigError, RefusedError: for the reasons in `plan_remove` and `plan_add`.

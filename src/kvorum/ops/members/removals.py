@@ -28,7 +28,7 @@ def record_removal(view: ClusterView, member: MemberView) -> None:
 
 
 def finish_removals(view: ClusterView) -> None:
-    """Record that a membership change has ended well."""
+    """Record that a membership change has succeeded."""
     with suppress(OSError, RuntimeError):
         for path in _state_dir(view).glob(f"*{_UNFINISHED}"):
             path.unlink()
@@ -37,7 +37,7 @@ def finish_removals(view: ClusterView) -> None:
 def was_removed(view: ClusterView, word: str, *, unfinished: bool = False) -> bool:
     """Return whether `word` is the name, ID or URL of a recorded member that has been removed.
 
-    With `unfinished`, only if no membership change has ended well since.
+    With `unfinished`, only if no membership change has succeeded since.
     """
     with suppress(OSError, RuntimeError, ValueError, TypeError):
         return any(
