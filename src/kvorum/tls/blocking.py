@@ -5,9 +5,9 @@ from __future__ import annotations
 import io
 import socket
 from contextlib import suppress
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
-from kvorum.tls.handshakes import RECORD_BYTES_MAX
+RECORD_BYTES_MAX: Final = 16 * 1024
 
 
 class Session(Protocol):

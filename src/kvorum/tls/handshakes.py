@@ -16,6 +16,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from kvorum.clock import monotonic_s
+from kvorum.tls.blocking import RECORD_BYTES_MAX
 from kvorum.tls.names import clipped, is_address_of, names_to_look_up
 
 if TYPE_CHECKING:
@@ -26,7 +27,6 @@ HANDSHAKE_S_MAX: Final = 10.0
 """The handshake timeout. Source: etcd 3.7."""
 HANDSHAKE_THREADS: Final = 2
 RECORD_HEAD_BYTES: Final = 5
-RECORD_BYTES_MAX: Final = 16 * 1024
 HANDSHAKE: Final = 0x16
 """The first byte of a TLS connection. No HTTP request starts with it."""
 

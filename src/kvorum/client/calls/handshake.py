@@ -19,6 +19,8 @@ class VerifyingContext(ssl.SSLContext):
     """A client context. `verify_chain` applies to `wrap_bio`, which event loops use too."""
 
     verify_chain: VerifyChain | None = None
+    rejection_hint = ""
+    """Appended to the reason for which a certificate is rejected."""
 
     def wrap_bio(
         self,
@@ -60,6 +62,13 @@ class VerifyingSession:
         return getattr(self._inner, name)
 
     def do_handshake(self) -> None:
+        try:
+            self._handshake()
+        except ssl.SSLCertVerificationError as error:
+            error.verify_message += getattr(self._inner.context, "rejection_hint", "")
+            raise
+
+    def _handshake(self) -> None:
         try:
             self._inner.do_handshake()
         except ssl.SSLCertVerificationError:

@@ -9,8 +9,7 @@ from typing import Any
 
 from kvorum.client.calls.endpoint import TlsUse, parse_endpoint
 from kvorum.client.calls.tls import ClientTls, TlsOptions
-from kvorum.tls.blocking import TlsSocket
-from kvorum.tls.handshakes import RECORD_BYTES_MAX
+from kvorum.tls.blocking import RECORD_BYTES_MAX, TlsSocket
 
 
 def http_connection(

@@ -49,8 +49,11 @@ def lookup(service: str, domain: str) -> list[Target]:
     Raises:
         LookupFailedError: There are no records, or no name server responded.
     """
-    import dns.exception  # noqa: PLC0415 - needed only by those who look something up
-    import dns.resolver  # noqa: PLC0415
+    try:
+        import dns.exception  # noqa: PLC0415 - needed only by those who look something up
+        import dns.resolver  # noqa: PLC0415
+    except ImportError:
+        raise ConfigError("SRV discovery needs the extra `srv` of kvorum-client") from None
 
     name = f"_{service}._tcp.{domain.rstrip('.')}."
     resolver = _resolver()

@@ -1,6 +1,6 @@
 """Client TLS options and contexts.
 
-The files are validated when the client is created, not at each handshake.
+The files must be valid when the client is created, and are read again for each connection.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import os
 import sys
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass, replace
 from functools import cached_property, partial
 from typing import TYPE_CHECKING
 
@@ -18,11 +18,14 @@ from kvorum.errors import ConfigError
 if TYPE_CHECKING:
     import ssl
 
-    from kvorum.client.calls.handshake import VerifyChain
+    from kvorum.client.calls.handshake import VerifyChain, VerifyingContext
     from kvorum.tls.verifier import Verifier
 
 UNKNOWN_AUTHORITY = "certificate signed by unknown authority"
 EXPIRED = "certificate has expired or is not yet valid"
+_NO_GO_RULES = (
+    " (by OpenSSL's rules; etcd's are Go's, which need the extra `x509` of kvorum-client)"
+)
 _GATED_CRYPTO_OIDS = (
     bytes.fromhex("06096086480186f8420401"),
     bytes.fromhex("060a2b0601040182370a0303"),
@@ -46,12 +49,15 @@ class TlsOptions:
 
 
 class ClientTls:
-    """The TLS contexts of one client. The files are read once.
+    """The TLS contexts of one client. Get one for each connection: changed files are reloaded.
 
     OpenSSL verifies first (`context`), because it is quick to load. If it rejects a certificate, a
     second connection applies Go's rules (`go_context`), so the client reaches every member that
     etcd's client reaches. A rejection is an `ssl.SSLCertVerificationError`, and the server does
     not get our certificate.
+
+    The CA file and the key pair are reloaded independently. While one is missing or invalid, as
+    between the writes of a certificate and its key, its previous content stays in use.
 
     Raises:
         ConfigError: A file is unreadable or invalid.
@@ -63,30 +69,83 @@ class ClientTls:
                 "KeyFile and CertFile must both be present"
                 f"[key: {options.key_file or ''}, cert: {options.cert_file or ''}]"
             )
-        self._roots = _read_roots(options) if verify or options.ca_file is not None else []
-        self._options, self._pair, self._protocol = options, _read_pair(options), protocol
-        self.context = self._new_context(
-            self._roots if verify else None, _check_usage if verify else None
-        )
+        roots = _read_roots(options) if verify or options.ca_file is not None else []
+        self._loaded = _Contexts(options, roots if verify else None, _read_pair(options), protocol)
+        # A daemon changes its directory after it has created the client.
+        paths = {name: path and os.path.abspath(path) for name, path in asdict(options).items()}
+        self._loaded.options = TlsOptions(**paths)
+        self._errors: list[str] = []
+
+    @property
+    def context(self) -> ssl.SSLContext:
+        """The context that verifies by OpenSSL's rules."""
+        return self._reload().context
+
+    @property
+    def go_context(self) -> ssl.SSLContext:
+        """The context that verifies by Go's rules alone."""
+        return self._reload().go_context
+
+    def _reload(self) -> _Contexts:
+        loaded, errors = self._loaded, []
+        options = loaded.options
+        if _are_files(options.cert_file, options.key_file):
+            try:
+                if (pair := _read_pair(options)) != loaded.pair:
+                    loaded = replace(loaded, pair=pair)
+            except (ConfigError, OSError) as error:
+                errors.append(str(error))
+        if loaded.roots is not None and _are_files(options.ca_file):
+            try:
+                if (roots := _read_roots(options)) != loaded.roots:
+                    loaded = replace(loaded, roots=roots)
+            except (ConfigError, OSError) as error:
+                errors.append(str(error))
+        if errors and errors != self._errors:
+            import logging  # noqa: PLC0415 - a short command does without
+
+            text = "failed to reload TLS files; keeping the previous ones: %s"
+            logging.getLogger("kvorum.client").warning(text, "; ".join(errors))
+        self._loaded, self._errors = loaded, errors
+        return loaded
+
+
+@dataclass(repr=False, eq=False)
+class _Contexts:
+    """The contexts for one content of the files. Without `roots`, they accept any certificate."""
+
+    options: TlsOptions
+    roots: list[bytes] | None
+    pair: bytes
+    protocol: str
+
+    def __post_init__(self) -> None:
+        self.context = self._new(self.roots, None if self.roots is None else _check_usage)
 
     @cached_property
     def go_context(self) -> ssl.SSLContext:
-        """The context that verifies by Go's rules alone."""
-        from kvorum.tls import der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
-
+        try:
+            from kvorum.tls import der, trust, verifier  # noqa: PLC0415 - pyOpenSSL
+        except ImportError:
+            context = self._new(self.roots, _check_usage)
+            context.rejection_hint = _NO_GO_RULES
+            return context
         roots = []
-        for root in self._roots:
+        for root in self.roots or ():
             with suppress(ValueError):  # only OpenSSL can use it
                 roots.append(der.Cert(root))
         go_verifier = verifier.Verifier(trust.Trust(roots), trust.SERVER_AUTH)
-        return self._new_context(None, partial(_verify_as_go, go_verifier))
+        return self._new(None, partial(_verify_as_go, go_verifier))
 
-    def _new_context(
-        self, roots: list[bytes] | None, verify_chain: VerifyChain | None
-    ) -> ssl.SSLContext:
-        context = _new_context(self._options, roots, self._pair, verify_chain)
-        context.set_alpn_protocols([self._protocol])
+    def _new(self, roots: list[bytes] | None, verify_chain: VerifyChain | None) -> VerifyingContext:
+        context = _new_context(self.options, roots, self.pair, verify_chain)
+        context.set_alpn_protocols([self.protocol])
         return context
+
+
+def _are_files(*paths: str | None) -> bool:
+    """False for a pipe, and for a temporary file that is gone: neither is an error."""
+    return all(path and os.path.isfile(path) for path in paths)
 
 
 def _check_usage(path: Sequence[bytes], _host: str) -> None:
@@ -175,7 +234,7 @@ def _load_pair_from_memory(context: ssl.SSLContext, pair: bytes) -> bool:
 
 def _new_context(
     options: TlsOptions, roots: list[bytes] | None, pair: bytes, verify_chain: VerifyChain | None
-) -> ssl.SSLContext:
+) -> VerifyingContext:
     """Build a context that trusts `roots` (None: any certificate) and calls `verify_chain`."""
     import ssl  # noqa: PLC0415 - 10 ms that only TLS needs
 
