@@ -144,7 +144,7 @@ class _Contexts:
 
 
 def _are_files(*paths: str | None) -> bool:
-    """False for a pipe, and for a temporary file that is gone: neither is an error."""
+    """Return False for a pipe, and for a temporary file that is gone: neither is an error."""
     return all(path and os.path.isfile(path) for path in paths)
 
 

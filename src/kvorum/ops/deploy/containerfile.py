@@ -10,6 +10,7 @@ from __future__ import annotations
 import re
 import shlex
 
+from kvorum import __version__
 from kvorum.proto.versions import SERVER_VERSIONS, Version
 
 REPOSITORY = "localhost/kvorum"
@@ -26,6 +27,29 @@ RUN apt-get update \\
     && rm -rf /var/lib/apt/lists/*
 """
 
+_STOCK_LAYOUT = """\
+# Stock's paths. With no arguments, `etcd` reopens the volume of an image of Kvorum 0.2 or older,
+# whose default data directory was /var/lib/etcd itself.
+# hadolint ignore=SC2016
+RUN mkdir -p /usr/local/bin /var/etcd /var/lib/etcd \\
+    && chmod 1777 /var/lib/etcd \\
+    && ln -s /opt/kvorum/bin/etcdctl /opt/kvorum/bin/etcdutl /usr/local/bin \\
+    && ln -s /opt/kvorum/bin/kvorum /usr/local/bin \\
+    && printf '%s\\n' '#!/bin/sh' \\
+    '[ $# = 0 ] && [ -z "$ETCD_DATA_DIR" ] && [ -d /var/lib/etcd/member ] &&' \\
+    '    set -- --data-dir=/var/lib/etcd' \\
+    'exec /opt/kvorum/bin/etcd "$@"' > /usr/local/bin/etcd \\
+    && chmod 755 /usr/local/bin/etcd
+ENV PATH=/opt/kvorum/bin:$PATH
+# The version in the tag. The flag --emulated-version overrides it.
+ENV ETCD_EMULATED_VERSION={}
+# It runs as root, like etcd's own image, so that it can read kubeadm's keys and data.
+WORKDIR /var/lib/etcd
+VOLUME /var/lib/etcd
+EXPOSE 2379 2380
+CMD ["/usr/local/bin/etcd"]
+"""
+
 
 def image_name(version: Version) -> str:
     """Return the image that emulates a version. As in stock etcd's tags, `-0` is the build."""
@@ -38,8 +62,26 @@ def version_of_image(image: str) -> Version | None:
     return Version(*map(int, match.group(1, 2, 3))) if match else None
 
 
+def archive_containerfile_text(version: Version) -> str:
+    """Return a Containerfile that unpacks the release archive, and emulates `version`."""
+    name = f"kvorum-{__version__}-linux"
+    return f"""\
+# podman build --file deploy/Containerfile --tag {image_name(version)} dist
+# The last argument is the directory with {name}-ARCH.tar.gz (`make bundle`).
+# Any base with glibc 2.28 or newer, sh and coreutils will do.
+ARG BASE=debian:13-slim
+FROM $BASE
+ARG TARGETARCH
+ADD {name}-$TARGETARCH.tar.gz /opt/
+ARG CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
+RUN ln -s "{name}-$TARGETARCH" /opt/kvorum \\
+    && mkdir -p /etc/ssl/certs \\
+    && if [ ! -e $CA_BUNDLE ]; then ln -s /opt/kvorum/ssl/cert.pem $CA_BUNDLE; fi
+{_STOCK_LAYOUT.format(version.short)}"""
+
+
 def containerfile_text(base: str, extras: str, version: Version) -> str:
-    """Return a Containerfile for Podman, Buildah and Docker.
+    """Return a Containerfile that builds Kvorum from source, for another Python or other extras.
 
     Args:
         base: a base image with Python 3.11 or newer.
@@ -54,7 +96,7 @@ def containerfile_text(base: str, extras: str, version: Version) -> str:
         compiler += "ARG COMPILED=false"
     groups = shlex.join(["runtime", *extras.lower().replace("_", "-").replace(",", " ").split()])
     return f"""\
-# In a clone of Kvorum: podman build --file deploy/Containerfile --tag {image_name(version)} .
+# In a clone of Kvorum: podman build --file Containerfile --tag {image_name(version)} .
 FROM {base} AS build
 {compiler}
 COPY pyproject.toml requirements.lock README.md LICENSE /kvorum/
@@ -70,11 +112,6 @@ RUN python3 -m venv /opt/build \\
 
 FROM {base}
 {ssh}COPY --from=build /opt/kvorum /opt/kvorum
-ENV PATH=/opt/kvorum/bin:$PATH
-# The version in the tag. The flag --emulated-version overrides it.
-ENV ETCD_EMULATED_VERSION={version.short}
-# It runs as root, like etcd's own image, so that it can read kubeadm's keys and data.
-VOLUME /var/lib/etcd
-EXPOSE 2379 2380
-CMD ["etcd", "--data-dir=/var/lib/etcd"]
-"""
+# Python's images come without bytecode. Each new container would compile it again.
+RUN python3 -c 'import compileall as c; c.compile_path(maxlevels=9, quiet=2)'
+{_STOCK_LAYOUT.format(version.short)}"""

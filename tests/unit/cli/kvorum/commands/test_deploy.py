@@ -82,6 +82,7 @@ def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[
         ("etcd.yaml",),
         ("etcd.yaml", "n1=10.0.0.1", "--insecure"),
         ("kvorum-backup.yaml",),
+        ("kvorum-backup.yaml", "--node=node1"),
         ("kvorum-backup.yaml", "--store=s3://backups/etcd", "--endpoints=http://127.0.0.1:2379"),
         ("kvorum-defrag.yaml",),
     ],
@@ -112,16 +113,19 @@ def test_containerfile_passes_hadolint(
     )
     assert "openssh-client" in text
     assert text.count("FROM python:3.12-slim") == 2
-    done = subprocess.run(
-        [hadolint, "--no-color", "-"], input=text, capture_output=True, text=True, check=False
-    )
-    assert (done.returncode, done.stdout) == (0, "")
+    for one in (text, printed(capfd, "Containerfile")):
+        done = subprocess.run(
+            [hadolint, "--no-color", "-"], input=one, capture_output=True, text=True, check=False
+        )
+        assert (done.returncode, done.stdout) == (0, "")
 
 
 @pytest.mark.extended
-def test_containerfile_sources_build_a_wheel(tmp_path: Path) -> None:
+def test_containerfile_sources_build_a_wheel(
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
+) -> None:
     """Its steps but for the image: a build would have to fetch one."""
-    text = (DIRECTORY / "Containerfile").read_text()
+    text = printed(capfd, "Containerfile", "--extras=backup")
     source = tmp_path / "kvorum"
     for *names, target in map(str.split, re.findall(r"^COPY (?!--)(.*)", text, re.M)):
         directory = tmp_path / target.lstrip("/")
@@ -162,6 +166,36 @@ def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) ->
     assert paths("--store=/backups", "--endpoints=http://127.0.0.1:2379") == ["/backups"]
 
 
+@pytest.mark.parametrize(
+    ("words", "warns"),
+    [
+        ((), True),
+        (("--store=file:///backups",), True),
+        (("--store=s3://backups/etcd", "--", "--secondary-store", "/backups"), True),
+        (("--store=s3://backups/etcd", "--", "--store=/backups"), True),
+        (("--store=s3://backups/etcd", "--", "--work-dir=/var/tmp"), False),
+        (("--", "--store=s3://backups/etcd"), False),
+        (("--node=10",), False),
+    ],
+    ids=str,
+)
+def test_cron_job_keeps_backups_in_one_place_or_warns(
+    words: tuple[str, ...], warns: bool, capfd: pytest.CaptureFixture[str]
+) -> None:
+    assert run(["deploy", "kvorum-backup.yaml", *words]) == 0
+    output = capfd.readouterr()
+    assert ("--node=NAME" in output.err) == output.out.startswith("# Warning: ") == warns
+    pod = yaml.safe_load(output.out)["spec"]["jobTemplate"]["spec"]["template"]["spec"]
+    field = {"key": "metadata.name", "operator": "In", "values": ["10"]}
+    assert (str(field) in str(pod.get("affinity"))) == ("--node=10" in words)
+
+
+@pytest.mark.parametrize("unit", ["kvorum-backup.service", "kvorum-defrag.service"])
+def test_job_unit_stops_before_the_member(unit: str, capfd: pytest.CaptureFixture[str]) -> None:
+    (line,) = (line for line in printed(capfd, unit).splitlines() if "etcd.service" in line)
+    assert line.startswith("After=")  # only an order: no member need run on its machine
+
+
 def test_output_file_is_overwritten_only_on_request(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
@@ -190,6 +224,7 @@ def test_output_file_is_overwritten_only_on_request(
         (["kvorum-backup.service", "--file=/tmp"], "specify the members' client URLs"),
         (["kvorum-backup.yaml", "--schedule=* * *"], "five fields"),
         (["kvorum-defrag.yaml", "--defrag-rule=dbSize >"], "rule"),
+        (["kvorum-backup.yaml", "--node=Node 1"], "is not the name of a node"),
         (["kvorum-defrag.yaml", "dbSize"], "go after --"),
         (["etcd.service", "--", "--max-wal=3"], "not defined: -max-wal"),
         (["etcd.yaml", "--", "--election-timeout=5"], "election-timeout"),

@@ -21,7 +21,12 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import flags_of
-from kvorum.ops.deploy.containerfile import containerfile_text, image_name, version_of_image
+from kvorum.ops.deploy.containerfile import (
+    archive_containerfile_text,
+    containerfile_text,
+    image_name,
+    version_of_image,
+)
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
@@ -129,14 +134,19 @@ def etcd_yaml(call: Context) -> None:
     "",
     "A Containerfile that builds a Kvorum image",
     f"""\
-Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated version as the tag:
+Build it in the directory with Kvorum's release archive. kubeadm needs the name etcd, and the
+emulated version as the tag:
 
-  podman build --file=deploy/Containerfile --tag={IMAGE} .
+  podman build --file=Containerfile --tag={IMAGE} .
+
+With --base or --extras it builds Kvorum from source instead, in a clone.
 """,
     args_count=0,
 )
-@flag("base", STRING, BASE, f"base image with Python 3.11 or newer  [default: {BASE}]")
-@flag("extras", STRING, "backup", "package extras to install, e.g. backup-s3  [default: backup]")
+@flag(
+    "base", STRING, "", f"build from source, on this image with Python 3.11 or newer, e.g. {BASE}"
+)
+@flag("extras", STRING, "", "build from source, with these extras, e.g. backup-gcs")
 @flag(
     "emulated-version",
     STRING,
@@ -147,10 +157,13 @@ Build it in a clone of Kvorum. kubeadm needs the name etcd, and the emulated ver
 @file_flags
 def containerfile(call: Context) -> None:
     version = server_version(call.get_str("emulated-version"))
-    text = containerfile_text(call.get_str("base"), call.get_str("extras"), version)
-    following = (
-        f"podman build --file=Containerfile --tag={image_name(version)} ., in a clone of Kvorum"
-    )
+    base, extras = call.get_str("base"), call.get_str("extras")
+    if base or extras:
+        text = containerfile_text(base or BASE, extras or "backup", version)
+        where = "a clone of Kvorum"
+    else:
+        text, where = archive_containerfile_text(version), "the directory with Kvorum's archive"
+    following = f"podman build --file=Containerfile --tag={image_name(version)} ., in {where}"
     emit_file(call, "Containerfile", text, following=following)
 
 
