@@ -46,10 +46,13 @@ COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvc
 	rpc server storage wal test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
 INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.6/.done .stock/kubernetes/.done
-EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done
+EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done bundle
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
 LOWEST := build/lowest
+BUNDLE := build/bundle
+TOOLCHAIN := .stock/toolchain
+MACHINE := $(shell uname -m)
 # Together these use every dependency except the clients of remote backup stores.
 LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_progress.py \
 	tests/unit/config/test_file.py tests/unit/embed/test_discovery_srv.py tests/unit/embed/test_tracing.py \
@@ -58,7 +61,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
-.PHONY: simulate lowest interop wheel release lint lint-workflows format docs lock bench bench-single clean
+.PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock36 stock37 kubernetes
 
 help:  ## list the targets
@@ -75,7 +78,7 @@ test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=P
 test-integration: $(INTEGRATION_TOOLS) $(BUILD)  ## the integration tier: processes, stock 3.5 and 3.6, Kubernetes
 	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration
 
-test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock versions, third-party clients
+test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock versions, third-party clients, the archive and the image
 	$(PYTEST) -n $(PROCESS_JOBS) --tier=extended
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
@@ -103,7 +106,10 @@ wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled f
 	$(BIN)/python -m hatchling build --target wheel
 	$(COMPILE)
 
-release: $(VENV)/.dev  ## build the sdist and both wheels into dist/, and run a cluster from each
+bundle: $(BUNDLE)/wheel  ## build the archive into dist/ (needs micromamba; more extras: EXTRAS=tracing)
+	$(TOOLCHAIN)/bin/python tools/bundle.py $</*.whl dist $(EXTRAS)
+
+release: $(VENV)/.dev bundle  ## build the archive, the sdists and the wheels into dist/, and try each
 	$(BIN)/python tools/release.py dist
 
 lint: $(VENV)/.dev  ## style, types, import layers
@@ -201,12 +207,23 @@ $(LOWEST)/.done: $(VENV)/bin/python pyproject.toml tools/lowest_versions.py
 
 COMPILE = HATCH_BUILD_HOOKS_ENABLE=true $(BIN)/python -m hatchling build --target wheel
 
-$(COMPILED_DIR): $(VENV)/.dev $(shell find src tools/compiled_modules.py -name '*.py')
+SOURCES := $(shell find src tools/compiled_modules.py -type f ! -name '*.pyc')
+
+$(COMPILED_DIR): $(VENV)/.dev $(SOURCES)
 	rm -rf $@ build/wheel
 	$(COMPILE) --directory build/wheel
 	$(BIN)/python -m zipfile --extract build/wheel/*.whl $@
 	PYTHONPATH=$@ $(BIN)/python -m kvorum.cli.etcd --version | grep compiled
 	@touch $@
+
+# In a copy of the source: the objects of another compiler in build/ must not be reused.
+$(BUNDLE)/wheel: export CC := $(CURDIR)/$(TOOLCHAIN)/bin/$(MACHINE)-conda-linux-gnu-gcc
+$(BUNDLE)/wheel: $(TOOLCHAIN)/.done $(SOURCES)
+	rm -rf $(BUNDLE) && mkdir -p $(BUNDLE)/source
+	cp -R src tools pyproject.toml README.md LICENSE .gitignore $(BUNDLE)/source
+	cd $(BUNDLE)/source && HATCH_BUILD_HOOKS_ENABLE=true LDSHARED="$$CC -shared" \
+		$(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
+	mv $(BUNDLE)/source/dist $@
 
 # The package's entry points are Python wrappers that need PYTHONPATH, so link to the binaries.
 $(STOCK)/.done: | $(VENV)/bin/python
@@ -238,6 +255,13 @@ CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(
 .stock/kubernetes/.done:
 	$(CONDA) kubernetes-server=1.34 kubernetes-client=1.34
 	$(@D)/bin/kube-apiserver --version
+	@touch $@
+
+# The sysroot decides which glibc the compiled modules need.
+$(TOOLCHAIN)/.done: SUBDIR := linux-$(MACHINE:x86_64=64)
+$(TOOLCHAIN)/.done: requirements.lock
+	$(CONDA) python=$(IMAGE_PY) gcc_impl_$(SUBDIR)=14 sysroot_$(SUBDIR)=2.28 patchelf
+	$(@D)/bin/python tools/lock.py install runtime build
 	@touch $@
 
 .stock/actionlint/.done:

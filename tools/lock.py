@@ -14,6 +14,8 @@ import subprocess
 import sys
 import tempfile
 import tomllib
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 ROOT = Path(__file__).resolve().parents[1]
@@ -47,13 +49,20 @@ def locked(*groups: str) -> list[str]:
     return [requirement for requirement, _, users in lines if set(users.split()) & set(groups)]
 
 
-def install(*groups: str) -> None:
+@contextmanager
+def requirements_file(*groups: str) -> Iterator[str]:
+    """Yield the path of a requirements file with what `groups` need."""
     if unknown := [group for group in groups if not locked(group)]:
         sys.exit(f"{LOCK.name} has no group {', '.join(unknown)}")
     with tempfile.NamedTemporaryFile("w") as subset:
         print(*locked(*groups), sep="\n", file=subset, flush=True)
-        pip = [sys.executable, "-m", "pip", "install", "--quiet", "--require-hashes", "--no-deps"]
-        sys.exit(subprocess.call([*pip, "--requirement", subset.name]))
+        yield subset.name
+
+
+def install(*groups: str) -> None:
+    pip = [sys.executable, "-m", "pip", "install", "--quiet", "--require-hashes", "--no-deps"]
+    with requirements_file(*groups) as file:
+        sys.exit(subprocess.call([*pip, "--requirement", file]))
 
 
 def resolve(requirements: list[str], output: Path, *flags: str) -> dict[str, str]:

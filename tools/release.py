@@ -1,7 +1,8 @@
-"""Build the sdist and both wheels into a directory, and run a cluster from each: `make release`.
+"""Build the sdists and wheels into a directory, and try them and the archive there: `make release`.
 
-The wheels are built from the sdist by pip, as a user would. Each file is installed into an empty
-environment, away from the checkout.
+The wheels are built from the sdists by pip, as a user would. Each file is installed into an empty
+environment, away from the checkout. Those of `kvorum` run a cluster, and those of `kvorum-client`
+use the archive's.
 """
 
 from __future__ import annotations
@@ -12,9 +13,20 @@ import subprocess
 import sys
 import tempfile
 import time
-from contextlib import ExitStack
+import tomllib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
+ROOT = Path(__file__).resolve().parents[1]
+VERSION = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["version"]
+CLIENT = """
+import sys
+from kvorum import Etcd
+with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.lock("lock") as lock:
+    etcd.put("client", sys.argv[2], guard=lock)
+    print(etcd.get("client"))
+"""
 READY_S = 120
 ENVIRONMENT = {
     name: value
@@ -28,16 +40,29 @@ def run(*command: object, **variables: str) -> str:
     return subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True, env=env).stdout
 
 
-def build(directory: Path) -> list[Path]:
-    for old in directory.glob("kvorum-*"):
-        old.unlink()
-    run(sys.executable, "-m", "hatchling", "build", "--target=sdist", f"--directory={directory}")
-    (sdist,) = directory.glob("kvorum-*.tar.gz")
+def build(project: Path, name: str, directory: Path, *, is_compiled: bool = False) -> list[Path]:
+    """Return the sdist, the pure wheel and, if asked for, the compiled one."""
+    sdist = directory / f"{name}-{VERSION}.tar.gz"
+    for old in (sdist, *directory.glob(f"{name}-*.whl")):
+        old.unlink(missing_ok=True)
+    hatchling = [sys.executable, "-m", "hatchling", "build", "--target=sdist"]
+    run("env", "-C", project, *hatchling, f"--directory={directory}")
     wheel = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-cache-dir", "-w", directory]
     run(*wheel, sdist)
-    run(*wheel, sdist, HATCH_BUILD_HOOKS_ENABLE="true")
-    pure, compiled = directory.glob("kvorum-*-any.whl"), directory.glob("kvorum-*-cp3*.whl")
-    return [sdist, next(pure), next(compiled)]
+    if is_compiled:
+        run(*wheel, sdist, HATCH_BUILD_HOOKS_ENABLE="true")
+    return [sdist, *directory.glob(f"{name}-*.whl")]
+
+
+def install(file: Path, directory: Path) -> Path:
+    """Return the directory with the commands."""
+    if "-linux-" in file.name:
+        run("env", "-C", file.parent, "sha256sum", "--check", f"{file.name}.sha256")
+        run("tar", "--extract", "--file", file, "--directory", directory, "--strip-components=1")
+    else:
+        run(sys.executable, "-m", "venv", directory)
+        run(directory / "bin/pip", "install", "--quiet", file)
+    return directory / "bin"
 
 
 def free_client_ports() -> list[int]:
@@ -54,39 +79,54 @@ def free_client_ports() -> list[int]:
     return ports
 
 
-def check(file: Path, directory: Path) -> None:
-    programs = directory / "venv" / "bin"
-    run(sys.executable, "-m", "venv", programs.parent)
-    run(programs / "pip", "install", "--quiet", file)
-    if ("compiled" in run(programs / "etcd", "--version")) != ("-cp3" in file.name):
-        sys.exit(f"{file.name} is not the build that its name says")
-    ports = free_client_ports()
-    endpoints = [f"127.0.0.1:{port}" for port in ports]
-    command = [programs / "kvorum", "local-cluster", f"--dir={directory / 'cluster'}"]
-    command.append(f"--client-ports={','.join(map(str, ports))}")
-    health = [programs / "etcdctl", f"--endpoints={','.join(endpoints)}", "endpoint", "health"]
-    with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=ENVIRONMENT) as cluster:
-        try:
-            deadline = time.monotonic() + READY_S
-            while subprocess.run(
-                health, capture_output=True, check=False, env=ENVIRONMENT
-            ).returncode:
-                if cluster.poll() is not None or time.monotonic() > deadline:
-                    sys.exit(f"the cluster of {file.name} did not become healthy")
-            run(programs / "etcdctl", f"--endpoints={endpoints[0]}", "put", "file", file.name)
-            for endpoint in endpoints:
-                found = run(programs / "etcdctl", f"--endpoints={endpoint}", "get", "file")
-                if found.split() != ["file", file.name]:
-                    sys.exit(f"{file.name}: {endpoint} returned {found!r}")
-        finally:
-            cluster.terminate()
+@contextmanager
+def cluster_of(file: Path) -> Iterator[list[str]]:
+    """Run three members from a file, see that they replicate a write, and yield their endpoints."""
+    with tempfile.TemporaryDirectory() as directory:
+        programs, ports = install(file, Path(directory)), free_client_ports()
+        if ("compiled" in run(programs / "etcd", "--version")) != ("linux" in file.name):
+            sys.exit(f"{file.name} is not the build that its name says")
+        endpoints = [f"127.0.0.1:{port}" for port in ports]
+        command = [programs / "kvorum", "local-cluster", f"--dir={directory}/cluster"]
+        command.append(f"--client-ports={','.join(map(str, ports))}")
+        etcdctl = programs / "etcdctl"
+        health = [etcdctl, f"--endpoints={','.join(endpoints)}", "endpoint", "health"]
+        with subprocess.Popen(command, stdout=subprocess.DEVNULL, env=ENVIRONMENT) as cluster:
+            try:
+                deadline = time.monotonic() + READY_S
+                while subprocess.run(
+                    health, capture_output=True, check=False, env=ENVIRONMENT
+                ).returncode:
+                    if cluster.poll() is not None or time.monotonic() > deadline:
+                        sys.exit(f"the cluster of {file.name} did not become healthy")
+                run(etcdctl, f"--endpoints={endpoints[0]}", "put", "file", file.name)
+                for endpoint in endpoints:
+                    found = run(etcdctl, f"--endpoints={endpoint}", "get", "file")
+                    if found.split() != ["file", file.name]:
+                        sys.exit(f"{file.name}: {endpoint} returned {found!r}")
+                yield endpoints
+            finally:
+                cluster.terminate()
+
+
+def check_client(file: Path, endpoints: list[str]) -> None:
+    with tempfile.TemporaryDirectory() as directory:
+        python = install(file, Path(directory)) / "python"
+        if run(python, "-c", CLIENT, ",".join(endpoints), file.name).strip() != file.name:
+            sys.exit(f"{file.name} did not read back its write")
 
 
 def main() -> None:
-    for file in build(Path(sys.argv[1]).absolute()):
-        with tempfile.TemporaryDirectory() as directory:
-            check(file, Path(directory))
-        print(f"{file.name}: three members replicated a write", flush=True)
+    directory = Path(sys.argv[1]).absolute()
+    (archive,) = directory.glob(f"kvorum-{VERSION}-linux-*.tar.gz")
+    with cluster_of(archive) as endpoints:
+        print(f"{archive.name}: three members replicated a write", flush=True)
+        for file in build(ROOT / "client", "kvorum_client", directory):
+            check_client(file, endpoints)
+            print(f"{file.name}: a write under a lock was read back", flush=True)
+    for file in build(ROOT, "kvorum", directory, is_compiled=True):
+        with cluster_of(file):
+            print(f"{file.name}: three members replicated a write", flush=True)
 
 
 if __name__ == "__main__":

@@ -15,6 +15,10 @@ jobs:
       - uses: actions/checkout@v4
       - name: Check that the tag is the version
         run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" pyproject.toml
+      - uses: mamba-org/setup-micromamba@v2
+        with:
+          micromamba-binary-path: /usr/local/bin/micromamba
+          init-shell: none
       - run: make test
       - run: make release
       - name: Publish dist/, with this version's section of the changelog

@@ -200,7 +200,7 @@ def nodes(tmp_path: Path) -> Iterator[list[Node]]:
         yield [stack.enter_context(closing(Node(tmp_path, network, index))) for index in range(2)]
 
 
-def init(node: Node) -> None:
+def init(node: Node, minor: str = "3.5") -> None:
     version = subprocess.check_output([node.bin / "kubeadm", "version", "-o", "short"], text=True)
     node.configure(
         {
@@ -213,7 +213,7 @@ def init(node: Node) -> None:
             "kubernetesVersion": re.match(r"v[\d.]+", version)[0],
             "controlPlaneEndpoint": f"{node.address}:6443",
             "encryptionAlgorithm": "ECDSA-P256",
-            "etcd": {"local": local_etcd("3.5")},
+            "etcd": {"local": local_etcd(minor)},
         },
     )
     for phase in ("certs all", "kubeconfig all", "etcd local", "control-plane all"):

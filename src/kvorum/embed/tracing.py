@@ -145,7 +145,8 @@ def open_tracing(config: Config, log: Logger) -> Tracing | None:
     except ImportError as error:
         raise ConfigError(
             "--enable-distributed-tracing requires the OpenTelemetry packages: run pip install "
-            f"'.[tracing]' in Kvorum's checkout ({error})"
+            f"'.[tracing]' in Kvorum's checkout, or for an archive make bundle EXTRAS=tracing"
+            f" ({error})"
         ) from error
     log.info(
         "distributed tracing setup enabled",

@@ -50,4 +50,7 @@ def temp_name(name: str) -> str:
 
 def install_hint(extra: str) -> str:
     """Return how to install an extra. It names a path, because Kvorum is in no package index."""
-    return f"a package is missing; in Kvorum's source directory, run: pip install '.[{extra}]'"
+    return (
+        f"a package is missing; in Kvorum's source directory, run: pip install '.[{extra}]'"
+        f" (or for an archive: make bundle EXTRAS={extra})"
+    )
