@@ -1,39 +1,61 @@
-"""Time from starting a process on an empty directory to the first /health that is well.
+"""The first start of a member, until /health reports healthy: time, CPU time and idle memory.
 
-    python -m bench.first_start [starts of each, 11]
+    python -m bench.first_start [--rounds 11] [NAME[=COMMAND]...]
 
-Kvorum and stock 3.5 take turns; /health is asked every 10 ms.
+The servers are those of `bench.production`, and take turns.
 """
 
 from __future__ import annotations
 
-import sys
+import argparse
+import shlex
+import tempfile
 import time
-from statistics import median
+from pathlib import Path
 
-from tests.servers import start_server
+from tests.servers import Server, free_port, is_healthy
+from tests.waiting import wait_until
 
-COMPILED = {"PYTHONDONTWRITEBYTECODE": ""}
-"""As installed: a server that compiles itself at each start takes a second longer."""
+from bench.production import SERVERS, Figures, Members, table
+
+IDLE_S = 2
 
 
-def start_ms(kind: str) -> float:
-    started = time.monotonic()
-    with start_server(kind, env=COMPILED):
-        return (time.monotonic() - started) * 1000
+def measure(command: str) -> Figures:
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
+        server = Server(
+            command=shlex.split(command),
+            name="m1",
+            data_dir=Path(directory, "data"),
+            log_path=Path(directory, "log"),
+            client_port=free_port(),
+            peer_port=free_port(),
+            env={"PYTHONDONTWRITEBYTECODE": ""},  # as installed
+        )
+        started_s = time.monotonic()
+        server.start()
+        try:
+            wait_until(lambda: is_healthy(server.client_port), server.log_text, interval_s=0.01)
+            figures = {"time, ms": (time.monotonic() - started_s) * 1000}
+            figures["CPU, ms"] = sum(Members([server], [], {}).thread_cpu_us().values()) / 1000
+            time.sleep(IDLE_S)
+            return figures | {"idle resident memory, MiB": server.memory_bytes() / 2**20}
+        finally:
+            server.kill9()
 
 
 def main() -> None:
-    count = int(sys.argv[1]) if len(sys.argv) > 1 else 11
-    kinds = ("kvorum", "stock")
-    for kind in kinds:
-        start_ms(kind)  # files are read for the first time
-    taken: dict[str, list[float]] = {kind: [] for kind in kinds}
-    for _ in range(count):
-        for kind in kinds:
-            taken[kind].append(start_ms(kind))
-    for kind, values in taken.items():
-        print(f"{kind}: median {median(values):.0f} ms, {min(values):.0f} to {max(values):.0f} ms")
+    parser = argparse.ArgumentParser(prog="python -m bench.first_start", description=__doc__)
+    parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
+    parser.add_argument("--rounds", type=int, default=11)
+    chosen = parser.parse_args()
+    given = (server.partition("=") for server in chosen.servers)
+    commands = {name: command or SERVERS[name] for name, _, command in given}
+    rounds = [
+        {name: measure(command) for name, command in commands.items()}
+        for _ in range(chosen.rounds + 1)
+    ]
+    print(table(rounds[1:], list(commands)))  # the first round fills the caches
 
 
 if __name__ == "__main__":
