@@ -106,7 +106,7 @@ async def start_waiters(stack: AsyncExitStack, endpoint: str, name: str) -> dict
     tasks = {f"{kind} by {name}": asyncio.ensure_future(wait) for kind, wait in waits.items()}
     for task in tasks.values():
         stack.callback(task.cancel)
-    await async_wait_until(lambda: three._watches.stream(require_leader=False)._running)
+    await async_wait_until(lambda: three._watches.get().stream(require_leader=False)._running)
     return tasks
 
 

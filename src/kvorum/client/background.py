@@ -1,13 +1,17 @@
-"""Background tasks that report their failure to a callback."""
+"""Background tasks that report their end, and state that belongs to one event loop."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import suppress
+from typing import Any, Generic, Literal, TypeVar
 
-from kvorum.client.errors import ClientClosedError
+from kvorum.client.calls.classify import Kind, kind_of
+from kvorum.client.errors import CRASHED, ClientClosedError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
+
+T = TypeVar("T")
 
 
 def spawn(
@@ -20,7 +24,7 @@ def spawn(
         if isinstance(error, WireError):
             on_failure(error)
         elif error is not None:
-            failure = StatusError(Code.INTERNAL, f"background task {name} failed: {error!r}")
+            failure = StatusError(Code.INTERNAL, f"{CRASHED} {name} failed: {error!r}")
             failure.__cause__ = error
             on_failure(failure)
 
@@ -29,9 +33,75 @@ def spawn(
     return task
 
 
-async def stop(*tasks: asyncio.Task[Any] | None) -> None:
-    """Cancel the tasks and wait for them, discarding their exceptions."""
-    running = [task for task in tasks if task is not None]
-    for task in running:
-        task.cancel()
-    await asyncio.gather(*running, return_exceptions=True)
+async def stop(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel the tasks, and wait for those of this event loop, discarding their exceptions."""
+    loop, own = asyncio.get_running_loop(), []
+    for task in filter(None, tasks):
+        if task.get_loop() is loop:
+            task.cancel()
+            own.append(task)
+        elif not task.done():
+            with suppress(RuntimeError):  # its loop is closed
+                task.get_loop().call_soon_threadsafe(task.cancel)
+    await asyncio.gather(*own, return_exceptions=True)
+
+
+async def race(slow: Awaitable[T], others: Awaitable[T]) -> T:
+    """Return the first response to a slow attempt or to the attempts after it.
+
+    Raises:
+        WireError: One was rejected for good, or both have failed.
+    """
+    tasks = asyncio.ensure_future(slow), asyncio.ensure_future(others)
+    try:
+        while True:
+            running = [task for task in tasks if not task.done()]
+            await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+            errors = {task: task.exception() for task in tasks if task.done()}
+            for task in sorted(errors, key=lambda task: errors[task] is not None):
+                error = errors[task]
+                if not isinstance(error, WireError) or kind_of(error) is Kind.FINAL:
+                    return task.result()
+            if len(errors) == len(tasks):
+                # The others may not have connected, but the request was sent.
+                is_late = isinstance(errors[tasks[0]], DeadlineExceededError)
+                return tasks[0 if is_late else 1].result()
+    finally:
+        await stop(*tasks)
+
+
+class PerLoop(Generic[T]):
+    """One object for each event loop: a second `asyncio.run` and a forked child get their own."""
+
+    def __init__(self, new: Callable[[], T]) -> None:
+        self._new = new
+        self._objects: dict[asyncio.AbstractEventLoop, T] = {}
+
+    def get(self) -> T:
+        loop = asyncio.get_running_loop()
+        if loop not in self._objects:
+            for other in tuple(self._objects):
+                if other.is_closed():
+                    self._objects.pop(other, None)
+            self._objects[loop] = self._new()
+        return self._objects[loop]
+
+
+class LoopEvent(asyncio.Event):
+    """An event that only tasks of the running loop will set, so that no other may wait for it."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self._owner = asyncio.get_running_loop()
+
+    def wait(self) -> Coroutine[Any, Any, Literal[True]]:
+        if asyncio.get_running_loop() is not self._owner and not self.is_set():
+            raise RuntimeError("a watch, lease or cache belongs to the event loop that started it")
+        return super().wait()
+
+    def set(self) -> None:
+        try:
+            super().set()
+        except RuntimeError:  # a waiter was left behind in a closed loop
+            if not self._owner.is_closed():
+                raise

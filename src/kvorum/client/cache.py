@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import TYPE_CHECKING, Self
 
-from kvorum.client.background import spawn, stop
+from kvorum.client.background import LoopEvent, spawn, stop
 from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.calls.classify import is_transient
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
 from kvorum.client.mirror import Mirror
 from kvorum.client.watcher import Watcher
@@ -18,8 +19,6 @@ from kvorum.errors import (
     CompactedError,
     FutureRevisionError,
     NoLeaderError,
-    StatusError,
-    UnavailableError,
     WireError,
 )
 from kvorum.proto.kv_pb2 import Event, KeyValue
@@ -97,6 +96,7 @@ class PrefixCache(Mapping[bytes, KeyValue]):
         request = self._summary_request()
         request.count_only = True
         await self._client.kv.range(request, timeout_s=timeout_s)
+        self._updated = LoopEvent()
         self._task = spawn(self._run(), "kvorum-cache", self._fail)
         try:
             await self._wait(lambda: self._lists_count > 0)
@@ -106,8 +106,9 @@ class PrefixCache(Mapping[bytes, KeyValue]):
 
     async def close(self) -> None:
         """Stop following changes."""
+        self._error = self._error or ClientClosedError()
+        self._updated.set()
         await stop(self._task)
-        self._fail(ClientClosedError())
 
     async def sync(self, *, timeout_s: Timeout = DEFAULT) -> None:
         """Wait until the cache reflects every write that completed before this call.
@@ -133,6 +134,8 @@ class PrefixCache(Mapping[bytes, KeyValue]):
             raise DeadlineExceededError from None
 
     def _contents(self) -> dict[bytes, KeyValue]:
+        if self._task is not None and self._task.get_loop().is_closed():
+            self._fail(ClientClosedError())
         if self._error is not None:
             raise self._error.with_traceback(None)
         if not self._lists_count:
@@ -174,9 +177,10 @@ class PrefixCache(Mapping[bytes, KeyValue]):
             try:
                 await self._follow(await self._resume() or await self._list())
                 backoff.reset()
-            except (CompactedError, FutureRevisionError, UnavailableError, StatusError) as error:
-                # Before 3.6, a member without a leader reports its timeout as an unknown status.
-                if isinstance(error, StatusError) and DeadlineExceededError.text not in str(error):
+            except WireError as error:
+                if not (
+                    is_transient(error) or isinstance(error, (CompactedError, FutureRevisionError))
+                ):
                     raise
                 backoff.report("the update of a cache", error)
                 await asyncio.sleep(backoff.next_delay_s())
@@ -242,7 +246,7 @@ class PrefixCache(Mapping[bytes, KeyValue]):
         if changes and self._on_change is not None:
             try:
                 self._on_change(changes)
-            except Exception:
+            except (Exception, asyncio.CancelledError):  # only an `await` could be cancelled
                 _log.exception("the callback of the cache of %r failed", self._prefix)
 
 

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Self
 
 from kvorum.client.auth import Auth
-from kvorum.client.background import stop
+from kvorum.client.background import PerLoop, spawn, stop
 from kvorum.client.calls.endpoint import EndpointRing
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Failure, Transport
@@ -21,10 +23,12 @@ from kvorum.client.maintenance import Maintenance
 from kvorum.client.options import ClientOptions, WatchLimits
 from kvorum.client.watch_stream import Watches
 from kvorum.client.watcher import Watcher
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, WireError
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:2379",)
+
+_log = logging.getLogger("kvorum.client")
 
 
 class Client:
@@ -92,7 +96,7 @@ class Client:
             token=token,
             on_failure=on_failure,
         )
-        self._watches = Watches(self._transport, watch_limits or WatchLimits())
+        self._watches = PerLoop(partial(Watches, self._transport, watch_limits or WatchLimits()))
         self.kv = KV(self._transport)
         self.leases = Leases(self._transport)
         self.cluster = Cluster(self._transport)
@@ -105,7 +109,7 @@ class Client:
 
     async def __aenter__(self) -> Self:
         if self._sync_interval_s is not None:
-            self._syncing = asyncio.create_task(self._sync_often(), name="kvorum-sync")
+            self._syncing = spawn(self._sync_often(), "kvorum-sync", self._on_sync_ended)
         return self
 
     async def __aexit__(self, *_: object) -> None:
@@ -113,9 +117,10 @@ class Client:
 
     async def close(self) -> None:
         """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`."""
-        await stop(self._syncing)
+        syncing, self._syncing = self._syncing, None
+        await stop(syncing)
         await self.claims.close()
-        await self._watches.close()
+        await self._watches.get().close()
         await self.leases.close()
         await self._transport.close()
 
@@ -143,6 +148,10 @@ class Client:
             await asyncio.sleep(self._sync_interval_s)
             with contextlib.suppress(KvorumError):  # keep the current endpoints
                 await self.cluster.sync()
+
+    def _on_sync_ended(self, error: WireError) -> None:
+        if self._syncing is not None:
+            _log.warning("the endpoints are no longer refreshed: %s", error)
 
     def session(self, *, ttl_s: int = TTL_S) -> Session:
         """Return a `Session` for locks and elections, backed by a lease of `ttl_s` seconds."""
@@ -194,4 +203,4 @@ class Client:
             filters=filters,
             fragment=fragment,
         )
-        return self._watches.stream(require_leader=require_leader).watch(request)
+        return self._watches.get().stream(require_leader=require_leader).watch(request)

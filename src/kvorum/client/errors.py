@@ -27,6 +27,9 @@ from kvorum.errors import (
 )
 from kvorum.static import ClassVar
 
+CRASHED = "background task"
+"""Begins the text of the `StatusError` for an unexpected exception in the client itself."""
+
 
 class TransportError(UnavailableError):
     """A network failure or a timeout prevented a response.
@@ -73,6 +76,7 @@ class ConnectDeadlineError(DeadlineExceededError):
     def __init__(self, connection_error: ConnectionFailedError) -> None:
         super().__init__(connection_error.endpoint)
         self.connection_error = connection_error
+        self.__cause__ = connection_error.__cause__
 
     def __str__(self) -> str:
         reason = self.connection_error.message

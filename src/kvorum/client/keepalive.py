@@ -1,8 +1,11 @@
 """Lease keep-alives, multiplexed over one stream per client.
 
 A lease is renewed after a third of its TTL. If another third passes without a response, the client
-fails over to the next endpoint. A single endpoint, which may be a load balancer, is dialed again;
-the old stream is still read, since its member may just be slow.
+fails over to the next endpoint. A single endpoint, which may be a load balancer, is dialed again.
+The old stream is still read, since its member may just be slow.
+
+No error ends a lease: the stream is reopened. A member rejects one renewal by ending the whole
+stream, so that lease is renewed on streams of its own until it is accepted again.
 
 The lease counts as expired when the member reports TTL 0, or one TTL after the last acknowledged
 request was sent: the member restarted the TTL at some time between that request and its response.
@@ -17,23 +20,20 @@ from __future__ import annotations
 import asyncio
 from collections import OrderedDict, deque
 from collections.abc import Callable
+from contextlib import suppress
 from math import inf
 from time import monotonic
 from typing import Self
 
 from kvorum.aliases import Alias
-from kvorum.client.background import spawn, stop
+from kvorum.client.background import LoopEvent, spawn, stop
+from kvorum.client.calls.classify import Kind, is_transient, kind_of
 from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
+from kvorum.client.calls.retry import exponential_delays
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.transport import Transport
-from kvorum.client.errors import ClientClosedError, ConnectionLostError
-from kvorum.errors import (
-    Code,
-    LeaseNotFoundError,
-    StatusError,
-    UnavailableError,
-    WireError,
-)
+from kvorum.client.errors import ClientClosedError, ConnectionLostError, is_refusal
+from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
 
 UNREAD_RESPONSES_MAX = 16
@@ -65,6 +65,7 @@ class KeepAlive:
         "_timer",
         "ends_s",
         "interval_s",
+        "last_error",
         "lease_id",
         "next_s",
         "on_end",
@@ -74,7 +75,7 @@ class KeepAlive:
     def __init__(self, renewer: LeaseRenewer, lease_id: int, first_response_s: float) -> None:
         self._renewer = renewer
         self._responses: deque[LeaseKeepAliveResponse] = deque(maxlen=UNREAD_RESPONSES_MAX)
-        self._arrived = asyncio.Event()
+        self._arrived = LoopEvent()
         self._error: WireError | None = None
         self._first_response_s = first_response_s
         """0 once the first response has arrived."""
@@ -91,6 +92,8 @@ class KeepAlive:
         """The renewal interval, which is also the response timeout."""
         self.unanswered = False
         """Whether a renewal is outstanding on the current stream."""
+        self.last_error: WireError | None = None
+        """Why the last renewal failed, if it did."""
 
     async def __aenter__(self) -> Self:
         return self
@@ -119,8 +122,13 @@ class KeepAlive:
     def is_done(self) -> bool:
         """Whether the keep-alive has ended. Checks the clock, since a stall delays the timer."""
         if not self._first_response_s and monotonic() >= self.ends_s:
-            self.fail(LeaseNotFoundError())
+            self._expire()
         return self._error is not None
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the lease is still being renewed. Unlike `is_done`, any thread may ask."""
+        return self._error is None and monotonic() < self.ends_s
 
     async def wait_done(self) -> WireError:
         """Wait until the lease is no longer kept alive, and return the reason."""
@@ -152,7 +160,7 @@ class KeepAlive:
         if sent_s < self._renewed_s:
             return  # overtaken on a newer stream
         self._renewed_s = sent_s
-        self._first_response_s = 0.0
+        self._first_response_s, self.last_error = 0.0, None
         self.unanswered = False
         self.interval_s = response.TTL / 3
         self.next_s = sent_s + self.interval_s
@@ -180,13 +188,22 @@ class KeepAlive:
         delay_s = min(self.next_s, self.ends_s) - monotonic()
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._on_timer)
 
+    def _expire(self) -> None:
+        cause = self.last_error
+        if cause is not None and self._first_response_s and not is_transient(cause):
+            self.fail(cause)  # it was never renewed, and may well exist
+        else:
+            expired = LeaseNotFoundError()
+            expired.__cause__ = cause
+            self.fail(expired)
+
     def _on_timer(self) -> None:
         now_s = monotonic()
         if self._first_response_s and now_s > min(self.next_s, self.ends_s) + MAX_TIMER_DELAY_S:
             # The event loop was blocked, so no response could have been read.
             self.ends_s = max(self.ends_s, now_s + self._first_response_s)
         if now_s >= self.ends_s:
-            self.fail(LeaseNotFoundError())
+            self._expire()
             return
         if now_s >= self.next_s:
             self.next_s = now_s + self.interval_s
@@ -194,38 +211,45 @@ class KeepAlive:
         self.schedule()
 
 
-class LeaseRenewer:
-    """Renews the leases of one client. A lease may be added more than once."""
+class KnownTtls(OrderedDict[int, tuple[int, float]]):
+    """The TTL of recently granted or renewed leases, and the time from which it counts."""
 
-    def __init__(self, transport: Transport) -> None:
+    def record(self, lease_id: int, ttl_s: int, sent_s: float) -> None:
+        """Remember that the lease lives for at least `ttl_s` from `sent_s`."""
+        self.pop(lease_id, None)
+        self[lease_id] = ttl_s, sent_s
+        if len(self) > MAX_KNOWN_TTLS:
+            self.popitem(last=False)
+
+
+class LeaseRenewer:
+    """Renews the leases of one client and event loop. A lease may be added more than once."""
+
+    def __init__(self, transport: Transport, known_ttls: KnownTtls) -> None:
         self._transport = transport
         self._leases: dict[int, list[KeepAlive]] = {}
-        self._known_ttls: OrderedDict[int, tuple[int, float]] = OrderedDict()
-        """The TTL of recently granted or renewed leases, and the time from which it counts."""
+        self._known_ttls = known_ttls
         self._due: OrderedDict[int, None] = OrderedDict()
         self._has_due = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
         self._late_readers: set[asyncio.Task[None]] = set()
+        self._rejected: dict[int, asyncio.Task[None]] = {}
+        """The leases that are kept off the shared stream, and the tasks that renew them."""
         self._backoff = transport.backoff()
 
-    def record_ttl(self, lease_id: int, ttl_s: int, sent_s: float) -> None:
-        """Remember that the lease lives for at least `ttl_s` from `sent_s`."""
-        self._known_ttls[lease_id] = ttl_s, sent_s
-        self._known_ttls.move_to_end(lease_id)
-        if len(self._known_ttls) > MAX_KNOWN_TTLS:
-            self._known_ttls.popitem(last=False)
-
     def add(self, lease_id: int) -> KeepAlive:
-        first_response_s = self._transport.options.dial_timeout_s + FIRST_RESPONSE_EXTRA_S
+        options = self._transport.options
+        first_response_s = options.dial_timeout_s + FIRST_RESPONSE_EXTRA_S
         keep_alive = KeepAlive(self, lease_id, first_response_s)
         ttl_s, sent_s = self._known_ttls.get(lease_id, (0, 0.0))
         if ttl_s > 0 and sent_s + ttl_s > keep_alive.ends_s:
             keep_alive.ends_s = sent_s + ttl_s
             keep_alive.interval_s = (keep_alive.ends_s - monotonic()) / 3
+        if len(self._transport.ring) > 1:  # a caller is waiting for the first response
+            keep_alive.interval_s = min(keep_alive.interval_s, options.read_attempt_s)
         keep_alive.schedule()
         self._leases.setdefault(lease_id, []).append(keep_alive)
         if self._task is None or self._task.done():
-            self._has_due = asyncio.Event()  # the previous one may belong to another event loop
             self._task = spawn(self._run(), "kvorum-keep-alive", self._fail_all)
         return keep_alive
 
@@ -239,12 +263,13 @@ class LeaseRenewer:
 
     def renew(self, lease_id: int) -> None:
         """Queue a renewal."""
-        self._due[lease_id] = None
-        self._has_due.set()
+        if lease_id not in self._rejected:
+            self._due[lease_id] = None
+            self._has_due.set()
 
     async def close(self) -> None:
         """Stop all keep-alives. The leases expire after their TTLs."""
-        await stop(self._task, *self._late_readers)
+        await stop(self._task, *self._late_readers, *self._rejected.values())
         self._fail_all(ClientClosedError())
 
     def _fail_all(self, error: WireError) -> None:
@@ -255,27 +280,73 @@ class LeaseRenewer:
 
     async def _run(self) -> None:
         while True:
+            sent: _SendTimes = {}
             try:
                 stream = await self._transport.open_stream(LEASE_KEEP_ALIVE)
                 try:
-                    await self._serve(stream)
+                    await self._serve(stream, sent)
                 except WireError as error:
                     self._transport.stream_failed(stream.endpoint, error)
                     raise
+            except ClientClosedError:
+                raise
             except WireError as error:
-                if not (_may_resume(error) or self._transport.renews_token(error)):
-                    raise
-                if self._leases:
-                    self._backoff.report("a lease keep-alive", error)
+                if sent and is_refusal(error) and not self._transport.renews_token(error):
+                    # A member answers in order, so it has rejected the oldest request.
+                    self._set_apart(min(sent, key=lambda lease_id: sent[lease_id][0]))
+                    if kind_of(error) is Kind.FINAL:
+                        continue
+                for lease_id in self._leases:
+                    self._on_error(lease_id, error)
+                if not self._leases:
+                    self._backoff.reset()
+                    return
+                self._backoff.report("a lease keep-alive", error)
                 await asyncio.sleep(self._backoff.next_delay_s())
 
-    async def _serve(self, stream: _Stream) -> None:
-        """Write and read until either fails, and raise the reason, or return to dial again."""
+    def _set_apart(self, lease_id: int) -> None:
+        def fail(error: WireError) -> None:
+            for keep_alive in tuple(self._leases.get(lease_id, ())):
+                keep_alive.fail(error)
+
+        if lease_id not in self._rejected:
+            self._due.pop(lease_id, None)
+            self._rejected[lease_id] = spawn(self._renew_apart(lease_id), "kvorum-keep-alive", fail)
+
+    async def _renew_apart(self, lease_id: int) -> None:
+        """Renew a lease on streams of its own, until that succeeds or the lease ends."""
+        transport, options = self._transport, self._transport.options
+        backoff = transport.backoff()
+        try:
+            for delay_s in exponential_delays(options.retry_delay_s, options.retry_delay_s_max):
+                if lease_id not in self._leases:
+                    return
+                sent_s, interval_s = monotonic(), self._leases[lease_id][0].interval_s
+                endpoint = transport.ring.current
+                try:
+                    async with asyncio.timeout(interval_s):
+                        self._on_response(await renew_once(transport, lease_id), sent_s)
+                    return
+                except ClientClosedError:
+                    raise
+                except WireError as error:
+                    self._on_error(lease_id, error)
+                    backoff.report(f"the keep-alive of lease {lease_id:x}", error)
+                    transport.stream_failed(endpoint, error)
+                except TimeoutError:
+                    transport.ring.failed(endpoint)
+                await asyncio.sleep(delay_s)
+        finally:
+            del self._rejected[lease_id]
+            for keep_alive in self._leases.get(lease_id, ()):
+                keep_alive.unanswered = False
+
+    async def _serve(self, stream: _Stream, sent: _SendTimes) -> None:
+        """Write and read until either fails, and raise the reason, or return to open another."""
         for lease_id, keep_alives in self._leases.items():
             self.renew(lease_id)  # a request on an earlier stream may have been lost
             for keep_alive in keep_alives:
                 keep_alive.unanswered = False
-        sent: _SendTimes = {}
         reader = asyncio.create_task(self._read(stream, sent), name="kvorum-keep-alive-reader")
         writer = asyncio.create_task(self._write(stream, sent), name="kvorum-keep-alive-writer")
         try:
@@ -286,7 +357,10 @@ class LeaseRenewer:
             await stop(reader, writer)
             stream.cancel()
             raise
-        self._transport.redial(stream.endpoint)
+        if len(self._transport.ring) == 1:
+            self._transport.redial(stream.endpoint)
+        else:
+            self._transport.ring.failed(stream.endpoint)
         intervals_s = (
             keep_alive.interval_s
             for keep_alives in self._leases.values()
@@ -316,19 +390,22 @@ class LeaseRenewer:
             sent_s = times.popleft()
             if not times:
                 del sent[response.ID]
-            self.record_ttl(response.ID, response.TTL, sent_s)
-            for keep_alive in tuple(self._leases.get(response.ID, ())):
-                if response.TTL > 0:
-                    keep_alive.on_response(response, sent_s)
-                else:
-                    keep_alive.fail(LeaseNotFoundError())
+            self._on_response(response, sent_s)
+
+    def _on_response(self, response: LeaseKeepAliveResponse, sent_s: float) -> None:
+        self._known_ttls.record(response.ID, response.TTL, sent_s)
+        for keep_alive in tuple(self._leases.get(response.ID, ())):
+            if response.TTL > 0:
+                keep_alive.on_response(response, sent_s)
+            else:
+                keep_alive.fail(LeaseNotFoundError())
+
+    def _on_error(self, lease_id: int, error: WireError) -> None:
+        for keep_alive in self._leases.get(lease_id, ()):
+            keep_alive.last_error = error
 
     async def _write(self, stream: _Stream, sent: _SendTimes) -> None:
-        """Send the renewals that are due, until a response is overdue.
-
-        Raises:
-            ConnectionLostError: it is, and there are other endpoints.
-        """
+        """Send the renewals that are due, until a response is overdue."""
         while True:
             while not self._due:
                 self._has_due.clear()
@@ -336,18 +413,20 @@ class LeaseRenewer:
             lease_id, _ = self._due.popitem(last=False)
             keep_alives = self._leases[lease_id]
             if all(keep_alive.unanswered for keep_alive in keep_alives):
-                if len(self._transport.ring) == 1:
-                    return
-                raise ConnectionLostError(
-                    "no response to a keep-alive request", stream.endpoint.text
-                )
+                self._leases[lease_id] = self._leases.pop(lease_id)  # last on the next stream
+                return
             sent.setdefault(lease_id, deque()).append(monotonic())
             for keep_alive in keep_alives:
                 keep_alive.on_request()
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
 
 
-def _may_resume(error: WireError) -> bool:
-    if isinstance(error, StatusError):
-        return error.status is Code.INTERNAL
-    return isinstance(error, UnavailableError)
+async def renew_once(transport: Transport, lease_id: int) -> LeaseKeepAliveResponse:
+    """Make one attempt to renew a lease, on a new stream to the current endpoint."""
+    stream = await transport.open_stream(LEASE_KEEP_ALIVE)
+    try:
+        with suppress(ConnectionLostError):  # `receive` raises the cause
+            await stream.send(LeaseKeepAliveRequest(ID=lease_id))
+        return await stream.receive()
+    finally:
+        stream.cancel()

@@ -3,30 +3,33 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
+import logging
+from functools import partial
+from itertools import count
 from time import monotonic
+from typing import Final
 
+from kvorum.client.background import PerLoop, race, stop
 from kvorum.client.calls.call import DEFAULT, Service, Timeout
+from kvorum.client.calls.classify import is_transient
 from kvorum.client.calls.methods import (
     LEASE_GRANT,
-    LEASE_KEEP_ALIVE,
+    LEASE_GRANT_ANY,
     LEASE_LEASES,
     LEASE_REVOKE,
     LEASE_TIME_TO_LIVE,
 )
-from kvorum.client.calls.retry import Deadline
-from kvorum.client.calls.transport import Transport
+from kvorum.client.calls.retry import Deadline, Retry, checked_timeout
+from kvorum.client.calls.transport import FirstAttempt, Transport
 from kvorum.client.errors import (
-    ConnectionLostError,
     DeadlineExceededError,
-    TransportError,
+    is_refusal,
 )
-from kvorum.client.keepalive import KeepAlive, LeaseRenewer
+from kvorum.client.keepalive import KeepAlive, KnownTtls, LeaseRenewer, renew_once
 from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,
-    LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
     LeaseLeasesRequest,
     LeaseLeasesResponse,
@@ -36,18 +39,23 @@ from kvorum.proto.rpc_pb2 import (
     LeaseTimeToLiveResponse,
 )
 
+REVOKE_TIMEOUT_S: Final = 5.0
+
+_log = logging.getLogger("kvorum.client")
+
 
 class Leases(Service):
     """Lease operations, available as `Client.leases`."""
 
-    __slots__ = ("_renewer",)
+    __slots__ = ("_known_ttls", "_renewers")
 
     def __init__(self, transport: Transport) -> None:
         super().__init__(transport)
-        self._renewer = LeaseRenewer(transport)
+        self._known_ttls = KnownTtls()
+        self._renewers = PerLoop(partial(LeaseRenewer, transport, self._known_ttls))
 
     async def close(self) -> None:
-        await self._renewer.close()
+        await self._renewers.get().close()
 
     async def grant(
         self, ttl_s: int, *, lease_id: int = 0, timeout_s: Timeout = DEFAULT
@@ -63,15 +71,18 @@ class Leases(Service):
         """
         request = LeaseGrantRequest(TTL=ttl_s, ID=lease_id)
         sent_s = monotonic()
-        response = await self._call(LEASE_GRANT, request, timeout_s)
-        self._renewer.record_ttl(response.ID, response.TTL, sent_s)
+        response = await self._call(
+            LEASE_GRANT if lease_id else LEASE_GRANT_ANY, request, timeout_s
+        )
+        self._known_ttls.record(response.ID, response.TTL, sent_s)
         return response
 
     async def revoke(self, lease_id: int, *, timeout_s: Timeout = DEFAULT) -> LeaseRevokeResponse:
         """Revoke a lease and delete its keys.
 
         Raises:
-            LeaseNotFoundError: The lease does not exist.
+            LeaseNotFoundError: The lease does not exist, possibly because of an earlier attempt
+                whose response was lost.
         """
         return await self._call(LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), timeout_s)
 
@@ -88,7 +99,7 @@ class Leases(Service):
 
     def keep_alive(self, lease_id: int) -> KeepAlive:
         """Renew a lease in the background until the returned `KeepAlive` is cancelled."""
-        return self._renewer.add(lease_id)
+        return self._renewers.get().add(lease_id)
 
     async def keep_alive_once(
         self, lease_id: int, *, timeout_s: Timeout = DEFAULT
@@ -100,40 +111,60 @@ class Leases(Service):
         """
         if timeout_s is DEFAULT:
             timeout_s = self._transport.options.timeout_s
-        ring, deadline = self._transport.ring, Deadline(timeout_s)
-        retry = self._transport.retry(ring, deadline, is_read=True)
-        attempt_timeout_s = self._transport.options.read_attempt_s
-        raised: WireError | None = None
-        while raised is None:
-            endpoint, left_s = ring.current, deadline.left_s()
-            is_cut = len(ring) > 1 and (left_s is None or attempt_timeout_s < left_s)
-            try:
-                async with asyncio.timeout(attempt_timeout_s if is_cut else left_s):
-                    response = await self._keep_alive_attempt(lease_id)
-            except WireError as error:
-                is_rejection = not isinstance(error, TransportError)
-                if len(ring) == 1 and is_rejection and not self._transport.renews_token(error):
-                    raise  # like Go's client: the member has already waited for a leader
-                raised = await retry.after(endpoint, error)
-            except TimeoutError:
-                if not is_cut:
-                    raise DeadlineExceededError(endpoint.text) from None
-                lost = ConnectionLostError(
-                    f"no response within {attempt_timeout_s:g} s", endpoint.text
-                )
-                raised = await retry.after(endpoint, lost)
-                attempt_timeout_s *= 2
-            else:
-                if response.TTL <= 0:
-                    raise LeaseNotFoundError
-                return response
-        raise raised
-
-    async def _keep_alive_attempt(self, lease_id: int) -> LeaseKeepAliveResponse:
-        stream = await self._transport.open_stream(LEASE_KEEP_ALIVE)
+        limit = asyncio.timeout(checked_timeout(timeout_s))
+        retry = self._transport.retry(self._transport.ring, Deadline(timeout_s), is_read=True)
         try:
-            with contextlib.suppress(ConnectionLostError):  # `receive` raises the cause
-                await stream.send(LeaseKeepAliveRequest(ID=lease_id))
-            return await stream.receive()
-        finally:
-            stream.cancel()
+            async with limit:
+                response = await self._renew(
+                    lease_id, retry, self._transport.options.read_attempt_s
+                )
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            raise DeadlineExceededError(self._transport.ring.current.text) from None
+        if response.TTL <= 0:
+            raise LeaseNotFoundError
+        return response
+
+    async def _renew(
+        self, lease_id: int, retry: Retry, patience_s: float
+    ) -> LeaseKeepAliveResponse:
+        transport, ring = self._transport, self._transport.ring
+        while True:
+            endpoint = ring.current
+            attempt = asyncio.create_task(renew_once(transport, lease_id))
+            try:
+                await asyncio.wait([attempt], timeout=patience_s if len(ring) > 1 else None)
+                if not attempt.done():
+                    ring.failed(endpoint)
+                    return await race(attempt, self._renew(lease_id, retry, 2 * patience_s))
+            finally:
+                await stop(attempt)
+            if not isinstance(error := attempt.exception(), WireError):
+                return attempt.result()
+            if len(ring) == 1 and is_refusal(error) and not transport.renews_token(error):
+                raise error  # like Go's client: the member has already waited for a leader
+            if (raised := await retry.after(endpoint, error)) is not None:
+                raise raised
+
+
+async def end_lease(transport: Transport, lease_id: int, ttl_s: int) -> None:
+    """Revoke a lease through any member that can. If none can, log that it will expire."""
+    ring, options, backoff = transport.ring, transport.options, transport.backoff()
+    round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)
+    deadline = Deadline(min(ttl_s, max(REVOKE_TIMEOUT_S, round_s)))
+    endpoints, request, rejections_count = ring.endpoints, LeaseRevokeRequest(ID=lease_id), 0
+    for index in count(endpoints.index(ring.next())):
+        first = FirstAttempt(endpoints[index % len(endpoints)])
+        try:
+            await transport.unary(LEASE_REVOKE, request, timeout_s=deadline.left_s(), first=first)
+        except LeaseNotFoundError:
+            pass
+        except WireError as error:
+            rejections_count += not is_transient(error)
+            if rejections_count < len(endpoints) and not (deadline.passed or transport.closed):
+                await asyncio.sleep(backoff.next_delay_s())
+                continue
+            if not transport.closed:
+                _log.warning("lease %x was not revoked, and will expire: %r", lease_id, error)
+        return

@@ -3,17 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import AsyncGenerator
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
+from kvorum.client.pages import Pages
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
-from kvorum.proto.rpc_pb2 import RangeRequest, ResponseHeader
+from kvorum.proto.rpc_pb2 import ResponseHeader
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
     from kvorum.client.watcher import Watcher
-
-PAGE_KEYS: Final = 1000
 
 
 class Mirror:
@@ -30,17 +29,12 @@ class Mirror:
     async def pages(self) -> AsyncGenerator[list[KeyValue], None]:
         """Yield all keys under the prefix, in pages."""
         start = self._prefix or EVERYTHING_AFTER
-        while True:
-            request = RangeRequest(
-                key=start, range_end=self._end, limit=PAGE_KEYS, revision=self.revision
-            )
-            response = await self._client.kv.range(request, timeout_s=None)
-            self.revision = self.revision or response.header.revision
-            self._header.CopyFrom(response.header)
-            yield list(response.kvs)
-            if not response.more:
-                return
-            start = response.kvs[-1].key + b"\0"
+        pages = Pages(self._client, start, self._end, self.revision, None)
+        while not pages.is_done:
+            page = await pages.read()
+            self.revision = pages.revision
+            self._header.CopyFrom(page.header)
+            yield list(page.kvs)
 
     def changes(self, *, require_leader: bool = False) -> Watcher:
         """Return a watcher for all changes after `revision`. See `Client.watch`."""

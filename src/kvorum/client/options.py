@@ -25,6 +25,7 @@ class ClientOptions:
     """Idle time before a keepalive ping.
 
     Raised to at least 10 s, since members disconnect clients that ping more often than every 5 s.
+    Doubles whenever a member does that.
     Source: grpc-go, KeepaliveMinPingTime.
     """
     keepalive_timeout_s: float = 6.0
@@ -39,11 +40,11 @@ class ClientOptions:
     """Balance requests over the endpoints. If false, use one endpoint until it fails."""
     spread = Alias("round_robin")
     read_attempt_s: float = limits.READ_ATTEMPT_S
-    """Time after which an unanswered read is retried on another endpoint, so that a hung member
-    cannot use up the timeout.
+    """Silence after which a read is also sent to another endpoint, so that a hung member cannot use
+    up the timeout. The first attempt keeps running, and the first response counts.
 
-    Doubles with each attempt, since the response may be large. Writes are not retried this way,
-    because they may have been applied.
+    Doubles with each attempt. Writes are not repeated this way, because they may have been
+    applied; grants and revocations of leases are.
     """
     verify_tls: bool = True
     """Verify the server's certificate. Disable it only in tests: it allows impersonation."""
@@ -55,7 +56,7 @@ class ClientOptions:
     require_leader: bool = False
     """Fail immediately with `etcdserver: no leader` instead of waiting for a leader.
 
-    Also ends keep-alive streams. Watches have their own `require_leader` argument.
+    Keep-alives ignore it. Watches have their own `require_leader` argument.
     """
     refused_attempts_max: int = 3
     """Maximum attempts when members respond UNAVAILABLE (such as "no leader") and a retry on the

@@ -23,22 +23,23 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from kvorum.client.background import spawn, stop
+from kvorum.client.calls.classify import is_transient
 from kvorum.client.calls.methods import RANGE, WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import Transport
-from kvorum.client.errors import ClientClosedError, ClusterRestoredError, TransportError
+from kvorum.client.errors import (
+    ClientClosedError,
+    ClusterRestoredError,
+    ConnectionLostError,
+    TransportError,
+)
 from kvorum.client.options import WatchLimits
 from kvorum.client.watch_progress import Progress, has_reliable_progress
 from kvorum.client.watcher import Watcher, cancel_error
 from kvorum.errors import (
-    Code,
     InvalidAuthTokenError,
     NoLeaderError,
-    PermissionDeniedError,
-    StatusError,
-    UnavailableError,
-    WatchCanceledError,
     WireError,
 )
 from kvorum.proto.rpc_pb2 import (
@@ -87,6 +88,9 @@ class WatchStream:
         """Streams reopened for a new token since a watch was last created."""
         self._no_leader_count = 0
         """Streams closed for lack of a leader since a watch was last created."""
+        self._patience_s = transport.options.read_attempt_s
+        """How long a member may be silent while a create request is pending."""
+        self._is_receiving = self._has_created = False
         self._asks_for_leader = require_leader
         self._last_id = self._member_id = 0
         self._progress = Progress()
@@ -174,9 +178,7 @@ class WatchStream:
         if self._transport.renews_token(error):
             self._renewals_count += 1
             return self._renewals_count <= self._transport.options.refused_attempts_max
-        if isinstance(error, StatusError):
-            return error.status is Code.INTERNAL
-        return isinstance(error, (UnavailableError, WatchCanceledError))
+        return is_transient(error)
 
     def _recreate_all(self) -> None:
         """Queue all watches of the lost stream for resumption."""
@@ -219,7 +221,9 @@ class WatchStream:
 
     async def _read(self, stream: _Stream) -> None:
         while self._needed:
+            self._is_receiving = True
             response = await stream.receive()
+            self._is_receiving = False
             if not response.created:
                 self._dispatch(response)
             elif response.canceled and await self._has_stale_token(stream, response):
@@ -229,13 +233,24 @@ class WatchStream:
                 self._on_created(self._pending.popleft(), response)
 
     async def _write(self, stream: _Stream) -> None:
-        self._outgoing = asyncio.Event()  # the previous one may belong to another event loop
+        """Send the requests. Raise `ConnectionLostError` if the member ignores a new watch."""
+        loop, due_s = asyncio.get_running_loop(), None
         while True:
             with suppress(TransportError):  # the reader learns why
                 while self._outbox:
                     await stream.send(self._outbox.popleft())
             self._outgoing.clear()
-            await self._outgoing.wait()
+            if not self._pending or len(self._transport.ring) == 1:
+                due_s = None
+            elif due_s is None or self._has_created or loop.time() >= due_s:
+                is_silent = self._is_receiving and stream.silent_s >= self._patience_s
+                if due_s is not None and is_silent and not self._has_created:
+                    self._patience_s *= 2
+                    raise ConnectionLostError("no response to a new watch", stream.endpoint.text)
+                due_s, self._has_created = loop.time() + self._patience_s, False
+            with suppress(TimeoutError):
+                async with asyncio.timeout_at(due_s):
+                    await self._outgoing.wait()
 
     async def _tick(self, stream: _Stream) -> None:
         """Advance idle watches. Return if the member may be cut off without saying so."""
@@ -274,7 +289,7 @@ class WatchStream:
         """Fail `watcher` if the cluster no longer has the history that it has followed.
 
         Raises:
-            UnavailableError: The member is behind, and no linearizable read could tell why.
+            WireError: The member is behind, and no linearizable read could tell why.
         """
         history = watcher.history
         if history.is_other_cluster(created):
@@ -288,11 +303,11 @@ class WatchStream:
                     read = await self._transport.unary(
                         RANGE, request, timeout_s=timeout_s, report=False
                     )
-                except PermissionDeniedError as error:
+                except WireError as error:
+                    if is_transient(error):
+                        raise
                     watcher.fail(error)
                     return
-                except StatusError as error:  # how old members report their own timeout
-                    raise UnavailableError(error.message) from error
                 self._confirmed = read.header
             if history.is_ahead_of(self._confirmed):
                 watcher.fail(ClusterRestoredError())
@@ -326,6 +341,7 @@ class WatchStream:
 
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
         self._is_healthy = self._asks_for_leader
+        self._has_created, self._patience_s = True, self._transport.options.read_attempt_s
         self._renewals_count = self._no_leader_count = 0
         self._member_id = response.header.member_id
         if response.canceled:
@@ -369,7 +385,7 @@ class WatchStream:
 
 
 class Watches:
-    """The watches of one client. A stream takes new watches until its token is stale."""
+    """A client's watches on one loop. A stream takes new watches until its token is stale."""
 
     def __init__(self, transport: Transport, limits: WatchLimits) -> None:
         self._transport = transport

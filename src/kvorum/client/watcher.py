@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Self
 
 from kvorum.aliases import Alias
+from kvorum.client.background import LoopEvent
 from kvorum.client.history import History
 from kvorum.errors import (
     Code,
@@ -72,8 +72,8 @@ class Watcher:
         self._responses: deque[WatchResponse] = deque()
         self._size_bytes = 0
         self._fragments: WatchResponse | None = None
-        self._arrived = asyncio.Event()
-        self._created = asyncio.Event()
+        self._arrived = LoopEvent()
+        self._created = LoopEvent()
         self._error: WireError | None = None
         self.closed = False
         self.next_revision = request.start_revision

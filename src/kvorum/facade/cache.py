@@ -6,9 +6,10 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterator, Mapping, ValuesView
 
+from kvorum.client.background import spawn
 from kvorum.client.cache import Change, PrefixCache
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.facade.resource import Context, Resource, check_callback, notify
+from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Data, Event, T
 from kvorum.proto.kv_pb2 import KeyValue
 
@@ -29,6 +30,8 @@ class AsyncCache(Resource, Mapping[T, T]):
             context.client, self._codec.encode(prefix), on_change=self._apply
         )
         self._values: dict[bytes, T | None] = {}
+        self._count = 0
+        self._error: UnicodeError | None = None
         check_callback(callback)
         self._callback = callback
         self._events: deque[Event[T]] = deque()
@@ -44,7 +47,8 @@ class AsyncCache(Resource, Mapping[T, T]):
         return iter(self.snapshot())
 
     def __len__(self) -> int:
-        return sum(value is not None for value in self._contents().copy().values())
+        self._contents()
+        return self._count
 
     def items(self) -> ItemsView[T, T]:
         return self.snapshot().items()
@@ -75,24 +79,34 @@ class AsyncCache(Resource, Mapping[T, T]):
 
     def _contents(self) -> dict[bytes, T | None]:
         len(self._source)  # raises if the cache has not started, or has stopped
+        if self._error is not None:
+            raise self._error.with_traceback(None)
         return self._values
 
     def _apply(self, changes: list[Change]) -> None:
         decode = self._codec.decode
-        update = {c.key: None if c.new is None else decode(c.new.value) for c in changes}
+        try:
+            update = {c.key: None if c.new is None else decode(c.new.value) for c in changes}
+        except UnicodeError as error:  # the contents would be stale from now on
+            self._error = error
+            raise
         # One atomic step, with None for a deletion, so that no thread sees half a revision.
         self._values.update(update)
         for key, value in update.items():
             if value is None:
                 del self._values[key]
+        self._count = len(self._values)
         if self._callback is None:
             return
         for change in changes:
             kv = change.new or KeyValue(key=change.key, mod_revision=self._source.revision)
             self._events.append(self._codec.event(kv, deleted=change.new is None))
         if self._delivery is None or self._delivery.done():
-            self._delivery = asyncio.create_task(self._deliver(self._callback))
+            self._delivery = spawn(self._deliver(self._callback), "kvorum-callback", self._report)
 
     async def _deliver(self, callback: Callable[[Event[T]], object]) -> None:
         while self._events:
             await notify(callback, self._events.popleft())
+
+    def _report(self, error: Exception) -> None:
+        log.error("the callback of a cache was interrupted, until the next change: %s", error)

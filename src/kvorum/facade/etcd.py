@@ -6,18 +6,34 @@ import inspect
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Any, Generic, Self, Unpack, overload
 
-from kvorum.client import Client, op_delete, prefix_range
+from kvorum.client import Client, prefix_range
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.client.concurrency.queue import first_request
+from kvorum.client.calls.classify import may_be_applied
+from kvorum.client.concurrency.claims import Claim
+from kvorum.client.concurrency.queue import first_request, is_waiter
+from kvorum.errors import WireError
 from kvorum.facade.cache import AsyncCache
-from kvorum.facade.lease import AsyncLease, checked_ttl
+from kvorum.facade.lease import AsyncLease, KeyLeases, checked_ttl
 from kvorum.facade.lock import AsyncElection, AsyncLock
 from kvorum.facade.resource import Context, R
-from kvorum.facade.settings import DEFAULT_ENDPOINT, Settings, new_client, read_environment
+from kvorum.facade.settings import (
+    DEFAULT_ENDPOINT,
+    Settings,
+    describe_endpoints,
+    new_client,
+    read_environment,
+)
 from kvorum.facade.transactions import Transactions, lease_id
 from kvorum.facade.values import Codec, Data, Entry, Event, T, TransactionResult
 from kvorum.facade.watch import AsyncWatch
-from kvorum.proto.rpc_pb2 import Compare, RequestOp, StatusResponse, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    RequestOp,
+    StatusResponse,
+    TxnRequest,
+    TxnResponse,
+)
 
 
 class AsyncEtcd(Generic[T]):
@@ -64,7 +80,11 @@ class AsyncEtcd(Generic[T]):
         """The underlying `kvorum.client.Client`."""
         self._context = Context(self.client, self._codec)
         self._transactions = Transactions(self._codec)
+        self._key_leases = KeyLeases()
         self._is_entered = False
+
+    def __repr__(self) -> str:
+        return f"{type(self).__name__}({describe_endpoints(self.client)!r})"
 
     @overload
     @classmethod
@@ -130,11 +150,12 @@ class AsyncEtcd(Generic[T]):
         """Write a key, and return the revision. It expires after `ttl_s`, or with `lease`."""
         key, value = self._codec.encode(key), self._codec.encode(value)
         lease = await self._lease_for(ttl_s, lease, timeout_s)
-        if guard is None:
-            response = await self.client.kv.put(key, value, lease=lease, timeout_s=timeout_s)
-            return response.header.revision
-        put = self._transactions.put(key, value, lease=lease)
-        return (await self._commit([], put, guard, timeout_s)).header.revision
+        if ttl_s is not None or guard is not None:
+            put = self._transactions.put(key, value, lease=lease)
+            return await self._put([], put, ttl_s is not None, guard, timeout_s)
+        response = await self.client.kv.put(key, value, lease=lease, timeout_s=timeout_s)
+        self._on_written(key)
+        return response.header.revision
 
     async def put_if_not_exists(
         self,
@@ -150,7 +171,7 @@ class AsyncEtcd(Generic[T]):
         put = self._transactions.put(key, value)
         put.request_put.lease = await self._lease_for(ttl_s, lease, timeout_s)
         is_missing = self._transactions.create(key) == 0
-        return (await self._commit([is_missing], put, guard, timeout_s)).succeeded
+        return bool(await self._put([is_missing], put, ttl_s is not None, guard, timeout_s))
 
     async def replace(
         self,
@@ -193,13 +214,16 @@ class AsyncEtcd(Generic[T]):
         self, key: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
     ) -> bool:
         """Delete a key, and return whether it existed."""
-        return bool(await self._delete(op_delete(self._codec.encode(key)), guard, timeout_s))
+        key = self._codec.encode(key)
+        count = await self._delete(key, b"", guard, timeout_s)
+        self._on_written(key)
+        return bool(count)
 
     async def delete_prefix(
         self, prefix: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
     ) -> int:
         """Delete the keys with a prefix, and return their number."""
-        return await self._delete(self._transactions.delete_prefix(prefix), guard, timeout_s)
+        return await self._delete(*prefix_range(self._codec.encode(prefix)), guard, timeout_s)
 
     @property
     def transactions(self) -> Transactions:
@@ -230,7 +254,7 @@ class AsyncEtcd(Generic[T]):
         """Return a lock, without acquiring it.
 
         Args:
-            name: The prefix of the lock's keys.
+            name: The lock's keys begin with `name/`. No other key may, or it blocks the lock.
             ttl_s: How long the lock outlives a holder that has crashed.
             timeout_s: How long to wait for other holders. 0 tries once, and None has no limit.
         """
@@ -246,7 +270,7 @@ class AsyncEtcd(Generic[T]):
         """Return the value of an election's leader, or None if there is no candidate."""
         request = first_request(self._codec.encode(name))
         kvs = (await self.client.kv.range(request, timeout_s=timeout_s)).kvs
-        return self._codec.decode(kvs[0].value) if kvs else None
+        return self._codec.decode(kvs[0].value) if kvs and is_waiter(kvs[0]) else None
 
     def watch(
         self,
@@ -306,8 +330,44 @@ class AsyncEtcd(Generic[T]):
             raise ValueError("ttl_s and lease exclude each other")
         return (await self.client.leases.grant(checked_ttl(ttl_s), timeout_s=timeout_s)).ID
 
-    async def _delete(self, delete: RequestOp, guard: AsyncLock | None, timeout_s: Timeout) -> int:
-        response = await self._commit([], delete, guard, timeout_s)
+    async def _put(
+        self,
+        compare: list[Compare],
+        put: RequestOp,
+        has_ttl: bool,
+        guard: AsyncLock | None,
+        timeout_s: Timeout,
+    ) -> int:
+        """Return the revision of the put, or 0 if a comparison was false."""
+        request, revision = put.request_put, 0
+        try:
+            if guard is None and not compare:
+                revision = (
+                    await self.client.kv.put_request(request, timeout_s=timeout_s)
+                ).header.revision
+            elif (response := await self._commit(compare, put, guard, timeout_s)).succeeded:
+                revision = response.header.revision
+        except WireError as error:
+            if has_ttl and not may_be_applied(error):
+                self._context.discard_lease(request.lease)
+            raise
+        if revision:
+            self._on_written(request.key, request.lease if has_ttl else 0)
+        elif has_ttl:
+            self._context.discard_lease(request.lease)
+        return revision
+
+    def _on_written(self, key: bytes, granted: int = 0) -> None:
+        if previous := self._key_leases.swap(key, granted):
+            self._context.discard_lease(previous)
+
+    async def _delete(
+        self, key: bytes, end: bytes, guard: AsyncLock | None, timeout_s: Timeout
+    ) -> int:
+        request = DeleteRangeRequest(key=key, range_end=end)
+        if guard is None:  # a full etcd 3.5.1 rejects a transaction
+            return (await self.client.kv.delete_range(request, timeout_s=timeout_s)).deleted
+        response = await self._commit([], RequestOp(request_delete_range=request), guard, timeout_s)
         return response.responses[0].response_delete_range.deleted
 
     async def _commit(
@@ -316,10 +376,11 @@ class AsyncEtcd(Generic[T]):
         return await self._send(TxnRequest(compare=compare, success=[write]), guard, timeout_s)
 
     async def _send(
-        self, request: TxnRequest, guard: AsyncLock | None, timeout_s: Timeout
+        self, request: TxnRequest, guard: AsyncLock | Claim | None, timeout_s: Timeout
     ) -> TxnResponse:
         if guard is None:
             return await self.client.kv.commit(request, timeout_s=timeout_s)
-        if not isinstance(guard, AsyncLock):
+        if not isinstance(guard, (AsyncLock, Claim)):
             raise TypeError(f"guard must be a lock or an election, not {type(guard).__name__}")
-        return await guard._commit(self.client, request, timeout_s)
+        claim = guard if isinstance(guard, Claim) else guard._guard()  # `Etcd` passes the claim
+        return await claim.commit(self.client.kv, request, timeout_s)

@@ -2,15 +2,13 @@
 
 from __future__ import annotations
 
-import asyncio
-from contextlib import suppress
-from time import monotonic
-from typing import Any
+from typing import Any, Final
 
 from kvorum.client import KeepAlive
-from kvorum.client.concurrency.session import REVOKE_TIMEOUT_S
-from kvorum.errors import LeaseNotFoundError, UnavailableError, WireError
+from kvorum.client.lease import end_lease
 from kvorum.facade.resource import Context, Resource, log
+
+KEY_LEASES_MAX: Final = 16_384
 
 
 class AsyncLease(Resource):
@@ -28,9 +26,7 @@ class AsyncLease(Resource):
     @property
     def is_alive(self) -> bool:
         """Whether the lease is still being renewed. Sends no request."""
-        # `is_done` may change the keep-alive, so other threads must not reach that case.
-        keep_alive = self._keep_alive
-        return keep_alive is not None and monotonic() < keep_alive.ends_s and not keep_alive.is_done
+        return self._keep_alive is not None and self._keep_alive.is_alive
 
     async def remaining_ttl_s(self) -> int:
         """Ask the cluster for the remaining seconds: -1 if the lease has ended."""
@@ -49,24 +45,35 @@ class AsyncLease(Resource):
         self._keep_alive = leases.keep_alive((await leases.grant(self._ttl_s)).ID)
         async with self._context.time_limit():
             await anext(self._keep_alive)  # only a renewal gives a reliable expiry time
+        self._keep_alive.on_end.add(self._report_loss)
 
     async def _stop(self) -> None:
         if self._keep_alive is None:
             return
+        self._keep_alive.on_end.discard(self._report_loss)
         self._keep_alive.cancel()
-        client = self._context.client
-        backoff = client.transport.backoff()
-        try:
-            async with asyncio.timeout(min(self._ttl_s, REVOKE_TIMEOUT_S)):
-                while True:
-                    with suppress(UnavailableError):
-                        await client.leases.revoke(self.id)
-                        return
-                    await asyncio.sleep(backoff.next_delay_s())
-        except LeaseNotFoundError:
-            pass
-        except (WireError, TimeoutError) as error:
-            log.warning("lease %x was not revoked, and will expire: %r", self.id, error)
+        await end_lease(self._context.client.transport, self.id, self._ttl_s)
+
+    def _report_loss(self) -> None:
+        cause = self._started(self._keep_alive).last_error
+        log.warning("lease %x is no longer kept alive%s", self.id, f": {cause}" if cause else "")
+
+
+class KeyLeases:
+    """The leases granted for keys with `ttl_s`, to revoke each when its key is written again."""
+
+    def __init__(self) -> None:
+        self._ids: dict[int, int] = {}
+        """By the hash of the key. A collision is harmless: a lease with keys is not revoked."""
+
+    def swap(self, key: bytes, lease_id: int) -> int:
+        """Record the key's lease, and return its previous one. 0 is none. Any thread may call."""
+        previous = self._ids.pop(hash(key), 0)
+        if lease_id:
+            if len(self._ids) >= KEY_LEASES_MAX:
+                self._ids.clear()
+            self._ids[hash(key)] = lease_id
+        return previous
 
 
 def checked_ttl(ttl_s: int) -> int:

@@ -1,28 +1,27 @@
 """`AsyncLock` and `AsyncElection`, compatible with `etcdctl lock` and `etcdctl elect`.
 
-Each acquisition has a lease of its own, and so its own key in the queue. Revoking the lease undoes
-an acquisition at any stage, even if its put is still in flight.
+They use the claims and the rules of ownership of `Mutex`, with other options: a lease for each
+acquisition, a timeout, no reentrancy, and an error for a release that is not the holder's.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any, Self
 
-from kvorum.client import Client, compare_create, op_put
-from kvorum.client.background import stop
-from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client import op_put
+from kvorum.client.background import PerLoop
+from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.queue import first_operation, key_of, wait_deleted, wait_for_turn
-from kvorum.client.errors import LockLostError
-from kvorum.errors import KvorumError, UnavailableError
+from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.claims import Claim
+from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
+from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
 from kvorum.facade.lease import AsyncLease, checked_ttl
 from kvorum.facade.resource import Context
 from kvorum.facade.values import Data
-from kvorum.proto.rpc_pb2 import RequestOp, ResponseHeader, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import TxnRequest
 
 
 class LockTimeoutError(KvorumError, TimeoutError):
@@ -31,14 +30,18 @@ class LockTimeoutError(KvorumError, TimeoutError):
 
 @dataclass(slots=True)
 class _Hold:
-    lease: AsyncLease
-    key: bytes
-    created: int
-    is_lost: bool = False
+    claim: Claim
+    lease_id: int
+    turn: asyncio.Lock
+    is_block: bool = False
 
 
 class AsyncLock:
-    """A distributed lock. It is not reentrant, and threads or tasks may share the object."""
+    """A distributed lock. It is not reentrant, and threads or tasks may share the object.
+
+    To one that has itself tried to acquire it, another's hold does not exist: it cannot release
+    it, or use its guard or token.
+    """
 
     def __init__(
         self,
@@ -53,18 +56,22 @@ class AsyncLock:
         self._value = context.codec.encode(value)
         self._ttl_s = checked_ttl(ttl_s)
         self._timeout_s = checked_timeout(timeout_s)
-        # Without this, a holder that has lost the lock would be guarded by its successor's key.
-        self._local = asyncio.Lock()
+        # One hold at a time, or the helpers of a lost one would be guarded by its successor's key.
+        self._turns = PerLoop(asyncio.Lock)
+        self._callers = Callers()
         self._hold: _Hold | None = None
         self._was_acquired = False
 
+    @notes_caller
     async def __aenter__(self) -> Self:
         await self.acquire()
+        self._held().is_block = True
         return self
 
+    @notes_caller
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         try:
-            await self.release()
+            await self._release()
         except LockLostError:
             if kind is None:  # do not hide the block's own exception
                 raise
@@ -73,140 +80,132 @@ class AsyncLock:
     def is_held(self) -> bool:
         """Whether the lock is held as far as this client knows. Sends no request."""
         hold = self._hold
-        return hold is not None and not hold.is_lost and hold.lease.is_alive
+        return hold is not None and hold.claim.is_intact and self._callers.permit_use(hold.claim)
 
     @property
     def token(self) -> int:
         """A fencing token for other systems: each holder's is greater than the last one's."""
-        return self._held().created
+        return self._held().claim.created
 
+    @notes_caller
     async def acquire(self) -> None:
-        """Wait for the lock. A failed or cancelled call leaves no key behind.
+        """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.
             LockLostError: The lease ended during the wait.
+            ConnectDeadlineError: No member could be reached to begin with.
         """
-        deadline = Deadline(self._timeout_s)
-        await self._before(deadline, self._local.acquire())
-        lease = AsyncLease(self._context, self._ttl_s)
-        try:
-            self._hold = await self._queue(await lease, deadline)
-        except BaseException:
-            self._local.release()
-            await lease.revoke()
-            raise
+        deadline, turn = Deadline(self._timeout_s), self._turns.get()
+        with self._callers.attempt():
+            async with self._context.until_closed():
+                try:
+                    async with asyncio.timeout(deadline.left_s()):
+                        await turn.acquire()
+                except TimeoutError:
+                    raise self._timeout_error() from None
+                try:
+                    self._hold = await self._queue(turn, deadline)
+                except BaseException as error:
+                    turn.release()
+                    if isinstance(error, (SessionExpiredError, LeaseNotFoundError)):
+                        raise LockLostError from error
+                    raise
         self._was_acquired = True
 
+    @notes_caller
     async def release(self) -> None:
         """Release the lock.
 
         Raises:
             LockLostError: The lock had been lost, so another may have held it meanwhile.
-            RuntimeError: The lock was not acquired.
+            RuntimeError: The lock was not acquired, or the hold is another thread's or task's.
         """
-        hold, self._hold = self._hold, None
-        if hold is None:
-            raise RuntimeError("the lock was not acquired")
-        try:
-            was_held = hold.lease.is_alive and not hold.is_lost
-            with suppress(UnavailableError):  # then the lease's deadline is all that is known
-                was_held = was_held and bool(await self._confirm(hold))
-        finally:
-            self._local.release()
-            await hold.lease.revoke()
-        if not was_held:
-            raise LockLostError
+        if (hold := self._hold) is not None and hold.is_block:
+            owner = hold.claim.caller
+            if owner is not None and owner is not current_caller() and not owner.done():
+                raise RuntimeError("the lock was not acquired by this thread or task")
+        await self._release()
 
+    @notes_caller
     async def wait_lost(self) -> None:
         """Wait until the lock is lost or released."""
-        hold = self._held()
+        await self._held().claim.wait_lost()
 
-        async def wait() -> None:
-            while header := await self._confirm(hold):
-                await wait_deleted(self._context.client, hold.key, header)
+    async def _queue(self, turn: asyncio.Lock, deadline: Deadline) -> _Hold:
+        client = self._context.client
+        lease = await client.transport.backoff().persist(
+            "the start of a lock",
+            lambda: AsyncLease(self._context, self._ttl_s),
+            lambda error: deadline.passed or isinstance(error, ConnectDeadlineError),
+        )
+        claims = client.claims.of_lease(lease.id)
+        claims.keep_alive, claims.revoke = lease._keep_alive, lease.revoke
+        # Joining the queue gets the time of a request, even if the lock is tried only once.
+        left_s, request_s = deadline.left_s(), client.transport.options.timeout_s
+        join_s = None if left_s is None or request_s is None else max(left_s, request_s)
+        limit, is_queued = asyncio.timeout(join_s), False
 
-        await self._while_alive(hold.lease, wait)
+        def on_queued(_: Claim) -> None:
+            nonlocal is_queued
+            is_queued = True
+            if (wait_s := deadline.left_s()) is not None:
+                limit.reschedule(asyncio.get_running_loop().time() + wait_s)
 
-    async def _queue(self, lease: AsyncLease, deadline: Deadline) -> _Hold:
-        client, key = self._context.client, key_of(self._name, lease.id)
-        put = op_put(key, self._value, lease=lease.id)
-        response = await client.kv.txn().then(put, first_operation(self._name)).commit()
-        hold = _Hold(lease, key, response.header.revision)
-
-        async def wait() -> None:
-            await wait_for_turn(client, self._name, hold.created)
-            await self._confirm(hold)
-
-        if response.responses[1].response_range.kvs[0].key != key:
-            await self._before(deadline, self._while_alive(lease, wait))
-        if hold.is_lost or not lease.is_alive:
-            raise LockLostError
-        return hold
-
-    async def _before(self, deadline: Deadline, work: Awaitable[object]) -> None:
         try:
-            async with asyncio.timeout(deadline.left_s()):
-                await work
-        except TimeoutError:
-            name = self._context.codec.decode(self._name)
-            raise LockTimeoutError(f"{name!r} is still held after {self._timeout_s} s") from None
+            async with limit:
+                return _Hold(
+                    await claims.acquire(self._name, self._value, on_queued), lease.id, turn
+                )
+        except BaseException as error:
+            lease._abandon()
+            if not (isinstance(error, TimeoutError) and limit.expired()):
+                raise
+        raise (
+            self._timeout_error()
+            if is_queued
+            else DeadlineExceededError(",".join(client.endpoints))
+        )
 
-    async def _while_alive(self, lease: AsyncLease, work: Callable[[], Awaitable[None]]) -> None:
-        """Run `work`, again after each outage, until it is done or the lease has ended."""
-
-        async def persist() -> None:
-            backoff = self._context.client.transport.backoff()
-            while True:
-                with suppress(UnavailableError):
-                    return await work()
-                await asyncio.sleep(backoff.next_delay_s())
-
-        tasks = asyncio.create_task(persist()), asyncio.create_task(lease.wait_lost())
+    async def _release(self) -> None:
+        hold = self._hold
+        if not self._callers.permit_release(hold.claim if hold else None) or hold is None:
+            raise RuntimeError("the lock was not acquired by this thread or task")
+        self._hold = None
         try:
-            done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+            await hold.claim.release()
         finally:
-            await stop(*tasks)
-        for task in done:
-            task.result()
+            hold.turn.release()
+        if hold.claim.take_loss():
+            raise LockLostError
 
-    async def _confirm(self, hold: _Hold) -> ResponseHeader | None:
-        """Read the key, and return the response's header if it is intact."""
-        response = await self._context.client.kv.get(hold.key)
-        if not response.kvs or response.kvs[0].create_revision != hold.created:
-            hold.is_lost = True
-        return None if hold.is_lost else response.header
+    def _timeout_error(self) -> LockTimeoutError:
+        name = self._context.codec.decode(self._name)
+        return LockTimeoutError(f"{name!r} is still held after {self._timeout_s} s")
 
     def _held(self) -> _Hold:
-        if (hold := self._hold) is None:
+        if (hold := self._hold) is None or not self._callers.permit_use(hold.claim):
             raise LockLostError
         return hold
 
-    async def _commit(self, client: Client, request: TxnRequest, timeout_s: Timeout) -> TxnResponse:
-        """Commit a transaction only if the lock is held at that revision."""
+    def _guard(self) -> Claim:
+        """Return the claim that guards the caller's writes."""
         if not self._was_acquired:
             raise RuntimeError("the lock given as guard was not acquired")
-        hold = self._held()
-        txn = client.kv.txn().when(compare_create(hold.key, "=", hold.created))
-        response = await txn.then(RequestOp(request_txn=request)).commit(timeout_s=timeout_s)
-        if not response.succeeded:
-            hold.is_lost = True
-            raise LockLostError
-        inner = response.responses[0].response_txn
-        inner.header.CopyFrom(response.header)
-        return inner
+        return self._held().claim
 
     def _abandon(self) -> None:
         """Release, in the background, a lock whose caller was interrupted as it got it."""
         hold, self._hold = self._hold, None
         if hold is not None:
-            self._local.release()
-            hold.lease._abandon()
+            hold.turn.release()
+            hold.claim.start_release()
 
 
 class AsyncElection(AsyncLock):
     """Leadership of an election: a lock whose holder publishes a value."""
 
+    @notes_caller
     async def proclaim(self, value: Data) -> None:
         """Publish a new value without another election.
 
@@ -214,5 +213,5 @@ class AsyncElection(AsyncLock):
             LockLostError: This candidate is not the leader.
         """
         hold = self._held()
-        put = op_put(hold.key, self._context.codec.encode(value), lease=hold.lease.id)
-        await self._commit(self._context.client, TxnRequest(success=[put]), DEFAULT)
+        put = op_put(hold.claim.key, self._context.codec.encode(value), lease=hold.lease_id)
+        await hold.claim.commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)

@@ -6,18 +6,19 @@ import asyncio
 import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Any, Generic, Self, TypeVar
 
-from kvorum.client import Client, DeadlineExceededError
+from kvorum.client import Client, ClientClosedError, DeadlineExceededError
+from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.errors import CompactedError
+from kvorum.client.pages import Pages
+from kvorum.errors import CompactedError, WireError
 from kvorum.facade.values import Codec, T
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import ResponseHeader
 
 R = TypeVar("R")
-PAGE_KEYS = 1000
 
 log = logging.getLogger("kvorum.client")
 
@@ -30,22 +31,55 @@ class Context(Generic[T]):
         self.codec = codec
         self.resources: dict[int, Resource] = {}
         """By `id`, because a cache is not hashable."""
-        self._cleanups: set[asyncio.Task[None]] = set()
+        self._cleanups = PerLoop(set[asyncio.Task[None]])
+        self._waits = PerLoop(set[asyncio.Timeout])
+        self._is_closed = False
 
     def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         """Run `work` in the background, so that cancelling the caller does not interrupt it."""
-        task = asyncio.create_task(work, name="kvorum-clean-up")
-        self._cleanups.add(task)
-        task.add_done_callback(self._cleanups.discard)
+        task, cleanups = asyncio.create_task(work, name="kvorum-clean-up"), self._cleanups.get()
+        cleanups.add(task)
+        task.add_done_callback(cleanups.discard)
         return task
+
+    def discard_lease(self, lease_id: int) -> None:
+        """Revoke a lease in the background, unless it has keys."""
+
+        async def discard() -> None:
+            with suppress(WireError):  # it expires anyway
+                if not (await self.client.leases.time_to_live(lease_id, keys=True)).keys:
+                    await self.client.leases.revoke(lease_id)
+
+        self.clean_up(discard())
 
     async def close(self) -> None:
         try:
+            self._is_closed, waits = True, self._waits.get()
+            while waits:
+                waits.pop().reschedule(0)
             for resource in list(self.resources.values()):
                 resource._abandon()
-            await asyncio.gather(*self._cleanups)
+            await asyncio.gather(*self._cleanups.get())
         finally:
             await self.client.close()
+
+    @asynccontextmanager
+    async def until_closed(self) -> AsyncIterator[None]:
+        """Interrupt the block with `ClientClosedError` when the client is closed."""
+        if self._is_closed:
+            raise ClientClosedError
+        waits = self._waits.get()
+        try:
+            async with asyncio.timeout(None) as limit:
+                waits.add(limit)
+                try:
+                    yield
+                finally:
+                    waits.discard(limit)
+        except (TimeoutError, WireError):
+            if not self._is_closed:
+                raise
+            raise ClientClosedError from None
 
     @asynccontextmanager
     async def time_limit(self) -> AsyncIterator[None]:
@@ -63,21 +97,14 @@ class Context(Generic[T]):
         self, key: bytes, end: bytes, timeout_s: Timeout = DEFAULT
     ) -> tuple[list[KeyValue], ResponseHeader]:
         """Read a range in pages, all at the revision of the returned header."""
-        kvs: list[KeyValue] = []
-        header = ResponseHeader()
         while True:
-            start = kvs[-1].key + b"\0" if kvs else key
-            try:
-                page = await self.client.kv.get(
-                    start, end, limit=PAGE_KEYS, revision=header.revision, timeout_s=timeout_s
-                )
-            except CompactedError:
-                kvs, header = [], ResponseHeader()
-                continue
-            kvs += page.kvs
-            header = header if header.revision else page.header
-            if not page.more:
-                return kvs, header
+            pages = Pages(self.client, key, end, 0, timeout_s)
+            first = await pages.read()
+            kvs = list(first.kvs)
+            with suppress(CompactedError):  # start again, at the current revision
+                while not pages.is_done:
+                    kvs += (await pages.read()).kvs
+                return kvs, first.header
 
 
 class Resource:
@@ -132,8 +159,13 @@ def check_callback(callback: object) -> None:
 
 async def notify(callback: Callable[[R], object], argument: R) -> None:
     """Call a function or a coroutine function, and log its exception."""
+    task = asyncio.current_task()
     try:
         if inspect.isawaitable(result := callback(argument)):
             await result
-    except Exception:
+    except BaseException as error:
+        # The callback may have awaited another task, which was cancelled.
+        is_foreign = isinstance(error, asyncio.CancelledError) and task and not task.cancelling()
+        if not (isinstance(error, Exception) or is_foreign):
+            raise
         log.exception("callback failed")

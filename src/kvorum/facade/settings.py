@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Iterable, Sequence
 from dataclasses import replace
 from typing import Any, TypedDict
@@ -44,6 +45,11 @@ def new_client(endpoints: Sequence[str], settings: Settings) -> Client:
         tls=settings.get("tls"),
         options=options,
     )
+
+
+def describe_endpoints(client: Client) -> str:
+    """Return the endpoints without the passwords that URLs may have."""
+    return ",".join(re.sub(r"(?<=://).*@", "", text) for text in client.endpoints)
 
 
 def _texts(endpoints: Any) -> tuple[str, ...]:

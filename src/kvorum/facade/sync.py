@@ -4,24 +4,27 @@
 from __future__ import annotations
 
 from collections.abc import Awaitable, Callable, ItemsView, Iterator, Mapping, Sequence, ValuesView
+from functools import partial
 from typing import Any, Generic, Self, Unpack, overload
 
-from kvorum.client import (
-    Client,
-)
+from kvorum.client import Client
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.facade.blocking import (
     Blocking,
     BlockingCache,
     BlockingClient,
+    BlockingLock,
     BlockingWatch,
-    in_caller,
-    in_thread,
-    twin_of,
+    guard_of,
 )
 from kvorum.facade.etcd import AsyncEtcd
+from kvorum.facade.loop import in_caller, in_thread
 from kvorum.facade.resource import R
-from kvorum.facade.settings import DEFAULT_ENDPOINT, Settings, read_environment
+from kvorum.facade.settings import (
+    DEFAULT_ENDPOINT,
+    Settings,
+    read_environment,
+)
 from kvorum.facade.transactions import Transactions
 from kvorum.facade.values import Data, Entry, Event, T, TransactionResult
 from kvorum.proto.rpc_pb2 import (
@@ -58,25 +61,30 @@ class Lease(Blocking):
         self._call("revoke")
 
 
-class Lock(Blocking):
-    """A distributed lock. It is not reentrant, and threads or tasks may share the object."""
+class Lock(BlockingLock):
+    """A distributed lock. It is not reentrant, and threads or tasks may share the object.
+
+    To one that has itself tried to acquire it, another's hold does not exist: it cannot release
+    it, or use its guard or token.
+    """
 
     @property
     def is_held(self) -> bool:
         """Whether the lock is held as far as this client knows. Sends no request."""
-        return self._twin.is_held
+        return self._read("is_held")
 
     @property
     def token(self) -> int:
         """A fencing token for other systems: each holder's is greater than the last one's."""
-        return self._twin.token
+        return self._read("token")
 
     def acquire(self) -> None:
-        """Wait for the lock. A failed or cancelled call leaves no key behind.
+        """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.
             LockLostError: The lease ended during the wait.
+            ConnectDeadlineError: No member could be reached to begin with.
         """
         self._acquire("acquire")
 
@@ -85,7 +93,7 @@ class Lock(Blocking):
 
         Raises:
             LockLostError: The lock had been lost, so another may have held it meanwhile.
-            RuntimeError: The lock was not acquired.
+            RuntimeError: The lock was not acquired, or the hold is another thread's or task's.
         """
         self._call("release")
 
@@ -215,7 +223,7 @@ class Etcd(BlockingClient, Generic[T]):
         encoding: str | None = "utf-8",
         **settings: Unpack[Settings],
     ) -> None:
-        super().__init__(lambda: _new(endpoints, encoding=encoding, **settings))
+        super().__init__(partial(_new, endpoints, encoding=encoding, **settings))
 
     @overload
     @classmethod
@@ -269,7 +277,7 @@ class Etcd(BlockingClient, Generic[T]):
     ) -> int:
         """Write a key, and return the revision. It expires after `ttl_s`, or with `lease`."""
         return self._call(
-            "put", key, value, ttl_s=ttl_s, lease=lease, guard=twin_of(guard), timeout_s=timeout_s
+            "put", key, value, ttl_s=ttl_s, lease=lease, guard=guard_of(guard), timeout_s=timeout_s
         )
 
     def put_if_not_exists(
@@ -289,7 +297,7 @@ class Etcd(BlockingClient, Generic[T]):
             value,
             ttl_s=ttl_s,
             lease=lease,
-            guard=twin_of(guard),
+            guard=guard_of(guard),
             timeout_s=timeout_s,
         )
 
@@ -303,7 +311,7 @@ class Etcd(BlockingClient, Generic[T]):
         timeout_s: Timeout = DEFAULT,
     ) -> bool:
         """Write `new` if the value is `old`, and return whether it was. The key keeps its lease."""
-        return self._call("replace", key, old, new, guard=twin_of(guard), timeout_s=timeout_s)
+        return self._call("replace", key, old, new, guard=guard_of(guard), timeout_s=timeout_s)
 
     def update(
         self,
@@ -319,18 +327,18 @@ class Etcd(BlockingClient, Generic[T]):
         key keeps its lease.
         """
         return self._call(
-            "update", key, in_caller(function), guard=twin_of(guard), timeout_s=timeout_s
+            "update", key, in_caller(function), guard=guard_of(guard), timeout_s=timeout_s
         )
 
     def delete(self, key: Data, *, guard: Lock | None = None, timeout_s: Timeout = DEFAULT) -> bool:
         """Delete a key, and return whether it existed."""
-        return self._call("delete", key, guard=twin_of(guard), timeout_s=timeout_s)
+        return self._call("delete", key, guard=guard_of(guard), timeout_s=timeout_s)
 
     def delete_prefix(
         self, prefix: Data, *, guard: Lock | None = None, timeout_s: Timeout = DEFAULT
     ) -> int:
         """Delete the keys with a prefix, and return their number."""
-        return self._call("delete_prefix", prefix, guard=twin_of(guard), timeout_s=timeout_s)
+        return self._call("delete_prefix", prefix, guard=guard_of(guard), timeout_s=timeout_s)
 
     @property
     def transactions(self) -> Transactions:
@@ -348,7 +356,7 @@ class Etcd(BlockingClient, Generic[T]):
     ) -> TransactionResult[T]:
         """Apply `success` if all comparisons are true, and otherwise `failure`, atomically."""
         return self._call(
-            "transaction", compare, success, failure, guard=twin_of(guard), timeout_s=timeout_s
+            "transaction", compare, success, failure, guard=guard_of(guard), timeout_s=timeout_s
         )
 
     def lease(self, ttl_s: int) -> Lease:
@@ -359,7 +367,7 @@ class Etcd(BlockingClient, Generic[T]):
         """Return a lock, without acquiring it.
 
         Args:
-            name: The prefix of the lock's keys.
+            name: The lock's keys begin with `name/`. No other key may, or it blocks the lock.
             ttl_s: How long the lock outlives a holder that has crashed.
             timeout_s: How long to wait for other holders. 0 tries once, and None has no limit.
         """

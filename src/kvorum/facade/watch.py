@@ -8,9 +8,10 @@ from collections.abc import Callable
 from typing import Generic, Self
 
 from kvorum.client import Watcher
+from kvorum.client.background import spawn
 from kvorum.client.calls.retry import Deadline, checked_timeout
 from kvorum.client.history import History
-from kvorum.errors import NoLeaderError, WireError
+from kvorum.errors import NoLeaderError
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Event, T
 
@@ -40,7 +41,9 @@ class AsyncWatch(Resource, Generic[T]):
         self._callback = callback
         self._events: deque[Event[T]] = deque()
         self._watcher: Watcher | None = None
-        self._delivery: asyncio.Task[WireError | None] | None = None
+        self._delivery: asyncio.Task[None] | None = None
+        self._error: Exception | None = None
+        """What has ended the delivery to the callback, or the conversion of events."""
         self._history = History()
         self._retry: Deadline | None = None
         self._is_cancelled = False
@@ -65,9 +68,12 @@ class AsyncWatch(Resource, Generic[T]):
         """Wait until a watch with a callback is cancelled, or raise the error that ended it."""
         if self._delivery is None:
             raise RuntimeError("only a started watch with a callback can be waited for")
-        await asyncio.wait([self._delivery])
-        if not self._delivery.cancelled() and (error := self._delivery.result()):
-            raise error
+        if self._delivery.get_loop() is asyncio.get_running_loop():
+            await asyncio.wait([self._delivery])
+        elif not self._delivery.done():
+            raise RuntimeError("a watch belongs to the event loop that started it")
+        if self._error is not None:
+            raise self._error
 
     async def cancel(self) -> None:
         """End the watch, and discard the events that have not been delivered."""
@@ -88,7 +94,7 @@ class AsyncWatch(Resource, Generic[T]):
                 except NoLeaderError:
                     await self._wait_for_leader()
         if self._callback is not None:
-            self._delivery = asyncio.create_task(self._deliver(self._callback))
+            self._delivery = spawn(self._deliver(self._callback), "kvorum-callback", self._fail)
 
     async def _stop(self) -> None:
         self._is_cancelled = True
@@ -135,6 +141,8 @@ class AsyncWatch(Resource, Generic[T]):
     async def _next_events(self) -> list[Event[T]]:
         """Wait for the next response, which may have no events."""
         watcher = self._started(self._watcher)
+        if self._error is not None:
+            raise self._error
         try:
             response = await anext(watcher, None)
         except NoLeaderError:
@@ -144,15 +152,20 @@ class AsyncWatch(Resource, Generic[T]):
             return []
         if response is None or self._is_cancelled:
             return []
-        return self._context.codec.events(response)
-
-    async def _deliver(self, callback: Callable[[Event[T]], object]) -> WireError | None:
         try:
-            while not self._is_cancelled:
-                await self._receive()
-                if self._events:
-                    await notify(callback, self._events.popleft())
-        except WireError as error:
+            return self._context.codec.events(response)
+        except UnicodeError as error:  # later events would hide that these are lost
+            self._fail(error)
+            raise
+
+    async def _deliver(self, callback: Callable[[Event[T]], object]) -> None:
+        while not self._is_cancelled:
+            await self._receive()
+            if self._events:
+                await notify(callback, self._events.popleft())
+
+    def _fail(self, error: Exception) -> None:
+        if self._error is None and not self._is_cancelled:
+            self._error = error
+            self._started(self._watcher).cancel()
             log.error("watch of %r has ended: %s", self._keys[0], error)
-            return error
-        return None

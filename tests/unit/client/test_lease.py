@@ -3,27 +3,37 @@
 from __future__ import annotations
 
 import asyncio
+import random
 import sys
 import time
 from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack
 from typing import Any
 
 import pytest
 
 from kvorum.client import Client, ClientClosedError, ClientOptions, DeadlineExceededError, keepalive
-from kvorum.client.calls.methods import LEASE_GRANT, LEASE_KEEP_ALIVE
+from kvorum.client.calls.methods import LEASE_GRANT, LEASE_KEEP_ALIVE, LEASE_REVOKE
 from kvorum.client.calls.stream import Stream
 from kvorum.client.keepalive import UNREAD_RESPONSES_MAX
-from kvorum.errors import Code, LeaseNotFoundError, NoLeaderError, StatusError
+from kvorum.errors import (
+    Code,
+    LeaseNotFoundError,
+    NoLeaderError,
+    PermissionDeniedError,
+    StatusError,
+)
 from kvorum.proto.rpc_pb2 import (
     LeaseGrantRequest,
     LeaseGrantResponse,
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
+    LeaseRevokeResponse,
 )
+from tests.seeds import seeds
 from tests.unit.client.conftest import Clock
 from tests.unit.client.fakes import FakeMember, Proxy, fail, serving
-from tests.waiting import async_wait_until
+from tests.waiting import async_wait_until, in_time
 
 NO_PINGS = ClientOptions(keepalive_time_s=1e6)
 QUICK = ClientOptions(dial_timeout_s=0.1)
@@ -234,12 +244,66 @@ async def test_keep_alive_once_raises_no_leader_unless_another_member_has_one(
             assert (await client.leases.keep_alive_once(1, timeout_s=timeout_s)).TTL == 60
 
 
-async def test_unimplemented_lease_service_ends_keep_alives() -> None:
+async def test_unimplemented_lease_service_ends_keep_alives_at_their_deadline(clock: Clock) -> None:
     member = FakeMember()
-    async with serving(member), Client([member.endpoint]) as client:
+    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+        kept = client.leases.keep_alive(1)
+        await async_wait_until(lambda: len(member.calls) > 2 and kept.last_error)
+        await async_wait_until(lambda: clock.advance(0.2) or kept.is_done)
         with pytest.raises(StatusError) as caught:
-            await anext(client.leases.keep_alive(1))
+            await anext(kept)
         assert caught.value.status is Code.UNIMPLEMENTED
+
+
+async def test_rejected_leases_do_not_hold_up_the_others(clock: Clock) -> None:
+    for seed in seeds(3):
+        rng = random.Random(seed)
+        rejected = set(rng.sample(range(1, 9), 4))
+        error = rng.choice([PermissionDeniedError(), StatusError(Code.UNKNOWN, "any")])
+
+        async def keep_alive(
+            requests: AsyncIterator[Any], context: Any, rejected: Any = rejected, error: Any = error
+        ) -> AsyncIterator[LeaseKeepAliveResponse]:
+            async for request in requests:
+                if request.ID in rejected:
+                    await fail(context, error)
+                yield LeaseKeepAliveResponse(ID=request.ID, TTL=3000)
+
+        member = LeasingMember()
+        member.streams[LEASE_KEEP_ALIVE.path] = keep_alive
+        async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+            for number in range(1, 9):
+                await client.leases.grant(3000, lease_id=number)
+            kept = {number: client.leases.keep_alive(number) for number in range(1, 9)}
+            for round_ in range(3):
+                for number in kept.keys() - rejected:
+                    await in_time(anext(kept[number]), 60)
+                assert not [one for one in kept.values() if one.is_done]
+                if round_ == 0:  # one is accepted again
+                    await in_time(anext(kept.pop(rejected.pop())), 60)
+                clock.advance(1000)
+            for number in rejected:
+                await async_wait_until(lambda one=kept[number]: one.is_done)
+                assert (await kept[number].wait_done()).message == error.message
+            assert all(kept[number].is_alive for number in kept.keys() - rejected)
+
+
+async def test_revocation_reaches_the_last_of_five_members(clock: Clock) -> None:
+    async def revoke(*_: object) -> LeaseRevokeResponse:
+        if sum(len(member.calls) for member in members) < len(members):
+            clock.advance(101)
+            await asyncio.Event().wait()
+        return LeaseRevokeResponse()
+
+    members = [FakeMember() for _ in range(5)]
+    options = ClientOptions(read_attempt_s=200, dial_timeout_s=1000)
+    async with AsyncExitStack() as stack:
+        for member in members:
+            member.unary[LEASE_REVOKE.path] = revoke
+            await stack.enter_async_context(serving(member))
+        async with Client([member.endpoint for member in members], options=options) as client:
+            await client.leases.revoke(1, timeout_s=500)
+    assert [len(member.calls) for member in members] == [1] * 5
 
 
 async def test_granted_lease_waits_its_whole_ttl_for_the_first_response() -> None:

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from kvorum.facade import blocking
+from kvorum.facade import loop
 
 
 def test_interruption_after_the_outcome_was_taken_does_not_wait_for_another(monkeypatch):
@@ -14,13 +14,16 @@ def test_interruption_after_the_outcome_was_taken_does_not_wait_for_another(monk
 
     class Inbox(queue.SimpleQueue):
         def get(self, timeout=None):
-            message = super().get(timeout=timeout and 60)
-            if timeout is None:
+            message = super().get(timeout=60)
+            if timeout == loop.CHECK_S:
                 raise KeyboardInterrupt
             cleanups.append(message)
 
-    monkeypatch.setattr(blocking, "queue", SimpleNamespace(SimpleQueue=Inbox, Empty=queue.Empty))
+    background = loop.Loop.enter(Inbox)  # so that only the call itself waits
+    monkeypatch.setattr(loop, "queue", SimpleNamespace(SimpleQueue=Inbox, Empty=queue.Empty))
     undone = []
     with pytest.raises(KeyboardInterrupt):
-        blocking.run(lambda: asyncio.sleep(0), lambda: undone.append(True))
+        loop.run(lambda: asyncio.sleep(0), lambda: undone.append(True))
+    monkeypatch.undo()
+    background.leave(Inbox)
     assert (cleanups, undone) == ([None], [True])

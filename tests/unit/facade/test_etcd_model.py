@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from kvorum import AsyncEtcd, Etcd
-from kvorum.facade import resource
+from kvorum.client import pages
 from tests.seeds import seeds
 from tests.servers import start_server
 from tests.stock import require_stock_35
@@ -108,7 +108,7 @@ class Run:
 async def test_calls_and_events_match_a_dict(
     member: str, kind: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(resource, "PAGE_KEYS", 2)
+    monkeypatch.setattr(pages, "PAGE_KEYS", 2)
     for seed in seeds(2):
         encoding = "utf-8" if seed % 2 else None
         etcd = kind(member, encoding=encoding, timeout_s=30)

@@ -15,7 +15,7 @@ import pytest
 from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError, Watch
 from kvorum.client import ClientClosedError
 from kvorum.errors import CompactedError
-from kvorum.facade import blocking
+from kvorum.facade import loop
 from kvorum.facade.blocking import READ_AHEAD_MAX
 from kvorum.testing import EtcdCluster
 from tests.seeds import SEED, seeds
@@ -57,9 +57,9 @@ def test_collected_client_is_closed_unless_it_holds_resources(etcd: Etcd, endpoi
     del holder
     gc.collect()
     with pytest.raises(ClientClosedError):
-        wait_until(lambda: not blocking.run(lambda: client.kv.get(b"a")))
+        wait_until(lambda: not loop.run(lambda: client.kv.get(b"a")))
     assert etcd.get_prefix("job/")
-    blocking.run(twin.close)
+    loop.run(twin.close)
 
 
 def test_threads_exclude_each_other_and_updates_are_atomic(etcd: Etcd) -> None:

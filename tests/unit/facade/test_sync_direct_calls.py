@@ -20,7 +20,7 @@ from kvorum.client import (
     ConnectionLostError,
     DeadlineExceededError,
 )
-from kvorum.client.calls import blocking, direct
+from kvorum.client.calls import blocking, connection, direct
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.chains import member
@@ -121,7 +121,8 @@ async def test_write_avoids_a_connection_that_has_ended() -> None:
 async def test_waiting_call_ends_by_deadline_keepalive_or_close(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(blocking, "KEEPALIVE_TIME_S_MIN", 0)
+    for module in (blocking, connection):
+        monkeypatch.setattr(module, "KEEPALIVE_TIME_S_MIN", 0)
     options = ClientOptions(keepalive_time_s=0.01, keepalive_timeout_s=3600)
     server = EchoServer()
     async with busy(server, options=options) as etcd:

@@ -16,6 +16,7 @@ from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
 from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
 from kvorum.cli.shared.settings import Settings, tls_options
 from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
+from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
@@ -45,18 +46,19 @@ def run_unary(settings: Settings, rpc: Rpc, fields: Mapping[str, int | bytes], s
         _run_with_library(settings, rpc, fields, show, None)
         return
     timeout_s, started_s = settings.command_timeout_s, monotonic()
-    attempt_s = READ_ATTEMPT_S if rpc.is_read and len(endpoints) > 1 else None
+    patience_s = READ_ATTEMPT_S if rpc.is_read and len(endpoints) > 1 else None
     try:
-        response = rpc.decode(connection.call(rpc.path, request, (), timeout_s, attempt_s))
-    except WireError as error:
-        failure = connection.endpoint, error
-    else:
-        show(PlainDisplay(is_hex=settings.hex), response)
-        return
+        try:
+            response = rpc.decode(connection.call(rpc.path, request, (), timeout_s, patience_s))
+        except (WireError, SilenceError) as error:
+            failure = connection.endpoint, error
+        else:
+            show(PlainDisplay(is_hex=settings.hex), response)
+            return
+        rest = settings.replace(command_timeout_s=max(0.0, timeout_s - (monotonic() - started_s)))
+        _run_with_library(rest, rpc, fields, show, failure)
     finally:
         connection.close()
-    rest = settings.replace(command_timeout_s=max(0.0, timeout_s - (monotonic() - started_s)))
-    _run_with_library(rest, rpc, fields, show, failure)
 
 
 def _run_with_library(
@@ -64,7 +66,7 @@ def _run_with_library(
     rpc: Rpc,
     fields: Mapping[str, int | bytes],
     show: Show,
-    failure: tuple[str, WireError] | None,
+    failure: tuple[str, WireError | SilenceError] | None,
 ) -> None:
     from kvorum.cli.etcdctl.session import run_with  # noqa: PLC0415 - see the top
     from kvorum.client.calls import endpoint, methods, transport  # noqa: PLC0415

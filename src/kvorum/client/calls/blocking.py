@@ -8,18 +8,16 @@ failed dial is not reported either, since the transport dials again and gives th
 from __future__ import annotations
 
 import _socket as socket  # `socket` takes 5 ms to import, and adds nothing to a non-blocking one
-import os
 import select
 import sys
 from time import monotonic
 
-from kvorum.client.calls.call_state import NOT_UNARY, CallState, framed
+from kvorum.client.calls.call_state import NOT_UNARY, CallState, SilenceError, framed
 from kvorum.client.calls.limits import KEEPALIVE_TIME_S_MIN, LIMITS, UNSENT_BYTES_MAX
+from kvorum.client.calls.process import leave_inherited_wait, process_key
 from kvorum.client.calls.status import (
     CLOSED,
     PING_TIMED_OUT,
-    attempt_error,
-    attempt_limit_s,
     describe_loss,
     request_headers,
 )
@@ -39,6 +37,7 @@ _READ_BYTES: Final = 64 * 1024
 _CATCH_UP_READS_MAX: Final = 16
 _WAIT_S_MAX: Final = 3600.0
 """poll rejects huge timeouts."""
+_POLL_S: Final = 0.005
 _NEVER: Final = float("inf")
 
 
@@ -73,12 +72,12 @@ class BlockingConnection:
         self.http2 = ClientConnection(lambda: None, LIMITS)
         self.received_s = self._acknowledged_s = monotonic()
         self._authority = authority
-        self._ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
+        self.ping_after_s = max(keepalive_s[0], KEEPALIVE_TIME_S_MIN)
         self._ping_timeout_s = keepalive_s[1]
         self._pinged_s: float | None = None
         self._tls: _Tls | None = None
         self._unsent = bytearray()
-        self._pid = os.getpid()
+        self._process = process_key()
 
     def dial(
         self, family: int, address: Any, context: SSLContext | None, host: str, timeout_s: float
@@ -131,33 +130,33 @@ class BlockingConnection:
         request: bytes,
         metadata: Metadata,
         timeout_s: float | None,
-        attempt_s: float | None = None,
+        patience_s: float | None = None,
     ) -> bytes:
-        """Make a unary call. If `attempt_s` passes first, the connection counts as lost.
+        """Make a unary call.
 
         Raises:
+            SilenceError: Nothing has arrived for `patience_s`. The call now owns the connection.
             WireError: The connection stays usable if `can_call` says so. After any other
                 exception, such as KeyboardInterrupt, it must be closed.
         """
-        attempt_s = attempt_limit_s(attempt_s, timeout_s)
-        limit_s = timeout_s if attempt_s is None else attempt_s
-        headers = request_headers(self._authority, self._tls is not None, path, metadata, limit_s)
+        is_secure = self._tls is not None
+        headers = request_headers(self._authority, is_secure, path, metadata, timeout_s)
         if self.received_s - self._acknowledged_s > PING_ACK_DELAY_S:
             self._acknowledged_s = self.received_s
             self.http2.send_ping_ack()
-        call = _Call(self, headers, request, limit_s)
+        call = _Call(self, headers, request, timeout_s)
         try:
-            return call.read_only()
-        except WireError as error:
-            call.cancel()
+            return call.wait(_NEVER if patience_s is None else patience_s)
+        except WireError:
+            CallState.cancel(call)
             self._write()  # the reset
-            raise attempt_error(error, attempt_s) from None
+            raise
 
     def wait(self, end_s: float) -> None:
         """Wait for the server until `end_s` at most, and ping it if it is silent."""
         if self._pinged_s is None:
-            self._exchange(min(end_s, self.received_s + self._ping_after_s))
-            if monotonic() >= self.received_s + self._ping_after_s:
+            self._exchange(min(end_s, self.received_s + self.ping_after_s))
+            if monotonic() >= self.received_s + self.ping_after_s:
                 self._pinged_s = monotonic()
                 self.http2.ping()
             return
@@ -195,10 +194,8 @@ class BlockingConnection:
             poll.poll(wait_s * 1000)
         else:  # on Windows, a failed connect is an exceptional condition
             select.select([sock], [sock] if is_writing else [], [sock], wait_s)
-        if os.getpid() != self._pid:  # a greenlet survives a fork, and must not read our socket
-            import threading  # noqa: PLC0415
-
-            threading.Event().wait()
+        if process_key() != self._process:
+            leave_inherited_wait()
 
     def _write(self) -> None:
         http2, tls, unsent = self.http2, self._tls, self._unsent
@@ -246,7 +243,7 @@ class BlockingConnection:
 
 
 class _Call(CallState):
-    __slots__ = ("_end_s",)
+    __slots__ = ("_end_s", "_messages")
     _connection: BlockingConnection
 
     def __init__(
@@ -258,18 +255,43 @@ class _Call(CallState):
     ) -> None:
         super().__init__(connection, connection.endpoint)
         self._end_s = _NEVER if timeout_s is None else monotonic() + timeout_s
+        self._messages: list[bytes] = []
         self._stream = connection.http2.open(headers, framed(request), self)
 
-    def read_only(self) -> bytes:
-        messages: list[bytes] = []
-        while not self._is_done and len(messages) < 2:
-            self._connection.wait(self._end_s)
-            if not self._is_done and self._is_due():
-                self._expire()
-            while (message := self._take()) is not None:
-                messages.append(message)
-                if not self._buffer and self._is_done and self._error is None:
-                    break
+    def wait(self, patience_s: float) -> bytes:
+        connection, started_s = self._connection, monotonic()
+        silent_s = started_s + patience_s
+        while (response := self._step(silent_s)) is None:
+            silent_s = max(started_s, connection.received_s) + patience_s
+            if monotonic() >= silent_s:
+                raise SilenceError(self)
+        return response
+
+    async def read_only(self) -> bytes:
+        """Go on waiting on an event loop. That is rare, so polling will do."""
+        import asyncio  # noqa: PLC0415 - see the top
+
+        while True:
+            received_s = self._connection.received_s
+            if (response := self._step(0.0)) is not None:
+                return response
+            await asyncio.sleep(_POLL_S if received_s == self._connection.received_s else 0)
+
+    def cancel(self) -> None:
+        self._connection.close()
+
+    def _step(self, until_s: float) -> bytes | None:
+        """Wait for data until `until_s` at most, and return the response if it is complete."""
+        messages = self._messages
+        self._connection.wait(min(self._end_s, until_s))
+        if not self._is_done and self._is_due():
+            self._expire()
+        while (message := self._take()) is not None:
+            messages.append(message)
+            if not self._buffer and self._is_done and self._error is None:
+                break
+        if not self._is_done and len(messages) < 2:
+            return None
         if len(messages) != 1:
             raise ConnectionLostError(NOT_UNARY, self._endpoint)
         return messages[0]

@@ -33,6 +33,13 @@ def framed(message: bytes) -> bytes:
     return len(message).to_bytes(_PREFIX_BYTES, "big") + message
 
 
+class SilenceError(Exception):
+    """A call has received nothing for a while. It is still running, and the catcher owns it."""
+
+    def __init__(self, call: CallState) -> None:
+        self.call = call
+
+
 class CallState:
     """The response side of a call. A subclass opens `_stream`, waits and keeps the time."""
 
@@ -73,6 +80,14 @@ class CallState:
         if self._is_done and buffer:
             raise ConnectionLostError("unexpected EOF", self._endpoint)
         return None
+
+    async def read_only(self) -> bytes:
+        """Return the response of a unary call, once its status is OK.
+
+        Raises:
+            SilenceError: At most once. Call again to go on waiting.
+        """
+        raise NotImplementedError
 
     def cancel(self) -> None:
         """End the call, and reset its stream if that is still open."""

@@ -7,14 +7,14 @@ never touches the parent's, which share their sockets and selector with it.
 from __future__ import annotations
 
 import asyncio
-import os
 import weakref
 from contextlib import suppress
 
-from kvorum.client.calls.connection import Connection
+from kvorum.client.calls.connection import Connection, Pings
 from kvorum.client.calls.dial import DIAL_TIMED_OUT, Dialer, Route
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.grpc_call import GrpcCall
+from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.calls.status import request_headers
 from kvorum.client.calls.tls import TlsOptions
@@ -34,6 +34,7 @@ class Channels:
 
     def __init__(self, options: ClientOptions, tls: TlsOptions | None) -> None:
         self.closed = False
+        self.pings = Pings(options)
         self._options = options
         self._dialer = Dialer(tls, verify=options.verify_tls)
         self._current: dict[_Key, Connection] = {}
@@ -73,7 +74,7 @@ class Channels:
             except TimeoutError:
                 raise ConnectionFailedError(reason, endpoint.text) from None
             if is_dialing and http2.is_draining and not self.closed:
-                raise ConnectionFailedError(http2.problem, endpoint.text)
+                raise ConnectionFailedError(http2.problem, endpoint.text) from connection.cause
             connection = self._get(endpoint)
         return connection
 
@@ -84,14 +85,14 @@ class Channels:
         request: bytes | None,
         metadata: Metadata,
         deadline: Deadline,
-        limit_s: float | None = None,
+        patience_s: float | None = None,
     ) -> GrpcCall:
-        """Start a call, which ends at the deadline or after `limit_s`. Raises like `connect`."""
+        """Start a call, which ends at the deadline. Raises like `connect`."""
         connection = await self.connect(endpoint, deadline)
-        timeout_s = deadline.left_s() if limit_s is None else limit_s
+        timeout_s = deadline.left_s()
         is_secure = self._dialer.is_secure(endpoint)
         headers = request_headers(endpoint.authority, is_secure, path, metadata, timeout_s)
-        return GrpcCall(connection, headers, request, timeout_s)
+        return GrpcCall(connection, headers, request, timeout_s, patience_s)
 
     def redial(self, endpoint: Endpoint) -> None:
         """Give later calls a new connection, for which a TCP balancer may pick another member."""
@@ -118,8 +119,8 @@ class Channels:
             return connection
         if endpoint.problem:
             raise ConnectionFailedError(endpoint.problem, endpoint.text)
-        new = current[key] = Connection(endpoint, self._options, self._dialer.dial)
-        opened[new] = os.getpid()
+        new = current[key] = Connection(endpoint, self._options, self._dialer.dial, self.pings)
+        opened[new] = process_key()
 
         def forget(_: object) -> None:  # holds no reference to `self`, or it would never be freed
             del opened[new]
@@ -132,7 +133,7 @@ class Channels:
 
 def _close_soon(connections: dict[Connection, int]) -> None:
     """Close this process's connections, from any thread."""
-    for connection, pid in tuple(connections.items()):
-        if pid == os.getpid():
+    for connection, process in tuple(connections.items()):
+        if process == process_key():
             with suppress(RuntimeError):  # its loop is closed
                 connection.loop.call_soon_threadsafe(connection.close)

@@ -35,11 +35,28 @@ Dial = Callable[[Endpoint, asyncio.Protocol], Awaitable[socket.socket]]
 """Connects a protocol. Raises OSError with the reason as its text."""
 
 
+class Pings:
+    """The ping interval of a client. As in grpc-go, it doubles when a server objects to it."""
+
+    def __init__(self, options: ClientOptions) -> None:
+        self.interval_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
+
+    def on_close(self, reason: str, interval_s: float) -> None:
+        """Take note of why a connection with this interval has ended."""
+        if "too_many_pings" in reason:
+            self.interval_s = max(self.interval_s, 2 * interval_s)
+
+
 class Connection(asyncio.Protocol):
     """A connection, from its dial to its close. It is never reopened."""
 
-    def __init__(self, endpoint: Endpoint, options: ClientOptions, dial: Dial) -> None:
+    def __init__(
+        self, endpoint: Endpoint, options: ClientOptions, dial: Dial, pings: Pings
+    ) -> None:
         self.endpoint = endpoint
+        self.cause: Exception | None = None
+        """The unexpected exception that ended the dial, if any."""
+        self._pings, self._ping_interval_s = pings, pings.interval_s
         self.receive_bytes_max = options.receive_bytes_max
         self.is_closed_by_client = False
         self.loop = asyncio.get_running_loop()
@@ -63,13 +80,16 @@ class Connection(asyncio.Protocol):
         except (OSError, ConfigError) as error:  # the system's CAs are read on first use
             self._close(str(error) or DIAL_TIMED_OUT)  # `TimeoutError` has no text
             return
+        except Exception as error:
+            self.cause = error
+            self._close(f"dial failed: {error!r}")
+            return
         await self._keep_alive()
         self._close(PING_TIMED_OUT)
 
     async def _keep_alive(self) -> None:
         """Ping a silent server, and return when it does not respond."""
-        options = self._options
-        interval_s = max(options.keepalive_time_s, KEEPALIVE_TIME_S_MIN)
+        options, interval_s = self._options, self._ping_interval_s
         while True:
             received_s = self._received_s
             if (left_s := received_s + interval_s - monotonic()) > 0:
@@ -139,6 +159,7 @@ class Connection(asyncio.Protocol):
         self._close(CLOSED)
 
     def _close(self, reason: str) -> None:
+        self._pings.on_close(self.http2.problem, self._ping_interval_s)
         self.http2.lost(reason)
         self.task.cancel()
         if self._transport is not None:

@@ -10,7 +10,10 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
+import sys
+import threading
 from collections.abc import Iterator
+from concurrent.futures import Future
 from contextlib import contextmanager, suppress
 from typing import TYPE_CHECKING, Any, Final, cast
 from urllib.parse import unquote
@@ -187,12 +190,28 @@ async def _resolve(host: str, port: int) -> list[tuple[int, Any]]:
         entries = socket.getaddrinfo(name, port, 0, socket.SOCK_STREAM, 0, socket.AI_NUMERICHOST)
     except OSError:
         try:
-            entries = await asyncio.get_running_loop().getaddrinfo(
-                name, port, type=socket.SOCK_STREAM
-            )
+            entries = await _look_up(name, port)
         except OSError:
             raise OSError(f"dial tcp: lookup {host}: no such host") from None
     return list(dict.fromkeys((entry[0], entry[4]) for entry in entries))
+
+
+async def _look_up(name: bytes, port: int) -> list[Any]:
+    """Resolve a name in a new thread. The default executor may be busy, or shut down."""
+    found: Future[list[Any]] = Future()
+    found.set_running_or_notify_cancel()
+
+    def look_up() -> None:
+        try:
+            found.set_result(socket.getaddrinfo(name, port, type=socket.SOCK_STREAM))
+        except Exception as error:
+            found.set_exception(error)
+
+    if not sys.is_finalizing():  # then a thread would never run
+        with suppress(RuntimeError):  # no thread can be started
+            threading.Thread(target=look_up, name="kvorum-resolver", daemon=True).start()
+            return await asyncio.wrap_future(found)
+    return socket.getaddrinfo(name, port, type=socket.SOCK_STREAM)
 
 
 async def _connect(family: int, address: Any) -> socket.socket:

@@ -17,6 +17,7 @@ from time import monotonic
 from typing import Any, Final
 
 from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
+from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
@@ -105,16 +106,20 @@ class DirectCalls:
         endpoint, token = transport.ring.next(), transport.cached_token
         if token is None or len(request) > options.send_bytes_max:
             return FirstAttempt(endpoint)
-        attempt_s = options.read_attempt_s if method.is_read and len(transport.ring) > 1 else None
         try:
             connection = self._connection_to(endpoint, deadline)
             if connection is None or transport.closed:
                 return FirstAttempt(endpoint)
             metadata = (*token, *transport.unary_metadata)
-            response = connection.call(method.path, request, metadata, deadline.left_s(), attempt_s)
+            left_s = deadline.left_s()
+            patience_s = transport.patience_s(method, transport.ring, left_s)
+            response = connection.call(method.path, request, metadata, left_s, patience_s)
             return decode(method, response)
         except WireError as error:
             return FirstAttempt(endpoint, error, token)
+        except SilenceError as silence:
+            self._connections.pop(endpoint.text, None)
+            return FirstAttempt(endpoint, silence, token)
         except BaseException:  # such as KeyboardInterrupt, which may have split a frame
             if (interrupted := self._connections.get(endpoint.text)) is not None:
                 self._drop(interrupted)
@@ -135,7 +140,7 @@ class DirectCalls:
         if working is None or working in self._undialable:
             return None
         self._calls_count = 0
-        keepalive_s = options.keepalive_time_s, options.keepalive_timeout_s
+        keepalive_s = channels.pings.interval_s, options.keepalive_timeout_s
         connection = BlockingConnection(
             endpoint.text, endpoint.authority, options.receive_bytes_max, keepalive_s
         )
@@ -150,7 +155,8 @@ class DirectCalls:
     def _close_if_idle(self, connection: BlockingConnection) -> None:
         if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(False):
             try:
-                self._drop(connection)
+                if self._connections.get(connection.endpoint) is connection:  # not handed over
+                    self._drop(connection)
             finally:
                 self._lock.release()
         elif not connection.is_closed:
@@ -159,4 +165,5 @@ class DirectCalls:
     def _drop(self, connection: BlockingConnection) -> None:
         if self._connections.get(connection.endpoint) is connection:
             del self._connections[connection.endpoint]
+        self._transport.channels.pings.on_close(connection.http2.problem, connection.ping_after_s)
         connection.close()

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+from math import inf
 from typing import TYPE_CHECKING, Final
 
-from kvorum.client.calls.call_state import NOT_UNARY, CallState, framed
+from kvorum.client.calls.call_state import NOT_UNARY, CallState, SilenceError, framed
 from kvorum.client.errors import ConnectionLostError
 from kvorum.errors import WireError
 
@@ -24,21 +25,44 @@ class GrpcCall(CallState):
         headers: The encoded header block.
         request: The only request message, or None if they follow by `send`.
         timeout_s: The deadline of the whole call.
+        patience_s: After so long without data, the reader gets a `SilenceError`.
     """
 
-    __slots__ = ("_readable", "_timer", "_writable")
+    __slots__ = (
+        "_end_s",
+        "_is_silent",
+        "_patience_s",
+        "_readable",
+        "_received_s",
+        "_response",
+        "_timer",
+        "_writable",
+    )
     _connection: Connection
 
     def __init__(
-        self, connection: Connection, headers: bytes, request: bytes | None, timeout_s: float | None
+        self,
+        connection: Connection,
+        headers: bytes,
+        request: bytes | None,
+        timeout_s: float | None,
+        patience_s: float | None = None,
     ) -> None:
         super().__init__(connection, connection.endpoint.text)
         self._readable: asyncio.Future[None] | None = None
         self._writable: asyncio.Future[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
+        self._response: bytes | None = None
+        self._received_s = now_s = connection.loop.time()
+        self._end_s = inf if timeout_s is None else now_s + timeout_s
+        self._patience_s, self._is_silent = inf if patience_s is None else patience_s, False
         self._stream = connection.open(headers, None if request is None else framed(request), self)
-        if timeout_s is not None:
-            self._timer = connection.loop.call_later(timeout_s, self._expire)
+        self._set_timer()
+
+    @property
+    def silent_s(self) -> float:
+        """The time since the last data, or since the start."""
+        return self._connection.loop.time() - self._received_s
 
     async def send(self, message: bytes) -> None:
         """Send a message, waiting for flow control.
@@ -60,22 +84,38 @@ class GrpcCall(CallState):
             WireError: The call failed, and all earlier messages have been read.
         """
         while (message := self._take()) is None and not self._is_done:
+            if self._is_silent:
+                self._is_silent = False
+                raise SilenceError(self)
             self._readable = self._connection.loop.create_future()
             await self._readable
         return message
 
     async def read_only(self) -> bytes:
-        """Return the response of a unary call, once its status is OK."""
-        message = await self.read()
-        if message is None or await self.read() is not None:
+        if self._response is None:
+            self._response = await self.read()
+        if self._response is None or await self.read() is not None:
             raise ConnectionLostError(NOT_UNARY, self._endpoint)
-        return message
+        return self._response
+
+    def _set_timer(self) -> None:
+        due_s = min(self._end_s, self._received_s + self._patience_s)
+        if due_s < inf and not self._is_done:
+            self._timer = self._connection.loop.call_at(due_s, self._on_timer)
+
+    def _on_timer(self) -> None:
+        if self._is_due():
+            self._expire()
+        elif self.silent_s + _TIMER_SLACK_S >= self._patience_s:
+            self._patience_s, self._is_silent = inf, True
+            _wake(self._readable)
+        self._set_timer()
 
     def _is_due(self) -> bool:
-        timer = self._timer
-        return timer is not None and timer.when() <= self._connection.loop.time() + _TIMER_SLACK_S
+        return self._end_s <= self._connection.loop.time() + _TIMER_SLACK_S
 
     def _on_readable(self) -> None:
+        self._received_s = self._connection.loop.time()
         _wake(self._readable)
 
     def _end(self, error: WireError | None) -> None:

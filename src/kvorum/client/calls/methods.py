@@ -22,12 +22,13 @@ ResponseT = TypeVar("ResponseT", bound=Message)
 
 @dataclass(frozen=True, slots=True)
 class Method(Generic[RequestT, ResponseT]):
-    """An RPC. `is_read` means that it changes nothing and is always safe to retry."""
+    """An RPC. It is safe to retry if it changes nothing (`is_read`), or `is_repeatable`."""
 
     path: str
     request: type[RequestT]
     response: type[ResponseT]
     is_read: bool = False
+    is_repeatable: bool = False
 
 
 RANGE = Method("/etcdserverpb.KV/Range", rpc.RangeRequest, rpc.RangeResponse, is_read=True)
@@ -47,8 +48,15 @@ WATCH = Method("/etcdserverpb.Watch/Watch", rpc.WatchRequest, rpc.WatchResponse)
 LEASE_GRANT = Method(
     "/etcdserverpb.Lease/LeaseGrant", rpc.LeaseGrantRequest, rpc.LeaseGrantResponse
 )
+LEASE_GRANT_ANY = Method(
+    LEASE_GRANT.path, rpc.LeaseGrantRequest, rpc.LeaseGrantResponse, is_repeatable=True
+)
+"""The member chooses the ID. The lease of a lost response has no keys, and expires."""
 LEASE_REVOKE = Method(
-    "/etcdserverpb.Lease/LeaseRevoke", rpc.LeaseRevokeRequest, rpc.LeaseRevokeResponse
+    "/etcdserverpb.Lease/LeaseRevoke",
+    rpc.LeaseRevokeRequest,
+    rpc.LeaseRevokeResponse,
+    is_repeatable=True,
 )
 LEASE_KEEP_ALIVE = Method(
     "/etcdserverpb.Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest, rpc.LeaseKeepAliveResponse

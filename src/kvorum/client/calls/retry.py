@@ -1,23 +1,18 @@
-"""The retry policy, deadlines and backoff.
-
-could not connect      retry on the next endpoint until the deadline, writes included
-connection lost        retry reads on the next endpoint
-rejected, unavailable  retry a few times on the next endpoint; writes only if not applied
-token rejected         retry once with a new token
-anything else          do not retry
-"""
+"""Retries, deadlines and backoff. `classify` says which errors are retried."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from math import isnan
 from numbers import Real
 from time import monotonic
+from typing import TypeVar
 
+from kvorum.client.calls.classify import Kind, is_transient, kind_of, may_be_applied
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
-from kvorum.client.calls.token import TokenSource, is_old_revision
+from kvorum.client.calls.token import TokenSource
 from kvorum.client.errors import (
     ConnectDeadlineError,
     ConnectionFailedError,
@@ -25,7 +20,9 @@ from kvorum.client.errors import (
     TransportError,
 )
 from kvorum.client.options import ClientOptions
-from kvorum.errors import UnavailableError, UnhealthyClusterError, WireError
+from kvorum.errors import UnavailableError, WireError
+
+T = TypeVar("T")
 
 OLD_REVISION_ATTEMPTS_MAX = 100
 """The deadline usually comes first. Source: etcd client/v3 (defaultUnaryMaxRetries)."""
@@ -110,9 +107,25 @@ class Backoff:
             return 0.0
         return next(self._delays)
 
+    async def persist(
+        self,
+        activity: str,
+        attempt: Callable[[], Awaitable[T]],
+        gives_up: Callable[[WireError], bool] = lambda _: False,
+    ) -> T:
+        """Repeat `attempt` after each transient error, unless `gives_up` is true of it."""
+        while True:
+            try:
+                return await attempt()
+            except WireError as error:
+                if not is_transient(error) or gives_up(error):
+                    raise
+                self.report(activity, error)
+            await asyncio.sleep(self.next_delay_s())
+
 
 class Retry:
-    """The retry state of one request."""
+    """The retry state of one request. `is_read` means that it may be applied twice."""
 
     __slots__ = (
         "_backoff",
@@ -174,19 +187,16 @@ class Retry:
         return error
 
     def _is_retryable(self, error: WireError) -> bool:
-        if isinstance(error, ConnectionFailedError):
-            return True
-        if is_old_revision(error):  # even without a token: the user may come from a certificate
+        kind = kind_of(error)
+        if kind is Kind.OLD_REVISION:  # even without a token: the user may come from a certificate
             self._old_revision_count += 1
             return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
-        if not isinstance(error, UnavailableError) or isinstance(error, DeadlineExceededError):
+        if may_be_applied(error) and not self._is_read:
             return False
-        if isinstance(error, UnhealthyClusterError):
-            return False  # another member would say the same
-        if error.maybe_done and not self._is_read:
-            return False
-        if isinstance(error, TransportError):
+        if kind is Kind.LOST:
             self._lost_count += 1
             return self._lost_count < self._options.lost_attempts_max
-        self._refused_count += 1
-        return self._refused_count < self._options.refused_attempts_max
+        if kind is Kind.UNAVAILABLE:
+            self._refused_count += 1
+            return self._refused_count < self._options.refused_attempts_max
+        return kind is Kind.UNSENT

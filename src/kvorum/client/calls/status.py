@@ -115,20 +115,6 @@ def wire_error(code: Code, text: str, endpoint: str) -> WireError:
     return error
 
 
-def attempt_limit_s(attempt_s: float | None, left_s: float | None) -> float | None:
-    """Return the time limit of one attempt, or None if the deadline comes first."""
-    return (
-        None if attempt_s is not None and left_s is not None and attempt_s >= left_s else attempt_s
-    )
-
-
-def attempt_error(error: WireError, attempt_s: float | None) -> WireError:
-    """Return the error of an attempt. One that outlasted its own limit has lost its connection."""
-    if attempt_s is not None and isinstance(error, DeadlineExceededError):
-        return ConnectionLostError(f"no response within {attempt_s:g} s", error.endpoint)
-    return error
-
-
 def describe_loss(error: Exception | None) -> str:
     """Return why a connection ended."""
     if reason := getattr(error, "reason", None):  # an `ssl.SSLError`

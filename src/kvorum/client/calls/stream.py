@@ -35,6 +35,11 @@ class Stream(Generic[RequestT, ResponseT]):
         """The auth metadata that the stream was opened with."""
         self._method, self._call, self._on_error = method, call, on_error
 
+    @property
+    def silent_s(self) -> float:
+        """The time since the last data, or since the start."""
+        return self._call.silent_s
+
     async def send(self, request: RequestT) -> None:
         """Send a message, waiting for flow control.
 

@@ -5,14 +5,9 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 
-from kvorum.errors import (
-    AuthNotEnabledError,
-    AuthOldRevisionError,
-    ConfigError,
-    InvalidAuthTokenError,
-    UserEmptyError,
-    WireError,
-)
+from kvorum.client.background import PerLoop
+from kvorum.client.calls.classify import Kind, kind_of
+from kvorum.errors import AuthNotEnabledError, ConfigError, WireError
 from kvorum.proto.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
 Metadata = tuple[tuple[str, str], ...]
@@ -22,23 +17,13 @@ REQUIRE_LEADER: Metadata = (("hasleader", "true"),)
 Source: docs/facts/client.md, "gRPC metadata".
 """
 
-_INVALID_TOKEN = "auth: invalid auth token"
-_OLD_REVISION = "auth: revision in header is old"
-"""Error texts of members before 3.6. Source: docs/facts/client.md, "Errors"."""
-_NO_TOKEN = "auth: user name is empty"
-
 Authenticate = Callable[[AuthenticateRequest, float | None], Awaitable[AuthenticateResponse]]
-
-
-def is_old_revision(error: WireError) -> bool:
-    """Return whether a user or role changed with the request in flight. It was not applied."""
-    return isinstance(error, AuthOldRevisionError) or error.message == _OLD_REVISION
 
 
 class TokenSource:
     """Fetches the auth token on first use, and again when a member rejects it."""
 
-    __slots__ = ("_authenticate", "_lock", "_request", "cached")
+    __slots__ = ("_authenticate", "_locks", "_request", "cached")
 
     def __init__(
         self,
@@ -57,7 +42,7 @@ class TokenSource:
         """None until the next login."""
         if token is not None:
             self.cached = (("token", token),)
-        self._lock = asyncio.Lock()
+        self._locks = PerLoop(asyncio.Lock)
 
     @property
     def has_user(self) -> bool:
@@ -72,7 +57,7 @@ class TokenSource:
         """
         if self.cached is not None:
             return self.cached
-        async with self._lock:  # concurrent calls share one fetch
+        async with self._locks.get():  # concurrent calls share one fetch
             if self.cached is None:
                 self.cached = await self._fetch(timeout_s)
         return self.cached
@@ -89,10 +74,9 @@ class TokenSource:
         """Return whether `error` rejects the token and a new one can be fetched."""
         if not self.has_user:
             return False
-        if isinstance(error, UserEmptyError) or error.message == _NO_TOKEN:
+        if (kind := kind_of(error)) is Kind.NO_TOKEN:
             return not self.cached  # auth was disabled at the last fetch
-        is_invalid = isinstance(error, InvalidAuthTokenError) or error.message == _INVALID_TOKEN
-        return is_invalid or is_old_revision(error)
+        return kind in (Kind.BAD_TOKEN, Kind.OLD_REVISION)
 
     def on_error(self, metadata: Metadata, error: WireError) -> None:
         """Drop the cached token if it caused `error`.

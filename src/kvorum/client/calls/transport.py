@@ -4,22 +4,31 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple
 
+from kvorum.client.background import race
+from kvorum.client.calls.call_state import CallState, SilenceError
 from kvorum.client.calls.channels import Channels
+from kvorum.client.calls.classify import Kind, is_transient, kind_of
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
 from kvorum.client.calls.grpc_call import GrpcCall
-from kvorum.client.calls.methods import AUTHENTICATE, RANGE, Method, RequestT, ResponseT
+from kvorum.client.calls.methods import (
+    AUTHENTICATE,
+    LEASE_REVOKE,
+    RANGE,
+    Method,
+    RequestT,
+    ResponseT,
+)
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
-from kvorum.client.calls.status import attempt_error, attempt_limit_s
 from kvorum.client.calls.stream import Stream, decode
 from kvorum.client.calls.tls import TlsOptions
-from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource, is_old_revision
+from kvorum.client.calls.token import REQUIRE_LEADER, Metadata, TokenSource
 from kvorum.client.errors import (
     DeadlineExceededError,
     TransportError,
@@ -59,7 +68,7 @@ class FirstAttempt(NamedTuple):
     """The endpoint that a blocking caller chose, and the error if it made the attempt itself."""
 
     endpoint: Endpoint
-    error: WireError | None = None
+    error: WireError | SilenceError | None = None
     token: Metadata = ()
 
 
@@ -121,6 +130,7 @@ class Transport:
         report: bool = True,
         search_s: float | None = None,
         first: FirstAttempt | None = None,
+        silent_count: int = 0,
     ) -> ResponseT:
         """Make a unary call, with retries, and return the response.
 
@@ -133,6 +143,7 @@ class Transport:
             search_s: Stop starting new attempts after this time (default: `timeout_s`). The last
                 attempt may run longer.
             first: Continue from this attempt. A failed one is repeated only if that is safe.
+            silent_count: The earlier attempts that got no response in time, and were left running.
 
         Raises:
             WireError: A class from `kvorum.errors` or `kvorum.client.errors`.
@@ -143,26 +154,54 @@ class Transport:
         deadline = Deadline(timeout_s)
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
-        attempt_timeout_s = self.options.read_attempt_s
         while True:
             target = ring.next() if first is None else first.endpoint
-            attempt_s = attempt_timeout_s if method.is_read and len(ring) > 1 else None
             try:
                 if first is not None and first.error is not None:
-                    self._token.on_error(first.token, first.error)
+                    if isinstance(first.error, WireError):
+                        self._token.on_error(first.token, first.error)
                     raise first.error
-                return await self._attempt(target, method, message, deadline, attempt_s)
+                patience_s = self.patience_s(method, ring, timeout_s, silent_count)
+                return await self._attempt(target, method, message, deadline, patience_s)
+            except SilenceError as silence:
+                slow = silence.call
+                break
             except WireError as error:
                 first = None
-                attempt_timeout_s *= 2
                 self._redial_if_partitioned(target, error)
                 if retry is None:
-                    retry = self.retry(ring, search, is_read=method.is_read)
+                    retry = self.retry(ring, search, is_read=method.is_read or method.is_repeatable)
                 raised = await retry.after(target, error)
                 if report and (not isinstance(error, TransportError) or raised is not None):
                     self._report_failure(method, target, raised or error)
             if raised is not None:
                 raise raised
+        ring.failed(target)
+        again = partial(self.unary, method, request, report=False, silent_count=silent_count + 1)
+        try:
+            others = again(timeout_s=deadline.left_s(), search_s=search.left_s())
+            return await race(_response(method, slow), others)
+        except WireError as error:
+            if report:
+                self._report_failure(method, target, error)
+            raise
+        finally:
+            slow.cancel()
+
+    def patience_s(
+        self,
+        method: Method[Any, Any],
+        ring: EndpointRing,
+        left_s: float | None,
+        silent_count: int = 0,
+    ) -> float | None:
+        """Return the silence after which a request is also sent to the next endpoint, if ever."""
+        if not (method.is_read or method.is_repeatable) or (count := len(ring)) == 1:
+            return None
+        patience_s = self.options.read_attempt_s
+        if method is LEASE_REVOKE and left_s is not None and silent_count < count - 1:
+            return min(patience_s, left_s / (count - silent_count))  # every member gets a turn
+        return patience_s * 2.0**silent_count
 
     def retry(self, ring: EndpointRing, deadline: Deadline, *, is_read: bool) -> Retry:
         """Create the retry state for one request."""
@@ -174,26 +213,28 @@ class Transport:
         method: Method[RequestT, ResponseT],
         request: bytes,
         deadline: Deadline,
-        attempt_s: float | None,
+        patience_s: float | None,
     ) -> ResponseT:
         """Make one attempt.
 
-        If `attempt_s` expires before the deadline, treat the connection as lost.
+        Raises:
+            SilenceError: Nothing has arrived for `patience_s`.
         """
         metadata: Metadata = ()
         if method is not AUTHENTICATE:
             metadata = await self._metadata_for(endpoint, deadline)
-        attempt_s = attempt_limit_s(attempt_s, deadline.left_s())
         call = await self._channels.start(
-            endpoint, method.path, request, (*metadata, *self.unary_metadata), deadline, attempt_s
+            endpoint, method.path, request, (*metadata, *self.unary_metadata), deadline, patience_s
         )
         try:
             return decode(method, await call.read_only())
-        except WireError as error:
-            self._token.on_error(metadata, error)
-            raise attempt_error(error, attempt_s) from None
-        finally:
+        except SilenceError:
+            raise
+        except BaseException as error:
             call.cancel()
+            if isinstance(error, WireError):
+                self._token.on_error(metadata, error)
+            raise
 
     async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
         """Return the token. Connect before a login, so that an unreachable member is skipped."""
@@ -372,7 +413,7 @@ class Transport:
 
     def renews_token(self, error: WireError) -> bool:
         """Return whether `error` is about credentials that the next call will refresh."""
-        return self._token.renews(error) or is_old_revision(error)
+        return self._token.renews(error) or kind_of(error) is Kind.OLD_REVISION
 
     async def has_new_token(
         self, stream: Stream[Any, Any], error: WireError, key: bytes, range_end: bytes
@@ -381,17 +422,33 @@ class Transport:
 
         Members before 3.6 reject a watch with an expired token as "permission denied". A Range on
         the same keys gets the real error, which refreshes the token.
+
+        Raises:
+            WireError: A transient error prevented the answer.
         """
         may_be_expired = isinstance(error, PermissionDeniedError) or self._token.renews(error)
         if not (may_be_expired and self._token.has_user):
             return False
         request = RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
-        with suppress(WireError):
+        with _suppress_final():
             await self.unary(RANGE, request, timeout_s=self.options.timeout_s, report=False)
-        with suppress(WireError):
+        with _suppress_final():
             return await self._token.metadata() != stream.token
         return False
 
     def backoff(self) -> Backoff:
         """Create a backoff for reopening a stream."""
         return Backoff(self.options, self.ring)
+
+
+async def _response(method: Method[RequestT, ResponseT], call: CallState) -> ResponseT:
+    return decode(method, await call.read_only())
+
+
+@contextmanager
+def _suppress_final() -> Iterator[None]:
+    try:
+        yield
+    except WireError as error:
+        if is_transient(error):
+            raise

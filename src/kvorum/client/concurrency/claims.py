@@ -1,19 +1,26 @@
-"""Ownership of a client's keys in the wait queues of locks and elections.
+"""The one implementation of locks and elections: a client's keys in their wait queues.
 
 etcd names such a key after its lease, so all tasks of a session share one key. A claim gives one
 task exclusive use of it, from before the put until the key is known to be deleted. The put and the
 delete run in background tasks, so a cancelled caller cannot leak the key.
+
+`Mutex` and `Election` claim keys with a session's lease. `Lock` has a lease for each acquisition,
+and releases by revoking it, which undoes an acquisition at any stage.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from weakref import WeakValueDictionary
 
 from kvorum.client.background import stop
+from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.calls.classify import is_transient, may_be_applied
+from kvorum.client.concurrency.callers import current_caller
 from kvorum.client.concurrency.queue import (
     first_operation,
     key_of,
@@ -21,18 +28,18 @@ from kvorum.client.concurrency.queue import (
     wait_for_event,
     wait_for_turn,
 )
-from kvorum.client.errors import ClientClosedError
-from kvorum.client.txn import compare_create, op_delete, op_get, op_put
-from kvorum.errors import LeaseNotFoundError, SessionExpiredError, UnavailableError, WireError
+from kvorum.client.errors import ClientClosedError, LockLostError
+from kvorum.client.txn import Txn, compare_create, op_delete, op_get, op_put
+from kvorum.errors import LeaseNotFoundError, NoSpaceError, SessionExpiredError, WireError
 from kvorum.proto.kv_pb2 import Event
-from kvorum.proto.rpc_pb2 import ResponseHeader
+from kvorum.proto.rpc_pb2 import RequestOp, ResponseHeader, TxnRequest, TxnResponse
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
     from kvorum.client.keepalive import KeepAlive
+    from kvorum.client.kv import KV
 
 T = TypeVar("T")
-Task = asyncio.Task[Any]
 
 CLEAN_UP_TIMEOUT_S: Final = 5.0
 """Timeout of one delete attempt, and how long a failed acquire waits for the deletion."""
@@ -76,6 +83,8 @@ class LeaseClaims:
         self.lease_id = lease_id
         self.keep_alive: KeepAlive | None = None
         """None if the lease has no session; then only the cluster knows whether it has expired."""
+        self.revoke: Callable[[], Awaitable[None]] | None = None
+        """Set if the lease serves one claim only, whose release then revokes it."""
         self.current: dict[bytes, Claim] = {}
         """The active claim on each key."""
         self._locks: WeakValueDictionary[bytes, asyncio.Lock] = WeakValueDictionary()
@@ -95,7 +104,6 @@ class LeaseClaims:
         self,
         name: bytes,
         value: bytes,
-        caller: Task | None,
         on_queued: Callable[[Claim], None] = lambda _: None,
         held: Claim | None = None,
     ) -> Claim:
@@ -112,7 +120,7 @@ class LeaseClaims:
         claim = held or self.held_by_current_task(key_of(name, self.lease_id))
         if claim is not None:
             async with self.while_alive():
-                is_intact = await claim.confirm(value)
+                is_intact = await self.persist(partial(claim.confirm, value))
             if is_intact and not claim.is_releasing:
                 on_queued(claim)
                 return claim
@@ -121,12 +129,9 @@ class LeaseClaims:
         try:
             async with self.while_alive():
                 claim = await self.reserve(name)
-                claim.caller = caller
                 is_first = await claim.enqueue(value)
                 on_queued(claim)
-                if not is_first:
-                    await wait_for_turn(self.registry.client, name, claim.created)
-                if not (is_first or await claim.confirm()) or claim.is_withdrawn:
+                if not (is_first or await self.persist(claim.wait_for_turn)) or claim.is_withdrawn:
                     raise SessionExpiredError
         except BaseException:
             if claim is not None:
@@ -166,24 +171,25 @@ class LeaseClaims:
         if self.is_done:
             raise ClientClosedError if self.registry.is_closed else SessionExpiredError
 
-    async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Retry `attempt` while the cluster is unavailable, or until lease expiry makes it moot."""
+    async def persist(self, attempt: Callable[[], Awaitable[T]]) -> T:
+        """Repeat `attempt` after transient errors, for as long as the lease lives."""
         backoff = self.registry.client.transport.backoff()
-        while True:
-            try:
-                return await attempt()
-            except UnavailableError as error:
-                if self.is_done:
-                    return None
-                backoff.report("the release of a lock", error)
-            await asyncio.sleep(backoff.next_delay_s())
+        return await backoff.persist("a request of a lock", attempt, lambda _: self.is_done)
+
+    async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
+        """Like `persist`, for a clean-up that the end of the lease makes moot."""
+        try:
+            await self.persist(attempt)
+        except WireError as error:
+            if not is_transient(error):
+                raise
 
     def reap(self, name: bytes) -> None:
         """Delete the key whenever it appears without a claim, for the rest of the session.
 
         A put whose outcome is unknown may still be committed, at any later time.
         """
-        if name not in self._reaped_names:
+        if name not in self._reaped_names and self.revoke is None:
             self._reaped_names.add(name)
             self.registry.spawn(self._reap(name))
 
@@ -217,21 +223,29 @@ class Claim:
         self._release: asyncio.Task[None] | None = None
         self.key = key_of(name, lease.lease_id)
         self.task = asyncio.current_task()
-        self.caller: Task | None = None
-        """The task that called `acquire`; `task` ran the coroutine."""
+        self.caller = current_caller()
+        """The task or thread that called `acquire`; `task` ran the coroutine."""
         self.created = 0
         """The key's create revision, or 0 if unknown."""
         self.header = ResponseHeader()
         """The header of the response in which the key was last seen."""
         self.is_held = False
         self.is_withdrawn = False
+        self._is_gone = False
+        """Whether the key was seen to be missing."""
         self._is_lost = True
         """Cleared by a delete that finds the key, or once the loss has been reported."""
-        self._may_have_deleted = False
+        self._may_have_put = self._may_have_deleted = False
 
     @property
     def is_releasing(self) -> bool:
         return self._release is not None
+
+    @property
+    def is_intact(self) -> bool:
+        """Whether the key still exists, as far as this client knows. Any thread may ask."""
+        keep_alive = self._lease.keep_alive
+        return not self._is_gone and (keep_alive is None or keep_alive.is_alive)
 
     def take_loss(self) -> bool:
         """Return True, once, if the claim has ended and its key did not last until then."""
@@ -242,34 +256,77 @@ class Claim:
 
     async def enqueue(self, value: bytes) -> bool:
         """Put the key, and return whether it is the oldest."""
-        self._put = self._lease.registry.spawn(self._put_key(value))
+        backoff, lease = self._lease.registry.client.transport.backoff(), self._lease
+        put = backoff.persist(
+            "the start of a lock",
+            partial(self._put_key, value),
+            lambda _: self.is_releasing or lease.is_done,
+        )
+        self._put = lease.registry.spawn(put)
         return await _result(self._put)
 
     async def _put_key(self, value: bytes) -> bool:
-        # An existing key keeps its position in the queue.
-        put = op_put(self.key, value, lease=self._lease.lease_id)
+        # An existing key keeps its position in the queue, so this is safe to repeat.
+        put, first = (
+            op_put(self.key, value, lease=self._lease.lease_id),
+            first_operation(self._name),
+        )
         txn = self._kv.txn().when(compare_create(self.key, "=", 0))
-        txn = txn.then(put, first_operation(self._name))
-        response = await txn.orelse(op_get(self.key)).commit(timeout_s=None)
+        try:
+            response = await txn.then(put, first).orelse(op_get(self.key), first).commit()
+        except WireError as error:
+            if may_be_applied(error) and not self._lease.registry.is_closed:
+                self._may_have_put = True
+                self._lease.reap(self._name)
+            raise
         self.header = response.header
-        if response.succeeded:
-            self.created = response.header.revision
-            return response.responses[1].response_range.kvs[0].create_revision == self.created
-        self.created = response.responses[0].response_range.kvs[0].create_revision
-        await self.confirm(value)
-        return False
+        own, oldest = (one.response_range.kvs for one in response.responses)
+        self.created = response.header.revision if response.succeeded else own[0].create_revision
+        is_intact = response.succeeded or await self.confirm(value)
+        return is_intact and oldest[0].create_revision == self.created
 
-    async def confirm(self, value: bytes | None = None) -> bool:
+    async def wait_for_turn(self) -> bool:
+        """Wait until the older keys are gone, and return whether this one still exists."""
+        await wait_for_turn(self._lease.registry.client, self._name, self.created)
+        return await self.confirm()
+
+    async def confirm(self, value: bytes | None = None, timeout_s: Timeout = None) -> bool:
         """Return whether the key still exists, and set it to `value` if that differs."""
-        response = await self._kv.get(self.key, timeout_s=None)
+        response = await self._kv.get(self.key, timeout_s=timeout_s)
         self.header = response.header
         if not response.kvs or response.kvs[0].create_revision != self.created:
+            self._is_gone = True
             return False
         if value is None or response.kvs[0].value == value:
             return True
         txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
         txn = txn.then(op_put(self.key, value, lease=self._lease.lease_id))
-        return (await txn.commit(timeout_s=None)).succeeded
+        return (await txn.commit()).succeeded
+
+    async def commit(self, kv: KV, request: TxnRequest, timeout_s: Timeout) -> TxnResponse:
+        """Commit a transaction only if the key exists at that revision.
+
+        Raises:
+            LockLostError: It does not.
+        """
+        txn = kv.txn().when(compare_create(self.key, "=", self.created))
+        response = await txn.then(RequestOp(request_txn=request)).commit(timeout_s=timeout_s)
+        if not response.succeeded:
+            self._is_gone = True
+            raise LockLostError
+        inner = response.responses[0].response_txn
+        inner.header.CopyFrom(response.header)
+        return inner
+
+    async def wait_lost(self) -> None:
+        """Wait until the key is gone or the lease has ended."""
+        with suppress(SessionExpiredError, ClientClosedError):
+            async with self._lease.while_alive():
+                await self._lease.retry(self._wait_gone)
+
+    async def _wait_gone(self) -> None:
+        while await self.confirm():
+            await wait_deleted(self._lease.registry.client, self.key, self.header)
 
     async def wait_ended(self) -> None:
         monitor = self._lease.registry.spawn(self._lease.retry(self._release_if_abandoned))
@@ -283,8 +340,7 @@ class Claim:
         if self.task is not None:
             await asyncio.wait([self.task])
         if self.is_held and not self.is_releasing:
-            while await self.confirm():
-                await wait_deleted(self._lease.registry.client, self.key, self.header)
+            await self._wait_gone()
             self.start_release()
 
     async def withdraw(self) -> None:
@@ -303,18 +359,31 @@ class Claim:
 
     async def _run_release(self) -> None:
         try:
-            if self._lease.registry.is_closed:
+            if self._lease.revoke is not None:
+                await self._revoke(self._lease.revoke)
+            elif self._lease.registry.is_closed:
                 raise ClientClosedError
-            if await self._may_have_key():
+            elif await self._may_have_key():
                 await self._lease.retry(self._delete_key)
         except WireError:
-            if self.is_held:
+            if self.is_held and self._lease.revoke is None:
                 self._release = None  # still held, so the holder can retry
             raise
         finally:
             if self._release is not None:
                 del self._lease.current[self.key]
                 self._ended.set()
+
+    async def _revoke(self, revoke: Callable[[], Awaitable[None]]) -> None:
+        try:
+            if self.is_held and self.is_intact:
+                await self.confirm(timeout_s=DEFAULT)
+        except WireError as error:
+            if not is_transient(error):  # otherwise the lease's deadline is all that is known
+                raise
+        finally:
+            self._is_lost = not self.is_intact
+            await revoke()
 
     async def _may_have_key(self) -> bool:
         """Wait for the outcome of the put: a delete must not overtake it."""
@@ -323,12 +392,8 @@ class Claim:
         try:
             async with self._lease.while_alive():
                 await self._put
-        except UnavailableError as error:
-            if error.maybe_done:
-                self._lease.reap(self._name)
-            return error.maybe_done or bool(self.created)
         except WireError:
-            return bool(self.created)
+            return self._may_have_put or bool(self.created)
         return True
 
     async def _delete_key(self) -> None:
@@ -340,13 +405,23 @@ class Claim:
         # Without the compare, an attempt that arrives late would delete the next holder's key.
         txn = self._kv.txn().when(compare_create(self.key, "=", self.created))
         try:
-            response = await txn.then(op_delete(self.key)).commit(timeout_s=CLEAN_UP_TIMEOUT_S)
-        except UnavailableError as error:
-            self._may_have_deleted |= error.maybe_done
+            is_deleted = await self._delete_if(txn)
+        except WireError as error:
+            self._may_have_deleted |= may_be_applied(error)
             raise
         # After an attempt with an unknown outcome, only the lease tells who deleted the key.
-        if response.succeeded or (self._may_have_deleted and not self._lease.is_done):
+        if is_deleted or (self._may_have_deleted and not self._lease.is_done):
             self._is_lost = False
+
+    async def _delete_if(self, txn: Txn) -> bool:
+        try:
+            return (
+                await txn.then(op_delete(self.key)).commit(timeout_s=CLEAN_UP_TIMEOUT_S)
+            ).succeeded
+        except NoSpaceError:  # a full etcd 3.5.1 rejects every transaction that writes
+            if not await self.confirm(timeout_s=CLEAN_UP_TIMEOUT_S):
+                return False
+            return bool((await self._kv.delete(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)).deleted)
 
 
 async def _result(task: asyncio.Task[T]) -> T:

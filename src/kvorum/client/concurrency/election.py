@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import AsyncGenerator, Coroutine
+from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from kvorum.client.concurrency.callers import Callers, calling_task, coroutine_function
-from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
+from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
 from kvorum.client.txn import compare_create, op_put
@@ -43,8 +43,8 @@ class Election:
         self.created = 0
         """Create revision of this session's key, or 0 if it is not a candidate."""
 
-    @coroutine_function
-    def campaign(self, value: bytes) -> Coroutine[Any, Any, None]:
+    @notes_caller
+    async def campaign(self, value: bytes) -> None:
         """Become a candidate with `value`, and wait without a timeout until elected.
 
         A failed or cancelled call leaves no key behind. If the leading task campaigns again, it
@@ -54,10 +54,7 @@ class Election:
             LeaseNotFoundError: The session had already expired.
             SessionExpiredError: The session expired while waiting.
         """
-        return self._campaign(value, self._callers.add(calling_task()))
-
-    async def _campaign(self, value: bytes, caller: Task | None) -> None:
-        claim = self._claim_of(caller)
+        claim = self._own_claim()
         held = claim if claim and claim.is_held and not claim.is_releasing else None
         created = 0
 
@@ -66,28 +63,32 @@ class Election:
             self.created = created = claim.created
 
         try:
-            with self._callers.attempt(caller):
-                await self._claims.acquire(self._name, value, caller, on_queued, held)
+            with self._callers.attempt():
+                await self._claims.acquire(self._name, value, on_queued, held)
         except BaseException:
             self._forget(created)
             raise
 
-    def _claim_of(self, caller: Task | None) -> Claim | None:
-        """Return the claim that `caller` has made through this object, if it is current."""
-        claim = self._claims.current.get(self.key)
+    def _own_claim(self) -> Claim | None:
+        """Return the claim that the caller has made through this object, if it is current."""
+        claim, caller = self._claims.current.get(self.key), current_caller()
         if claim is None or caller is None or claim.created != self.created:
             return None
         return claim if claim.caller is caller else None
 
+    @notes_caller
     async def proclaim(self, value: bytes) -> None:
         """Announce a new value without another election.
 
         Raises:
-            NotElectionLeaderError: This session is no longer a candidate.
+            NotElectionLeaderError: This session is no longer a candidate, or another task is.
         """
         created = self.created
         if created == 0:
             raise NotElectionLeaderError  # comparing with 0 would succeed for a missing key
+        claim = self._claims.current.get(self.key)
+        if claim is not None and not self._callers.permit_use(claim):
+            raise NotElectionLeaderError
         response = (
             await self._client.kv.txn()
             .when(compare_create(self.key, "=", created))
@@ -98,17 +99,14 @@ class Election:
             await self._end_claim(created)
             raise NotElectionLeaderError
 
-    @coroutine_function
-    def resign(self, *, timeout_s: float | None = None) -> Coroutine[Any, Any, None]:
+    @notes_caller
+    async def resign(self, *, timeout_s: float | None = None) -> None:
         """Give up leadership. After a timeout or cancellation, this completes in the background.
 
         A repeated call, or one after a failed campaign, does not end another task's leadership.
         """
-        return self._resign(calling_task(), timeout_s)
-
-    async def _resign(self, caller: Task | None, timeout_s: float | None) -> None:
         claim = self._claims.current.get(self.key)
-        if not (self._callers.permit_release(caller, claim) or self._claim_of(caller)):
+        if not (self._callers.permit_release(claim) or self._own_claim()):
             return
         try:
             async with asyncio.timeout(timeout_s):
@@ -146,7 +144,9 @@ class Election:
 
     async def _observe_leader(self) -> AsyncGenerator[RangeResponse, None]:
         """Yield the values of the current or next leader, until its key is deleted."""
-        found, header = await first_in(self._client, self._name)
+        found, header = await self._client.transport.backoff().persist(
+            "the observation of an election", lambda: first_in(self._client, self._name)
+        )
         if found is None:
             found, header = await self._wait_candidate(header)
         yield RangeResponse(header=header, kvs=[found])

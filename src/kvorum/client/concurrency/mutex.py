@@ -4,11 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Self
 
-from kvorum.client.concurrency.callers import Callers, calling_task, coroutine_function
-from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim, Task
+from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import key_of
 from kvorum.client.errors import LockLostError
 
@@ -36,7 +35,7 @@ class Mutex:
         self._claim: Claim | None = None
         self._is_used = False
         self._callers = Callers()
-        self._blocks: list[tuple[Task | None, Claim | None, bool]] = []
+        self._blocks: list[tuple[asyncio.Task[Any] | None, Claim | None, bool]] = []
         """For each open `async with`: its task, its claim, and whether it is nested."""
         self.key = key_of(name, lease_id)
         """This session's key in the lock's queue."""
@@ -83,24 +82,21 @@ class Mutex:
             if self._raise_if_lost:
                 raise LockLostError
 
-    @coroutine_function
-    def acquire(self) -> Coroutine[Any, Any, None]:
+    @notes_caller
+    async def acquire(self) -> None:
         """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
 
         Raises:
             LeaseNotFoundError: The session had already expired.
             SessionExpiredError: The session expired while waiting.
         """
-        return self._acquire(self._callers.add(calling_task()))
-
-    async def _acquire(self, caller: Task | None) -> None:
         self._is_used = True
-        with self._callers.attempt(caller):
-            self._claim = claim = await self._claims.acquire(self._name, b"", caller)
+        with self._callers.attempt():
+            self._claim = claim = await self._claims.acquire(self._name, b"")
         self.created, self.revision = claim.created, claim.header.revision
 
-    @coroutine_function
-    def release(self) -> Coroutine[Any, Any, None]:
+    @notes_caller
+    async def release(self) -> None:
         """Release the lock. If the call is cancelled, the release completes in the background.
 
         A repeated release, or one after a failed acquire, does not affect another holder.
@@ -108,16 +104,13 @@ class Mutex:
         Raises:
             LockLostError: With `raise_if_lost`: the key was already gone.
         """
-        return self._release(calling_task())
-
-    async def _release(self, caller: Task | None) -> None:
         claim = self._claims.current.get(self.key)
-        if not self._callers.permit_release(caller, claim):
+        if not self._callers.permit_release(claim):
             return
         if claim is None and not self._is_used:
             claim = await self._claims.reserve(self._name)  # the Lock service may have put the key
             await claim.release()
         elif claim is not None and claim.is_held:
-            is_ours = claim is self._claim or claim.task is caller
+            is_ours = claim is self._claim or claim.task is current_caller()
             if is_ours or not self._is_used:
                 await self._release_held(claim)

@@ -10,6 +10,7 @@ Source: etcd client/v3/concurrency (key names, order); docs/facts/client.md, "Lo
 from __future__ import annotations
 
 import contextlib
+import logging
 from typing import TYPE_CHECKING
 
 from kvorum.client.watcher import watch_after
@@ -21,6 +22,8 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RequestOp, ResponseHeader
 if TYPE_CHECKING:
     from kvorum.client.client import Client
 
+_log = logging.getLogger("kvorum.client")
+
 
 def queue_prefix(name: bytes) -> bytes:
     """Return the key prefix of the queue `name`."""
@@ -29,6 +32,14 @@ def queue_prefix(name: bytes) -> bytes:
 
 def key_of(name: bytes, lease_id: int) -> bytes:
     return queue_prefix(name) + b"%x" % lease_id
+
+
+def is_waiter(kv: KeyValue) -> bool:
+    """Return whether a key of a queue is a waiter's. Warn if not, because it blocks them all."""
+    if kv.key.endswith(key_of(b"", kv.lease)):
+        return True
+    _log.warning("the ordinary key %r blocks the lock or election whose prefix it has", kv.key)
+    return False
 
 
 def first_request(name: bytes) -> RangeRequest:
@@ -68,6 +79,7 @@ async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
         response = await client.kv.range(request, timeout_s=None)
         if not response.kvs:
             return
+        is_waiter(response.kvs[0])
         await wait_deleted(client, response.kvs[0].key, response.header)
 
 

@@ -10,13 +10,13 @@ When the lease expires or is revoked, the session's locks and leaderships are re
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from typing import TYPE_CHECKING, Final, Self
 
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.election import Election
 from kvorum.client.concurrency.mutex import Mutex
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
+from kvorum.client.lease import end_lease
 from kvorum.errors import WireError
 
 if TYPE_CHECKING:
@@ -25,7 +25,6 @@ if TYPE_CHECKING:
     from kvorum.client.keepalive import KeepAlive
 
 TTL_S: Final = 60
-REVOKE_TIMEOUT_S: Final = 5.0
 
 
 class Session:
@@ -52,7 +51,11 @@ class Session:
     async def start(self, *, timeout_s: float | None = None) -> None:
         """Grant the lease and start keeping it alive. Without `timeout_s`, wait indefinitely."""
         deadline = Deadline(timeout_s)
-        response = await self._client.leases.grant(self._ttl_s, timeout_s=timeout_s)
+        response = await self._client.transport.backoff().persist(
+            "the start of a session",
+            lambda: self._client.leases.grant(self._ttl_s, timeout_s=deadline.left_s()),
+            lambda _: deadline.passed,
+        )
         keep_alive = self._client.leases.keep_alive(response.ID)
         try:
             # The grant may have been slow. Only a renewal gives a reliable expiry time.
@@ -83,8 +86,7 @@ class Session:
         if keep_alive is None:
             return
         keep_alive.cancel()
-        with contextlib.suppress(WireError):
-            await self._client.leases.revoke(self.lease_id, timeout_s=REVOKE_TIMEOUT_S)
+        await end_lease(self._client.transport, self.lease_id, self._ttl_s)
 
     def lock(self, name: bytes, *, raise_if_lost: bool = False) -> Mutex:
         """Return the lock `name` for this session, without acquiring it.

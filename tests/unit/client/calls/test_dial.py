@@ -124,12 +124,11 @@ async def test_non_http2_server_fails_as_connect_deadline(
 
 
 async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def resolve(*_: Any, **__: Any) -> list[Any]:
-        if not ports:
+    def resolve(*arguments: Any, **__: Any) -> list[Any]:
+        if not ports or socket.AI_NUMERICHOST in arguments[5:]:
             raise socket.gaierror
         return [(socket.AF_INET, 0, 0, "", ("127.0.0.1", port)) for port in ports]
 
-    monkeypatch.setattr(asyncio.get_running_loop(), "getaddrinfo", resolve)
     # A listener with a full backlog drops SYNs, like a host that is down.
     with (
         socket.create_server(("127.0.0.1", 0), backlog=0) as full,
@@ -137,6 +136,7 @@ async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch)
     ):
         async with EchoServer().serving() as server, Client("member.test:1") as client:
             ports = [full.getsockname()[1], 1, int(server.endpoint.partition(":")[2])]
+            monkeypatch.setattr(socket, "getaddrinfo", resolve)
             await echo(client.transport)
     ports = []
     failure = await dial_failure("member.test:1")

@@ -308,26 +308,32 @@ async def test_server_side_deadline_does_not_retry_write() -> None:
         assert (len(one.calls), len(other.calls)) == (1, 0)
 
 
-async def test_read_attempt_timeout_doubles(clock: Clock) -> None:
-    """A large one: to cut every attempt short at the same moment would never get it."""
+async def test_silent_read_is_repeated_at_doubling_intervals_and_kept_running(clock: Clock) -> None:
+    answers: list[asyncio.Event] = []
 
     async def slow(request: object, context: Any) -> RangeResponse:
-        limits_s.append(context.time_remaining())
-        if limits_s[-1] < 300:
-            clock.advance(limits_s[-1] + 1)
-            await asyncio.Event().wait()
+        answers.append(asyncio.Event())
+        await answers[-1].wait()
         return ANSWER
 
-    one, other, limits_s = answering(), answering(), list[float]()
+    one, other = answering(), answering()
     one.unary[RANGE.path] = other.unary[RANGE.path] = slow
-    options = ClientOptions(read_attempt_s=50)
+    options = ClientOptions(read_attempt_s=500)
     async with (
         serving(one),
         serving(other),
         Client([one.endpoint, other.endpoint], options=options) as client,
     ):
-        assert await client.kv.get(b"k", timeout_s=HOUR_S) == ANSWER
-        assert limits_s == pytest.approx([50, 100, 200, 400], rel=0.4)
+        reading = asyncio.create_task(client.kv.get(b"k", timeout_s=2 * HOUR_S))
+        await async_wait_until(lambda: answers)
+        for count, patience_s in enumerate([500, 1000, 2000], 1):
+            clock.advance(patience_s - 100)
+            await client.kv.put(b"k", b"v")  # another attempt would have overtaken it
+            assert len(answers) == count
+            clock.advance(100)
+            await async_wait_until(lambda count=count: len(answers) > count)
+        answers[0].set()
+        assert await reading == ANSWER
 
 
 async def test_lost_attempts_limit_ends_read_without_deadline() -> None:

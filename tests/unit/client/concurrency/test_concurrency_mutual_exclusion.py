@@ -247,10 +247,22 @@ async def test_put_with_an_unknown_outcome_leaves_no_key(
 ) -> None:
     async with Client([member.target]) as client, client.session() as session:
         network.next_fate = once(fate)
-        with pytest.raises(ConnectionLostError):
-            await session.lock(b"unknown").acquire()
+        async with session.lock(b"unknown") as mutex:  # the put is repeated
+            assert await keys_of(client, b"unknown/") == [mutex.key]
         await network.deliver()
         await wait_for_keys(client, b"unknown/", 0)
+
+        def lose_and_cancel() -> str:
+            network.next_fate = lambda: "ok"
+            acquiring.cancel()
+            return fate
+
+        network.next_fate = lose_and_cancel
+        acquiring = asyncio.create_task(session.lock(b"cancelled").acquire())
+        with pytest.raises(asyncio.CancelledError):
+            await acquiring
+        await network.deliver()
+        await wait_for_keys(client, b"cancelled/", 0)
 
 
 async def test_late_delete_spares_next_holder(member: Server, network: Network) -> None:

@@ -1,0 +1,81 @@
+"""Reading a range in pages that grow.
+
+For each page, stock etcd walks over all remaining keys of the range to count them. So pages of a
+fixed size would cost it quadratic time.
+"""
+
+from __future__ import annotations
+
+from time import monotonic
+from typing import TYPE_CHECKING, Final
+
+from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError
+from kvorum.errors import Code, WireError, status_of
+from kvorum.proto.rpc_pb2 import RangeResponse
+
+if TYPE_CHECKING:
+    from kvorum.client.client import Client
+
+PAGE_KEYS: Final = 1000
+"""The size of the first page, and of the smallest."""
+PAGE_BYTES: Final = 16 * 1024 * 1024
+GROWTH_MAX: Final = 4
+TIMEOUT_SHARE: Final = 0.25
+"""A page should take at most this part of its timeout."""
+
+
+class Pages:
+    """The pages of the range `[key, end)`, all at one revision.
+
+    Attributes:
+        revision: That revision. If it is 0, the first page sets it.
+        is_done: Whether the last page has been read.
+    """
+
+    def __init__(
+        self, client: Client, key: bytes, end: bytes, revision: int, timeout_s: Timeout
+    ) -> None:
+        self._kv, self._options = client.kv, client.transport.options
+        self._key, self._end = key, end
+        self._timeout_s = self._options.timeout_s if timeout_s is DEFAULT else timeout_s
+        self._limit = PAGE_KEYS
+        self.revision = revision
+        self.is_done = False
+
+    async def read(self) -> RangeResponse:
+        """Return the next page."""
+        while True:
+            started_s = monotonic()
+            try:
+                page = await self._kv.get(
+                    self._key,
+                    self._end,
+                    limit=self._limit,
+                    revision=self.revision,
+                    timeout_s=self._timeout_s,
+                )
+                break
+            except WireError as error:
+                if self._limit == PAGE_KEYS or not _may_be_too_large(error):
+                    raise
+                self._limit = PAGE_KEYS
+        self.revision = self.revision or page.header.revision
+        self.is_done = not page.more
+        if page.more:
+            self._key = page.kvs[-1].key + b"\0"
+            self._resize(page, monotonic() - started_s)
+        return page
+
+    def _resize(self, page: RangeResponse, took_s: float) -> None:
+        size_bytes = min(PAGE_BYTES, self._options.receive_bytes_max // 2)
+        growth = min(GROWTH_MAX, size_bytes / page.ByteSize())
+        if self._timeout_s is not None and took_s > 0:
+            growth = min(growth, TIMEOUT_SHARE * self._timeout_s / took_s)
+        self._limit = max(PAGE_KEYS, int(len(page.kvs) * growth))
+
+
+def _may_be_too_large(error: WireError) -> bool:
+    if isinstance(error, DeadlineExceededError):
+        return not isinstance(error, ConnectDeadlineError)
+    return status_of(error) is Code.RESOURCE_EXHAUSTED
