@@ -156,15 +156,16 @@ def measure(
 
 
 def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
-    """Return Markdown: each server's median, and its median ratio to the first server."""
+    """Return Markdown: each server's median, and its median ratio to the first that has one."""
     lines = [["", *names], ["---", *["---:"] * len(names)]]
-    for figure in rounds[0][names[0]]:
-        cells = [figure]
-        for name in names:
+    for figure in max(rounds[0].values(), key=len):
+        first, *_ = measured = [name for name in names if figure in rounds[0][name]]
+        cells = dict.fromkeys(names, "")
+        for name in measured:
             value = number(statistics.median(one[name][figure] for one in rounds))
-            share = statistics.median(one[name][figure] / one[names[0]][figure] for one in rounds)
-            cells.append(value if name == names[0] else f"{value} ({ratio(share)})")
-        lines.append(cells)
+            share = statistics.median(one[name][figure] / one[first][figure] for one in rounds)
+            cells[name] = value if name == first else f"{value} ({ratio(share)})"
+        lines.append([figure, *cells.values()])
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
