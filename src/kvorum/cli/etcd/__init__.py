@@ -4,6 +4,8 @@ import gc
 import sys
 import warnings
 
+from kvorum.cli import die_of_interrupts
+
 PROXY_COMMANDS = ("gateway", "grpc-proxy")
 
 
@@ -11,6 +13,7 @@ def main() -> None:
     """Run the `etcd` console script."""
     if sys.platform != "linux":
         sys.exit(f"Error: etcd needs Linux, and cannot run on {sys.platform}")
+    die_of_interrupts()
     gc.disable()  # GC during imports finds nothing and costs a tenth of startup
     warnings.showwarning = lambda *_, **__: None  # until the log is open
     from kvorum.cli.etcd.title import set_title  # noqa: PLC0415 - see above

@@ -6,11 +6,11 @@ import asyncio
 import signal
 import socket
 from dataclasses import replace
-from os import getpid, kill
 from pathlib import Path
 
 import uvloop
 
+from kvorum.cli import die_of, is_init
 from kvorum.cli.etcd.gateway import NS_PER_S
 from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.etcd.proxy_flags import add_flags
@@ -54,8 +54,8 @@ def start(call: Context) -> None:
             sockets.close()
     except ConfigError as error:
         raise cannot_start(error) from None
-    signal.signal(ends_by, signal.SIG_DFL)
-    kill(getpid(), ends_by)
+    if not is_init():  # there it exits with 0, like a member
+        die_of(ends_by)
 
 
 add_flags(start)

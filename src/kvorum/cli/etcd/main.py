@@ -14,7 +14,7 @@ from collections.abc import Sequence
 
 import uvloop
 
-from kvorum.cli import die_of_interrupts
+from kvorum.cli import die_of, die_of_interrupts, is_init
 from kvorum.cli.etcd.prepare import EXIT_ERROR, EXIT_OK, log_start_failure, prepare
 from kvorum.cli.etcd.process import notify_init_daemon
 from kvorum.embed.member import Member
@@ -26,7 +26,6 @@ from kvorum.logs.python_warnings import route_warnings
 from kvorum.server.server import RemovedError
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
-INIT_PID = 1
 
 
 async def serve(member: Member, log: Logger) -> int:
@@ -105,9 +104,6 @@ def main(argv: Sequence[str] | None = None) -> None:
     gc.freeze()  # skips the final GC pass over the member's state
     die_of_interrupts()  # the loop has restored Python's handler
     log.close()
-    if code < 0 and os.getpid() == INIT_PID:
-        code = EXIT_OK  # PID 1 of a container cannot be killed by its own signal
-    if code < 0:
-        signal.signal(-code, signal.SIG_DFL)
-        os.kill(os.getpid(), -code)
-    raise SystemExit(code)
+    if code < 0 and not is_init():
+        die_of(-code)
+    raise SystemExit(max(code, EXIT_OK))  # as PID 1, stock exits with 0 after a signal

@@ -1,12 +1,11 @@
 """Signal handling: clean up on SIGINT, SIGTERM and SIGHUP before the process exits.
 
-cleaning_up        for synchronous work: unwind the stack, then die of the signal
+cleanup_on_signal  for synchronous work: unwind the stack, then die of the signal
 interrupt_event    for work on an event loop that stops gracefully
 """
 
 from __future__ import annotations
 
-import os
 import signal
 import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
@@ -14,7 +13,7 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from types import FrameType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
 
-from kvorum.cli import die_of_interrupts
+from kvorum.cli import die_of, die_of_interrupts
 
 if TYPE_CHECKING:
     import asyncio
@@ -51,7 +50,7 @@ def cleanup_on_signal() -> Iterator[None]:
     try:
         yield
     except _InterruptedError as interrupted:
-        _die(interrupted.signal_number)
+        die_of(interrupted.signal_number)
     finally:
         for one, handler in before.items():
             signal.signal(one, handler)
@@ -64,23 +63,26 @@ def _interrupt(signal_number: int, frame: FrameType | None) -> NoReturn:
     raise _InterruptedError(signal_number)
 
 
-def _die(signal_number: int) -> NoReturn:
-    signal.signal(signal_number, signal.SIG_DFL)
-    os.kill(os.getpid(), signal_number)
-    raise AssertionError("survived a signal that ends a process")
-
-
 @asynccontextmanager
-async def interrupt_event() -> AsyncIterator[asyncio.Event]:
-    """Yield an event that SIGINT or SIGTERM sets. A second signal has no further effect."""
+async def interrupt_event(grace_s: float | None = None) -> AsyncIterator[asyncio.Event]:
+    """Yield an event that SIGINT or SIGTERM sets. A second signal has no further effect.
+
+    If the loop still runs `grace_s` after the signal, the process dies of it.
+    """
     import asyncio  # noqa: PLC0415 - etcdutl runs without
 
     loop, event = asyncio.get_running_loop(), asyncio.Event()
+
+    def on_signal(number: int) -> None:
+        event.set()
+        if grace_s is not None:
+            loop.call_later(grace_s, die_of, number)
+
     for signum in _END_SIGNALS:
         if sys.platform == "win32":  # its event loops have no signal handlers
-            signal.signal(signum, lambda *_: loop.call_soon_threadsafe(event.set))
+            signal.signal(signum, lambda number, _: loop.call_soon_threadsafe(on_signal, number))
         else:
-            loop.add_signal_handler(signum, event.set)
+            loop.add_signal_handler(signum, on_signal, signum)
     try:
         yield event
     finally:

@@ -12,6 +12,7 @@ import os
 import signal
 import sys
 
+from kvorum.cli import die_of
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.golang.quote import to_bytes
 
@@ -83,6 +84,4 @@ def _die_of_broken_pipe() -> NoReturn:
     """
     if sys.platform == "win32":
         sys.exit(Exit.IO)
-    signal.signal(signal.SIGPIPE, signal.SIG_DFL)
-    os.kill(os.getpid(), signal.SIGPIPE)
-    raise AssertionError("survived SIGPIPE")
+    die_of(signal.SIGPIPE)

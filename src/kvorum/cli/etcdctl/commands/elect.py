@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 from contextlib import aclosing
 
+from kvorum.cli.etcdctl.commands.lock import until_interrupted
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
-from kvorum.cli.shared.interrupts import interrupt_event, unless_interrupted
+from kvorum.cli.shared.interrupts import unless_interrupted
 from kvorum.cli.shared.pflag import BOOL
 from kvorum.client import Election
 from kvorum.client import Session as ClientSession
@@ -37,7 +38,8 @@ def elect(call: Context) -> None:
     name = to_bytes(call.args[0])
 
     async def body(session: Session) -> None:
-        async with interrupt_event() as interrupted, session.client.session() as opened:
+        opened = session.client.session()
+        async with until_interrupted(opened) as interrupted:
             election = opened.election(name)
             if listens:
                 await unless_interrupted(interrupted, _observe(session, election))

@@ -9,7 +9,10 @@ import asyncio
 import os
 import signal
 import subprocess
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager, suppress
 
+from kvorum.cli import is_init
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
@@ -20,6 +23,8 @@ from kvorum.client import Session as ClientSession
 from kvorum.golang.quote import to_bytes, to_text
 
 TTL_S = 10
+RELEASE_S_MAX = 8.0
+"""After a signal; then the lease is left to expire. `docker stop` waits 10 s."""
 NO_EXIT_CODE = 255
 """The exit code if the command was killed by a signal."""
 SIGNAL_NAMES = {
@@ -49,18 +54,32 @@ def lock(call: Context) -> None:
     name, words = to_bytes(call.args[0]), call.args[1:]
 
     async def body(session: Session) -> None:
-        async with interrupt_event() as interrupted:
-            opened = session.client.session(ttl_s=call.get_int("ttl"))
-            async with opened:
-                mutex = opened.lock(name)
-                if await unless_interrupted(interrupted, _acquired(mutex)) is None:
-                    raise CommandError(Exit.ERROR, "context canceled")
-                if words:
-                    await _run_command(mutex, words)
-                else:
-                    await _hold(session, opened, mutex, interrupted)
+        # A command may take any time to end.
+        grace_s = None if words else RELEASE_S_MAX
+        opened = session.client.session(ttl_s=call.get_int("ttl"))
+        async with until_interrupted(opened, grace_s) as interrupted:
+            mutex = opened.lock(name)
+            if await unless_interrupted(interrupted, _acquired(mutex)) is None:
+                raise CommandError(Exit.ERROR, "context canceled")
+            if words:
+                await _run_command(mutex, words, interrupted)
+            else:
+                await _hold(session, opened, mutex, interrupted)
 
     run(call, body)
+
+
+@asynccontextmanager
+async def until_interrupted(
+    opened: ClientSession, grace_s: float | None = RELEASE_S_MAX
+) -> AsyncIterator[asyncio.Event]:
+    """Keep a session's lease during the block, and yield the event of SIGINT and SIGTERM."""
+    await opened.start()  # it may wait for ever, so a signal still ends the process here
+    async with interrupt_event(grace_s) as interrupted:
+        try:
+            yield interrupted
+        finally:
+            await opened.close()
 
 
 async def _acquired(mutex: Mutex) -> bool:
@@ -80,7 +99,7 @@ async def _hold(
     await mutex.release()
 
 
-async def _run_command(mutex: Mutex, words: list[str]) -> None:
+async def _run_command(mutex: Mutex, words: list[str], interrupted: asyncio.Event) -> None:
     variables = {
         "ETCD_LOCK_KEY": to_text(mutex.key),
         "ETCD_LOCK_REV": str(mutex.revision),
@@ -89,6 +108,11 @@ async def _run_command(mutex: Mutex, words: list[str]) -> None:
         process = await asyncio.create_subprocess_exec(
             *words, stdin=subprocess.DEVNULL, env=variables | dict(os.environ)
         )
+        # As in stock, the command decides when the lock ends. But a container's stop signal
+        # reaches only PID 1, so there it is passed on.
+        if is_init() and await unless_interrupted(interrupted, process.wait()) is None:
+            with suppress(ProcessLookupError):
+                process.terminate()
         code = await process.wait()
     except OSError as error:
         await mutex.release()
