@@ -1,3 +1,6 @@
+# Warning: a store is a directory on whichever control plane node runs the job. With several nodes,
+# each gets some of the backups, and a restore does not see that a newer one exists. Pass
+# --node=NAME, or a URL as the store.
 apiVersion: batch/v1
 kind: CronJob
 metadata:

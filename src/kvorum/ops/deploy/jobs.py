@@ -3,15 +3,24 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from textwrap import wrap
 
+from kvorum.ops.deploy.paths import STORE_FLAGS, flag_paths
 from kvorum.ops.deploy.pods import CronJob
 from kvorum.ops.deploy.systemd import service
 
 BACKUP, DEFRAG = "kvorum-backup", "kvorum-defrag"
 """Names of the units and of the CronJobs."""
+MEMBER_UNIT = ("etcd.service",)
+"""At a shutdown, a job on a member's machine needs the member until it has ended."""
 STATUS_URL = "http://127.0.0.1:2390"
 KEEP_REVISIONS = 100_000
 """The history that the nightly defragmentation keeps. It may be the only compaction."""
+SPREAD = (
+    "a store is a directory on whichever control plane node runs the job. With several nodes, each"
+    " gets some of the backups, and a restore does not see that a newer one exists. Pass"
+    " --node=NAME, or a URL as the store."
+)
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -64,10 +73,12 @@ class Job:
             "KillMode=mixed",  # its ssh must outlive SIGTERM, for the last upload
             f"CacheDirectory={BACKUP}",
         ]
-        return service("Backup of the etcd cluster", args, options, user=self.user)
+        return service(
+            "Backup of the etcd cluster", args, options, user=self.user, after=MEMBER_UNIT
+        )
 
-    def backup_cron_job(self, store: str, schedule: str, keep: int) -> str:
-        """Return a CronJob that takes one full backup per run."""
+    def backup_cron_job(self, store: str, schedule: str, keep: int, node: str = "") -> str:
+        """Return a CronJob that takes one full backup per run, on `node` or on any."""
         args = [
             *self._args("backup"),
             "--once",
@@ -75,13 +86,23 @@ class Job:
             f"--keep={keep}",
             *self.extra_flags,
         ]
-        return self._cron_job(BACKUP, schedule, args)
+        text = self._cron_job(BACKUP, schedule, args, node)
+        if not self.spreads_backups(store, node):
+            return text
+        return "".join(f"# {line}\n" for line in wrap(f"Warning: {SPREAD}", 98)) + text
+
+    def spreads_backups(self, store: str, node: str) -> bool:
+        """Return whether a CronJob would write to a directory of whichever node runs it."""
+        paths = flag_paths([f"--store={store}", *self.extra_flags])
+        return not node and any(path.flag in STORE_FLAGS for path in paths)
 
     def defrag_service(self, rule: str) -> str:
         """Return the unit that the timer of the same name starts."""
         args = self._defrag_args(rule, f"--keep-revisions={KEEP_REVISIONS}")
         name = "Defragmentation of the etcd cluster"
-        return service(name, args, ["Type=oneshot"], user=self.user, installed=False)
+        return service(
+            name, args, ["Type=oneshot"], user=self.user, installed=False, after=MEMBER_UNIT
+        )
 
     def defrag_cron_job(self, rule: str, schedule: str) -> str:
         # The API server does its own compaction.
@@ -98,5 +119,5 @@ class Job:
     def _args(self, command: str) -> list[str]:
         return [self.program, command, *self.access.flags()]
 
-    def _cron_job(self, name: str, schedule: str, args: list[str]) -> str:
-        return CronJob(name=name, schedule=schedule, image=self.image, args=args).text()
+    def _cron_job(self, name: str, schedule: str, args: list[str], node: str = "") -> str:
+        return CronJob(name=name, schedule=schedule, image=self.image, args=args, node=node).text()

@@ -6,6 +6,7 @@ import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 
+from kvorum.errors import ConfigError
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
@@ -14,7 +15,9 @@ CONTROL_PLANE = "node-role.kubernetes.io/control-plane"
 JOB_DEADLINE_S = 3 * 3600
 """No job starts while the previous one runs, so a hung one must be terminated."""
 SCRATCH = "/tmp"
+NAME_LENGTH_MAX = 253
 
+_NODE_NAME = re.compile(r"[a-z0-9]+((-+|\.)[a-z0-9]+)*")
 _NO_STRING_IN_GO = re.compile(
     r"[yYnN]|[-+]?_*(0_*[xXoObB][-+\w]+|(\d[\d_]*+\.?|\.)[\d_]*+([eE][-+_\d]+)?|\.(inf|Inf|INF))"
     r"|\d{4}-\d\d?-\d\d?([Tt ].*)?"
@@ -80,6 +83,8 @@ class CronJob:
     """In Kubernetes' cron dialect and the controller manager's time zone, usually UTC."""
     image: str
     args: Sequence[str]
+    node: str = ""
+    """The name of the only node that may run it; empty for any of the control plane."""
 
     def text(self) -> str:
         job = {
@@ -117,7 +122,17 @@ class CronJob:
             "hostNetwork": True,  # the member listens on the node's own 127.0.0.1
             "dnsPolicy": "ClusterFirstWithHostNet",  # a store may be a Service of the cluster
             "nodeSelector": {CONTROL_PLANE: ""},
+            **({"affinity": _affinity_to(self.node)} if self.node else {}),
             "tolerations": [{"key": CONTROL_PLANE, "operator": "Exists"}],
             "containers": [container],
             "volumes": volumes,
         }
+
+
+def _affinity_to(node: str) -> Document:
+    """Select a node by its name, which its label `kubernetes.io/hostname` need not equal."""
+    if len(node) > NAME_LENGTH_MAX or not _NODE_NAME.fullmatch(node):
+        raise ConfigError(f"{node!r} is not the name of a node; see `kubectl get nodes`")
+    term = {"matchFields": [{"key": "metadata.name", "operator": "In", "values": [node]}]}
+    required = {"nodeSelectorTerms": [term]}
+    return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": required}}

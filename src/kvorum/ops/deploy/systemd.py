@@ -55,6 +55,7 @@ def service(
     user: str = "",
     installed: bool = True,
     owns_directories: bool = True,
+    after: Sequence[str] = (),
 ) -> str:
     """Return a service unit that runs `args`, sandboxed to fit the paths in them.
 
@@ -65,6 +66,7 @@ def service(
         user: the user to run as; empty for root.
         installed: whether it starts at boot, rather than from a timer.
         owns_directories: whether systemd creates its directories under /var/lib, for `user`.
+        after: units that start before it and stop after it, where they exist.
 
     Raises:
         ConfigError: a value cannot be expressed in a unit file.
@@ -79,7 +81,7 @@ def service(
 [Unit]
 Description={_one_line(description)}
 Wants=network-online.target
-After=network-online.target
+After={" ".join(["network-online.target", *after])}
 
 [Service]
 {own}

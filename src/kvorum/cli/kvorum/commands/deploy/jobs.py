@@ -14,7 +14,8 @@ from kvorum.cli.kvorum.runner import Outcome, OwnerT
 from kvorum.cli.shared.cobra import Context, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import INT64, PATH, STRING, FlagError
-from kvorum.ops.deploy.jobs import BACKUP, DEFRAG, Access, Job
+from kvorum.cli.shared.stdio import write_error
+from kvorum.ops.deploy.jobs import BACKUP, DEFRAG, SPREAD, Access, Job
 from kvorum.ops.deploy.systemd import timer
 from kvorum.rules.defrag import Rule
 from kvorum.rules.schedule import Schedule
@@ -76,6 +77,8 @@ _rule_flag = flag(
     "A systemd unit for continuous backups",
     f"""\
 {_EXTRA_FLAGS_HELP.format("backup")}
+Install it on one machine only, so that all backups are in one store.
+
   kvorum deploy kvorum-backup.service --endpoints=https://10.0.0.1:2379 --file=/etc/systemd/system
   kvorum deploy kvorum-backup.service --store=s3://backups/etcd -- --keep=28
 """,
@@ -105,20 +108,24 @@ def backup_service(call: Context) -> None:
     f"""\
 {_EXTRA_FLAGS_HELP.format("backup")}
 If --store is a URL, its credentials come from the Secret kvorum-backup, as environment variables. A
-directory is a hostPath on the node where the job runs.
+directory is a hostPath, so with several control plane nodes it needs --node.
 
   kvorum deploy kvorum-backup.yaml --store=s3://backups/etcd -- --keep=28
+  kvorum deploy kvorum-backup.yaml --node=node1
 """,
 )
 @_store_flag
 @_keep_flag
 @flag("schedule", STRING, EVERY_SIX_HOURS, "cron schedule  [default: every 6 hours]")
+@flag("node", STRING, "", "the control plane node that runs the job and has its directories")
 @_cron_job_flags
 def backup_yaml(call: Context) -> None:
-    text = _job(call, "backup").backup_cron_job(
-        call.get_str("store"), _cron_job_schedule(call), call.get_int("keep")
-    )
+    job, store, node = _job(call, "backup"), call.get_str("store"), call.get_str("node")
+    with usage_errors():
+        text = job.backup_cron_job(store, _cron_job_schedule(call), call.get_int("keep"), node)
     _emit_cron_job(call, f"{BACKUP}.yaml", text)
+    if job.spreads_backups(store, node):
+        write_error(f"Warning: {SPREAD}\n")
 
 
 @command(
