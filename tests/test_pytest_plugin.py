@@ -2,13 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
+import subprocess
+import sys
 import tomllib
 from pathlib import Path
 
 import pytest
 
+from kvorum.ops.upgrade.process_lookup import identity_of, is_alive
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 pytest_plugins = ["pytester"]
 pytestmark = pytest.mark.integration
@@ -150,3 +156,162 @@ def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
 def test_plugin_works_on_each_server(pytester: pytest.Pytester, version: str) -> None:
     options = [] if version == "kvorum" else [f"--etcd-binary={require_stock(version).etcd}"]
     run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=7)
+
+
+OWN_OPTION = """
+def pytest_addoption(parser):
+    {}.addoption("--etcd-binary", default="mine")
+    parser.addini("etcd_binary", "", default="ini")
+"""
+READS_OPTION = """
+def test_option(pytestconfig):
+    values = [pytestconfig.getoption(name) for name in ("--etcd-binary", "etcd_binary")]
+    assert values == [{0!r}] * 2
+    assert pytestconfig.getoption("--kvorum-etcd-binary") == {1!r}
+"""
+QUICK = ("-p", "kvorum.pytest_plugin", "--strict-markers")
+
+
+@pytest.fixture
+def project(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> pytest.Pytester:
+    """A project that has no other plugin, which makes a run quick."""
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    pytester.syspathinsert()
+    return pytester
+
+
+@pytest.mark.parametrize("group", ["parser", "parser.getgroup('mine')"])
+@pytest.mark.parametrize(
+    ("file", "options", "value"),
+    [
+        ("conftest", [], "mine"),
+        ("conftest", ["--etcd-binary=no file"], "no file"),
+        ("conftest", ["--etcd-binary", "/bin/sh"], "/bin/sh"),
+        ("deep/er/conftest", [], "mine"),
+        ("plugin", ["-p", "plugin", "--etcd-binary=no file"], "no file"),
+    ],
+)
+def test_projects_own_option_is_left_alone(
+    project: pytest.Pytester, group: str, file: str, options: list[str], value: str
+) -> None:
+    test = READS_OPTION.format(value, "/bin/true")
+    project.makepyfile(**{file: OWN_OPTION.format(group), "deep/er/test_option": test})
+    result = project.runpytest(*QUICK, "--kvorum-etcd-binary=/bin/true", *options)
+    result.assert_outcomes(passed=1)
+
+
+@pytest.mark.parametrize("is_loaded_by_conftest", [False, True])
+@pytest.mark.parametrize(
+    "options", [[], ["--etcd-binary=/bin/sh"], ["--etcd-binary", "/bin/sh"], ["-c", "other.ini"]]
+)
+def test_released_option_works_while_its_name_is_free(
+    project: pytest.Pytester, options: list[str], is_loaded_by_conftest: bool
+) -> None:
+    if is_loaded_by_conftest and "/bin/sh" in options:
+        options = [*options, "."]  # or pytest would look for conftest.py in /bin
+    value = "/bin/sh" if options else None
+    project.makefile(".ini", other="[pytest]\naddopts = --etcd-binary=/bin/sh")
+    project.makepyfile(test_option=READS_OPTION.format(value, value))
+    project.makeconftest(
+        f"pytest_plugins = {['kvorum.pytest_plugin'] * is_loaded_by_conftest}\n"
+        "def pytest_addoption(parser): parser.addoption('--mine', action='store_true')"
+    )
+    loading = () if is_loaded_by_conftest else QUICK
+    project.runpytest(*loading, "--mine", *options).assert_outcomes(passed=1)
+
+
+OWN_FIXTURES = "import pytest\n" + "".join(
+    f"@pytest.fixture\ndef {name}(): return 'mine'\n"
+    for name in ("etcd", "async_etcd", "etcd_server", "etcd_cluster")
+)
+
+
+@pytest.mark.parametrize("place", ["conftest", "-p before", "-p after", "pytest_plugins"])
+def test_projects_own_fixtures_win(project: pytest.Pytester, place: str) -> None:
+    project.makepyfile(
+        **{"conftest" if place == "conftest" else "mine": OWN_FIXTURES},
+        test_fixtures="""
+        def test_all(etcd, async_etcd, etcd_server, etcd_cluster):
+            assert {etcd, async_etcd, etcd_server, etcd_cluster} == {"mine"}
+        """,
+    )
+    if place == "pytest_plugins":
+        project.makeconftest("pytest_plugins = ['mine']")
+    options = {"-p before": ("-p", "mine", *QUICK), "-p after": (*QUICK, "-p", "mine")}
+    project.runpytest(*options.get(place, QUICK)).assert_outcomes(passed=1)
+
+
+def test_fixture_works_beside_projects_own_marker_and_server(project: pytest.Pytester) -> None:
+    project.makeini("[pytest]\nmarkers = etcd(version): needs that etcd")
+    project.makeconftest("""
+        import pytest
+
+        @pytest.fixture
+        def etcd_server():
+            return "http://mine"
+
+        @pytest.fixture
+        def etcd(etcd):
+            etcd.put("prepared", "1")
+            return etcd
+    """)
+    project.makepyfile("""
+        import pytest
+
+        @pytest.mark.etcd("3.5", slow=True)
+        def test_both(etcd, etcd_server, pytestconfig):
+            assert (etcd.get("prepared"), etcd_server) == ("1", "http://mine")
+            assert sum(line.startswith("etcd") for line in pytestconfig.getini("markers")) == 1
+    """)
+    project.runpytest_subprocess(*QUICK, timeout=300).assert_outcomes(passed=1)
+
+
+HANGS = """
+import os, threading, time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from kvorum.testing import EtcdCluster
+
+def test_hangs(etcd_server, tmp_path):
+    with ThreadPoolExecutor() as pool:
+        other = pool.submit(EtcdCluster(tmp_path).__enter__).result()
+    with other.client() as etcd:
+        etcd.put("its thread has ended", "1")
+    other.pause(1)
+    if not (child := os.fork()):  # it inherits every descriptor, and outlives the test
+        time.sleep(600)
+        os._exit(0)
+    members = [(one.directory / "m1.pid").read_text() for one in (etcd_server, other)]
+    Path("part").write_text(" ".join([str(os.getpid()), str(child), *members]))
+    Path("part").rename("pids")
+    time.sleep(600)
+"""
+
+
+@pytest.mark.parametrize(
+    ("number", "options", "victim"),
+    [
+        (signal.SIGKILL, (), "test"),
+        pytest.param(signal.SIGTERM, (), "test", marks=pytest.mark.extended),
+        pytest.param(signal.SIGKILL, ("-pxdist", "-n1"), "test", marks=pytest.mark.extended),
+        pytest.param(signal.SIGKILL, ("-pxdist", "-n1"), "controller", marks=pytest.mark.extended),
+    ],
+)
+def test_members_die_with_the_test_process(
+    project: pytest.Pytester, number: int, options: tuple[str, ...], victim: str
+) -> None:
+    project.makepyfile(HANGS)
+    command = [sys.executable, "-m", "pytest", *QUICK, "--basetemp=base", *options]
+    pids, identities = project.path / "pids", []
+    with subprocess.Popen(command) as controller:
+        try:
+            wait_until(lambda: pids.exists() or controller.poll() is not None, "the test runs")
+            identities = [identity_of(int(pid)) for pid in pids.read_text().split()]
+            assert all(identities)
+            test, _, *members = identities
+            os.kill(int(test.partition(":")[0]) if victim == "test" else controller.pid, number)
+            wait_until(lambda: not any(map(is_alive, members)), "the members are gone")
+        finally:
+            controller.kill()
+            for identity in filter(is_alive, identities):
+                os.kill(int(identity.partition(":")[0]), signal.SIGKILL)

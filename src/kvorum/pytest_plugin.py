@@ -1,15 +1,19 @@
 """The fixtures `etcd`, `async_etcd`, `etcd_server` and `etcd_cluster`.
 
-pytest loads this module in every run, so it imports the rest of Kvorum only in the fixtures.
+pytest loads this module in every run, so it imports the rest of Kvorum only in the fixtures. For
+the same reason, every name that lacks `kvorum` yields to a project's or another plugin's.
 """
 
 from __future__ import annotations
 
+import inspect
+import re
 import shutil
 import sys
 from collections.abc import AsyncIterator, Iterator
-from contextlib import ExitStack
-from types import ModuleType
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
+from itertools import pairwise
+from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -19,35 +23,114 @@ if TYPE_CHECKING:
     from kvorum.testing import EtcdCluster
 
 MARKER_DEFAULTS = {"fresh": False, "auth": False, "tls": False, "flags": (), "size": 3}
+_MARKER_LINE = "etcd({}): configure the etcd fixtures".format(
+    ", ".join(f"{name}={value}" for name, value in MARKER_DEFAULTS.items())
+)
+_OPTION, _ALIAS, _DEST = "--kvorum-etcd-binary", "--etcd-binary", "kvorum_etcd_binary"
+_HOLDER = "kvorum-fixtures"
+"""The plugin that holds the public fixtures, and what one run of pytest must remember."""
 
 
-def pytest_addoption(parser: pytest.Parser) -> None:
-    parser.getgroup("kvorum").addoption(
-        "--etcd-binary", metavar="PATH", help="run the etcd fixtures on this etcd, not on Kvorum"
-    )
+def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginManager) -> None:
+    text = f"run the etcd fixtures on this etcd, not on Kvorum; also {_ALIAS}, if that is free"
+    parser.getgroup("kvorum").addoption(_OPTION, metavar="PATH", help=text)
+    earlier = dict(pluginmanager.list_name_plugin())
+    # A conftest.py with `pytest_plugins` has loaded this module, too late for the next hook.
+    if any(name.endswith("conftest.py") for name in earlier):
+        _add_alias_if_unknown(parser, [f"{_ALIAS}=etcd"])
+    # Of two plugins' fixtures the later one wins. So ours take their place now, without the names
+    # of earlier plugins.
+    holder = ModuleType(_HOLDER)
+    taken = {name for plugin in earlier.values() for name in _fixture_names(plugin)}
+    vars(holder).update(parser=parser, taken=taken)
+    pluginmanager.register(holder)
 
 
+@pytest.hookimpl(hookwrapper=True)  # the form that every version of pytest knows
+def pytest_load_initial_conftests(
+    early_config: pytest.Config, parser: pytest.Parser, args: list[str]
+) -> Iterator[None]:
+    """Add the alias if it is used, after the project has had its turn to declare that name."""
+    paths = early_config.known_args_namespace.file_or_dir
+    for word, following in pairwise(args):
+        if word == _ALIAS and following in paths:  # it would hide the project's conftest.py
+            paths.remove(following)
+    yield
+    if _has_alias(args):
+        _add_alias_if_unknown(parser, args)
+
+
+@pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
-    arguments = ", ".join(f"{name}={value}" for name, value in MARKER_DEFAULTS.items())
-    config.addinivalue_line("markers", f"etcd({arguments}): configure the etcd fixtures")
-    if binary := config.getoption("etcd_binary"):
+    if not _has_own_marker(config):
+        config.addinivalue_line("markers", _MARKER_LINE)
+    if binary := config.getoption(_DEST):
         if (found := shutil.which(binary)) is None:
-            raise pytest.UsageError(f"--etcd-binary: {binary} is not an executable")
+            raise pytest.UsageError(f"the etcd binary {binary} is not an executable")
         # Absolute, because a test may change the directory.
-        config.option.etcd_binary = str(config.invocation_params.dir / found)
+        setattr(config.option, _DEST, str(config.invocation_params.dir / found))
+    holder = vars(config.pluginmanager.get_plugin(_HOLDER))
     # In its strict mode, pytest-asyncio runs only the fixtures that it has declared.
-    declare = sys.modules.get("pytest_asyncio", pytest).fixture
-    fixtures = ModuleType("kvorum-async")
-    vars(fixtures)["async_etcd"] = declare(name="async_etcd")(_async_etcd)
-    config.pluginmanager.register(fixtures)
+    declare_async = getattr(sys.modules.get("pytest_asyncio"), "fixture", pytest.fixture)
+    for function in (etcd, async_etcd, etcd_server, etcd_cluster):
+        if function.__name__ not in holder["taken"]:
+            declare = declare_async if function is async_etcd else pytest.fixture
+            holder[function.__name__] = declare(function)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Let tests read the alias. Every conftest.py that could declare it is loaded by now."""
+    config = session.config
+    try:
+        config.getoption(_ALIAS)
+    except ValueError:
+        _add_alias(vars(config.pluginmanager.get_plugin(_HOLDER))["parser"])
+    vars(config.option).setdefault("etcd_binary", config.getoption(_DEST))
+
+
+def _has_alias(args: list[str]) -> bool:
+    return any(word.partition("=")[0] == _ALIAS for word in args)
+
+
+def _add_alias_if_unknown(parser: pytest.Parser, args: list[str]) -> None:
+    with suppress(pytest.UsageError):  # pytest reports it, if it is the user's
+        if _has_alias(parser.parse_known_and_unknown_args(args)[1]):
+            _add_alias(parser)
+
+
+def _add_alias(parser: pytest.Parser) -> None:
+    text = f"alias of {_OPTION}"
+    parser.getgroup("kvorum").addoption(_ALIAS, dest=_DEST, metavar="PATH", help=text)
+
+
+def _fixture_names(plugin: object) -> Iterator[str]:
+    """Yield the names of a plugin's fixtures, unless one builds on another of its name."""
+    for owner in (plugin, *type(plugin).__mro__):
+        for attribute, value in [*getattr(owner, "__dict__", {}).items()]:
+            if type(value).__name__ == "FixtureFunctionDefinition":
+                name = getattr(value, "name", attribute)
+            elif type(value) is FunctionType and "_pytestfixturefunction" in vars(value):
+                name = vars(value)["_pytestfixturefunction"].name or attribute  # before pytest 8.4
+            else:
+                continue
+            if name not in inspect.signature(value).parameters:
+                yield name
+
+
+def _has_own_marker(config: pytest.Config) -> bool:
+    """Return whether the project or another plugin has registered a marker `etcd`."""
+    lines = config.getini("markers")
+    return any(line != _MARKER_LINE and re.match(r"\s*etcd\s*([(:]|$)", line) for line in lines)
 
 
 def _read_markers(request: pytest.FixtureRequest) -> dict[str, Any]:
     options: dict[str, Any] = {}
     for marker in request.node.iter_markers("etcd"):
-        if marker.args or marker.kwargs.keys() - MARKER_DEFAULTS.keys():
+        if not marker.args and marker.kwargs.keys() <= MARKER_DEFAULTS.keys():
+            options = {**marker.kwargs, **options}  # the closest marker comes first, and wins
+        elif not _has_own_marker(request.config):
             raise TypeError(f"the etcd marker takes only the keywords {', '.join(MARKER_DEFAULTS)}")
-        options = {**marker.kwargs, **options}  # the closest marker comes first, and wins
     return options
 
 
@@ -78,48 +161,56 @@ class _Servers:
 
 
 @pytest.fixture(scope="session")
-def _etcd_servers(
+def _kvorum_servers(
     pytestconfig: pytest.Config, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[_Servers]:
-    servers = _Servers(tmp_path_factory, pytestconfig.getoption("etcd_binary"))
+    servers = _Servers(tmp_path_factory, pytestconfig.getoption(_DEST))
     with servers.stack:
         yield servers
 
 
-@pytest.fixture
-def etcd_server(request: pytest.FixtureRequest, _etcd_servers: _Servers) -> Iterator[EtcdCluster]:
-    """Provide one member without keys or leases."""
+def _server(
+    request: pytest.FixtureRequest, servers: _Servers
+) -> AbstractContextManager[EtcdCluster]:
     options = _read_markers(request)
     if options.pop("size", 1) != 1 and "etcd_cluster" not in request.fixturenames:
         raise TypeError("the etcd marker's size needs the fixture etcd_cluster")
-    if any(options.values()):
-        with _etcd_servers.new(**options) as server:
-            yield server
-    else:
-        yield _etcd_servers.shared()
+    return servers.new(**options) if any(options.values()) else nullcontext(servers.shared())
 
 
-@pytest.fixture
-def etcd_cluster(request: pytest.FixtureRequest, _etcd_servers: _Servers) -> Iterator[EtcdCluster]:
+def etcd_server(request: pytest.FixtureRequest, _kvorum_servers: _Servers) -> Iterator[EtcdCluster]:
+    """Provide one member without keys or leases."""
+    with _server(request, _kvorum_servers) as server:
+        yield server
+
+
+def etcd_cluster(
+    request: pytest.FixtureRequest, _kvorum_servers: _Servers
+) -> Iterator[EtcdCluster]:
     """Provide a new cluster of three members, to kill, pause, restart and partition."""
-    with _etcd_servers.new(**MARKER_DEFAULTS | _read_markers(request)) as cluster:
+    with _kvorum_servers.new(**MARKER_DEFAULTS | _read_markers(request)) as cluster:
         yield cluster
 
 
 @pytest.fixture
-def _etcd_target(request: pytest.FixtureRequest) -> Any:
+def _kvorum_target(request: pytest.FixtureRequest, _kvorum_servers: _Servers) -> Iterator[Any]:
     has_cluster = "etcd_cluster" in request.fixturenames
-    return request.getfixturevalue("etcd_cluster" if has_cluster else "etcd_server")
+    for name in ("etcd_cluster", "etcd_server") if has_cluster else ("etcd_server",):
+        # A project's fixture of this name may provide an `EtcdCluster`, or something else.
+        if hasattr(target := request.getfixturevalue(name), "async_client"):
+            yield target
+            return
+    with _server(request, _kvorum_servers) as server:
+        yield server
 
 
-@pytest.fixture
-def etcd(_etcd_target: EtcdCluster) -> Iterator[Etcd[str]]:
+def etcd(_kvorum_target: EtcdCluster) -> Iterator[Etcd[str]]:
     """Provide an `Etcd` for `etcd_cluster` if the test uses it, and otherwise for `etcd_server`."""
-    with _etcd_target.client() as client:
+    with _kvorum_target.client() as client:
         yield client
 
 
-async def _async_etcd(_etcd_target: EtcdCluster) -> AsyncIterator[AsyncEtcd[str]]:
+async def async_etcd(_kvorum_target: EtcdCluster) -> AsyncIterator[AsyncEtcd[str]]:
     """Provide an `AsyncEtcd` for the same members as `etcd`."""
-    async with _etcd_target.async_client() as client:
+    async with _kvorum_target.async_client() as client:
         yield client

@@ -17,7 +17,7 @@ from typing import Self, Unpack
 from kvorum.client import Client
 from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.facade import AsyncEtcd, Etcd, Settings
-from kvorum.facade.blocking import run
+from kvorum.facade.loop import run
 from kvorum.ops.local.cluster import READY_S_MAX, STATUS_S_MAX, LocalCluster
 from kvorum.ops.local.member import HOST, KVORUM, POLL_S, LocalClusterError, Starting, wait_ready
 from kvorum.proto.ranges import prefix_range
@@ -28,6 +28,8 @@ SETUP_TIMEOUT_S = 30.0
 
 class EtcdCluster:
     """A disposable cluster that runs during a `with` block. Members are numbered from 1.
+
+    They are killed when this process ends, even by SIGKILL.
 
     Args:
         directory: An empty directory for the data, logs and certificates.
@@ -121,7 +123,7 @@ class EtcdCluster:
         self.kill(*numbers)
         env = {name: text for name, text in os.environ.items() if not name.startswith("ETCD_")}
         for number in numbers:
-            self._processes[number] = self._local.member(number).start(env)
+            self._processes[number] = self._local.member(number).start(env, dies_with_parent=True)
         if quorum := self._quorum():
             wait_ready([self._processes[number] for number in quorum], READY_S_MAX)
 

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kvorum.ops.local.child import start_bound_child
 from kvorum.ops.local.pki import Certificates
 
 HOST = "127.0.0.1"
@@ -145,21 +146,29 @@ class LocalMember:
             return None
         return pid if f"--data-dir={self.data_dir}".encode() in args else None
 
-    def start(self, env: Mapping[str, str] | None = None) -> Starting:
-        """Start the process. Raises LocalClusterError if it is already running."""
+    def start(
+        self, env: Mapping[str, str] | None = None, *, dies_with_parent: bool = False
+    ) -> Starting:
+        """Start the process. Raises LocalClusterError if it is already running.
+
+        It outlives this process, unless `dies_with_parent`.
+        """
         if self.pid() is not None:
             raise LocalClusterError(f"{self.name} is already running")
         log_start = self.log_path.stat().st_size if self.log_path.exists() else 0
         # A new session: Ctrl-C reaches only the parent, which then stops the member gracefully.
         with self.log_path.open("ab") as log:
-            process = subprocess.Popen(
-                self.command(),
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                env=env,
-                start_new_session=True,
-            )
+            if dies_with_parent:
+                process = start_bound_child(self.command(), os.environ if env is None else env, log)
+            else:
+                process = subprocess.Popen(
+                    self.command(),
+                    stdin=subprocess.DEVNULL,
+                    stdout=log,
+                    stderr=log,
+                    env=env,
+                    start_new_session=True,
+                )
         self._pid_path.write_text(str(process.pid))
         # Popen can return before the kernel has published the arguments that `pid` checks.
         while self.pid() is None and process.poll() is None:
