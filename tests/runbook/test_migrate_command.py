@@ -3,6 +3,7 @@
 import json
 import os
 import signal
+import sysconfig
 from random import Random
 
 import pytest
@@ -209,6 +210,14 @@ def test_migrate_is_blocked_by_ca_unenforced_in_33(side, tmp_path):
             assert (done.returncode, f"{side}client-cert-auth" in done.stderr) == (code, bool(code))
 
 
+def test_migrate_names_its_own_etcd_by_the_link_on_the_path(tmp_path):
+    """The link outlasts an upgrade of the archive, and the archive's directory does not."""
+    (tmp_path / "etcd").symlink_to(os.path.join(sysconfig.get_path("scripts"), "etcd"))
+    with local_cluster(["stock3.5"]) as cluster:
+        plan = answer_of(*migrate(cluster, "--local", "--dry-run"), env={"PATH": str(tmp_path)})
+    assert f"start {tmp_path}/etcd in its place" in plan["local"]["m1"]
+
+
 def test_migrate_waits_for_manual_restart(tmp_path):
     with local_cluster(["kvorum3.5"]) as cluster, background_runs(tmp_path) as begin:
         (member,) = cluster.members
@@ -239,7 +248,7 @@ def test_migrate_round_trip_restores_static_pod_manifest(tmp_path):
         for to, image in (("kvorum", "kvorum"), ("etcd", "stock3.5")):
             old = manifest.read_text()
             flags = [f"--to={to}", "--local", f"--manifest={manifest}", f"--image={image}"]
-            run = begin(*migrate(cluster, *flags))
+            run = begin(*migrate(cluster, *flags), env={"PATH": str(tmp_path)})  # without crictl
             wait_until(lambda old=old: manifest.read_text() != old, "a new manifest")
             cluster.stop(0)
             (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]

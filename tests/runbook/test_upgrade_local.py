@@ -13,6 +13,7 @@ import yaml
 
 from kvorum.ops.upgrade.process_lookup import find_process
 from tests.cluster import Cluster, command_of, start_cluster
+from tests.crictl import Crictl, image
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
 from tests.runbook.machine import start_machine
@@ -168,7 +169,8 @@ def test_local_upgrade_rewrites_static_pod_manifest(
         manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
         flags = ["--local", f"--manifest={manifest}", "--image=stock3.5"]
         flags.append("--wait=60s" if starts else "--wait=10s")
-        run = begin(*upgrade(cluster), *flags)
+        crictl = Crictl(tmp_path / "bin", registry={"stock3.5": image(tags=("etcd:3.5.1",))})
+        run = begin(*upgrade(cluster), *flags, env=crictl.env)
         wait_until(lambda: manifest.read_text() != old, "a new manifest")
         cluster.stop(0)
         if not starts:

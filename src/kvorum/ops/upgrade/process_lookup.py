@@ -52,6 +52,11 @@ class Process:
             return self._strings(f"fd/{link.name}")
         return self._strings("cmdline")
 
+    def ends_with(self, flags: list[str]) -> bool:
+        """Return whether its command line ends with `flags`. A new title is padded with NULs."""
+        ending = os.fsencode("".join(f"\0{word}" for word in flags)).rstrip(b"\0")
+        return (self.directory / "cmdline").read_bytes().rstrip(b"\0").endswith(ending)
+
     def variables(self) -> dict[str, str]:
         return dict(entry.split("=", 1) for entry in self._strings("environ") if "=" in entry)
 
@@ -121,6 +126,21 @@ def identity_of(pid: int) -> str:
         if state != b"Z":
             return f"{pid}:{int(fields[18])}"
     return ""
+
+
+def is_alive(identity: str) -> bool:
+    """Return whether the process with this result of `identity_of` still runs."""
+    return bool(identity) and identity == identity_of(int(identity.partition(":")[0]))
+
+
+def identities_with(flags: list[str]) -> list[str]:
+    """Return the `identity_of` each process whose command line ends with `flags`."""
+    identities = []
+    for process in map(Process, Path("/proc").glob("[0-9]*")):
+        with suppress(OSError):
+            if process.ends_with(flags):
+                identities.append(identity_of(process.pid))
+    return identities
 
 
 def _wal_header(process: Process) -> bytes:

@@ -16,17 +16,19 @@ from collections.abc import Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import pairwise
-from pathlib import Path
+from pathlib import Path, PurePosixPath
 from shutil import which
-from typing import Final
+from typing import Any, Final
 
 from kvorum.errors import ConfigError
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.deploy.pods import as_yaml
-from kvorum.ops.deploy.systemd import command_line
+from kvorum.ops.deploy.systemd import BIN, command_line
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import reexec
+from kvorum.ops.upgrade.image import NewImage
+from kvorum.ops.upgrade.pod_watch import describe_pod
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.reexec import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
 from kvorum.ops.upgrade.settings import settings_of, unit_of
@@ -40,6 +42,8 @@ from kvorum.ops.upgrade.swaps import (
 from kvorum.proto.versions import Version
 
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
+IMAGE_PROGRAM: Final = PurePosixPath("/usr/local/bin/etcd")
+"""Both stock's image and Kvorum's have it."""
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-kvorum-upgrade.conf"
 """systemd reads drop-ins in name order, and the last one wins."""
@@ -90,7 +94,7 @@ def prepare(process: Process, target: TargetBinary) -> BinarySwap:
             f"remove that key, or {_MANUAL_HINT}",
         )
     return (
-        _prepare_pod(args, target)
+        _prepare_pod(process, target)
         or _prepare_unit(process, target)
         or _prepare_process(process, target)
     )
@@ -101,16 +105,17 @@ def arguments_for(args: Sequence[str], implementation: str, version: Version) ->
     return _adapt_flags(args[_program_length(args) :], implementation, version)
 
 
-def _prepare_pod(args: list[str], target: TargetBinary) -> BinarySwap | None:
+def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
-    path = target.manifest
+    path, args = target.manifest, process.args()
     if not path.exists():
         return None
     try:
         pod = yaml.safe_load(path.read_bytes())
         container = pod["spec"]["containers"][0]
-        flags = [*container.get("command", [])[1:], *container.get("args", [])]
+        flags = _flags_in(container)
+        pod_name = str((pod.get("metadata") or {}).get("name", ""))
     except (yaml.YAMLError, LookupError, TypeError, AttributeError):
         raise ConfigError(f"{path} is not the manifest of a Pod") from None
     if args[-len(flags) :] != flags:
@@ -121,12 +126,26 @@ def _prepare_pod(args: list[str], target: TargetBinary) -> BinarySwap | None:
             kept = target.implementation if is_last else STOCK
             own = container[key]
             container[key] = own[:skipped] + _adapt_flags(own[skipped:], kept, target.version)
+    image = None
     if not _keeps_program(args, target):
         if not target.image:
             kind = NAMES[_implementation(args)]
             raise ConfigError(f"{path} is a Pod of {kind}; pass the new image with --image")
         container["image"] = target.image
-    return file_swap(path, as_yaml(pod))
+        policy = str(container.get("imagePullPolicy", ""))
+        image = NewImage(target.image, policy, target.implementation, target.version)
+    if target.implementation != _implementation(args) and container.get("command"):
+        program = PurePosixPath(container["command"][0])
+        if program.name == "etcd" and program != IMAGE_PROGRAM:  # a path of the old image
+            container["command"][0] = "etcd"
+    swap = replace(file_swap(path, as_yaml(pod)), image=image)
+    name = str(container.get("name", "etcd"))
+    swap.record["pod"] = describe_pod(process.pid, pod_name, name, _flags_in(container))
+    return swap
+
+
+def _flags_in(container: dict[str, Any]) -> list[str]:
+    return [*container.get("command", [])[1:], *container.get("args", [])]
 
 
 def _prepare_unit(process: Process, target: TargetBinary) -> BinarySwap | None:
@@ -250,7 +269,7 @@ def _adapt_flags(arguments: Sequence[str], implementation: str, version: Version
 def _resolve_binary(process: Process, target: TargetBinary) -> str:
     """Return the new binary's absolute path, after checking its version and that it can run."""
     version, to_kvorum = target.version.short, target.implementation == KVORUM
-    own = os.path.join(sysconfig.get_path("scripts"), "etcd") if to_kvorum else ""
+    own = _own_etcd() if to_kvorum else ""
     path = which(target.program or own)
     if path is None:
         what = NAMES[KVORUM] if to_kvorum else version
@@ -273,6 +292,16 @@ def _resolve_binary(process: Process, target: TargetBinary) -> str:
             " has one, where that user may read them"
         )
     return path
+
+
+def _own_etcd() -> str:
+    """Return this installation's `etcd`, through a link to it if there is one.
+
+    An archive is upgraded by switching such a link, and a unit must follow that.
+    """
+    own = os.path.join(sysconfig.get_path("scripts"), "etcd")
+    links = filter(None, (f"{BIN}/etcd", which("etcd")))
+    return next((link for link in links if os.path.realpath(link) == os.path.realpath(own)), own)
 
 
 def _runs_as(process: Process, program: str) -> bool:

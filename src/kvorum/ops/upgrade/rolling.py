@@ -75,6 +75,7 @@ class RollingRestart:
             self.journal.lock()
             log = self.journal.path.with_name(f"member-{entry.id:x}.log")
             swap = resume_swap(entry.swap, self._ids(entry), log, local=local)
+            swap = swap.with_pod_watch(self.wait_s)
             self.report_progress(
                 f"{entry.label} {'is up' if is_up else 'is down'} after an interrupted run"
                 f" (journal {self.journal.path})"
@@ -144,7 +145,7 @@ class RollingRestart:
             old = Target(minor_version(member) or target.version)
             if target.implementation:
                 old = Target(old.version, await implementation_of(self.client, member.endpoint))
-            swap = await prepare(member)
+            swap = (await prepare(member)).with_pod_watch(self.wait_s)
             entry = self.journal.entries[member.id] = Entry(
                 id=member.id,
                 label=member.label,
@@ -290,27 +291,50 @@ class RollingRestart:
         It also returns a healthy cluster without that member, for the verification to report.
         """
         deadline = asyncio.get_running_loop().time() + self.wait_s
-        while True:
-            try:
-                view = await fetch_cluster_status(self.client)
-            except WireError as error:  # the only endpoint may be the member that restarts
-                problems = [reason_of(error)]
-            else:
-                now = entry and view.member(entry.id)
-                problems = view.find_problems()
-                if not problems and (
-                    not (now and target) or await target.is_run_by(self.client, now)
-                ):
-                    return view
-            if asyncio.get_running_loop().time() > deadline:
-                reason = "; ".join(problems) or "it still runs another binary"
-                raise OperationError(f"{failure} in {self.wait_s:g} s ({reason})")
-            if on_poll is not None:
-                try:
-                    on_poll()
-                except OperationError as error:
-                    raise OperationError(f"{failure} ({error})") from None
-            await asyncio.sleep(POLL_INTERVAL_S)
+        poller: asyncio.Task[OperationError] | None = None
+        look = asyncio.create_task(self._look(entry, target))
+        try:
+            while True:
+                # The status of a member that is down takes a timeout; a failure must not wait.
+                tasks = filter(None, (look, poller))
+                await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+                if poller and not look.done():
+                    raise OperationError(f"{failure} ({poller.result()})")
+                if isinstance(seen := look.result(), ClusterView):
+                    return seen
+                if asyncio.get_running_loop().time() > deadline:
+                    raise OperationError(f"{failure} in {self.wait_s:g} s ({seen})")
+                if on_poll and not poller:
+                    poller = asyncio.create_task(_poll_until_error(on_poll))
+                look = asyncio.create_task(self._look(entry, target, after_s=POLL_INTERVAL_S))
+        finally:
+            for task in filter(None, (look, poller)):
+                task.cancel()
+
+    async def _look(
+        self, entry: Entry | None, target: Target | None, after_s: float = 0
+    ) -> ClusterView | str:
+        """Return the cluster if it is as `_wait_healthy` wants it, and otherwise the reason."""
+        await asyncio.sleep(after_s)
+        try:
+            view = await fetch_cluster_status(self.client)
+        except WireError as error:  # the only endpoint may be the member that restarts
+            return reason_of(error)
+        if problems := view.find_problems():
+            return "; ".join(problems)
+        now = entry and view.member(entry.id)
+        if now and target and not await target.is_run_by(self.client, now):
+            return "it still runs another binary"
+        return view
+
+
+async def _poll_until_error(on_poll: Callable[[], None]) -> OperationError:
+    while True:
+        try:
+            on_poll()
+        except OperationError as error:
+            return error
+        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _advice(entry: Entry) -> str:

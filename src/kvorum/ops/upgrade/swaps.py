@@ -25,7 +25,9 @@ from kvorum.errors import ConfigError, KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import reexec
-from kvorum.ops.upgrade.process_lookup import Directories, find_process, identity_of
+from kvorum.ops.upgrade.image import NewImage
+from kvorum.ops.upgrade.pod_watch import PodWatch
+from kvorum.ops.upgrade.process_lookup import Directories, find_process, identity_of, is_alive
 from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
 from kvorum.storage.bbolt import is_bolt
 
@@ -48,6 +50,14 @@ class BinarySwap:
     is_running: Callable[[], bool] = lambda: False
     """Whether the operator's command still runs; raises OperationError if it has failed."""
     record: Record = field(default_factory=dict)
+    image: NewImage | None = None
+    """For the preflight, if a Pod gets another image."""
+
+    def with_pod_watch(self, wait_s: float) -> BinarySwap:
+        """Return a swap that notices a failure of the Pod in its record, if it has one."""
+        if self.check or "pod" not in self.record:
+            return self
+        return replace(self, check=PodWatch(self.record["pod"], wait_s).check)
 
     def with_export(self, directories: Directories) -> BinarySwap:
         """Return a swap whose rollback exports the data directory, if Kvorum has imported it."""
@@ -191,8 +201,7 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
 
 
 def _is_alive(record: Record) -> bool:
-    identity = record.get("process")
-    return bool(identity and identity == identity_of(int(identity.partition(":")[0])))
+    return is_alive(record.get("process", ""))
 
 
 def _export_when_stopped(directories: Directories, restart: Callable[[], None]) -> None:

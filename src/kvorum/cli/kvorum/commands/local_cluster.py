@@ -157,7 +157,7 @@ def _welcome(call: Context, cluster: LocalCluster) -> str:
         lines.append(f"  {again} replace {one.name.removeprefix('m')}")
     lines += ["", "In another terminal:", ""]
     programs = Path(sys.executable).parent
-    if shutil.which("kvorum") != str(programs / "kvorum"):
+    if Path(shutil.which("kvorum") or "/").resolve() != (programs / "kvorum").resolve():
         # For example after `make up`, which does not activate the virtual environment.
         lines.append(f"  export PATH={shlex.quote(str(programs))}:$PATH")
     variables = cluster.client_variables

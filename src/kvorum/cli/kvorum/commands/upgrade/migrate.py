@@ -44,6 +44,9 @@ every member must be healthy, and continue the cluster's IDs, revision and hash 
 back if it fails. --restart-command runs a shell command instead, with the member's name in $MEMBER
 and the version in $VERSION. Without either, it prints which member to restart.
 
+A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing, and exits with
+4 if it could not check the image.
+
 To resume, run the same command again. To roll back, pass the other --to. With --local, both first
 restart a member that the interrupted run has left down.
 
@@ -68,7 +71,7 @@ async def _run(operation: Operation) -> None:
 
 
 async def _migrate(operation: Operation, restart: RollingRestart) -> None:
-    call, client, to = operation.call, operation.client, operation.call.get_str("to")
+    client, to = operation.client, operation.call.get_str("to")
     view = await fetch_cluster_status(client)
     view.require_one_cluster()
     target = Target(view.require_version("kvorum migrate"), to)
@@ -83,9 +86,9 @@ async def _migrate(operation: Operation, restart: RollingRestart) -> None:
             f"the cluster cannot be migrated to {target} now",
             "resolve the blockers above",
         )
-    local = rolling.plan_local(call, view, pending, target)
+    local = rolling.plan_local(operation, view, pending, target)
     await restart.check_data(view)
-    operation.report_progress("the preflight checks passed")
+    operation.report_progress(local.verdict())
     if operation.dry_run:
         rolling.show_plan(operation, to, pending, local)
         return

@@ -6,11 +6,13 @@ import json
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass
 from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.kvorum.runner import Operation, OwnerT
 from kvorum.cli.shared.cobra import Context, flag
+from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, WireError
@@ -18,6 +20,7 @@ from kvorum.golang.text import format_duration
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import command_line_of
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.upgrade.image import Unchecked, check_image
 from kvorum.ops.upgrade.journal import Journal, open_journal
 from kvorum.ops.upgrade.preflight import Finding
 from kvorum.ops.upgrade.process_lookup import find_process
@@ -30,6 +33,8 @@ from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
 WAIT_NS = 600 * NS
+NOT_CHECKED = 4
+"""The exit code of a dry run that has found no blocker, but could not make every check."""
 
 _FLAGS = (
     flag(
@@ -50,7 +55,7 @@ _FLAGS = (
     flag("image", STRING, "", "with --local: the new image, for a static Pod"),
     flag("manifest", PATH, "", "with --local: the static Pod's manifest  [default: kubeadm's]"),
     flag("backup", PATH, "", "file for the backup  [default: before-TARGET.db]"),
-    flag("wait", DURATION, WAIT_NS, "timeout for a restart, and then for health  [default: 10m]"),
+    flag("wait", DURATION, WAIT_NS, "timeout for a pull, a restart, and health  [default: 10m]"),
 )
 
 
@@ -149,32 +154,69 @@ def prepare_swap(
     )
 
 
+@dataclass(frozen=True, slots=True)
+class LocalPlan:
+    """What --local would do."""
+
+    steps: dict[str, str]
+    """By member."""
+    unchecked: list[Finding]
+
+    def verdict(self, suffix: str = "") -> str:
+        if self.unchecked:
+            return f"the preflight found no blocker{suffix}, but could not check the image"
+        return f"the preflight checks passed{suffix}"
+
+
 def plan_local(
-    call: Context, view: ClusterView, pending: Sequence[MemberView], target: Target
-) -> dict[str, str]:
-    """Return what --local would do, by member. Raises ConfigError if it finds no member."""
-    local = {
-        member.label: swap.text
+    operation: Operation, view: ClusterView, pending: Sequence[MemberView], target: Target
+) -> LocalPlan:
+    """Plan the restarts of --local, and check the images of Pods.
+
+    Raises:
+        ConfigError: it finds no member.
+        RefusedError: an image is wrong, or cannot be pulled.
+    """
+    call = operation.call
+    swaps = {
+        member.label: swap
         for member in pending
         if (swap := prepare_swap(call, view, member, target))
     }
-    if call.get_bool("local") and pending and not local:
+    if call.get_bool("local") and pending and not swaps:
         raise ConfigError(
             f"--local found no process of {', '.join(one.label for one in pending)}; run the "
             f"command on the machine of {pending[0].label}, as root or as the member's user"
         )
-    return local
+    pull_s_max = None if operation.dry_run else call.get_int("wait") / NS
+    findings = [
+        finding
+        for label, swap in swaps.items()
+        if swap.image
+        for finding in check_image(label, swap.image, operation.report_progress, pull_s_max)
+    ]
+    for finding in findings:
+        operation.report_progress(finding.text)
+    if any(finding.blocks for finding in findings):
+        operation.refuse(f"a Pod cannot run {target} from this image", "resolve the blockers above")
+    return LocalPlan(
+        {label: swap.text for label, swap in swaps.items()},
+        [finding for finding in findings if isinstance(finding, Unchecked)],
+    )
 
 
 def show_plan(
-    operation: Operation, to: str, pending: Sequence[MemberView], local: dict[str, str]
+    operation: Operation, to: str, pending: Sequence[MemberView], local: LocalPlan
 ) -> None:
-    """Print the result of --dry-run."""
+    """Print the result of --dry-run. Raises CommandError if a check could not be made."""
     moving = [member.label for member in pending]
     lines = [f"would restart {', '.join(moving)}" if moving else "there is nothing to do"]
-    lines += [f"{label}: would {text}" for label, text in local.items()]
-    document = {"to": to, "members": moving, "local": local}
+    lines += [f"{label}: would {text}" for label, text in local.steps.items()]
+    unchecked = [finding.problem for finding in local.unchecked]
+    document = {"to": to, "members": moving, "local": local.steps, "unchecked": unchecked}
     operation.result(with_legacy_fields(document, local="here"), "\n".join(lines))
+    if unchecked:
+        raise CommandError(NOT_CHECKED, None)
 
 
 def announce_restart(

@@ -29,6 +29,9 @@ shell command, which gets the member's name in $MEMBER. --local does it for the 
 units and static Pods of this machine, and rolls a member back if it fails. After each restart,
 every member must continue the cluster's IDs, revision and hash from before it.
 
+A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing, and exits with
+4 if it could not check the image.
+
 To resume after an interruption, run the same command again. Until the last member is upgraded, --to
 with the old version rolls back.
 
@@ -53,7 +56,7 @@ async def _run(operation: Operation) -> None:
 
 
 async def _upgrade(operation: Operation, restart: RollingRestart) -> None:
-    call, client = operation.call, operation.client
+    client = operation.client
     view = await fetch_cluster_status(client)
     view.require_one_cluster()
     # After the last restart of an interrupted run, the next version is already another.
@@ -69,10 +72,10 @@ async def _upgrade(operation: Operation, restart: RollingRestart) -> None:
             f"the cluster cannot be upgraded to {target} now",
             "resolve the blockers above",
         )
-    local = rolling.plan_local(call, view, pending, target)
+    local = rolling.plan_local(operation, view, pending, target)
     await restart.check_data(view)
     if pending:
-        operation.report_progress(f"the preflight checks passed for {target}")
+        operation.report_progress(local.verdict(f" for {target}"))
     if operation.dry_run:
         rolling.show_plan(operation, version.short, pending, local)
         return

@@ -1,0 +1,111 @@
+"""`migrate` and `upgrade run` with a wrong image. The test plays the kubelet."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.cluster import Cluster
+from tests.crictl import Crictl, container, image
+from tests.runbook.background import background_runs
+from tests.runbook.commands import is_well
+from tests.runbook.ops_cli import DONE, FAILED, REFUSED, kvorum
+from tests.runbook.test_upgrade_command import at
+from tests.runbook.test_upgrade_local import local_cluster
+from tests.waiting import wait_until
+
+NOT_CHECKED = 4
+KVORUM_IMAGE = "registry.example/kvorum/etcd:3.5.26-0"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with local_cluster(["stock3.5"]) as started:
+        yield started
+
+
+def pod_flags(cluster: Cluster, manifest: Path) -> list[str]:
+    command = ["/opt/old/etcd", *cluster.members[0].flags()]
+    own = {"name": "etcd", "image": "registry.example/etcd:3.5.1-0", "command": command}
+    pod = {"metadata": {"name": "etcd"}, "spec": {"containers": [own]}}
+    manifest.write_text(yaml.safe_dump(pod))
+    backup = manifest.with_name("backup.db")
+    return [at(cluster), "--local", f"--manifest={manifest}", f"--backup={backup}"]
+
+
+def test_migrate_refuses_a_mistyped_tag_and_changes_nothing(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    crictl = Crictl(tmp_path / "bin", registry={KVORUM_IMAGE: image(is_kvorum=True)})
+    flags = pod_flags(cluster, manifest := tmp_path / "etcd.yaml")
+    old = manifest.read_text()
+    done = kvorum("migrate", *flags, f"--image={KVORUM_IMAGE}0", env=crictl.env)
+    assert (done.returncode, f"{KVORUM_IMAGE}0: not found" in done.stderr) == (REFUSED, True)
+    assert (manifest.read_text(), (tmp_path / "backup.db").exists()) == (old, False)
+
+
+@pytest.mark.parametrize("kind", ["stock3.4"])
+def test_upgrade_refuses_an_image_of_another_version(kind: str, tmp_path: Path) -> None:
+    crictl = Crictl(tmp_path / "bin")
+    with local_cluster([kind]) as old:
+        flags = pod_flags(old, tmp_path / "etcd.yaml")
+        done = kvorum("upgrade", "run", *flags, "--image=etcd:v3.6.0", env=crictl.env)
+    assert (done.returncode, "etcd 3.6, not 3.5" in done.stderr) == (REFUSED, True), done.stderr
+
+
+@pytest.mark.parametrize("has_crictl", [False, True])
+def test_dry_run_passes_only_a_checked_image(
+    has_crictl: bool, cluster: Cluster, tmp_path: Path
+) -> None:
+    crictl = Crictl(tmp_path / "bin", images={KVORUM_IMAGE: image(is_kvorum=True)})
+    flags = [*pod_flags(cluster, tmp_path / "etcd.yaml"), f"--image={KVORUM_IMAGE}"]
+    env = crictl.env if has_crictl else {"PATH": str(tmp_path)}
+    done = kvorum("migrate", *flags, "--dry-run", "--output=json", env=env)
+    assert done.returncode == (DONE if has_crictl else NOT_CHECKED), done.stderr
+    assert ("passed" in done.stderr) == (not json.loads(done.stdout)["unchecked"]) == has_crictl
+
+
+@pytest.mark.parametrize(
+    "case",
+    [
+        "exits",
+        pytest.param("exits while the run is interrupted", marks=pytest.mark.extended),
+        pytest.param("is never created", marks=pytest.mark.extended),
+    ],
+)
+def test_pod_that_cannot_start_is_rolled_back_long_before_the_timeout(
+    case: str, cluster: Cluster, tmp_path: Path
+) -> None:
+    """The test's own deadlines are far below the default --wait."""
+    crictl = Crictl(
+        tmp_path / "bin",
+        registry={KVORUM_IMAGE: image(is_kvorum=True)},
+        containers=[container("first", "RUNNING", "old")],
+    )
+    flags = [*pod_flags(cluster, manifest := tmp_path / "etcd.yaml"), f"--image={KVORUM_IMAGE}"]
+    old, (member,) = manifest.read_text(), cluster.members
+    with background_runs(tmp_path) as begin:
+        env = {"PATH": str(tmp_path)} if "never" in case else crictl.env
+        run = begin("migrate", *flags, env=env)
+        wait_until(lambda: manifest.read_text() != old, lambda: run.text)
+        assert crictl.images == ([] if "never" in case else [KVORUM_IMAGE])
+        assert yaml.safe_load(manifest.read_text())["spec"]["containers"][0]["command"][0] == "etcd"
+        if "interrupted" in case:
+            run.kill()
+        cluster.stop(0)
+        crictl.update(containers=[container("second", "EXITED", "new")])
+        if "interrupted" in case:
+            run = begin("migrate", *flags, env=env)
+        wait_until(lambda: manifest.read_text() == old, lambda: run.text)
+        if "interrupted" in case:  # or it would try again
+            run.kill()
+        cluster.restart(0)
+        if "interrupted" not in case:
+            assert run.process.wait(60) == FAILED
+            assert ("does not run 30 s" if "never" in case else "exec format error") in run.text
+            assert "It was rolled back" in run.text
+    assert is_well(member.host, member.client_port)
