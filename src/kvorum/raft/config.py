@@ -116,6 +116,6 @@ class Config:
     @property
     def apply_bytes_max(self) -> int:
         """The limit on the bytes of committed entries being applied."""
-        if self.max_committed_size_per_ready is None:
-            return self.max_size_per_msg
-        return self.max_committed_size_per_ready
+        limit = self.max_committed_size_per_ready
+        # 0 means one entry at a time, as for messages. The log would never get below that limit.
+        return max(1, self.max_size_per_msg if limit is None else limit)

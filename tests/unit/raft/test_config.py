@@ -42,3 +42,8 @@ def test_invalid_config_value_is_rejected(options: dict[str, Any], text: str) ->
 def test_apply_size_limit_defaults_to_message_size() -> None:
     assert config(max_size_per_msg=77).apply_bytes_max == 77
     assert config(max_size_per_msg=77, max_committed_size_per_ready=5).apply_bytes_max == 5
+
+
+def test_size_limit_of_zero_still_lets_entries_be_applied() -> None:
+    assert config(max_size_per_msg=0).apply_bytes_max == 1
+    assert config(max_committed_size_per_ready=0).apply_bytes_max == 1
