@@ -78,6 +78,8 @@ class Raft:
         messages_after_append: to be sent once earlier appends are durable.
         read_states: confirmed reads, for the driver.
         lead_transferee: the target of a leadership transfer.
+        sent_timeout_now: this leader has told a member to campaign. That may win at any time, even
+            after the transfer was aborted, and however recently a quorum has heard the leader.
         term_start_index: a leader's first entry of its term. Older entries commit only through it.
         pending_conf_index: the log has no configuration change above this index, and none may be
             proposed until it is applied.
@@ -109,6 +111,7 @@ class Raft:
         "read_states",
         "reads",
         "role",
+        "sent_timeout_now",
         "term",
         "term_start_index",
         "tracker",
@@ -133,6 +136,7 @@ class Raft:
         self.messages_after_append: list[Message] = []
         self.read_states: list[ReadState] = []
         self.lead_transferee = NO_MEMBER
+        self.sent_timeout_now = False
         self.term_start_index = 0
         self.pending_conf_index = 0
         self.uncommitted_bytes = 0
@@ -283,6 +287,7 @@ class Raft:
         ticks = self.config.election_tick
         self.randomized_election_timeout = self.config.rng.randrange(ticks, 2 * ticks)
         self.lead_transferee = NO_MEMBER
+        self.sent_timeout_now = False
         self.pending_conf_index = 0
         self.term_start_index = 0
         self.uncommitted_bytes = 0

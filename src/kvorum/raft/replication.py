@@ -109,6 +109,7 @@ def _send_snapshot(raft: Raft, to: int, progress: Progress) -> bool:
 def send_timeout_now(raft: Raft, to: int) -> None:
     """Tell the member to campaign immediately."""
     raft.emit(TraceKind.TIMEOUT_NOW_SENT, to=to)
+    raft.sent_timeout_now = True
     raft.send(Message(MessageType.TIMEOUT_NOW, to))
 
 

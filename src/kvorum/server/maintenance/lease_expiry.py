@@ -16,7 +16,8 @@ A new leader must not renew a lease that an earlier one is revoking. So revokes 
 never forwarded, and a new leader applies its predecessors' entries before it renews.
 
 A leader's apply can also lag behind a quorum's, because it waits for the local disk. A follower may
-then have acknowledged a grant or a revoke, so the leader catches up before it renews.
+then have acknowledged a grant or a revoke, so the leader catches up before it renews. So may a
+transferee, which needs no election timeout: after a transfer has begun, each renewal is confirmed.
 
 Source: docs/facts/client.md, "Limits" and "Leases"; etcd server (LeaseRenew, revokeExpiredLeases;
 etcd issues 15247 and 20615).
@@ -62,7 +63,8 @@ class LeaseManager:
         lessor: the leases.
         propose: proposes a request of the member's own, as the leader.
         is_confirmed_leader: returns whether leadership is certain without asking peers.
-        is_behind: returns whether committed entries wait to be applied.
+        is_behind: returns whether committed entries wait to be applied, or a transferee may have
+            committed some.
         wait_linearizable: the linearizable read barrier. If this member is the leader afterwards,
             its leadership was confirmed.
     """

@@ -79,7 +79,9 @@ class Maintenance:
             partial(state.propose, as_leader=True),
             options,
             is_confirmed_leader=lambda: node.read_index_nowait() is not None,
-            is_behind=lambda: state.applied.index < node.raw.committed,
+            is_behind=lambda: (
+                state.applied.index < node.raw.committed or node.raw.raft.sent_timeout_now
+            ),
             wait_linearizable=reads.wait_linearizable,
         )
         self.exports_on_shutdown = False
