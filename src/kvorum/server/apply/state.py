@@ -325,8 +325,7 @@ class State:
         if old is not None and version < min(old, DOWNGRADES_SINCE):
             # An older member must not get the Raft log: it crashes on unknown requests.
             self._snapshotter.want(leave_log=True)
-        if self._options.version < STORAGE_VERSION_SINCE:
-            return
+        # Also on a member older than 3.6: it may have been replaced before the version fell.
         expected = str(version).encode() if version >= STORAGE_VERSION_SINCE else None
         if expected == self.backend.get(META, STORAGE_VERSION):
             return
