@@ -112,7 +112,7 @@ class HeartbeatThread:
             is_sampled = (
                 polled_s > min(late_s, STALL_S_MAX) / 4
             )  # the thread may have been delayed too
-            self._on_stall(late_s, max(set(samples), key=samples.count) if is_sampled else UNSEEN)
+            self._on_stall(late_s, max(samples, key=samples.count) if is_sampled else UNSEEN)
 
     def rebuild(self) -> None:
         """Rebuild the messages, after a tick or a change of role."""
