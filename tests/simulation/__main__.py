@@ -17,13 +17,15 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from tests.simulation import random_run, seams, timeline
+from tests.simulation import raft_run, random_run, seams, timeline
 from tests.simulation.cluster import scratch_directory
 from tests.simulation.kernel import Violation
 
 CPU_S_MAX = 300
 """A run that takes more is in a loop that never yields."""
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
+CORE = -2
+"""Among the skipped faults, it stands for the seed's run of the Raft core alone."""
 
 
 @dataclass
@@ -42,6 +44,12 @@ def _run(seed: int, skipped: Collection[int], shows: bool, root: Path, pipe: Con
         signal.signal(number, signal.SIG_DFL)
     signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
     result = Result(seed)
+    try:
+        if CORE not in skipped:
+            raft_run.run(raft_run.RoughCluster(seed))
+    except Exception:
+        pipe.send(Result(seed, "Raft core", f"Raft core: {traceback.format_exc()}"))
+        return
     sim = random_run.simulation_of(seed, root).__enter__()
     try:
         random_run.run(sim, skipped)
@@ -108,7 +116,7 @@ def shrink(seed: int, check: str) -> set[int]:
     size = len(kept)
     while size:
         for chunk in [kept[start : start + size] for start in range(0, len(kept), size)][::-1]:
-            if run_one(seed, skipped.union(chunk)).check == check:
+            if run_one(seed, skipped.union(chunk, [CORE])).check == check:
                 skipped.update(chunk)
                 kept = [number for number in kept if number not in skipped]
         size = min(size // 2, len(kept))
@@ -134,14 +142,14 @@ def _show(result: Result, path: Path) -> None:
     print(f"\nseed {result.seed}: {result.detail or 'passed'}\nthe whole timeline is in {path}")
 
 
-def search(first: int, minutes: float, jobs: int) -> int:
+def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> int:
     print(f"running seeds from {first} for {minutes:g} minutes, {jobs} at a time", flush=True)
     started_s, count, simulated_s, cpu_s = time.monotonic(), 0, 0.0, 0.0
     seeds = itertools.takewhile(
         lambda seed: seed == first or time.monotonic() < started_s + 60 * minutes,
         itertools.count(first),
     )
-    for result in run_all(((seed, ()) for seed in seeds), jobs):
+    for result in run_all(((seed, skipped) for seed in seeds), jobs):
         count += 1
         simulated_s += result.simulated_s
         cpu_s += result.cpu_s
@@ -159,6 +167,7 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="replay this seed; with --minutes, start at it")
     parser.add_argument("--minutes", type=float, help="how long to run seeds (default: 10)")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
+    parser.add_argument("--no-core", action="store_true", help="search with whole members only")
     parser.add_argument("--timelines", type=Path, default=Path("build/simulation"))
     arguments = parser.parse_args()
     if arguments.jobs < 1:
@@ -168,7 +177,7 @@ def main() -> int:
     if arguments.seed is not None and arguments.minutes is None:
         return replay(arguments.seed, arguments.timelines)
     first = secrets.randbelow(10**12) if arguments.seed is None else arguments.seed
-    return search(first, arguments.minutes or 10, arguments.jobs)
+    return search(first, arguments.minutes or 10, arguments.jobs, [CORE] * arguments.no_core)
 
 
 if __name__ == "__main__":

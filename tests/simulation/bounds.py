@@ -7,7 +7,7 @@ from collections.abc import AsyncIterator
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from kvorum.server.replication import retention
+from kvorum.server.replication import node, retention
 from tests.simulation.machine import Machine
 
 if TYPE_CHECKING:
@@ -61,7 +61,8 @@ class MemberBounds:
             return
         self._kernel.after(INTERVAL_S, self._round)
         self._database_bytes = max(self._database_bytes, server.state.backend.size())
-        if now_s <= self._machine.troubled_until_s:
+        # The last round of a defragmentation pauses commits, and Raft snapshots wait for those.
+        if now_s <= self._machine.troubled_until_s or server.state.backend.is_holding:
             self._applied.clear()
         self._applied.append((now_s, server.state.applied.index))
         self._check_compaction()
@@ -116,6 +117,8 @@ class MemberBounds:
         late_s -= server.options.request_timeout_s
         reads = (*server.reads._waiting, *(read for _, read in server.reads._behind))
         self._check(all(one.requested_s > late_s for one in reads), "a read is overdue")
+        for peer in server.node.raw.status().progress.values():
+            self._check(peer.inflight_count <= node.MAX_INFLIGHT_MESSAGES, "appends in flight")
 
 
 def check_leases(sim: Simulation) -> None:

@@ -20,7 +20,7 @@ from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.services import auth, cluster, kv, maintenance
 from kvorum.server.api.member import MemberApi
 from kvorum.server.interfaces.read_scheduler import await_response
-from tests.simulation import responses
+from tests.simulation import backups, responses
 from tests.simulation.machine import Machine
 from tests.simulation.oracle import LeaseRecord
 
@@ -152,7 +152,11 @@ class Client:
         try:
             api = await self.api_of(server, call.token)
             service = call.method.partition("/")[0]
-            method = (SERVICES.get(service) or _lease_methods)(api)[path][1]
+            if call.method == "Maintenance/Snapshot":
+                pause_s = self.rng.choice((0, 0.3, 3))
+                method = lambda *_: backups.save(self.sim, call, api, pause_s)  # noqa: E731
+            else:
+                method = (SERVICES.get(service) or _lease_methods)(api)[path][1]
             method = api.access.guarded(path, method)
             if api.is_learner():
                 request = type(call.request).FromString(raw)

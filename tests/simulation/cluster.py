@@ -20,7 +20,9 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, Self
 
+from kvorum.config.config import Config
 from kvorum.proto import rpc_pb2 as rpc
+from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
 from tests.simulation import bounds, machine, read_back, seams
@@ -63,6 +65,7 @@ class Simulation:
         self._root = root
         self.settings = settings = settings or Settings()
         self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
+        self.newest_version = self.options.get("emulated_version", Config().emulated_version)
         self.kernel = Kernel(seed)
         self.network = Network(self.kernel, settings.network_latency_s, self._note_event)
         self.oracle = Oracle(self.kernel, settings.voters, settings.drift, LEARNERS_MAX)
@@ -166,7 +169,14 @@ class Simulation:
         node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
         oracle.check_state(name, server)
         bounds.MemberBounds(self, observed)
-        Durability(observed)
+        durability = Durability(observed)
+
+        def check_sent(message: Message) -> None:
+            durability.check(message)
+            if message.type == MessageType.PROP:
+                oracle.check_forwarded(name, message.entries)
+
+        observed.on_send = check_sent
         read_back.observe_wal(observed)
 
     # The cluster.

@@ -25,14 +25,13 @@ class Durability:
         self._save, writer._save = writer._save, self._observed_save
         self._save_snapshot = writer._wal.save_snapshot
         writer._wal.save_snapshot = self._observed_snapshot
-        machine.on_send = self._check
 
     def _observed_save(
         self, state: HardState | None, entries: Sequence[Entry], *, must_sync: bool
     ) -> None:
         self._save(state, entries, must_sync=must_sync)
         self._written = state or self._written
-        self._written_index = max(self._written_index, entries[-1].index if entries else 0)
+        self._written_index = max([self._written_index, *(entry.index for entry in entries)])
         if must_sync:
             self._state, self._index = self._written, self._written_index
 
@@ -41,7 +40,7 @@ class Durability:
         self._written_index = max(self._written_index, snapshot.index)
         self._state, self._index = self._written, self._written_index
 
-    def _check(self, message: Message) -> None:
+    def check(self, message: Message) -> None:
         state, kind = self._state, message.type
         if kind in LEADER_MESSAGES:
             is_durable = state.term >= message.term

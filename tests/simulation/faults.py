@@ -8,6 +8,7 @@ from dataclasses import dataclass, replace
 from math import inf
 from random import Random
 
+from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation.cluster import Simulation
 from tests.simulation.machine import Machine
@@ -18,7 +19,7 @@ KINDS = {
     **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
-    "starved": 0.6,
+    **dict.fromkeys(("starved", "kill_workers", "deaf_transfer"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -207,6 +208,13 @@ class _Faults:
         if process is not None:
             process.jitter_s = self._sim.settings.jitter_s
 
+    @contextmanager
+    def kill_workers(self) -> Iterator[None]:
+        """Kill worker processes at any point of their job, as the OOM killer does."""
+        self._victim.worker_life_s = lambda: self._rng.expovariate(10)
+        yield
+        self._victim.worker_life_s = lambda: inf
+
     # Disks.
 
     @contextmanager
@@ -261,6 +269,16 @@ class _Faults:
     def hold(self) -> AbstractContextManager[None]:
         """Delay traffic until the fault ends, as TCP does during a short partition."""
         return self._separate(self._some(), held_until_s=self._kernel.now + self._duration_s)
+
+    def deaf_transfer(self) -> AbstractContextManager[None]:
+        """Transfer the leadership, while the old leader hears nothing of its successor."""
+        sim, leader = self._sim, self._sim.leader or self._victim
+        request = rpc.MoveLeaderRequest(
+            targetID=self._rng.choice(sim.oracle.model.now.voters or [1])
+        )
+        sim.spawn(sim.client.attempt("Maintenance/MoveLeader", request, leader))
+        until_s = self._kernel.now + self._duration_s
+        return self._impair(Impairment(self._all, [leader], held_until_s=until_s))
 
     def noise(self) -> AbstractContextManager[None]:
         rng = self._rng

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from heapq import heappop, heappush
 from math import inf
 from random import Random
+from types import FrameType
 from typing import Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
@@ -151,6 +152,11 @@ class Thread:
         self._joiners = WaitQueue(self.kernel)
         self._greenlet = greenlet(self._main, self.kernel.hub)
         process.threads[self] = None
+
+    @property
+    def frame(self) -> FrameType | None:
+        """Where it is parked."""
+        return self._greenlet.gr_frame
 
     def wake(self) -> None:
         self.kernel.after(self.process.wait_for_cpu_s(), self._resume, self._ticket)

@@ -9,10 +9,12 @@ import asyncio
 import contextlib
 import traceback
 from collections.abc import Callable, Coroutine
+from math import inf
 from pathlib import Path
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any
 
+from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
 from kvorum.embed import member as embed
 from kvorum.errors import ConfigError
@@ -22,6 +24,7 @@ from kvorum.server.server import EtcdServer, RemovedError
 from tests.simulation.disk import Disk
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.loop import Loop
+from tests.simulation.model import minor_of
 from tests.simulation.seams import Patches
 
 if TYPE_CHECKING:
@@ -35,16 +38,20 @@ JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "inco
 class Machine:
     """Attributes:
     holds: the supervisor starts the member only while this is 0.
+    version: the emulated version of its next start.
     is_serving: the member accepts clients.
     connections: what to do to each client or peer connection when the member closes it.
     troubled_until_s: the end of the last fault of its process or disk.
     heard_s: when each peer sent the newest message that has arrived here.
+    worker_life_s: returns the time after which a new worker process is killed.
     """
 
     def __init__(self, sim: Simulation, number: int, *, joins: bool) -> None:
         self.name = f"m{number}"
         self.url = f"http://10.0.0.{number}:2380"
         self.kernel = sim.kernel
+        self.version = sim.newest_version
+        self.log = Logger(self._log)
         self.disk = Disk(sim.kernel, sim.directory / self.name, sim.settings.disk_latency_s)
         self.process: Process | None = None
         self.loop: Loop | None = None
@@ -61,6 +68,7 @@ class Machine:
         self._errors_at_start = 0
         self.on_log: Callable[[str], object] = lambda message: None
         self.on_send: Callable[[Any], object] = lambda message: None
+        self.worker_life_s: Callable[[], float] = lambda: inf
         self._sim = sim
         self._joins = joins
         drift = sim.settings.drift
@@ -98,7 +106,8 @@ class Machine:
     def start(self) -> None:
         if self.process is not None or self.holds or self.is_removed:
             return
-        self.kernel.note(self.name, "starting")
+        self.kernel.note(self.name, "starting as", self.version)
+        self._minor = minor_of(self.version)
         self.is_powered = self.has_started = True
         self._errors_at_start = self.disk.errors
         self._is_terminated = False
@@ -162,7 +171,7 @@ class Machine:
 
     async def _serve(self) -> None:
         """Run the member as the `etcd` command does."""
-        member = embed.Member(self._config(), Logger(self._log))
+        member = embed.Member(self._config(), self.log)
         terminated, loop = asyncio.Event(), self.loop
         self._wake = lambda: loop.call_soon(terminated.set)
         if self._is_terminated:
@@ -195,7 +204,7 @@ class Machine:
                 f"{one.name}={one.url}" for one in dict.fromkeys((*peers, self))
             ),
             initial_cluster_state="existing" if self._joins else "new",
-            **sim.options,
+            **sim.options | {"emulated_version": self.version},
         )
 
     def _log(self, event: Event) -> None:
@@ -207,13 +216,22 @@ class Machine:
             self._sim.note_log(self, event.message)
 
     def _check_explained(self, error: BaseException) -> None:
-        """Accept a fatal error only if the member was removed, or its disk has failed."""
+        """Accept a fatal error only if the member was removed or is too old, or its disk failed."""
         text = str(error)
         self.kernel.note(self.name, f"fatal error: {text}")
         if isinstance(error, RemovedError):
             self.is_removed = True
             is_member = self in self._sim.members()
             self.kernel.check(not is_member, "false removal", lambda: f"{self.name} has stopped")
+        elif isinstance(error, DowngradeError):
+            # The downgrade was cancelled, or its entry has not reached this disk.
+            server, states = self.server, self._sim.oracle.states
+            possible = [states[server.state.applied.index]] if server else states
+            is_too_old = any(
+                one.downgrade_target != self._minor < (one.version or 0) for one in possible
+            )
+            self.kernel.check(is_too_old, "false downgrade error", lambda: f"{self.name}: {text}")
+            self.version = self._sim.newest_version
         elif not (
             self._joins and isinstance(error, ConfigError) and text.startswith(JOIN_REFUSALS)
         ):

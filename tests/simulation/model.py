@@ -1,7 +1,7 @@
 """A sequential model of etcd's state machine. It shares no logic with the server.
 
-It covers the requests of `workload`: every key has the prefix `k`, and the user `app` may read and
-write either all of them or none.
+It covers the requests of `workload`. The user `app` may read and write either all keys with the
+prefix `k` or none, always `OPEN_KEY`, and never `ROOT_KEY`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.raftpb import ConfChange, ConfChangeType
 
 ROOT = b"root"
+ROOT_KEY, OPEN_KEY = b"r", b"z"
+TTL_S_MAX = 9_000_000_000
 Keys = dict[bytes, KeyValue]
 _RESULTS = (operator.eq, operator.gt, operator.lt, operator.ne)
 _TARGETS = ("version", "create_revision", "mod_revision", "value", "lease")
@@ -35,13 +37,21 @@ class Summary:
     alarms: frozenset[tuple[int, int]] = frozenset()
     members: dict[int, tuple[str, bool]] = field(default_factory=dict)
     """The peer URL, and whether it is a learner."""
+    removed: frozenset[int] = frozenset()
     auth_enabled: bool = False
     auth_revision: int = 1
     app_has_access: bool = False
+    version: int | None = None
+    downgrade_target: int | None = None
+    """Both are minor versions."""
 
     @property
     def voters(self) -> list[int]:
         return [member_id for member_id, (_, learner) in self.members.items() if not learner]
+
+
+def minor_of(version: str) -> int:
+    return int(version.split(".")[1])
 
 
 def is_within(key: bytes, request: Any) -> bool:
@@ -60,7 +70,6 @@ class Model:
         self.keys: list[Keys] = [{}, {}]
         self.events: list[list[Event]] = [[], []]
         """Both by revision."""
-        self._removed: set[int] = set()
         self._auth_objects: set[tuple[str, bytes]] = set()
 
     def _set(self, **changes: Any) -> None:
@@ -85,14 +94,18 @@ class Model:
             return
         if kind.startswith("auth_") and not is_root:
             raise Rejected("not root")
-        has_keys = kind == "lease_revoke" and any(
-            kv.lease == request.ID for kv in self.keys[-1].values()
-        )
-        if kind in {"put", "delete_range", "txn"} or (has_keys and not is_root):
+        lease = request.ID if kind == "lease_revoke" else kind == "put" and request.lease
+        keys = [key for key, kv in self.keys[-1].items() if lease and kv.lease == lease]
+        if kind in {"put", "delete_range", "txn"}:
+            keys.append(request.key if kind == "put" else b"k")
+        if keys and not (is_root and kind == "lease_revoke"):
             if header.auth_revision < now.auth_revision:
                 raise Rejected("an old auth revision, or none")
-            if not (is_root or now.app_has_access):
+            if not (is_root or all(map(self._app_may_write, keys))):
                 raise Rejected("permission denied")
+
+    def _app_may_write(self, key: bytes) -> bool:
+        return self.now.app_has_access if key.startswith(b"k") else key == OPEN_KEY
 
     # Keys.
 
@@ -150,6 +163,8 @@ class Model:
 
     def _lease_grant(self, request: rpc.LeaseGrantRequest) -> Any:
         self._check_space()
+        if request.TTL > TTL_S_MAX:
+            raise Rejected("TTL too large")
         if request.ID in self.now.leases:
             raise Rejected("lease exists")
         self._set(leases=self.now.leases | {request.ID})
@@ -187,8 +202,8 @@ class Model:
     def _auth_user_grant_role(self, request: Any) -> None:
         self._create("grant", request.user)
 
-    def _auth_role_grant_permission(self, _: Any) -> None:
-        self._auth_changed(app_has_access=True)
+    def _auth_role_grant_permission(self, request: Any) -> None:
+        self._auth_changed(app_has_access=self.now.app_has_access or request.perm.key == b"k")
 
     def _auth_role_revoke_permission(self, _: Any) -> None:
         if self.now.app_has_access:
@@ -201,6 +216,19 @@ class Model:
         if self.now.auth_enabled:
             self._auth_changed(auth_enabled=False)
 
+    # Versions.
+
+    def set_version(self, version: str) -> None:
+        self._set(version=minor_of(version))
+        if self.now.version < 5:  # such members know no entry that ends a downgrade
+            self._set(downgrade_target=None)
+
+    def _cluster_version_set(self, request: Any) -> None:
+        self.set_version(request.ver)
+
+    def _downgrade_info_set(self, request: Any) -> None:
+        self._set(downgrade_target=minor_of(request.ver) if request.enabled else None)
+
     # Members.
 
     def reconfigure(self, change: ConfChange, learners_max: int) -> None:
@@ -209,13 +237,13 @@ class Model:
         if change.type == ConfChangeType.REMOVE_NODE:
             if member_id in members and self.now.voters != [member_id]:
                 del members[member_id]
-                self._removed.add(member_id)
+                self._set(removed=self.now.removed | {member_id})
         elif given.get("isPromote"):
             if member_id in members:
                 members[member_id] = members[member_id][0], False
         elif change.type != ConfChangeType.UPDATE_NODE:  # the workload repeats the URL
             url, is_learner = given["peerURLs"][0], given.get("isLearner", False)
-            is_new = member_id not in {*members, *self._removed}
+            is_new = member_id not in {*members, *self.now.removed}
             has_room = not is_learner or len(members) - len(self.now.voters) < learners_max
             if is_new and has_room and all(url != other for other, _ in members.values()):
                 members[member_id] = url, is_learner

@@ -6,6 +6,7 @@ That order is the linearization. Every member's state and every response is chec
 from __future__ import annotations
 
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 from kvorum.mvcc.requests import apply_range
@@ -14,6 +15,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.server.server import EtcdServer
+from kvorum.storage.buckets import META, STORAGE_VERSION
 from tests.simulation.kernel import Kernel
 from tests.simulation.model import Model, Rejected, Summary, read
 from tests.simulation.timeline import describe
@@ -92,6 +94,8 @@ class Oracle:
             for field, value in request.ListFields():
                 if field.name not in {"header", "ID", "v2"}:
                     self._apply(field.name, value, request.header)
+        elif entry.data and request.Path == "/0/version":
+            self.model.set_version(request.Val)
         self.states.append(self.model.now)
 
     def _apply(self, kind: str, request: Any, header: Any) -> None:
@@ -130,6 +134,17 @@ class Oracle:
             lambda: f"lease {lease_id} ended at {lease.ended_s:.3f}",
         )
         self._check_lease(lease_id)
+
+    def check_forwarded(self, name: str, proposals: list[Entry]) -> None:
+        """Only the leader of the moment may decide that a lease has expired, or how long it has."""
+        for entry in proposals:
+            request = entry.type == EntryType.NORMAL and entries.decode(entry.data)
+            if isinstance(request, InternalRaftRequest):
+                is_expiry = request.HasField("lease_revoke") and (
+                    not self.leases[request.lease_revoke.ID].is_revoked_by_client
+                )
+                is_own = is_expiry or request.HasField("lease_checkpoint")
+                self._check(not is_own, "forwarded decision", partial(describe, name, request))
 
     def _end_lease(self, lease_id: int) -> None:
         lease = self.leases[lease_id]
@@ -185,6 +200,8 @@ class Oracle:
             lease_id: {key for key in keys if keys[key].lease == lease_id}
             for lease_id in expected.leases
         }
+        version, target = state.cluster.version, state.cluster.downgrade_target
+        storage_version = b"3.%d.0" % expected.version if (expected.version or 0) >= 6 else None
         for subject, actual, wanted in (
             ("keys", stored, read(keys, ALL_KEYS)),
             ("compact revision", max(state.store.compact_revision, 0), expected.compacted),
@@ -192,6 +209,9 @@ class Oracle:
             ("members", members, expected.members),
             ("voters", sorted(server._snapshotter.conf_state.voters), sorted(expected.voters)),
             ("auth", state.auth.enabled, expected.auth_enabled),
+            ("cluster version", version and version.minor, expected.version),
+            ("storage version", state.backend.get(META, STORAGE_VERSION), storage_version),
+            ("downgrade target", target and target.minor, expected.downgrade_target),
         ):
             if actual != wanted:
                 detail = f"{name} at index {index} has the {subject} {actual}, not {wanted}"

@@ -34,7 +34,7 @@ class RaftCluster:
     """Five members, of which some found the cluster; the others may be added.
 
     Attributes:
-        may_be_stuck: the cluster may lose its ability to elect a leader (see the test).
+        may_be_stuck: the cluster may lose its ability to elect a leader (see `raft_run`).
     """
 
     def __init__(self, seed: int) -> None:
@@ -52,11 +52,14 @@ class RaftCluster:
         self.members = {id_: self._member(id_) for id_ in IDS}
 
     def _member(self, id_: int) -> Member:
-        rng = self.rng
         start = None
         if id_ in self._founders:
             start = Snapshot(b"", SnapshotMetadata(ConfState(voters=self._founders), 1, 1))
-        config = Config(
+        return Member(self._config(id_), start, self.rng, self.checks)
+
+    def _config(self, id_: int) -> Config:
+        rng = self.rng
+        return Config(
             id=id_,
             election_tick=ELECTION_TICKS,
             heartbeat_tick=1,
@@ -74,7 +77,6 @@ class RaftCluster:
             async_storage_writes=rng.random() < 0.5,
             step_down_on_removal=rng.random() < 0.5,
         )
-        return Member(config, start, rng, self.checks)
 
     # -- the schedule --------------------------------------------------------------------
 

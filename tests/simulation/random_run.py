@@ -10,6 +10,7 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
+from tests.simulation import downgrades
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject, schedule
@@ -35,6 +36,7 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
     seconds, faults = plan(sim.kernel.seed)
     sim.kernel.note("settings", str(sim.settings))
     workload = Workload(sim)
+    downgrades.start(sim, seconds)
     for fault in faults:
         if fault.number not in skipped:
             schedule(sim, fault, seconds)
@@ -114,10 +116,16 @@ def _check_convergence(sim: Simulation, workload: Workload) -> None:
         lambda: not any(one.next_revision and one.missing(revision) for one in workload.watchers),
         "the watchers get all events",
     )
+    sim.run_until(lambda: downgrades.is_version_settled(sim), "the cluster version settles")
+    sim.run_until(lambda: not any(map(_is_defragmenting, sim.members())), "defragmentations end")
     sim.settle()
     for member in sim.members():
         sim.oracle.check_state(member.name, member.server)
     sim.wait(_compare_hashes(sim), "all members report their hash")
+
+
+def _is_defragmenting(member: Machine) -> bool:
+    return member.server is not None and member.server.maintenance.defragmenter.is_running
 
 
 async def _compare_hashes(sim: Simulation) -> None:
@@ -127,7 +135,10 @@ async def _compare_hashes(sim: Simulation) -> None:
         if all(_is_idle(server, index) for server in servers):
             hashes = [await one.call(_hashes(one.server)) for one in sim.members()]
             if sim.oracle.index == index:
-                is_equal = len(set(hashes)) == 1
+                # Each version leaves other rows out of the hash of the database.
+                versions = [server.options.version for server in servers]
+                is_equal = len({keys for keys, _ in hashes}) == 1
+                is_equal &= len(set(zip(versions, hashes, strict=True))) == len(set(versions))
                 sim.kernel.check(is_equal, "unequal hashes", hashes.__str__)
                 return
         await asyncio.sleep(0.1)
@@ -138,5 +149,5 @@ def _is_idle(server: EtcdServer | None, index: int) -> bool:
     return state is not None and state.applied.index == index and not state.store.compactions
 
 
-async def _hashes(server: EtcdServer) -> tuple[object, ...]:
-    return await server.api.hash_kv(0), await server.api.hash_database()
+async def _hashes(server: EtcdServer) -> tuple[object, int]:
+    return (await server.api.hash_kv(0))[:2], await server.api.hash_database()

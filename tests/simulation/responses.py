@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum import errors
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
-from tests.simulation.model import ROOT, Rejected, Summary, holds, read
+from tests.simulation.model import ROOT, Rejected, Summary, holds, minor_of, read
 from tests.simulation.timeline import describe
 
 if TYPE_CHECKING:
@@ -28,6 +28,12 @@ UNKNOWN_OUTCOMES = (
     errors.StoppedError,
 )
 """After any other error a client may send the write again."""
+DOWNGRADE_ERRORS = (
+    errors.WrongDowngradeVersionError,
+    errors.InvalidDowngradeTargetError,
+    errors.DowngradeInProgressError,
+    errors.NoInflightDowngradeError,
+)
 
 
 def _is_write(call: Call) -> bool:
@@ -56,6 +62,9 @@ def check_error(sim: Simulation, call: Call, error: WireError) -> None:
     elif call.method == "KV/Range" and isinstance(error, errors.FutureRevisionError):
         index = call.applied_index if call.request.serializable else call.committed_index
         check(call.request.revision > sim.oracle.states[index].revision, "stale read", shown)
+    elif call.method == "Maintenance/Downgrade" and isinstance(error, DOWNGRADE_ERRORS):
+        possible = {_downgrade_error(call.request, state) for state in _during(sim, call)}
+        check(type(error) in possible, "wrong error", shown)
 
 
 def check_response(sim: Simulation, call: Call, response: Any) -> None:
@@ -77,6 +86,38 @@ def check_response(sim: Simulation, call: Call, response: Any) -> None:
         listed = {one.ID: (one.peerURLs[0], one.isLearner) for one in response.members}
         is_possible = any(state.members == listed for state in _during(sim, call))
         sim.kernel.check(is_possible, "stale read", lambda: f"members {listed}")
+    elif call.method.startswith("Cluster/") or call.method == "Maintenance/Downgrade":
+        is_done = any(_is_done(call, response, state) for state in _during(sim, call))
+        sim.kernel.check(is_done, "lost change", lambda: describe(call.method, call.request))
+
+
+def _is_done(call: Call, response: Any, state: Summary) -> bool:
+    """Return whether a state explains the success of a membership or downgrade request."""
+    request = call.request
+    match call.method.partition("/")[2]:
+        case "MemberAdd":
+            return state.members.get(response.member.ID) == (*request.peerURLs, request.isLearner)
+        case "MemberPromote":
+            return request.ID in state.voters
+        case "MemberUpdate":
+            return request.ID in state.members
+        case "MemberRemove":
+            return request.ID in state.removed
+    if request.action == request.CANCEL:
+        return state.downgrade_target is None
+    if request.action == request.ENABLE:
+        return state.downgrade_target == minor_of(request.version)
+    return _downgrade_error(request, state) is None and minor_of(response.version) == state.version
+
+
+def _downgrade_error(request: rpc.DowngradeRequest, state: Summary) -> type[WireError] | None:
+    if request.action == request.CANCEL:
+        return None if state.downgrade_target else errors.NoInflightDowngradeError
+    if not request.version.startswith("3."):
+        return errors.WrongDowngradeVersionError
+    if minor_of(request.version) + 1 != state.version:
+        return errors.InvalidDowngradeTargetError
+    return errors.DowngradeInProgressError if state.downgrade_target else None
 
 
 def _check_header(sim: Simulation, call: Call, header: rpc.ResponseHeader) -> None:

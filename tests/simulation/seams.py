@@ -41,7 +41,7 @@ from tests.simulation.loop import Loop
 from tests.simulation.network import Connection, Network, StreamPeer
 
 PACKAGES = ("auth", "cluster", "datadir", "lease", "mvcc", "peer", "server", "storage", "wal")
-MODULES = ("clock", "durable", "logs.logger")
+MODULES = ("clock", "durable", "logs.logger", "rpc.services.snapshot")
 
 
 @cache
@@ -146,7 +146,7 @@ def _threads(kernel: Kernel) -> list[tuple[object, object]]:
         *((getattr(threading, name), simulated) for name, simulated in classes.items()),
         (queue.SimpleQueue, partial(primitives.Queue, kernel)),
         (ThreadPoolExecutor, partial(primitives.SerialExecutor, kernel)),
-        (stacks.current_frames, dict),
+        (stacks.current_frames, lambda: {0: kernel.thread.process.host.loop.thread.frame}),
         (pool.start_worker, partial(workers.start_worker, kernel)),
         (worker.watch_input, lambda: kernel.thread.process.worker.check_input),
     ]

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from functools import partial
 from random import Random
 from typing import Any
+
+from kvorum.server.replication.node import ProposalLimits
 
 OPTIONS = {
     "snapshot_count": (1, 5, 20, 100, 1_000),
@@ -27,10 +30,15 @@ OPTIONS = {
     "quota_backend_bytes": (0, 0, 0, 0, 150_000),
     "kvorum_nospace_auto_recovery": (True, False),
     "auto_compaction_retention": ("0", "0", "5s"),
-    "downgrade_check_time_s": (1, 5),
+    "downgrade_check_time_s": (0, 1, 1, 5),
+    "max_request_bytes": (1_500, 1_500_000, 1_500_000),
     "emulated_version": ("3.5", "3.6", "3.6", "3.7"),
 }
 CONSTANTS = {
+    "raft.leader.READS_MAX": (1,),
+    "raft.readonly.READS_MAX": (2,),
+    "server.replication.heartbeat_thread.STALL_S_MAX": (2.0,),
+    "server.replication.node.ProposalLimits": (partial(ProposalLimits, count_max=8),),
     "server.replication.snapshot_trigger.TRIM_ENTRIES": (2, 10),
     "server.replication.snapshot_trigger.LAG_ENTRIES_MAX": (0, 20),
     "server.replication.retention.GROWTH_BYTES_MIN": (10_000,),
@@ -46,6 +54,9 @@ CONSTANTS = {
     "server.maintenance.index_saver.CHANGES_MIN": (10,),
     "server.maintenance.index_saver.PAUSE_S_MIN": (0.5,),
     "server.snapshots.sender.MEMBER_CHUNK_BYTES": (8_192, 30_000),
+    "server.snapshots.sender.CHUNK_BYTES": (8_192,),
+    "server.snapshots.sender.CLIENTS_MAX": (1,),
+    "server.snapshots.sender.PACE_S": (1.0,),
     "server.snapshots.indexing.HEAD_BYTES": (8_192,),
     "server.snapshots.indexing.STEP_ROWS": (1,),
     "server.workers.defrag.FEW_ROWS": (0,),
@@ -61,9 +72,10 @@ CONSTANTS = {
     "lease.lessor.REVOKES_PER_S_MAX": (2,),
     "lease.lessor._PROMOTED_EXPIRIES_PER_S": (2,),
     "lease.lessor._FEW_KEYS": (0,),
+    "lease.lessor._PREDICATES_MAX": (1,),
     "lease.lessor.MANY_KEYS": (1,),
     "lease.lease.MANY_KEYS": (1,),
-    "lease.lease._WALKED_KEYS_MAX": (0,),
+    "lease.lease._WALKED_KEYS_MAX": (1, 2),
     "lease.queue._STALE_MIN": (1,),
 }
 """Values that make rare paths common, by name below `kvorum`. A run uses about half of them."""
@@ -88,11 +100,13 @@ def draw_settings(rng: Random) -> Settings:
     options["lease_checkpoint_persist"] = options["lease_checkpoint"] and rng.random() < 0.5
     if options["compaction_batch_limit"] == 1:  # or a compaction takes minutes
         options["compaction_sleep_interval_s"] = 0.01
-    constants = {name: rng.choice(values) for name, values in CONSTANTS.items()}
+    constants = {name: rng.choice(some) for name, some in CONSTANTS.items() if rng.random() < 0.5}
+    if "server.snapshots.sender.PACE_S" in constants:  # or a healthy follower is too slow
+        constants["server.snapshots.sender.PACE_BYTES"] = 8_192
     return Settings(
         voters=rng.choice((1, 3, 3, 3, 5, 5)),
         options=options,
-        constants={name: value for name, value in constants.items() if rng.random() < 0.5},
+        constants=constants,
         segment_bytes=rng.choice((2_000, 16_000, 64_000)),
         network_latency_s=rng.choice((0.0001, 0.001, 0.02)),
         disk_latency_s=rng.choice((0.0001, 0.002, 0.02)),

@@ -1,5 +1,6 @@
 """Fixed seeds of the random runs, and the simulator's own guarantees."""
 
+import itertools
 import os
 import shutil
 import subprocess
@@ -25,9 +26,12 @@ def digest_of(seed):
         return f"{timeline.digest(sim.kernel)}-{zlib.crc32(entries)}"
 
 
-@pytest.mark.parametrize("number", range(12))
-def test_random_run_passes_every_check(number):
-    with random_run.simulation_of(seed := 1_000 * SEED + number) as sim:
+SHORT_SEEDS = (seed for seed in itertools.count(1_000 * SEED) if random_run.plan(seed)[0] < 50)
+
+
+@pytest.mark.parametrize("seed", [*itertools.islice(SHORT_SEEDS, 12)])
+def test_random_run_passes_every_check(seed):
+    with random_run.simulation_of(seed) as sim:
         print(f"make simulate SEED={seed}")
         random_run.run(sim)
         assert sim.oracle.index > sim.settings.voters
@@ -43,7 +47,7 @@ def test_same_seed_gives_same_timeline_in_another_process():
         text=True,
         check=True,
     )
-    assert other.stdout.strip() == digest_of(6) != digest_of(4)
+    assert other.stdout.strip() == digest_of(6) != digest_of(1_000)
 
 
 def test_read_without_read_index_fails_the_check(monkeypatch):

@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.errors import NoLeaderError, TimeoutLeaderFailError, WireError
 from kvorum.proto import rpc_pb2 as rpc
+from kvorum.storage.buckets import META, STORAGE_VERSION
 from tests.seeds import SEED
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
@@ -117,6 +118,22 @@ def test_leader_with_hung_disk_is_replaced(sim, clients):
     assert sim.get(b"k", at=hung) == value
 
 
+def test_leader_that_missed_its_transfer_does_not_renew_a_revoked_lease(sim):
+    old, new = sim.leader, sim.followers[0]
+    renewal = rpc.LeaseKeepAliveRequest(ID=sim.grant(ttl_s=60))
+    sim.call("Lease/LeaseKeepAlive", renewal)
+    sim.cut(sim.followers, [old])
+    send(sim, "Maintenance/MoveLeader", rpc.MoveLeaderRequest(targetID=sim.id_of(new)), old)
+    sim.run_until(lambda: sim.leader is new, "the transfer")
+    sim.call("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=renewal.ID))
+    assert old.is_leader
+    renewed = sim.spawn(sim.client.call("Lease/LeaseKeepAlive", renewal, old))
+    sim.run(seconds=0.1)
+    sim.heal()
+    sim.run_until(renewed.done, "the response")
+    assert renewed.result().TTL == 0
+
+
 def test_leader_that_cannot_receive_is_replaced(sim):
     deaf, followers = sim.leader, sim.followers
     sim.cut(followers, [deaf])
@@ -146,6 +163,23 @@ def test_member_that_only_receives_snapshots_purges_old_files(sim):
     sim.crash(lagging)
     sim.restart(lagging)
     sim.settle()
+
+
+@pytest.mark.parametrize(
+    "sim", [Settings(options={"emulated_version": "3.6"})], indirect=True, ids=["3.6"]
+)
+def test_member_downgraded_before_the_cluster_drops_its_storage_version(sim):
+    early = sim.followers[0]
+    enable = rpc.DowngradeRequest(action=rpc.DowngradeRequest.ENABLE, version="3.5")
+    sim.call("Maintenance/Downgrade", enable)
+    sim.run_until(lambda: early.server.state.cluster.downgrade_target, "the entry is applied")
+    early.terminate()  # so that its database has the entry
+    early.version = "3.5"
+    assert sim.oracle.model.now.version == 6
+    sim.run_until(lambda: sim.oracle.model.now.version == 5, "the cluster version falls")
+    sim.settle()
+    assert early.server.options.version.short == "3.5"
+    assert early.server.state.backend.get(META, STORAGE_VERSION) is None
 
 
 def test_compaction_of_empty_keyspace_raises_no_alarm_for_lagging_member():

@@ -7,6 +7,7 @@ import importlib
 import io
 import shutil
 from collections.abc import Callable
+from math import inf
 from pathlib import Path
 from typing import Any
 
@@ -34,6 +35,8 @@ class WorkerProcess:
         self._process = process = Process(kernel, f"{parent.name}/worker", 1.0, parent.jitter_s)
         process.host, process.worker = parent.host, self
         process.spawn(lambda: self._main(module, arguments))
+        if (life_s := parent.host.worker_life_s()) < inf:
+            kernel.after(life_s, self.kill)
 
     def _main(self, module: str, arguments: tuple[str, ...]) -> None:
         self._kernel.thread.sleep(START_S * self._process.rng.expovariate(1))

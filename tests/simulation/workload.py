@@ -12,6 +12,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
 from tests.simulation.machine import Machine
+from tests.simulation.model import OPEN_KEY, ROOT_KEY, TTL_S_MAX
 from tests.simulation.watcher import Watcher
 
 KEYS = [b"k%d" % number for number in range(8)]
@@ -110,7 +111,7 @@ class Requests:
     def grant(self) -> Request | None:
         if len(self._model.now.leases) >= 6:
             return None
-        ttl_s = self._rng.choice((2, 3, 5, 10))
+        ttl_s = TTL_S_MAX + 1 if self._flip(0.03) else self._rng.choice((2, 3, 5, 10))
         return "Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=self._sim.unique(), TTL=ttl_s)
 
     def _for_lease(self, name: str, **fields: Any) -> Request | None:
@@ -119,7 +120,8 @@ class Requests:
         return (f"Lease/Lease{name}", request) if lease else None
 
     def attach(self) -> Request:
-        return "KV/Put", rpc.PutRequest(key=self._key(), value=self._value(), lease=self._lease())
+        key = self._rng.choice((ROOT_KEY, OPEN_KEY, OPEN_KEY)) if self._flip(0.3) else self._key()
+        return "KV/Put", rpc.PutRequest(key=key, value=self._value(), lease=self._lease())
 
     def renew(self) -> Request | None:
         return self._for_lease("KeepAlive")
@@ -136,6 +138,9 @@ class Requests:
 
     def defragment(self) -> Request:
         return "Maintenance/Defragment", rpc.DefragmentRequest()
+
+    def backup(self) -> Request:
+        return "Maintenance/Snapshot", rpc.SnapshotRequest()
 
     def hash(self) -> Request:
         if self._flip(0.2):
@@ -164,24 +169,39 @@ class Requests:
         member_id, action = self._rng.choice([*now.members]), self._rng.random()
         # One at a time, as etcd's docs say: a second new member may be unable to join.
         may_add = all(one.has_joined for one in sim.members()) and len(sim.machines) < MACHINES_MAX
-        if action < 0.3 and may_add and len(now.members) <= VOTERS_MAX:
+        learners = [one for one in now.members if one not in now.voters]
+        if action < 0.6 and learners:
+            return "Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=learners[0])
+        if action < 0.7 and may_add and len(now.members) <= VOTERS_MAX:
             used = {url for state in sim.oracle.states for url, _ in state.members.values()}
             spare = sim.machines[-1] if sim.machines[-1].url not in used else sim.add_machine()
             request = rpc.MemberAddRequest(peerURLs=[spare.url], isLearner=self._flip(0.7))
             return "Cluster/MemberAdd", request
-        if action < 0.7:
-            learners = [one for one in now.members if one not in now.voters]
-            return "Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=(*learners, member_id)[0])
-        if action < 0.8:
+        if self._flip(0.3):
             request = rpc.MemberUpdateRequest(ID=member_id, peerURLs=[now.members[member_id][0]])
             return "Cluster/MemberUpdate", request
         if len(now.voters) > 3 or member_id not in now.voters:
             return "Cluster/MemberRemove", rpc.MemberRemoveRequest(ID=member_id)
         return None
 
+    def misconfigure(self) -> Request:
+        """Return a membership request that must fail."""
+        unknown = self._rng.choice([1, *self._model.now.removed])
+        voter = self._rng.choice(self._model.now.voters or [1])
+        name, fields = self._rng.choice(
+            [
+                ("Add", {"peerURLs": ["10.0.0.1"]}),
+                ("Remove", {"ID": unknown}),
+                ("Update", {"ID": unknown, "peerURLs": ["http://10.0.0.99:2380"]}),
+                ("Promote", {"ID": unknown}),
+                ("Promote", {"ID": voter}),
+            ]
+        )
+        return f"Cluster/Member{name}", getattr(rpc, f"Member{name}Request")(**fields)
+
     def change_auth(self) -> Request:
         span = {"key": b"k", "range_end": b"l"}
-        grant = auth.AuthRoleGrantPermissionRequest(name=b"app", perm={"permType": 2, **span})
+        grant = _permit(**span)
         return self._rng.choice(
             [
                 *[("Auth/AuthEnable", rpc.AuthEnableRequest())] * 3,
@@ -195,6 +215,10 @@ class Requests:
         )
 
 
+def _permit(**span: bytes) -> auth.AuthRoleGrantPermissionRequest:
+    return auth.AuthRoleGrantPermissionRequest(name=b"app", perm={"permType": 2, **span})
+
+
 CLIENT_KINDS = {
     **dict.fromkeys(("put", "compare_and_put", "txn", "failed_txn", "get", "range", "renew"), 1.0),
     **dict.fromkeys(("delete", "read_txn", "grant", "attach", "time_to_live"), 0.4),
@@ -203,9 +227,11 @@ CLIENT_KINDS = {
 """The highest weight of each."""
 LEASE_KINDS = {"grant": 1.0, "renew": 1.0, "attach": 1.0, "revoke": 0.5, "time_to_live": 0.2}
 UNCHANGING_KINDS = {"failed_txn": 1.0, "get": 0.5, "read_txn": 0.2}
-OPERATOR_KINDS = dict.fromkeys(
-    ("defragment", "hash", "status", "disarm", "move_leader", "reconfigure", "change_auth"), 1.0
-)
+OPERATOR_KINDS = {
+    **dict.fromkeys(("defragment", "backup", "hash", "status", "disarm", "move_leader"), 1.0),
+    **dict.fromkeys(("reconfigure", "change_auth"), 1.5),
+    "misconfigure": 0.7,
+}
 
 
 def draw_weights(rng: Random, kinds: dict[str, float], share: float) -> dict[str, float]:
@@ -224,6 +250,8 @@ class Workload:
         if "renew" in self.weights:
             self.weights.setdefault("grant", 0.2)
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
+        if kinds is LEASE_KINDS and rng.random() < 0.5:  # a lease's keys need permissions
+            self.operations["change_auth"] = 1.0
         self._value_bytes = rng.choice((0, 0, 50, 1_500))
         pause_s, count = rng.choice((0.05, 0.2, 0.5)), rng.choice((2, 4, 8))
         sim.kernel.note("workload", f"{count} clients {self.weights}, operators {self.operations}")
@@ -303,6 +331,7 @@ class Workload:
                 ("Auth/UserGrantRole", auth.AuthUserGrantRoleRequest(user=name, role=name))
                 for name in (b"root", b"app")
             ),
+            ("Auth/RoleGrantPermission", _permit(key=OPEN_KEY)),
         ]
         for done, step in enumerate(steps, start=1):  # each adds one to the auth revision
             while self._sim.oracle.model.now.auth_revision <= done:
