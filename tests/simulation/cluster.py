@@ -125,8 +125,12 @@ class Simulation:
             for process in self.kernel.processes:
                 for thread in list(process.threads):
                     thread.unwind()
-                for task in list(process.tasks):
+                while process.tasks:  # a `finally` block may start another
+                    task, _ = process.tasks.popitem()
+                    self.graveyard.append(task)
+                    asyncio._set_running_loop(task.get_loop())
                     _close(task.get_coro())
+                    asyncio._set_running_loop(None)
         for one in self.machines:
             one.disk.close()
 

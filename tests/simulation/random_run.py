@@ -135,10 +135,11 @@ async def _compare_hashes(sim: Simulation) -> None:
         if all(_is_idle(server, index) for server in servers):
             hashes = [await one.call(_hashes(one.server)) for one in sim.members()]
             if sim.oracle.index == index:
-                # Each version leaves other rows out of the hash of the database.
-                versions = [server.options.version for server in servers]
                 is_equal = len({keys for keys, _ in hashes}) == 1
-                is_equal &= len(set(zip(versions, hashes, strict=True))) == len(set(versions))
+                # As in stock, versions hash different rows, and 3.4 keeps fewer tombstones.
+                if all(state.downgrade_target != 4 for state in sim.oracle.states):
+                    versions = [server.options.version for server in servers]
+                    is_equal &= len(set(zip(versions, hashes, strict=True))) == len(set(versions))
                 sim.kernel.check(is_equal, "unequal hashes", hashes.__str__)
                 return
         await asyncio.sleep(0.1)
