@@ -1,7 +1,7 @@
 """`Etcd` and `AsyncEtcd` behind a proxy that cuts, stalls and delays connections.
 
-Meanwhile leaders are killed and members are cut off from their peers. A seed fixes the faults and
-their lengths, but not their timing against the requests.
+Meanwhile leaders are killed, leaders and followers are paused, and members are cut off from
+their peers. A seed fixes the faults and their lengths, but not their timing against the requests.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import random
 from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import pytest
 
@@ -28,6 +28,9 @@ CLIENTS = len(MEMBERS)
 """The clients' end of the proxy's links."""
 RECOVERY_S = 90.0
 THREADS_MAX = 16
+LEASE_TTL_S = 600
+FAULTS = ("cut", "delay", "stall", "lose responses", "isolate", "kill leader")
+PAUSES = ("pause leader", "pause follower")
 
 
 class ClientProxy(Proxy):
@@ -51,12 +54,15 @@ class Plan:
     lengths_s: tuple[float, ...]
     pause_s: float
     """The mean pause between the steps of each task."""
+    faults: tuple[str, ...] = FAULTS
+    kind: str = "kvorum"
 
 
 SHORT = Plan(repeats=1, lengths_s=(0.3, 0.6), pause_s=0.03)
 # Some faults outlast a lease (2 s), a request (5 s) and the detection of a hung member (16 s).
 LONG = Plan(repeats=3, lengths_s=(0.3, 0.6, 1, 1, 3, 3, 7, 20), pause_s=0.3)
-FAULTS = ("cut", "delay", "stall", "lose responses", "isolate", "kill leader")
+STOCK = Plan(1, (0.6,), 0.03, PAUSES, "stock3.6")
+STOCK_LONG = Plan(3, (1, 5, 5), 0.1, (*PAUSES, "stall", "kill leader"), "stock3.6")
 
 
 def inject(fault: str, rng: random.Random, cluster: Cluster, proxy: Proxy) -> Callable[[], object]:
@@ -81,6 +87,10 @@ def inject(fault: str, rng: random.Random, cluster: Cluster, proxy: Proxy) -> Ca
             leader = cluster.wait_leader()
             cluster.kill(leader)
             return lambda: cluster.restart(leader)
+        case "pause leader" | "pause follower":
+            paused = (cluster.wait_leader() + (fault == "pause follower")) % len(MEMBERS)
+            cluster.pause(paused)
+            return lambda: cluster.resume(paused)
     return proxy.heal
 
 
@@ -93,7 +103,7 @@ async def wait_for_more(record: Record, *names: str) -> None:
 
 async def inject_all(cluster: Cluster, proxy: Proxy, record: Record, plan: Plan, seed: int) -> None:
     rng = random.Random(seed)
-    faults = list(FAULTS * plan.repeats)
+    faults = list(plan.faults * plan.repeats)
     rng.shuffle(faults)
     for fault in faults:
         await wait_for_more(record, "Etcd writes", "AsyncEtcd writes")
@@ -113,6 +123,7 @@ async def run(cluster: Cluster, proxy: Proxy, plan: Plan, seed: int) -> tuple[Re
             users = [User(client, record, seed, plan.pause_s) for client in (blocking, etcd)]
             for user in users:
                 await user.start()
+            leases = [await user.call(user.etcd.lease, LEASE_TTL_S) for user in users]
             async with asyncio.TaskGroup() as tasks:
                 readers = [tasks.create_task(user.iterate()) for user in users]
                 steps = [
@@ -124,6 +135,7 @@ async def run(cluster: Cluster, proxy: Proxy, plan: Plan, seed: int) -> tuple[Re
                 for user in users:
                     user.is_stopping = True
                 await async_wait_until(lambda: all(task.done() for task in steps), "a call hangs")
+                assert all(lease.is_alive for lease in leases), "a fault has ended a long lease"
                 last = await catch_up(users, record)
                 await async_wait_until(lambda: cache.revision >= last, "PrefixCache is stale")
                 for reader in readers:
@@ -145,12 +157,18 @@ async def catch_up(users: list[User], record: Record) -> int:
 
 
 @pytest.mark.parametrize(
-    "plan", [SHORT, pytest.param(LONG, marks=pytest.mark.soak)], ids=["short", "long"]
+    "plan",
+    [
+        pytest.param(SHORT, id="short"),
+        pytest.param(STOCK, id="stock"),
+        pytest.param(STOCK_LONG, id="stock-long", marks=pytest.mark.extended),
+        pytest.param(replace(LONG, faults=FAULTS + PAUSES), id="long", marks=pytest.mark.soak),
+    ],
 )
 def test_clients_under_faults_agree_with_the_history(plan: Plan) -> None:
     for seed in seeds(1):
         with (
-            start_cluster(proxied=True) as cluster,
+            start_cluster([plan.kind] * len(MEMBERS), proxied=True) as cluster,
             closing(ClientProxy([member.client_port for member in cluster.members], seed)) as proxy,
         ):
             record, last = asyncio.run(run(cluster, proxy, plan, seed))

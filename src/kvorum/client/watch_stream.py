@@ -22,8 +22,9 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 
-from kvorum.client.background import spawn, stop
+from kvorum.client.background import LoopEvent, spawn, stop
 from kvorum.client.calls.classify import is_transient
+from kvorum.client.calls.limits import SAME_ENDPOINT_FACTOR
 from kvorum.client.calls.methods import RANGE, WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
@@ -88,8 +89,8 @@ class WatchStream:
         """Streams reopened for a new token since a watch was last created."""
         self._no_leader_count = 0
         """Streams closed for lack of a leader since a watch was last created."""
-        self._patience_s = transport.options.read_attempt_s
-        """How long a member may be silent while a create request is pending."""
+        self._ignored_count = 0
+        """Streams left since a watch was last created, because they ignored a create request."""
         self._is_receiving = self._has_created = False
         self._asks_for_leader = require_leader
         self._last_id = self._member_id = 0
@@ -234,20 +235,23 @@ class WatchStream:
 
     async def _write(self, stream: _Stream) -> None:
         """Send the requests. Raise `ConnectionLostError` if the member ignores a new watch."""
+        self._outgoing = LoopEvent()
         loop, due_s = asyncio.get_running_loop(), None
         while True:
             with suppress(TransportError):  # the reader learns why
                 while self._outbox:
                     await stream.send(self._outbox.popleft())
             self._outgoing.clear()
-            if not self._pending or len(self._transport.ring) == 1:
+            patience_s = self._transport.options.read_attempt_s * 2**self._ignored_count
+            patience_s *= SAME_ENDPOINT_FACTOR if len(self._transport.ring) == 1 else 1
+            if not self._pending:
                 due_s = None
             elif due_s is None or self._has_created or loop.time() >= due_s:
-                is_silent = self._is_receiving and stream.silent_s >= self._patience_s
+                is_silent = self._is_receiving and stream.silent_s >= patience_s
                 if due_s is not None and is_silent and not self._has_created:
-                    self._patience_s *= 2
+                    self._ignored_count += 1
                     raise ConnectionLostError("no response to a new watch", stream.endpoint.text)
-                due_s, self._has_created = loop.time() + self._patience_s, False
+                due_s, self._has_created = loop.time() + patience_s, False
             with suppress(TimeoutError):
                 async with asyncio.timeout_at(due_s):
                     await self._outgoing.wait()
@@ -341,7 +345,7 @@ class WatchStream:
 
     def _on_created(self, watcher: Watcher, response: WatchResponse) -> None:
         self._is_healthy = self._asks_for_leader
-        self._has_created, self._patience_s = True, self._transport.options.read_attempt_s
+        self._has_created, self._ignored_count = True, 0
         self._renewals_count = self._no_leader_count = 0
         self._member_id = response.header.member_id
         if response.canceled:

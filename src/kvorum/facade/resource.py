@@ -12,6 +12,7 @@ from typing import Any, Generic, Self, TypeVar
 from kvorum.client import Client, ClientClosedError, DeadlineExceededError
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.calls.process import process_key
 from kvorum.client.pages import Pages
 from kvorum.errors import CompactedError, WireError
 from kvorum.facade.values import Codec, T
@@ -114,6 +115,7 @@ class Resource:
         self._context = context
         self._is_started = False
         self._starting = asyncio.Lock()
+        self._process = 0
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self.__aenter__().__await__()
@@ -121,7 +123,7 @@ class Resource:
     async def __aenter__(self) -> Self:
         async with self._starting:
             if not self._is_started:
-                self._is_started = True
+                self._is_started, self._process = True, process_key()
                 self._context.resources[id(self)] = self
                 try:
                     await self._start()
@@ -135,8 +137,8 @@ class Resource:
             await asyncio.shield(task)
 
     def _abandon(self) -> asyncio.Task[None] | None:
-        """End the resource in the background, unless it has ended."""
-        if self._context.resources.pop(id(self), None) is None:
+        """End the resource in the background, unless it has ended or is a parent process's."""
+        if self._process != process_key() or self._context.resources.pop(id(self), None) is None:
             return None
         return self._context.clean_up(self._stop())
 

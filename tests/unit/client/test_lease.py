@@ -8,6 +8,8 @@ import sys
 import time
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack
+from functools import partial
+from operator import le
 from typing import Any
 
 import pytest
@@ -33,7 +35,7 @@ from kvorum.proto.rpc_pb2 import (
 from tests.seeds import seeds
 from tests.unit.client.conftest import Clock
 from tests.unit.client.fakes import FakeMember, Proxy, fail, serving
-from tests.waiting import async_wait_until, in_time
+from tests.waiting import async_wait_until
 
 NO_PINGS = ClientOptions(keepalive_time_s=1e6)
 QUICK = ClientOptions(dial_timeout_s=0.1)
@@ -276,11 +278,15 @@ async def test_rejected_leases_do_not_hold_up_the_others(clock: Clock) -> None:
                 await client.leases.grant(3000, lease_id=number)
             kept = {number: client.leases.keep_alive(number) for number in range(1, 9)}
             for round_ in range(3):
-                for number in kept.keys() - rejected:
-                    await in_time(anext(kept[number]), 60)
+                for one in (kept[number] for number in kept.keys() - rejected):
+                    await async_wait_until(
+                        lambda one=one: one._renewed_s > clock() - 500 or one.is_done
+                    )
                 assert not [one for one in kept.values() if one.is_done]
-                if round_ == 0:  # one is accepted again
-                    await in_time(anext(kept.pop(rejected.pop())), 60)
+                apart = client.leases._renewers.get()._rejected.keys()
+                await async_wait_until(partial(le, rejected, apart))
+                if round_ == 0:
+                    rejected.pop()  # it is accepted again
                 clock.advance(1000)
             for number in rejected:
                 await async_wait_until(lambda one=kept[number]: one.is_done)

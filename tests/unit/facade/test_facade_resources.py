@@ -36,6 +36,23 @@ def test_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
     assert etcd.call(lambda client: client.leases.time_to_live(lease_id)).grantedTTL == 77
 
 
+def test_ttl_leaves_no_lease_without_a_key(etcd: Etcd) -> None:
+    def leases() -> set[int]:
+        return {lease.ID for lease in etcd.call(lambda client: client.leases.list()).leases}
+
+    before, rng = leases(), random.Random(SEED)
+    etcd.put("shared", "", ttl_s=600)
+    etcd.put("guest", "", lease=etcd.get_entry("shared").lease)
+    for _ in range(40):
+        key = rng.choice(["a", "b", "shared"])
+        if rng.random() < 0.2:
+            etcd.delete(key)
+        else:
+            rng.choice([etcd.put, etcd.put_if_not_exists])(key, "", ttl_s=rng.choice([600, None]))
+    used = {etcd.get_entry(key).lease for key in {"guest", *etcd.get_prefix("")}} - {0}
+    wait_until(lambda: leases() - before == used)
+
+
 def test_close_releases_leases_locks_and_watches(etcd: Etcd, endpoint: str) -> None:
     with Etcd(endpoint) as other:
         other.put("a", "1", lease=other.lease(60))

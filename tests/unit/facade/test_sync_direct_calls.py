@@ -21,6 +21,7 @@ from kvorum.client import (
     DeadlineExceededError,
 )
 from kvorum.client.calls import blocking, connection, direct
+from kvorum.client.calls.call_state import framed
 from kvorum.client.calls.methods import Method
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.chains import member
@@ -142,6 +143,41 @@ async def test_waiting_call_ends_by_deadline_keepalive_or_close(
         etcd.close()
         with pytest.raises(ClientClosedError):
             await call
+
+
+async def test_silent_read_keeps_running_while_another_member_is_tried() -> None:
+    def answer_the_first(peer: Peer, stream_id: int) -> bool:
+        if not held:
+            held.append((peer, stream_id))
+        else:
+            first, first_id = held[0]
+            first.unsent[first_id] = bytearray(framed(PutRequest(value=b"v").SerializeToString()))
+            first.data_received(b"")
+        return True
+
+    server, other, held = EchoServer(), EchoServer(), []
+    options = ClientOptions(read_attempt_s=0.02, round_robin=False)
+    async with other.serving(), busy(server, options=options) as etcd:
+        etcd._twin.client.use_endpoints([server.endpoint, other.endpoint])
+        server.intercept = other.intercept = answer_the_first
+        await echo(etcd, method=READ)
+        assert held[0][0] is server.peers[1]
+        await in_time(server.peers[1].closed, 30)
+
+
+async def test_too_many_pings_doubles_the_interval_of_both_kinds_of_connection() -> None:
+    server = EchoServer()
+    async with busy(server) as etcd:
+        pings = etcd._twin.client.transport.channels.pings
+        for peers, interval_s in ((slice(0, 2), 20), (slice(-1, None), 40)):
+            for peer in server.peers[peers]:
+                peer.h2.close_connection(11, b"too_many_pings")
+                peer.transport.write(peer.h2.data_to_send())
+                peer.transport.close()
+                await peer.closed
+            await echo(etcd)
+            await echo(etcd)
+            assert pings.interval_s == interval_s
 
 
 async def test_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:

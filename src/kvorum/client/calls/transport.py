@@ -17,6 +17,7 @@ from kvorum.client.calls.channels import Channels
 from kvorum.client.calls.classify import Kind, is_transient, kind_of
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
 from kvorum.client.calls.grpc_call import GrpcCall
+from kvorum.client.calls.limits import SAME_ENDPOINT_FACTOR
 from kvorum.client.calls.methods import (
     AUTHENTICATE,
     LEASE_REVOKE,
@@ -179,7 +180,7 @@ class Transport:
         ring.failed(target)
         again = partial(self.unary, method, request, report=False, silent_count=silent_count + 1)
         try:
-            others = again(timeout_s=deadline.left_s(), search_s=search.left_s())
+            others = again(timeout_s=deadline.left_s(), endpoint=endpoint, search_s=search.left_s())
             return await race(_response(method, slow), others)
         except WireError as error:
             if report:
@@ -196,9 +197,13 @@ class Transport:
         silent_count: int = 0,
     ) -> float | None:
         """Return the silence after which a request is also sent to the next endpoint, if ever."""
-        if not (method.is_read or method.is_repeatable) or (count := len(ring)) == 1:
+        if not (method.is_read or method.is_repeatable):
             return None
         patience_s = self.options.read_attempt_s
+        if (count := len(ring)) == 1:
+            if left_s is not None or not (method is RANGE or method.is_repeatable):
+                return None
+            patience_s *= SAME_ENDPOINT_FACTOR  # nothing else would end a lock's or a cache's wait
         if method is LEASE_REVOKE and left_s is not None and silent_count < count - 1:
             return min(patience_s, left_s / (count - silent_count))  # every member gets a turn
         return patience_s * 2.0**silent_count
@@ -392,7 +397,7 @@ class Transport:
         call = await self._channels.start(endpoint, method.path, message, token, deadline)
         stream = self._stream(endpoint, method, call, token)
         try:
-            return stream, await stream.next()
+            return stream, await stream.receive()
         except BaseException:
             stream.cancel()
             raise
