@@ -182,6 +182,13 @@ def test_member_downgraded_before_the_cluster_drops_its_storage_version(sim):
     assert early.server.state.backend.get(META, STORAGE_VERSION) is None
 
 
+@pytest.mark.parametrize("action", rpc.DowngradeRequest.DowngradeAction.keys())
+def test_downgrade_request_before_the_cluster_has_a_version_is_refused(sim, action):
+    sim.leader.server.state.cluster.version = None  # as until the first leader has set it
+    with pytest.raises(WireError, match="cluster version not found"):
+        sim.call("Maintenance/Downgrade", rpc.DowngradeRequest(action=action, version="3.5"))
+
+
 def test_compaction_of_empty_keyspace_raises_no_alarm_for_lagging_member():
     options = {"compact_hash_check": True, "compact_hash_check_time_s": 1}
     with Simulation(SEED, Settings(options=options, disk_latency_s=0.02)) as sim:

@@ -90,13 +90,14 @@ class DowngradeManager:
         except WireError as error:
             self._log.warn("reject downgrade request", error=error)
             raise
-        return self._shown(self._cluster.version)
+        return self._shown(self._current())
 
     async def cancel(self) -> str:
         """Cancel a downgrade.
 
         Raises:
             NoInflightDowngradeError: none is enabled. Since 3.6 that is only logged.
+            StatusError: the cluster version is unset.
         """
         await self._wait_linearizable()
         if self._cluster.downgrade_target is None:
@@ -105,7 +106,7 @@ class DowngradeManager:
             self._log.warn("failed to cancel downgrade", error=NoInflightDowngradeError.text)
         else:
             await self._set(None)
-        return self._shown(self._cluster.version)
+        return self._shown(self._current())
 
     async def _checked(self, text: str) -> tuple[Version, Version]:
         """Validate a target. Returns the cluster version and the target."""
@@ -114,11 +115,7 @@ class DowngradeManager:
         except ConfigError:
             raise WrongDowngradeVersionError from None
         await self._wait_linearizable()
-        current = self._cluster.version
-        if current is None:
-            newer = self._version >= REFUSED_PRECONDITION_SINCE
-            code = Code.FAILED_PRECONDITION if newer else Code.UNAVAILABLE
-            raise StatusError(code, NO_CLUSTER_VERSION)
+        current = self._current()
         DOWNGRADE.require(self._cluster.usable_version(self._version))
         if target != lower_version(current):
             raise InvalidDowngradeTargetError
@@ -126,9 +123,16 @@ class DowngradeManager:
             raise DowngradeInProgressError
         return current, target
 
-    def _shown(self, version: Version | None) -> str:
+    def _current(self) -> Version:
+        """Return the cluster version, which a new cluster does not have yet."""
+        if self._cluster.version is None:
+            newer = self._version >= REFUSED_PRECONDITION_SINCE
+            code = Code.FAILED_PRECONDITION if newer else Code.UNAVAILABLE
+            raise StatusError(code, NO_CLUSTER_VERSION)
+        return self._cluster.version
+
+    def _shown(self, version: Version) -> str:
         """Format the cluster version for a response: X.Y since 3.6."""
-        assert version is not None
         return version.short if self._version >= REFUSED_PRECONDITION_SINCE else str(version)
 
     async def _set(self, target: Version | None) -> None:
