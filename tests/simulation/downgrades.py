@@ -53,7 +53,7 @@ def is_version_settled(sim: Simulation) -> bool:
     """Return whether the leader has nothing left to do about the members' versions."""
     now, minors = sim.oracle.model.now, {minor_of(one.version) for one in sim.members()}
     if not now.downgrade_target:
-        return now.version == min(minors)
+        return (now.version or 0) >= min(minors)  # a cancel may leave a member below it
     if minors != {now.downgrade_target}:
         return now.version == max(now.downgrade_target, 5)  # 3.5 is lowered last
     return now.version == now.downgrade_target and not sim.options["downgrade_check_time_s"]

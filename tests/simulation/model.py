@@ -70,6 +70,8 @@ class Model:
         self.keys: list[Keys] = [{}, {}]
         self.events: list[list[Event]] = [[], []]
         """Both by revision."""
+        self.may_run_3_4 = False
+        """As in stock, it drops a tombstone at the compact revision. Later versions keep it."""
         self._auth_objects: set[tuple[str, bytes]] = set()
 
     def _set(self, **changes: Any) -> None:
@@ -228,6 +230,7 @@ class Model:
 
     def _downgrade_info_set(self, request: Any) -> None:
         self._set(downgrade_target=minor_of(request.ver) if request.enabled else None)
+        self.may_run_3_4 |= self.now.downgrade_target == 4
 
     # Members.
 

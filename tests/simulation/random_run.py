@@ -136,8 +136,7 @@ async def _compare_hashes(sim: Simulation) -> None:
             hashes = [await one.call(_hashes(one.server)) for one in sim.members()]
             if sim.oracle.index == index:
                 is_equal = len({keys for keys, _ in hashes}) == 1
-                # As in stock, versions hash different rows, and 3.4 keeps fewer tombstones.
-                if all(state.downgrade_target != 4 for state in sim.oracle.states):
+                if not sim.oracle.model.may_run_3_4:  # and each version hashes other rows
                     versions = [server.options.version for server in servers]
                     is_equal &= len(set(zip(versions, hashes, strict=True))) == len(set(versions))
                 sim.kernel.check(is_equal, "unequal hashes", hashes.__str__)

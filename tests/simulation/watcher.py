@@ -111,7 +111,7 @@ class Watcher:
         else:
             events = response.events
             last = events[-1].kv.mod_revision if events else response.header.revision
-            expected = self.missing(last)
+            expected = [one for one in self.missing(last) if not self._is_dropped(one, events)]
             check(
                 len(events) == len(expected) and all(map(self._matches, events, expected)),
                 "watch",
@@ -121,6 +121,14 @@ class Watcher:
                 ),
             )
             self.next_revision = max(first, last + 1)
+
+    def _is_dropped(self, expected: Event, events: Sequence[Event]) -> bool:
+        return (
+            self._model.may_run_3_4
+            and expected.type == Event.DELETE
+            and expected.kv.mod_revision <= self._model.now.compacted
+            and all(one.kv != expected.kv for one in events)
+        )
 
     def _matches(self, event: Event, expected: Event) -> bool:
         if not event.HasField("prev_kv") and (
