@@ -48,8 +48,8 @@ AWS_SERVICES = {"s3", "sts", "sso", "sso-oidc", "signin"}
 LAUNCHER = """\
 #!/bin/sh
 ''':'
-self=$(command -p readlink -f -- "$0") || exit
-exec "${{self%/*}}/{python}" -I "$self" "$@"
+_kvorum=$(command -p readlink -f -- "$0") || exit
+exec "${{_kvorum%/*/*}}/libexec/{python}" -I "$0" "$@"
 '''
 from kvorum.cli.{command} import main
 
@@ -60,13 +60,12 @@ raise SystemExit(main())
 # member's stderr, whose format a warning would break.
 ISOLATED_PYTHON = """\
 #!/bin/sh
-self=$(command -p readlink -f -- "$0") || exit
-exec "${{self%/*}}/{python}" -I -W ignore "$@"
+exec "${{0%/*}}/{python}" -I -W ignore "$@"
 """
 SITECUSTOMIZE = """\
 import sys
 
-sys.executable = f"{sys.prefix}/bin/python3"
+sys.executable = f"{sys.prefix}/libexec/python3"
 """
 
 Component = tuple[str, str, str, str]
@@ -90,9 +89,10 @@ def elf_files(root: Path) -> Iterator[Path]:
 
 
 def add_python(root: Path, conda: Path) -> None:
-    for name in (f"bin/{PYTHON}", "ssl/cert.pem"):
-        (root / name).parent.mkdir(parents=True)
-        shutil.copy(conda / name, root / name)
+    # Not in `bin`, which users put on their PATH.
+    for name, directory in ((f"bin/{PYTHON}", "libexec"), ("ssl/cert.pem", "ssl")):
+        (root / directory).mkdir(parents=True)
+        shutil.copy(conda / name, root / directory)
     stdlib = Path("lib", PYTHON)
     shutil.copytree(conda / stdlib, root / stdlib, ignore=shutil.ignore_patterns(*UNUSED))
 
@@ -167,9 +167,11 @@ def add_licenses(root: Path, name: str, texts: list[Path]) -> None:
 
 def add_commands(root: Path, site: Path) -> None:
     (site / "sitecustomize.py").write_text(SITECUSTOMIZE)
-    for name, text in (dict.fromkeys(COMMANDS, LAUNCHER) | {"python3": ISOLATED_PYTHON}).items():
-        (root / "bin" / name).write_text(text.format(python=PYTHON, command=name))
-        (root / "bin" / name).chmod(0o755)
+    (root / "bin").mkdir()
+    scripts = {root / "bin" / command: LAUNCHER for command in COMMANDS}
+    for path, text in (scripts | {root / "libexec/python3": ISOLATED_PYTHON}).items():
+        path.write_text(text.format(python=PYTHON, command=path.name))
+        path.chmod(0o755)
     for command in COMMANDS:
         (root / command).symlink_to(f"bin/{command}")  # where stock's archive has them
 
@@ -209,7 +211,7 @@ def build(wheel: Path, directory: Path, extras: list[str], work: Path) -> Path:
     add_commands(root, site)
     # Unchecked: the bytecode stays valid when a copy changes the times of the files.
     flags = ["-q", "-j0", "--invalidation-mode=unchecked-hash", "-s", root, "-p", PREFIX]
-    run(root / "bin" / PYTHON, "-I", "-B", "-m", "compileall", *flags, root / "lib")
+    run(root / "libexec" / PYTHON, "-I", "-B", "-m", "compileall", *flags, root / "lib")
     if "compiled" not in run(root / "etcd", "--version"):
         sys.exit(f"{wheel} is not the compiled wheel for {PYTHON}")
     directory.mkdir(exist_ok=True)

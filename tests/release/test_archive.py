@@ -64,6 +64,10 @@ def test_each_component_is_listed_with_its_license(unpacked):
     assert names - texts <= {"libsqlite"}  # in the public domain
 
 
+def test_bin_shadows_no_other_command(unpacked):
+    assert sorted(os.listdir(unpacked / "bin")) == ["etcd", "etcdctl", "etcdutl", "kvorum"]
+
+
 def test_every_module_has_bytecode(unpacked):
     sources = {path.parent / path.stem for path in unpacked.rglob("*.py")}
     cached = {path.parents[1] / path.stem.rpartition(".")[0] for path in unpacked.rglob("*.pyc")}
@@ -123,7 +127,7 @@ for service in ("s3", "sts", "sso"):
     session.get_service_model(service)
 print(sys.modules["kvorum.raft.core"].__file__)
 """
-    python = 'exec kvorum-*/bin/python3 -c "$0"'
+    python = 'exec kvorum-*/libexec/python3 -c "$0"'
     assert node.run("sh", "-c", python, program).endswith(".so\n")
 
 
@@ -157,3 +161,13 @@ def test_migrate_from_stock(node):
     assert status["Status"]["leader"]
     assert "python" in node.run("wget", "-qO-", "http://127.0.0.1:2379/debug/vars")
     assert node.run("etcdctl", "get", "key") == "key\nvalue\n"
+
+
+def test_restart_by_an_upgrade_follows_a_switched_link(node):
+    node.run("sh", "-c", "cp -a kvorum-*/ old && ln -s old current")
+    node.start("current/etcd", "--data-dir=data", "--emulated-version=3.5")
+    node.wait_for("etcdctl", "put", "key", "value")
+    node.run("sh", "-c", "rm current && ln -s kvorum-* current")
+    node.run("kvorum", "upgrade", "run", "--to=3.6", "--local")
+    node.run("rm", "-r", "old")
+    node.run("etcdctl", "defrag")

@@ -109,3 +109,14 @@ def test_pod_that_cannot_start_is_rolled_back_long_before_the_timeout(
             assert ("does not run 30 s" if "never" in case else "exec format error") in run.text
             assert "It was rolled back" in run.text
     assert is_well(member.host, member.client_port)
+
+
+def test_upgrade_of_kvorum_checks_its_image_and_names_one_that_it_ignores(tmp_path: Path) -> None:
+    crictl = Crictl(tmp_path / "bin", images={"etcd:3.6.4": image()})
+    with local_cluster(["kvorum3.5"]) as own:
+        flags = [*pod_flags(own, tmp_path / "etcd.yaml"), "--to=3.6", "--dry-run"]
+        done = kvorum("upgrade", "run", *flags, "--image=kvorum/etcd:3.6.16-0", env=crictl.env)
+        assert (done.returncode, "has to be pulled" in done.stderr) == (NOT_CHECKED, True)
+        done = kvorum("upgrade", "run", *flags, "--image=etcd:3.6.4", env=crictl.env)
+        assert done.returncode == DONE
+        assert "without --image, which is not Kvorum's" in done.stderr + done.stdout

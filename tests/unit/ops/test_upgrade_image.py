@@ -51,7 +51,7 @@ def test_name_is_checked_without_crictl(
         (NAME, "etcd", image(is_kvorum=True), "blocker: .* not an image of stock etcd"),
         (NAME, "etcd", image(architecture="mips"), "blocker: .* built for mips"),
         (NAME, "kvorum", image(history="pip install kvorum"), "$"),
-        (NAME, "kvorum", {"status": {}}, "$"),
+        (NAME, "kvorum", {"status": {}}, "not checked: .* does not report the configuration"),
         (NAME, "etcd", ["no", "object"], "not checked: .* does not describe"),
         (DIGEST, "etcd", image(), "not checked: .* no tag"),
         (DIGEST, "etcd", image(tags=("etcd:stable", "etcd:3.5.1")), "blocker: .* etcd 3.5"),
@@ -87,4 +87,5 @@ def test_image_passes_only_if_the_kubelet_would_get_it(
             expected = "" if is_published and not is_down else "blocker"
         text = findings(name, "kvorum", policy, is_dry=is_dry)
         assert text.partition(":")[0] == expected, (name, policy, case, is_down, text)
+        assert ("does not respond: level=fatal msg=connection refused" in text) == is_down
         assert bool(crictl.images) == (is_present or not (is_dry or expected))

@@ -240,7 +240,12 @@ def _new_context(
 
     from kvorum.client.calls.handshake import VerifyingContext  # noqa: PLC0415 - as above
 
-    context = VerifyingContext(ssl.PROTOCOL_TLS_CLIENT)
+    try:
+        context = VerifyingContext(ssl.PROTOCOL_TLS_CLIENT)
+    except ssl.SSLError as error:
+        raise ConfigError(
+            f"OpenSSL's configuration allows no TLS (OPENSSL_CONF): {error}"
+        ) from None
     context.verify_chain = verify_chain
     context.hostname_checks_common_name = False
     context.options |= ssl.OP_NO_RENEGOTIATION  # it could replace the verified certificate

@@ -66,8 +66,8 @@ def archive_containerfile_text(version: Version) -> str:
     """Return a Containerfile that unpacks the release archive, and emulates `version`."""
     name = f"kvorum-{__version__}-linux"
     return f"""\
-# podman build --file deploy/Containerfile --tag {image_name(version)} dist
-# The last argument is the directory with {name}-ARCH.tar.gz (`make bundle`).
+# podman build --file Containerfile --tag {image_name(version)} DIRECTORY
+# DIRECTORY has {name}-ARCH.tar.gz; after `make bundle` it is dist.
 # Any base with glibc 2.28 or newer, sh and coreutils will do.
 ARG BASE=debian:13-slim
 FROM $BASE

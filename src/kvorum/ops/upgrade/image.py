@@ -56,6 +56,12 @@ class NewImage:
         return _tag_of(self.name) == "latest" or not (_tag_of(self.name) or "@" in self.name)
 
 
+def is_kvorum_image(name: str) -> bool:
+    """Return whether an image is Kvorum's: by its configuration, or without one by its name."""
+    image = runtime.find_image(name) if _REFERENCE.fullmatch(name) else None
+    return _KVORUM_VARIABLE in json.dumps(image.spec) if image and image.spec else KVORUM in name
+
+
 def check_image(
     member: str, new: NewImage, report_progress: ProgressCallback, pull_s_max: float | None
 ) -> Iterator[Finding]:
@@ -80,6 +86,11 @@ def check_image(
         yield Unchecked(member, problem, "Install crictl (the package cri-tools)")
         return
     image = runtime.find_image(name)
+    if image is None and (failure := runtime.failure()):
+        kind = Unchecked if pull_s_max is None else Finding
+        remedy = "Start it, or set CONTAINER_RUNTIME_ENDPOINT or /etc/crictl.yaml"
+        yield kind(member, f"the container runtime does not respond: {failure}", remedy)
+        return
     if image is None or new.is_always_pulled:
         yield from _pull(member, new, report_progress, pull_s_max)
         image = runtime.find_image(name) if pull_s_max is not None else image
@@ -128,6 +139,8 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
             problem = f"no tag of {new.name} names a version of etcd"
             yield Unchecked(member, problem, f"Make sure that it is {new.version.short}")
     if not image.spec:
+        problem = f"the runtime does not report the configuration of {new.name}"
+        yield Unchecked(member, problem, f"Make sure that it is {NAMES[new.implementation]}")
         return
     built_for, own = image.spec.get("architecture"), _ARCHITECTURES.get(platform.machine())
     if built_for and own and built_for != own:

@@ -27,7 +27,7 @@ from kvorum.ops.deploy.systemd import BIN, command_line
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import reexec
-from kvorum.ops.upgrade.image import NewImage
+from kvorum.ops.upgrade.image import NewImage, is_kvorum_image
 from kvorum.ops.upgrade.pod_watch import describe_pod
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.reexec import PIDFD_GETFD, PIDFD_OPEN, PIDFD_SEND_SIGNAL, system_call
@@ -55,6 +55,7 @@ SUPERVISORS: Final = frozenset(
 OWN_FLAGS: Final = ("emulated-version", "format-on-stop", "leave-format")
 """Kvorum's flags that are dropped for stock etcd; the last is an alias."""
 
+_KVORUM_SHA: Final = "Git SHA: kvorum"
 _MANUAL_HINT: Final = "omit --local, and restart it manually or with --restart-command"
 
 
@@ -64,7 +65,7 @@ class TargetBinary:
 
     version: Version
     program: str
-    """The binary for processes and units; in an upgrade, only for stock etcd's."""
+    """The binary for processes and units. A Kvorum member keeps its own, unless this is Kvorum."""
     image: str
     """The image for Pods, under the same rule."""
     manifest: Path
@@ -93,11 +94,13 @@ def prepare(process: Process, target: TargetBinary) -> BinarySwap:
             f"process {process.pid} has its version from {version.source}",
             f"remove that key, or {_MANUAL_HINT}",
         )
-    return (
-        _prepare_pod(process, target)
-        or _prepare_unit(process, target)
-        or _prepare_process(process, target)
-    )
+    if swap := _prepare_pod(process, target):
+        unused = "--image" if target.image and not swap.image else ""
+    else:
+        swap = _prepare_unit(process, target) or _prepare_process(process, target)
+        unused = "--binary" if target.program and _keeps_program(args, target) else ""
+    note = f", without {unused}, which is not Kvorum's" if unused else ""
+    return replace(swap, text=swap.text + note)
 
 
 def arguments_for(args: Sequence[str], implementation: str, version: Version) -> list[str]:
@@ -127,7 +130,7 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
             own = container[key]
             container[key] = own[:skipped] + _adapt_flags(own[skipped:], kept, target.version)
     image = None
-    if not _keeps_program(args, target):
+    if not _stays_kvorum(args, target) or (target.image and is_kvorum_image(target.image)):
         if not target.image:
             kind = NAMES[_implementation(args)]
             raise ConfigError(f"{path} is a Pod of {kind}; pass the new image with --image")
@@ -193,9 +196,7 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
     ):
         raise RefusedError(f"process {process.pid} has a supervisor or a container", _MANUAL_HINT)
     program = (
-        old[: _program_length(old)]
-        if _keeps_program(old, target)
-        else [_resolve_binary(process, target)]
+        _own_program(process) if _keeps_program(old, target) else [_resolve_binary(process, target)]
     )
     new = [*program, *arguments_for(old, target.implementation, target.version)]
     owner = _owner(process)
@@ -239,8 +240,24 @@ def _implementation(args: Sequence[str]) -> str:
     return KVORUM if is_kvorum(args) else STOCK
 
 
-def _keeps_program(args: Sequence[str], target: TargetBinary) -> bool:
+def _stays_kvorum(args: Sequence[str], target: TargetBinary) -> bool:
     return is_kvorum(args) and target.implementation == KVORUM
+
+
+def _keeps_program(args: Sequence[str], target: TargetBinary) -> bool:
+    """In a mixed cluster, --binary may be meant for the stock members."""
+    if not _stays_kvorum(args, target):
+        return False
+    path = which(target.program)
+    return path is None or _KVORUM_SHA not in output_of(path, "--version")
+
+
+def _own_program(process: Process) -> list[str]:
+    """Return what starts a Kvorum member again. An archive's launcher follows a switched link."""
+    args = process.args()
+    program = args[: _program_length(args)]
+    is_archive = PurePosixPath(program[0]).parent.name == "libexec" and program[1:-1] == ["-I"]
+    return program[-1:] if is_archive else program
 
 
 def _program_length(args: Sequence[str]) -> int:
@@ -280,7 +297,7 @@ def _resolve_binary(process: Process, target: TargetBinary) -> str:
         )
         raise ConfigError(f"{problem}, so --binary must name the etcd of {what}")
     version_text = output_of(path, "--version")
-    if ("Git SHA: kvorum" in version_text) != to_kvorum:
+    if (_KVORUM_SHA in version_text) != to_kvorum:
         raise ConfigError(f"--binary {path} is not {NAMES[target.implementation]}")
     first = version_text.partition("\n")[0]
     if not to_kvorum and not first.startswith(f"etcd Version: {version}."):

@@ -59,6 +59,17 @@ def find_image(name: str) -> Image | None:
         return None
 
 
+def failure() -> str:
+    """Return why the runtime cannot be asked; empty if it can."""
+    try:
+        json.loads(_crictl("ps", "--all", "--output", "json", "--name", "^etcd$"))
+    except OperationError as error:
+        return str(error)
+    except ValueError:
+        return f"`{CRICTL} ps` printed no JSON"
+    return ""
+
+
 def pull_image(name: str, timeout_s: float) -> None:
     """Pull an image. Raises OperationError with the runtime's reason."""
     _crictl("pull", name, timeout_s=timeout_s)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import shlex
 import shutil
 import signal
-import sys
+import sysconfig
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
@@ -156,7 +156,7 @@ def _welcome(call: Context, cluster: LocalCluster) -> str:
         lines.append(f"{one.name} was removed from the cluster. For a new member in its place:")
         lines.append(f"  {again} replace {one.name.removeprefix('m')}")
     lines += ["", "In another terminal:", ""]
-    programs = Path(sys.executable).parent
+    programs = Path(sysconfig.get_path("scripts"))
     if Path(shutil.which("kvorum") or "/").resolve() != (programs / "kvorum").resolve():
         # For example after `make up`, which does not activate the virtual environment.
         lines.append(f"  export PATH={shlex.quote(str(programs))}:$PATH")
