@@ -2,21 +2,19 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-
 from kvorum.proto.rpc_pb2 import ResponseHeader
 
 
-@dataclass(slots=True)
 class History:
     """The cluster's ID, and the highest revision and Raft term that it is known to have reached.
 
     A header without a cluster ID was made up by a gRPC proxy, and says nothing.
     """
 
-    cluster_id: int = 0
-    revision: int = 0
-    term: int = 0
+    __slots__ = ("cluster_id", "revision", "term")
+
+    def __init__(self) -> None:
+        self.cluster_id = self.revision = self.term = 0
 
     def add(self, header: ResponseHeader, *, has_leader: bool = True) -> None:
         """Record `header`. The term of a member without a leader may be ahead of the cluster's."""

@@ -14,6 +14,7 @@ from kvorum.client.calls.methods import (
     TXN,
     TXN_READ,
 )
+from kvorum.client.errors import ConnectionLostError
 from kvorum.client.txn import Txn
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
@@ -111,6 +112,8 @@ class KV(Service):
         stream, response = await self._transport.server_stream(
             RANGE_STREAM, request, timeout_s=timeout_s
         )
+        if response is None:  # even an empty range has a chunk, with the header
+            raise ConnectionLostError("the server closed the stream", stream.endpoint.text)
         try:
             while response is not None:
                 yield response.range_response

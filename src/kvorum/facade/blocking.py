@@ -120,11 +120,11 @@ class BlockingClient(Blocking):
         return self
 
     def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
+        if name in UNARY_METHODS:
+            return (self._inlines.get(process_key()) or self._start()).call(name, args, kwargs)
         if name in CLOSING_METHODS and sys.is_finalizing():
             return None
         inline = self._inlines.get(process_key()) or self._start()
-        if name in UNARY_METHODS:
-            return inline.call(name, args, kwargs)
         try:
             return super()._call(name, *args, **kwargs)
         finally:

@@ -7,7 +7,6 @@ acquisition, a timeout, no reentrancy, and an error for a release that is not th
 from __future__ import annotations
 
 import asyncio
-from dataclasses import dataclass
 from typing import Any, Self
 
 from kvorum.client import op_put
@@ -28,12 +27,10 @@ class LockTimeoutError(KvorumError, TimeoutError):
     """The lock was still held by another when `timeout_s` had passed."""
 
 
-@dataclass(slots=True)
 class _Hold:
-    claim: Claim
-    lease_id: int
-    turn: asyncio.Lock
-    is_block: bool = False
+    def __init__(self, claim: Claim, lease_id: int, turn: asyncio.Lock) -> None:
+        self.claim, self.lease_id, self.turn = claim, lease_id, turn
+        self.is_block = False
 
 
 class AsyncLock:

@@ -132,8 +132,8 @@ class Operation:
         for where in ((step.rpc, step.number), step.rpc):
             if (where, type(fault)) in self.handles:
                 return self.handles[where, type(fault)]
-        if fault == STALL and step.rpc in STREAMED:
-            return DeadlineExceededError  # too costly to start twice
+        if fault in (STALL, END) and step.rpc in STREAMED:  # too costly to start twice
+            return DeadlineExceededError if fault == STALL else ConnectionLostError
         if meaning(fault, step) in self.policy(step):
             return None
         if isinstance(fault, str):
@@ -149,6 +149,14 @@ async def list_pages(scene: Scene) -> None:
     for key in written:
         await scene.direct.kv.put(key, b"v")
     assert await scene.etcd.get_prefix(scene.name) == written
+
+
+async def delete(scene: Scene) -> None:
+    """Not as a Txn, which a full etcd 3.5.1 rejects."""
+    for key in (scene.name, scene.name + b"/"):
+        await scene.direct.kv.put(key)
+    assert await scene.etcd.delete(scene.name)
+    assert await scene.etcd.delete_prefix(scene.name) == 1
 
 
 async def keep_alive(scene: Scene) -> None:
@@ -283,6 +291,7 @@ OPERATIONS = {
         {"Authenticate": READ, "Range": READ},
         {(("Range", 1), errors.CompactedError): None},
     ),
+    "delete": Operation(delete, {"Authenticate": READ, "DeleteRange": WRITE}),
     "keep_alive": Operation(keep_alive, LEASES | {"Authenticate": ALWAYS}),
     "keep_alive_once": Operation(keep_alive_once, {"Authenticate": READ, "LeaseKeepAlive": READ}),
     "lease": Operation(lease, LEASES | {"Authenticate": READ, "LeaseGrant": READ}),
@@ -431,3 +440,10 @@ async def test_unlimited_wait_outlasts_a_stall_of_the_only_endpoint(
     del stage.endpoints[1:]
     steps = Step("Range", is_response=False, number=1), Step("Watch", is_response=False, number=0)
     await check(stage, name, [(step, STALL) for step in steps])
+
+
+async def test_range_stream_without_a_chunk_is_an_error() -> None:
+    async with serving(ScriptedMember()) as member, Client([member.endpoint]) as client:
+        member.begin((Step("RangeStream", is_response=False, number=0), END))
+        with pytest.raises(ConnectionLostError):
+            await anext(client.kv.range_stream(methods.RANGE_STREAM.request(), timeout_s=HANG_S))

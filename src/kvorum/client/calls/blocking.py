@@ -288,8 +288,6 @@ class _Call(CallState):
             self._expire()
         while (message := self._take()) is not None:
             messages.append(message)
-            if not self._buffer and self._is_done and self._error is None:
-                break
         if not self._is_done and len(messages) < 2:
             return None
         if len(messages) != 1:

@@ -67,10 +67,13 @@ class CallState:
             WireError: The call failed, and all earlier messages have been read.
         """
         buffer, http2 = self._buffer, self._connection.http2
+        if not buffer and self._is_done and self._error is None:
+            return None
         end = self._message_end()
-        if not self._is_done and len(buffer) < max(end, http2.limits.stream_window // 2):
+        size = len(buffer)
+        if not self._is_done and (size < end or size < http2.limits.stream_window // 2):
             http2.renew_window(self._stream)
-        if end <= len(buffer):
+        if end <= size:
             with memoryview(buffer) as view:
                 message = bytes(view[_PREFIX_BYTES:end])
             del buffer[:end]

@@ -8,7 +8,6 @@ Source: docs/facts/client.md, "Methods".
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from typing import Generic, TypeVar
 
 from google.protobuf.message import Message
@@ -20,15 +19,22 @@ RequestT = TypeVar("RequestT", bound=Message)
 ResponseT = TypeVar("ResponseT", bound=Message)
 
 
-@dataclass(frozen=True, slots=True)
 class Method(Generic[RequestT, ResponseT]):
     """An RPC. It is safe to retry if it changes nothing (`is_read`), or `is_repeatable`."""
 
-    path: str
-    request: type[RequestT]
-    response: type[ResponseT]
-    is_read: bool = False
-    is_repeatable: bool = False
+    __slots__ = ("is_read", "is_repeatable", "path", "request", "response")
+
+    def __init__(  # not a dataclass, which takes longer to create than this module to import
+        self,
+        path: str,
+        request: type[RequestT],
+        response: type[ResponseT],
+        *,
+        is_read: bool = False,
+        is_repeatable: bool = False,
+    ) -> None:
+        self.path, self.request, self.response = path, request, response
+        self.is_read, self.is_repeatable = is_read, is_repeatable
 
 
 RANGE = Method("/etcdserverpb.KV/Range", rpc.RangeRequest, rpc.RangeResponse, is_read=True)

@@ -59,7 +59,10 @@ class Deadline:
 
     def left_s(self) -> float | None:
         """Return the remaining seconds (at least 0), or None if there is no deadline."""
-        return None if self._end_s is None else max(0.0, self._end_s - monotonic())
+        if self._end_s is None:
+            return None
+        left_s = self._end_s - monotonic()
+        return left_s if left_s > 0 else 0.0  # hot path: `max` is slower
 
     @property
     def passed(self) -> bool:

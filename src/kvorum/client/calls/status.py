@@ -52,6 +52,11 @@ def _fixed_headers(authority: str, is_secure: bool, path: str) -> bytes:
     )
 
 
+@lru_cache(maxsize=256)
+def _timeout_header(timeout_ms: int) -> bytes:
+    return literal(b"grpc-timeout", b"%dm" % max(1, timeout_ms))
+
+
 def request_headers(
     authority: str, is_secure: bool, path: str, metadata: Metadata, timeout_s: float | None
 ) -> bytes:
@@ -61,7 +66,7 @@ def request_headers(
         block += literal(name.encode(), value.encode(errors="surrogateescape"))
     # Rounded up, so that our own deadline passes first. Beyond 27 hours only ours applies.
     if timeout_s is not None and timeout_s * 1000 <= _TIMEOUT_MAX:
-        block += literal(b"grpc-timeout", b"%dm" % max(1, ceil(timeout_s * 1000)))
+        block += _timeout_header(ceil(timeout_s * 1000))
     return block
 
 

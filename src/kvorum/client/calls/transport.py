@@ -9,7 +9,7 @@ from contextlib import contextmanager, suppress
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, NoReturn
 
 from kvorum.client.background import race
 from kvorum.client.calls.call_state import CallState, SilenceError
@@ -151,7 +151,8 @@ class Transport:
         """
         ring = self.ring if endpoint is None else EndpointRing([endpoint])
         message = request.SerializeToString()
-        self._check_size(method, len(message), ring.current)
+        if len(message) > self.options.send_bytes_max:
+            self._reject_size(method, len(message), ring.current)
         deadline = Deadline(timeout_s)
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
@@ -255,18 +256,17 @@ class Transport:
                 raise
             raise DeadlineExceededError(endpoint.text) from None
 
-    def _check_size(
+    def _reject_size(
         self, method: Method[RequestT, ResponseT], size_bytes: int, endpoint: Endpoint
-    ) -> None:
-        if size_bytes > self.options.send_bytes_max:
-            # Source: grpc-go, the error text of its send limit.
-            error = StatusError(
-                Code.RESOURCE_EXHAUSTED,
-                "trying to send message larger than max "
-                f"({size_bytes} vs. {self.options.send_bytes_max})",
-            )
-            self._report_failure(method, endpoint, error)
-            raise error
+    ) -> NoReturn:
+        # Source: grpc-go, the error text of its send limit.
+        error = StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            "trying to send message larger than max "
+            f"({size_bytes} vs. {self.options.send_bytes_max})",
+        )
+        self._report_failure(method, endpoint, error)
+        raise error
 
     def _report_failure(
         self, method: Method[RequestT, ResponseT], endpoint: Endpoint, error: WireError
@@ -397,7 +397,7 @@ class Transport:
         call = await self._channels.start(endpoint, method.path, message, token, deadline)
         stream = self._stream(endpoint, method, call, token)
         try:
-            return stream, await stream.receive()
+            return stream, await stream.next()
         except BaseException:
             stream.cancel()
             raise

@@ -19,6 +19,7 @@ from kvorum.client import (
     Failure,
 )
 from kvorum.client.calls import connection
+from kvorum.client.calls.call_state import framed
 from kvorum.client.calls.methods import MEMBER_ADD, PUT, RANGE
 from kvorum.errors import (
     Code,
@@ -32,6 +33,7 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutResponse, RangeResponse
+from tests.unit.client.calls.h2_server import HEADERS, EchoServer
 from tests.unit.client.conftest import Clock
 from tests.unit.client.fakes import FakeMember, Proxy, serving
 from tests.waiting import async_wait_until
@@ -334,6 +336,28 @@ async def test_silent_read_is_repeated_at_doubling_intervals_and_kept_running(cl
             await async_wait_until(lambda count=count: len(answers) > count)
         answers[0].set()
         assert await reading == ANSWER
+
+
+async def test_read_that_makes_progress_is_not_repeated(clock: Clock) -> None:
+    member, options = EchoServer(intercept=lambda *_: True), ClientOptions(read_attempt_s=500)
+    async with (
+        member.serving(),
+        serving(answering()) as other,
+        Client([member.endpoint, other.endpoint], options=options) as client,
+    ):
+        reading = asyncio.create_task(client.kv.get(b"k", timeout_s=2 * HOUR_S))
+        await async_wait_until(lambda: member.requests)
+        (peer,), response = member.peers, RangeResponse(count=2)
+        peer.h2.send_headers(1, HEADERS)
+        for count, byte in enumerate(framed(response.SerializeToString()), 1):
+            peer.h2.send_data(1, bytes([byte]))
+            peer.h2.ping(b"received")
+            peer.transport.write(peer.h2.data_to_send())
+            await async_wait_until(lambda count=count: len(peer.acks) == count)
+            clock.advance(400)
+        peer.h2.send_headers(1, [("grpc-status", "0")], end_stream=True)
+        peer.transport.write(peer.h2.data_to_send())
+        assert (await reading, other.calls) == (response, [])
 
 
 async def test_lost_attempts_limit_ends_read_without_deadline() -> None:
