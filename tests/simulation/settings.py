@@ -48,7 +48,7 @@ CONSTANTS = {
     "server.replication.node.READ_RETRY_S": (0.05,),
     "server.options.LEASE_CHECKPOINT_INTERVAL_S": (1.0, 2.0),
     "server.api.range.TURN_WORK_MAX": (-1, 10),
-    "server.interfaces.read_scheduler.TIME_SLICE_S": (0,),
+    "server.interfaces.time_budget.TIME_SLICE_S": (0,),
     "server.maintenance.defrag.FEW_ROWS": (0,),
     "server.maintenance.index_saver.ROWS_MIN": (1,),
     "server.maintenance.index_saver.CHANGES_MIN": (10,),

@@ -36,6 +36,7 @@ from kvorum.rpc.http.on_http2 import Http2Exchange
 from kvorum.rpc.http.router import PathService, Router
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
+from kvorum.server.interfaces.time_budget import call_in_turn
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 from kvorum.tls.handshakes import Secured
 
@@ -222,6 +223,7 @@ class ClientConnection(asyncio.Protocol):
     """An accepted connection: detects the protocol, moves bytes and runs keepalive."""
 
     __slots__ = (
+        "_awaits_turn",
         "_closing",
         "_flushing",
         "_http1",
@@ -246,7 +248,7 @@ class ClientConnection(asyncio.Protocol):
         self._http2: Connection | None = None
         self._pings = PingPolicy(listener.keep_alive, monotonic_s)
         self._start = b""
-        self._flushing = False
+        self._flushing = self._awaits_turn = False
         self._closing = False
         """Close once all requests have been answered."""
         self._is_done = False
@@ -308,7 +310,7 @@ class ClientConnection(asyncio.Protocol):
         if not self._transport.is_closing():
             self._transport.resume_reading()
             if self._http2 is not None:
-                self._http2.refill()
+                self._wake()
             elif self._http1 is not None:
                 self._http1.writable()
 
@@ -371,22 +373,32 @@ class ClientConnection(asyncio.Protocol):
         self._ping_timer = None
         http2.send_ping_ack()
 
-    def _flush(self) -> None:
+    def _flush(self, *, is_turn: bool = False) -> None:
         self._flushing = False
         if self._is_done or self._transport.is_closing():
             return
         http2 = self._http2
         assert http2 is not None
-        if http2.output:
+        if has_written := bool(http2.output):
             output = http2.take_output()
             if len(output) == 1 or sum(map(len, output)) <= JOINED_BYTES_MAX:
                 self._transport.write(b"".join(output))
             else:
                 self._transport.writelines(output)
-        if not self._is_write_paused:
-            http2.refill()
+        if not (self._is_write_paused or self._awaits_turn):
+            if http2.unsent_bytes and not http2.window and (has_written or not is_turn):
+                self._awaits_turn = True  # the rest of a large response is long work
+                call_in_turn(self._send_more)
+            else:
+                http2.refill()
         if http2.closing or (self._closing and not http2.streams and not http2.output):
             self._close()
+
+    def _send_more(self) -> None:
+        self._awaits_turn = False
+        if self._http2 is not None and not (self._is_write_paused or self._is_done):
+            self._http2.refill()
+            self._flush(is_turn=True)
 
     # Keepalive: ping a client that was idle for an interval, and disconnect it on timeout.
 

@@ -74,7 +74,7 @@ class WatchLimits:
     A larger revision is sent whole, unless the watcher asked for fragments.
     """
 
-    window_bytes_max: int = 4 * MIB
+    window_bytes_max: int = MIB
     """A sync round stops reading at this size, so that large values cannot exhaust memory."""
 
     revisions_per_round_max: int = 1_000

@@ -25,6 +25,7 @@ from kvorum.clock import monotonic_s
 from kvorum.proto.strict import BYTES
 from kvorum.proto.wire import read_varint
 from kvorum.rpc.http.exchange import TIME_SLICE_S
+from kvorum.server.interfaces.time_budget import next_turn
 
 Writer = Callable[[Any], bytes]
 """Encodes a field's value as JSON."""
@@ -70,7 +71,7 @@ async def to_json_in_steps(
     steps = json_chunks(kind, parts)
     while True:
         async with turn:
-            await asyncio.sleep(0)
+            await next_turn()
             until_s = monotonic_s() + TIME_SLICE_S
             for chunk in steps:
                 if chunk:

@@ -15,6 +15,7 @@ from kvorum.errors import Code, StatusError
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberUpdateRequest, TxnRequest, WatchRequest
 from kvorum.rpc.metrics.calls import Audit
+from kvorum.server.interfaces.time_budget import next_turn
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """Parsing this much takes at most 15 ms."""
@@ -53,7 +54,7 @@ async def parse_txn(raw: bytes, lock: asyncio.Lock, audit: Audit | None = None) 
             if audit is not None:
                 await audit.wait_room()
             while True:
-                await asyncio.sleep(0)
+                await next_turn()
                 if not _run_slice(steps):
                     break
     return request

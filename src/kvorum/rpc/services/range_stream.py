@@ -6,7 +6,6 @@ one chunk. Other requests are served between chunks.
 
 from __future__ import annotations
 
-import asyncio
 from typing import Final
 
 from kvorum.logs.logger import Logger
@@ -15,6 +14,7 @@ from kvorum.proto.wire import varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import ServerStreamingCall
 from kvorum.server.interfaces.clients import KvServer
+from kvorum.server.interfaces.time_budget import next_turn
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
 UNSENT_BYTES_MAX: Final = 1024 * 1024
@@ -27,7 +27,7 @@ def stream_range(server: KvServer, call: Call, log: Logger) -> CallHandler:
     async def handler(request: RangeRequest, to: ServerStreamingCall) -> None:
         async for chunk in server.range_stream(request):
             await to.send(_frame(chunk), UNSENT_BYTES_MAX)
-            await asyncio.sleep(0)
+            await next_turn()
 
     return ServerStreamingCall(call, handler, log)
 

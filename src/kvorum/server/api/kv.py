@@ -28,6 +28,7 @@ from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
+from kvorum.server.interfaces.time_budget import next_turn
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.workers.pool import wait_committed
 
@@ -80,7 +81,7 @@ class KvApi:
             elif chunk:
                 yield chunk
             else:
-                await asyncio.sleep(0)
+                await next_turn()
 
     def put(self, request: PutRequest | FastPut, raw: bytes) -> Response:
         if isinstance(request, FastPut) and self._within_quota(PUT_OVERHEAD_BYTES + len(raw)):

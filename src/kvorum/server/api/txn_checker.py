@@ -12,6 +12,7 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.server.api.range import RangeReader
+from kvorum.server.interfaces.time_budget import next_turn
 
 _T = TypeVar("_T")
 
@@ -55,5 +56,5 @@ class TxnChecker:
             with closing(DryRun(self._store, request, lookups)) as dry_run:
                 passed = not lookups
                 while not passed:
-                    await asyncio.sleep(0)
+                    await next_turn()
                     passed = dry_run.step()

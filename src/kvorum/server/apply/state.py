@@ -12,6 +12,7 @@ from __future__ import annotations
 import asyncio
 import dataclasses
 from collections.abc import Callable, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
@@ -41,6 +42,7 @@ from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
 from kvorum.server.bootstrap import OpenedMember
+from kvorum.server.interfaces.time_budget import call_in_turn
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
@@ -242,7 +244,7 @@ class State:
     def _wake_watches(self) -> None:
         if not self._watch_scheduled:
             self._watch_scheduled = True
-            self._loop.call_soon(self._guarded, self._sync_watches)
+            call_in_turn(partial(self._guarded, self._sync_watches))
 
     def _sync_watches(self) -> None:
         self._watch_scheduled = False
@@ -255,7 +257,8 @@ class State:
         """Schedule the next compaction step, if there is one."""
         if self.store.compactions and not self._compaction_scheduled:
             self._compaction_scheduled = True
-            self._loop.call_later(self._compaction_pause_s, self._guarded, self._compact_step)
+            step = partial(self._guarded, self._compact_step)
+            self._loop.call_later(self._compaction_pause_s, call_in_turn, step)
 
     def _compact_step(self) -> None:
         self._compaction_scheduled = False

@@ -29,6 +29,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.concurrency.interface import ConcurrencyClient, local_range, prefix_end
 from kvorum.server.interfaces.read_scheduler import await_response
+from kvorum.server.interfaces.time_budget import next_turn
 
 if TYPE_CHECKING:
     from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
@@ -182,7 +183,7 @@ class Queue:
             result = await await_response(response, self)
             for part in [result] if isinstance(result, bytes) else result.parts:
                 revision = max(revision, _add_keys(created, part))
-                await asyncio.sleep(0)
+                await next_turn()
         except Exception as error:
             self._fail_for_good(error)
             return

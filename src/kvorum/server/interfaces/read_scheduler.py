@@ -2,8 +2,7 @@
 
 Reading 400,000 keys takes a second of CPU. Done at once, it would block all requests and cost the
 member its leadership. So a read of more than a few hundred keys runs in steps (`mvcc.long_reads`),
-for at most `TIME_SLICE_S` per event loop iteration. Peer messages, writes, leases and small reads
-go first.
+within the `time_budget`. Peer messages, writes, leases and small reads go first.
 
     client ──▶ its queue ──▶ running, at most RUNNING_MAX ──▶ response, buffered until sent
                └ round-robin by client          └ round-robin by read
@@ -36,9 +35,8 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
 from kvorum.mvcc.long_reads import Chunks, Steps
 from kvorum.mvcc.store import Store
+from kvorum.server.interfaces.time_budget import call_in_turn
 
-TIME_SLICE_S: Final = 0.002
-"""The time slice of all large reads in one event loop iteration."""
 RUNNING_MAX: Final = 4
 """Concurrent reads in each class (few keys, many keys)."""
 WAITING_MAX: Final = 100_000
@@ -308,16 +306,14 @@ class ReadScheduler:
         self._may_begin = True
         if not self._scheduled:
             self._scheduled = True
-            self._loop.call_soon(self._turn)
+            call_in_turn(self._turn)
 
     def _turn(self) -> None:
         self._scheduled = False
-        until_s = monotonic_s() + TIME_SLICE_S
-        while (job := self._next()) is not None:
+        if (job := self._next()) is not None:
+            self._scheduled = True
+            call_in_turn(self._turn)
             self._step(job)
-            if monotonic_s() >= until_s:
-                self._schedule()
-                return
 
     def _next(self) -> _Job | None:
         """Return the read to step next, or None if all wait for responses to be sent."""

@@ -30,6 +30,7 @@ from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
+from kvorum.server.interfaces.time_budget import next_turn
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, MARKS
 
@@ -131,8 +132,8 @@ class IndexSaver:
     async def _save(self, *, is_last: bool = False) -> None:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
-        while settle_compaction(store):  # noqa: ASYNC110 - work in steps, not a wait
-            await asyncio.sleep(0)
+        while settle_compaction(store):
+            await next_turn()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()
@@ -179,7 +180,7 @@ class IndexSaver:
                     break
                 waiting += chunk
                 if len(waiting) < WRITE_BYTES:
-                    await asyncio.sleep(0)
+                    await next_turn()
                 else:
                     await asyncio.to_thread(file.write, waiting)
                     waiting = bytearray()

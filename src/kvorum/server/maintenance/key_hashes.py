@@ -8,6 +8,7 @@ from typing import NamedTuple
 from kvorum.clock import monotonic_s
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
+from kvorum.server.interfaces.time_budget import next_turn
 from kvorum.server.metrics.counters import MemberCounters
 
 
@@ -58,7 +59,7 @@ class KeyHashes:
             ):
                 store.step_compaction()
                 store.backend.maybe_commit_nowait()
-                await _next_turn()
+                await next_turn()
             cached = store.compaction_hashes.at(revision)
             if cached is not None:
                 return Hashed(cached.value, cached.compact_revision, cached.revision)
@@ -73,7 +74,7 @@ class KeyHashes:
             async with run.turn:
                 while not run.is_done and not job.is_void:
                     run.is_done = job.step()
-                    await _next_turn()
+                    await next_turn()
         finally:
             run.waiters -= 1
             if not run.waiters:
@@ -83,8 +84,3 @@ class KeyHashes:
             return await self.at(revision)
         self._counters.hash_kv_s.observe(monotonic_s() - started_s)
         return Hashed(job.result(), job.compact_revision, job.revision, job.is_settled)
-
-
-async def _next_turn() -> None:
-    """Yield to the event loop."""
-    await asyncio.sleep(0)

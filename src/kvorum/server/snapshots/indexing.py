@@ -26,6 +26,7 @@ from kvorum.mvcc.restore import (
     free_incrementally,
 )
 from kvorum.mvcc.revision import NEVER_COMPACTED, is_row
+from kvorum.server.interfaces.time_budget import next_turn
 from kvorum.storage.buckets import KEY
 from kvorum.storage.lmdb_file import LIST_BYTES, LmdbFile
 from kvorum.storage.lmdb_pages import META_PAGES, Pages
@@ -38,14 +39,14 @@ HEAD_BYTES: Final = 128 * 1024
 
 
 async def run_steps(steps: Generator[None, None, T]) -> T:
-    """Run a generator to its result, one step per event loop iteration."""
+    """Run a generator to its result, one step per turn."""
     while True:
         try:
             next(steps)
         except StopIteration as end:
             result: T = end.value
             return result
-        await asyncio.sleep(0)
+        await next_turn()
 
 
 def free_in_background(index: KeyIndex) -> None:
@@ -97,7 +98,7 @@ class DownloadIndexer:
                     seen_bytes = size_bytes
                     with closing(Pages(self._path)) as pages:
                         await run_steps(self._add_leaves(restorer, pages))
-                    await asyncio.sleep(0)
+                    await next_turn()
                 else:
                     await asyncio.sleep(POLL_S)
                 if is_last:

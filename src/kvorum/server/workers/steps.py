@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator, Iterable
 from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
 
+from kvorum.server.interfaces.time_budget import next_turn
+
 T = TypeVar("T", bound=Any)
 
 STEP_ITEMS: Final = 2000
-"""Items per event loop iteration: a few milliseconds."""
+"""Items per step: a few milliseconds."""
 
 
 async def in_steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
@@ -20,7 +21,7 @@ async def in_steps(items: Iterable[T]) -> AsyncIterator[list[T]]:
     while batch := list(islice(remaining, STEP_ITEMS)):
         yield batch
         if len(batch) == STEP_ITEMS:
-            await asyncio.sleep(0)
+            await next_turn()
 
 
 async def sorted_in_steps(items: Iterable[T]) -> list[T]:

@@ -14,7 +14,7 @@ import pytest
 from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
 from kvorum.mvcc.long_reads import Chunks, Steps
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
-from kvorum.server.interfaces import read_scheduler
+from kvorum.server.interfaces import read_scheduler, time_budget
 from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse, ReadScheduler
 from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
@@ -50,7 +50,7 @@ def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
     """Reads of 1,500 keys are of few, those of all are not."""
     monkeypatch.setattr(read_scheduler, "FEW_KEYS", FEW)
     monkeypatch.setattr(
-        read_scheduler, "TIME_SLICE_S", 0
+        time_budget, "TIME_SLICE_S", 0
     )  # one step a turn, however quick the machine is
 
 
