@@ -106,7 +106,7 @@ def blocking_class(source: ast.ClassDef) -> str:
             docstring = method.body[:1] if ast.get_docstring(method) else []
             method.body = docstring + ast.parse(body_of(name, method)).body
         method.decorator_list = [
-            d for d in method.decorator_list if ast.unparse(d) != "notes_caller"
+            d for d in method.decorator_list if not ast.unparse(d).startswith("notes_")
         ]
         result.body.append(method)
     return blocking_text(result)

@@ -155,14 +155,19 @@ class _Inline:
 
     def __init__(self, twin: Any) -> None:
         self.background = Loop.enter(self)
-        self.direct = DirectCalls(twin.client.transport, self.background.loop, run)
+        loop = self.background.loop
+        self.direct = DirectCalls(twin.client.transport, loop, run)
         client = twin.client
         services = {
             name: _changed(getattr(client, name), _transport=self.direct)
             for name in ("kv", "leases")
         }
         client = _changed(client, **services)
-        discard = partial(self.background.loop.call_soon_threadsafe, twin._context.discard_lease)
+
+        def discard(lease_id: int) -> None:
+            with suppress(RuntimeError):  # another thread has closed the client
+                loop.call_soon_threadsafe(twin._context.discard_lease, lease_id)
+
         context = _changed(twin._context, client=client, discard_lease=discard)
         self._twin = _changed(twin, client=client, _context=context)
 

@@ -13,7 +13,12 @@ from kvorum.client import op_put
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.callers import (
+    Callers,
+    current_caller,
+    notes_caller,
+    notes_competitor,
+)
 from kvorum.client.concurrency.claims import Claim
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
 from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
@@ -59,7 +64,7 @@ class AsyncLock:
         self._hold: _Hold | None = None
         self._was_acquired = False
 
-    @notes_caller
+    @notes_competitor
     async def __aenter__(self) -> Self:
         await self.acquire()
         self._held().is_block = True
@@ -84,7 +89,7 @@ class AsyncLock:
         """A fencing token for other systems: each holder's is greater than the last one's."""
         return self._held().claim.created
 
-    @notes_caller
+    @notes_competitor
     async def acquire(self) -> None:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 

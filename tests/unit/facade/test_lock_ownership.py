@@ -84,6 +84,8 @@ async def test_task_whose_acquire_failed_has_no_hold(endpoint: str, in_task: boo
             assert not lock.is_held
             with pytest.raises(LockLostError):
                 await etcd.put("a", "1", guard=lock)
+            with pytest.raises(LockLostError):
+                await asyncio.gather(etcd.put("a", "1", guard=lock))
             for release in (lock.release, lambda: lock.__aexit__(None)):
                 with pytest.raises(RuntimeError):
                     await release()

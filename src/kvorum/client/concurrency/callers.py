@@ -40,6 +40,8 @@ Caller = asyncio.Task[Any] | ThreadCaller
 
 _thread: ContextVar[ThreadCaller] = ContextVar("thread")
 _acting: ContextVar[Caller | None] = ContextVar("acting", default=None)
+_ancestor: ContextVar[Caller | None] = ContextVar("ancestor", default=None)
+"""The task that last tried to acquire in this context, which new tasks inherit."""
 
 
 def current_caller() -> Caller | None:
@@ -67,7 +69,7 @@ def acting_for(caller: Caller | None) -> Iterator[None]:
             _acting.reset(token)
 
 
-def notes_caller(method: FunctionT) -> FunctionT:
+def notes_caller(method: FunctionT, *, acquires: bool = False) -> FunctionT:
     """Make a coroutine function run on behalf of the task that calls it."""
 
     async def run(caller: Caller | None, args: Any, kwargs: Any) -> Any:
@@ -75,7 +77,10 @@ def notes_caller(method: FunctionT) -> FunctionT:
             return await method(*args, **kwargs)
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        coroutine: Any = run(current_caller(), args, kwargs)
+        caller = current_caller()
+        if acquires:
+            _ancestor.set(caller)
+        coroutine: Any = run(caller, args, kwargs)
         coroutine.__qualname__ = method.__qualname__  # for "was never awaited"
         return coroutine
 
@@ -86,6 +91,11 @@ def notes_caller(method: FunctionT) -> FunctionT:
         code = call.__code__
         call.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
     return cast("FunctionT", update_wrapper(call, method))
+
+
+def notes_competitor(method: FunctionT) -> FunctionT:
+    """Like `notes_caller`, for a method that acquires."""
+    return notes_caller(method, acquires=True)
 
 
 class Callers:
@@ -107,7 +117,13 @@ class Callers:
 
     def permit_use(self, claim: Claim) -> bool:
         """Return whether the caller is the holder of `claim`, or acts for it."""
-        caller, owner = current_caller(), claim.caller
+        caller = current_caller()
+        if isinstance(caller, asyncio.Task) and caller not in self._has_failed:
+            caller = _ancestor.get()  # `gather` and `wait_for` write in tasks of their own
+        return self._permits(caller, claim)
+
+    def _permits(self, caller: Caller | None, claim: Claim) -> bool:
+        owner = claim.caller
         if caller is None or caller not in self._has_failed or caller in (claim.task, owner):
             return True
         return not self._has_failed[caller] and (owner is None or owner.done())
@@ -115,7 +131,7 @@ class Callers:
     def permit_release(self, claim: Claim | None) -> bool:
         """Record a release by the caller, and return whether it applies to `claim`."""
         caller = current_caller()
-        is_permitted = claim is None or self.permit_use(claim)
+        is_permitted = claim is None or self._permits(caller, claim)
         if caller is not None and self._has_failed.get(caller):
             self._has_failed[caller] = False
             # A task may have started several attempts. This release is that of the failed one.

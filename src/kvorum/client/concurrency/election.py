@@ -8,7 +8,12 @@ from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
 
-from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.callers import (
+    Callers,
+    current_caller,
+    notes_caller,
+    notes_competitor,
+)
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
@@ -43,7 +48,7 @@ class Election:
         self.created = 0
         """Create revision of this session's key, or 0 if it is not a candidate."""
 
-    @notes_caller
+    @notes_competitor
     async def campaign(self, value: bytes) -> None:
         """Become a candidate with `value`, and wait without a timeout until elected.
 

@@ -6,7 +6,12 @@ import asyncio
 import logging
 from typing import TYPE_CHECKING, Any, Self
 
-from kvorum.client.concurrency.callers import Callers, current_caller, notes_caller
+from kvorum.client.concurrency.callers import (
+    Callers,
+    current_caller,
+    notes_caller,
+    notes_competitor,
+)
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import key_of
 from kvorum.client.errors import LockLostError
@@ -82,7 +87,7 @@ class Mutex:
             if self._raise_if_lost:
                 raise LockLostError
 
-    @notes_caller
+    @notes_competitor
     async def acquire(self) -> None:
         """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
 
