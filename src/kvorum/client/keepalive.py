@@ -1,8 +1,9 @@
 """Lease keep-alives, multiplexed over one stream per client.
 
-A lease is renewed after a third of its TTL. If another third passes without a response, the client
-fails over to the next endpoint. A single endpoint, which may be a load balancer, is dialed again.
-The old stream is still read, since its member may just be slow.
+A lease is renewed after a third of its TTL. Without a response, the client fails over early enough
+to try every endpoint in the time that is left: a stalled leader also stalls the renewals that a
+follower has forwarded. A single endpoint, which may be a load balancer, is dialed again. The old
+stream is still read, since its member may just be slow.
 
 No error ends a lease: the stream is reopened. A member rejects one renewal by ending the whole
 stream, so that lease is renewed on streams of its own until it is accepted again.
@@ -42,6 +43,7 @@ FIRST_RESPONSE_EXTRA_S = 1.0
 MAX_TIMER_DELAY_S = 0.5
 """A timer that fires later than this shows that the event loop was blocked."""
 MAX_KNOWN_TTLS = 65_536
+ATTEMPTS_PER_INTERVAL_MAX = 8
 
 _Stream = Stream[LeaseKeepAliveRequest, LeaseKeepAliveResponse]
 _SendTimes = dict[int, deque[float]]
@@ -89,7 +91,7 @@ class KeepAlive:
         self.ends_s = self.next_s + first_response_s
         """When the lease expires unless a response arrives."""
         self.interval_s = first_response_s / 3
-        """The renewal interval, which is also the response timeout."""
+        """The renewal interval, which is also the longest response timeout."""
         self.unanswered = False
         """Whether a renewal is outstanding on the current stream."""
         self.last_error: WireError | None = None
@@ -148,10 +150,15 @@ class KeepAlive:
         """Stop renewing the lease. It is not revoked, and expires after its TTL."""
         self.fail(ClientClosedError())
 
-    def on_request(self) -> None:
+    def timeout_s(self, endpoints_count: int) -> float:
+        """Return the response timeout of a renewal that is sent now."""
+        share_s = (self.ends_s - monotonic()) / (endpoints_count + 1)
+        return min(self.interval_s, max(share_s, self.interval_s / ATTEMPTS_PER_INTERVAL_MAX))
+
+    def on_request(self, endpoints_count: int = 1) -> None:
         """Record that a renewal is being sent."""
         self.unanswered = True
-        self.next_s = monotonic() + self.interval_s
+        self.next_s = monotonic() + self.timeout_s(endpoints_count)
         self.schedule()
 
     def on_response(self, response: LeaseKeepAliveResponse, sent_s: float | None = None) -> None:
@@ -321,10 +328,11 @@ class LeaseRenewer:
             for delay_s in exponential_delays(options.retry_delay_s, options.retry_delay_s_max):
                 if lease_id not in self._leases:
                     return
-                sent_s, interval_s = monotonic(), self._leases[lease_id][0].interval_s
+                sent_s = monotonic()
+                timeout_s = self._leases[lease_id][0].timeout_s(len(transport.ring))
                 endpoint = transport.ring.current
                 try:
-                    async with asyncio.timeout(interval_s):
+                    async with asyncio.timeout(timeout_s):
                         self._on_response(await renew_once(transport, lease_id), sent_s)
                     return
                 except ClientClosedError:
@@ -417,7 +425,7 @@ class LeaseRenewer:
                 return
             sent.setdefault(lease_id, deque()).append(monotonic())
             for keep_alive in keep_alives:
-                keep_alive.on_request()
+                keep_alive.on_request(len(self._transport.ring))
             await stream.send(LeaseKeepAliveRequest(ID=lease_id))
 
 

@@ -186,8 +186,12 @@ class AsyncLock:
         return LockTimeoutError(f"{name!r} is still held after {self._timeout_s} s")
 
     def _held(self) -> _Hold:
-        if (hold := self._hold) is None or not self._callers.permit_use(hold.claim):
+        if (hold := self._hold) is None:
             raise LockLostError
+        if not self._callers.permit_use(hold.claim):
+            error = LockLostError()
+            error.add_note("Another thread or task holds it, and this one has competed for it.")
+            raise error
         return hold
 
     def _guard(self) -> Claim:

@@ -53,7 +53,8 @@ class Loop:
         self._thread_id = 0
         self._users: set[object] = set()
         self._submitted: deque[Callable[[], object]] = deque()
-        self._is_starting = True
+        self._starter_id = threading.get_ident()
+        """The thread that is about to start ours; 0 once it has."""
         self._is_woken = self._is_retiring = self._may_end = self._has_ended = False
         self._process = process_key()
         self._outer: asyncio.AbstractEventLoop | None = None
@@ -96,7 +97,7 @@ class Loop:
                 new.loop.close()
             raise
         finally:
-            new._is_starting = False
+            new._starter_id = 0
         return new
 
     def leave(self, user: object, *, wait: bool = True) -> None:
@@ -128,10 +129,14 @@ class Loop:
             except queue.Empty:
                 if self._process != process_key():
                     leave_inherited_wait()
-                is_running = self._is_starting or self._thread.is_alive()
+                # A signal handler may have interrupted its own thread's start, or its `submit`.
+                is_starting = self._starter_id not in {0, threading.get_ident()}
+                is_running = is_starting or self._thread.is_alive()
                 if sys.is_finalizing() or self._has_ended or not is_running:
                     self._unregister()
                     raise RuntimeError("the client's background thread is not running") from None
+                if self._submitted:
+                    self.loop.call_soon_threadsafe(self.run_submitted)
                 if timeout_s is not None:
                     raise
 

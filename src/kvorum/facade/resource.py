@@ -7,7 +7,7 @@ import inspect
 import logging
 from collections.abc import AsyncIterator, Callable, Coroutine, Generator
 from contextlib import asynccontextmanager, suppress
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Final, Generic, Self, TypeVar
 
 from kvorum.client import Client, ClientClosedError, DeadlineExceededError
 from kvorum.client.background import PerLoop
@@ -20,6 +20,9 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import ResponseHeader
 
 R = TypeVar("R")
+
+PAGED_READS_MAX: Final = 2
+"""If compactions overtake this many, the range is read in one request."""
 
 log = logging.getLogger("kvorum.client")
 
@@ -98,7 +101,7 @@ class Context(Generic[T]):
         self, key: bytes, end: bytes, timeout_s: Timeout = DEFAULT
     ) -> tuple[list[KeyValue], ResponseHeader]:
         """Read a range in pages, all at the revision of the returned header."""
-        while True:
+        for _ in range(PAGED_READS_MAX):
             pages = Pages(self.client, key, end, 0, timeout_s)
             first = await pages.read()
             kvs = list(first.kvs)
@@ -106,6 +109,8 @@ class Context(Generic[T]):
                 while not pages.is_done:
                     kvs += (await pages.read()).kvs
                 return kvs, first.header
+        whole = await self.client.kv.get(key, end, timeout_s=timeout_s)
+        return list(whole.kvs), whole.header
 
 
 class Resource:

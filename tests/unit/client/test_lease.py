@@ -404,3 +404,29 @@ async def test_renewal_work_is_independent_of_lease_count() -> None:
         for number in range(1, 301):
             await anext(client.leases.keep_alive(number))
         assert await count_lines(303) < 2 * alone
+
+
+async def test_lease_outlasts_the_stall_of_all_members_but_one(clock: Clock) -> None:
+    for seed in seeds(3):
+        rng = random.Random(seed)
+        members = [LeasingMember(l1=3000) for _ in range(rng.choice((3, 5)))]
+
+        def asked_count(members: Any = members) -> int:
+            return sum(len(member.asked) for member in members)
+
+        async with AsyncExitStack() as stack:
+            for member in members:
+                await stack.enter_async_context(serving(member))
+            endpoints = [member.endpoint for member in members]
+            client = await stack.enter_async_context(Client(endpoints, options=NO_PINGS))
+            kept = client.leases.keep_alive(1)
+            await anext(kept)
+            first = endpoints.index(client.transport.ring.current.text)
+            for member in members:
+                member.silent = member is not members[first - 1]
+            for count in range(2, len(members) + 2):
+                clock.advance(kept.next_s - clock() + 1)
+                await async_wait_until(
+                    lambda n=count, kept=kept: kept.is_done or asked_count() >= n
+                )
+            assert (await anext(kept)).TTL == 3000

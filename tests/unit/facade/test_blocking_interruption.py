@@ -2,6 +2,7 @@
 
 import asyncio
 import queue
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -27,3 +28,34 @@ def test_interruption_after_the_outcome_was_taken_does_not_wait_for_another(monk
     monkeypatch.undo()
     background.leave(Inbox)
     assert (cleanups, undone) == ([None], [True])
+
+
+def test_call_of_a_signal_handler_that_interrupted_a_submit_returns(monkeypatch):
+    background, results = loop.Loop.enter(monkeypatch), []
+    wake = background.loop.call_soon_threadsafe
+
+    def interrupted(*arguments):
+        monkeypatch.setattr(background.loop, "call_soon_threadsafe", wake)
+        results.append(loop.run(lambda: asyncio.sleep(0, "handler")))
+        return wake(*arguments)
+
+    monkeypatch.setattr(loop, "CHECK_S", 0.01)
+    monkeypatch.setattr(background.loop, "call_soon_threadsafe", interrupted)
+    results.append(loop.run(lambda: asyncio.sleep(0, "program")))
+    background.leave(monkeypatch)
+    assert results == ["handler", "program"]
+
+
+def test_call_of_a_signal_handler_that_interrupted_the_threads_start_raises(monkeypatch):
+    start = threading.Thread.start
+
+    def interrupted(thread):
+        monkeypatch.setattr(threading.Thread, "start", start)
+        with pytest.raises(RuntimeError, match="not running"):
+            loop.run(lambda: asyncio.sleep(0))
+        start(thread)
+
+    monkeypatch.setattr(loop, "CHECK_S", 0.01)
+    monkeypatch.setattr(loop, "_loops", {})
+    monkeypatch.setattr(threading.Thread, "start", interrupted)
+    assert loop.run(lambda: asyncio.sleep(0, "program")) == "program"

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from kvorum import AsyncEtcd, Etcd, Event, LockLostError, LockTimeoutError, Watch
-from kvorum.client import ClientClosedError
+from kvorum.client import ClientClosedError, pages
 from kvorum.errors import CompactedError
 from kvorum.facade import loop
 from kvorum.facade.blocking import READ_AHEAD_MAX
@@ -306,3 +306,19 @@ def test_lock_outlives_its_ttl_but_not_an_outage(
             server.resume(1)
             with pytest.raises(LockLostError):
                 lock.release()
+
+
+async def test_list_ends_although_compactions_overtake_every_page(etcd, endpoint, monkeypatch):
+    read = pages.Pages.read
+
+    async def read_and_compact(self):
+        page = await read(self)
+        await other.client.kv.compact(await other.put("unrelated", ""))
+        return page
+
+    monkeypatch.setattr(pages, "PAGE_KEYS", 1)
+    monkeypatch.setattr(pages.Pages, "read", read_and_compact)
+    async with AsyncEtcd(endpoint, timeout_s=30) as other:
+        for key in "abc":
+            await other.put(f"list/{key}", key)
+        assert [*(await other.get_prefix("list/")).values()] == [*"abc"]
