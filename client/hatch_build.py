@@ -20,5 +20,6 @@ class SharedSource(BuildHookInterface[Any]):
             if not (paths := sorted((root / "src/kvorum").glob(pattern))):
                 raise FileNotFoundError(f"src/kvorum/{pattern}: build in a whole clone of Kvorum")
             included |= {str(path): path.relative_to(base).as_posix() for path in paths}
-        licenses = f"kvorum_client-{self.metadata.version}.dist-info/licenses/"
-        included[str(root / "LICENSE")] = f"{licenses if is_wheel else ''}LICENSE"
+        if root != Path(self.root):  # Hatch finds an sdist's own
+            licenses = f"kvorum_client-{self.metadata.version}.dist-info/licenses/"
+            included[str(root / "LICENSE")] = f"{licenses if is_wheel else ''}LICENSE"
