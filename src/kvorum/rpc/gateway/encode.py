@@ -66,7 +66,7 @@ def to_json(message: Any) -> bytes:
 async def to_json_in_steps(
     kind: Any, parts: Iterable[bytes | memoryview], turn: asyncio.Lock
 ) -> list[bytes]:
-    """Collect `json_chunks`. All who share `turn` get one time slice per event loop iteration."""
+    """Collect `json_chunks`. All who share `turn` get one time slice per turn of the budget."""
     chunks: list[bytes] = []
     steps = json_chunks(kind, parts)
     while True:

@@ -4,7 +4,8 @@ Lists, watch catch-up, compaction, hashes, index saves and the sending of large 
 steps, which queue here round-robin. A turn runs steps for `TIME_SLICE_S`, however many clients
 wait. The next turn starts once an iteration of the loop has found nothing else to do. So a request,
 which takes several iterations, waits for one turn instead of one per iteration, and long work gets
-all the idle time. On a saturated loop it gets a third, so that a watcher still catches up.
+all the idle time. On a saturated loop callbacks get a third, so that a watcher still catches
+up, and a task gets one step per turn.
 """
 
 from __future__ import annotations
