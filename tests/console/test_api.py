@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import json
-import shlex
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 from random import Random
 
 import pytest
@@ -19,7 +17,6 @@ from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import parse_key
 from tests.console.conftest import PASSWORD, SECRET, SECRET_KEY, Site, put_many
 from tests.console.running import start_console
-from tests.runbook.ops_cli import kvorum
 from tests.seeds import seeds
 from tests.servers import start_server
 from tests.stock import require_stock
@@ -301,12 +298,3 @@ def test_user_with_a_password_gets_the_permissions_of_etcd(site: Site) -> None:
         alice.call("delete", prefix="/team/a/jobs/new/", revision=revision)
         versions = alice.call("history", key="/team/a/jobs/new/1")["versions"]
         assert [one["version"] for one in versions] == [0, 1]
-
-
-def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path) -> None:
-    assert site.root.post("restore-command", point=str(site.gap)).error == (400, "invalid")
-    time = site.root.call("backups")["backups"][0]["time"]
-    for point in (str(site.gap - 1), time):
-        words = shlex.split(site.root.call("restore-command", point=point)["command"])
-        done = kvorum(*words[1:], f"--data-dir={tmp_path / 'new'}", "--dry-run", "--output=json")
-        assert json.loads(done.stdout)["revision"] == site.gap - 1

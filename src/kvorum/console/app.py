@@ -44,23 +44,13 @@ REQUEST_BYTES_MAX = 32 * 1024 * 1024
 Handler = Callable[[Call], Documents]
 
 READS: dict[str, Handler] = {
-    "session": cluster.session,
-    "status": cluster.status,
-    "doctor": cluster.doctor,
-    "children": keys.children,
-    "search": keys.search,
-    "tail": keys.tail,
-    "leases": keys.leases,
-    "parents": key.parents,
-    "value": key.value,
-    "history": key.history,
-    "diff": key.diff,
-    "delete-preview": key.delete_preview,
-    "usage": space.usage,
-    "backups": backups.catalog,
-    "restore-command": backups.restore_command,
+    **backups.READS,
+    **cluster.READS,
+    **key.READS,
+    **keys.READS,
+    **space.READS,
 }
-WRITES: dict[str, Handler] = {"put": key.put, "restore": key.restore, "delete": key.delete}
+WRITES: dict[str, Handler] = {**key.WRITES}
 
 
 def create_app(console: Console, stopping: asyncio.Event) -> Starlette:

@@ -50,3 +50,6 @@ async def restore_command(call: Call) -> Documents:
     if backup.file.endswith(ENCRYPTED):
         words.append("--age-identity=KEY_FILE")
     yield {"command": shlex.join([*words, "--data-dir=restored.etcd"]), "backup": backup.directory}
+
+
+READS = {"backups": catalog, "restore-command": restore_command}

@@ -94,3 +94,6 @@ def _permitted(view: ClusterView) -> ClusterView:
     if any(member.error.endswith("permission denied") for member in view.members):
         raise PermissionDeniedError
     return view
+
+
+READS = {"session": session, "status": status, "doctor": doctor}

@@ -153,3 +153,13 @@ async def delete_preview(call: Call) -> Documents:
 async def delete(call: Call) -> Documents:
     keys, revision = _deleted_range(call), call.number("revision", 1)
     yield {"revision": await delete_unless_changed(call.client, keys, revision)}
+
+
+READS = {
+    "parents": parents,
+    "value": value,
+    "history": history,
+    "diff": diff,
+    "delete-preview": delete_preview,
+}
+WRITES = {"put": put, "restore": restore, "delete": delete}

@@ -165,3 +165,6 @@ async def describe_lease(client: Client, lease_id: int, *, keys: bool = False) -
         "count": len(lease.keys) if keys else None,
         "keys": [name for name in names if json_size(name) <= share],
     }
+
+
+READS = {"children": children, "search": search, "tail": tail, "leases": leases}

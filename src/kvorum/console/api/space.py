@@ -67,3 +67,6 @@ def _report(usages: dict[bytes, Usage], groups: dict[bytes, bytes]) -> Document:
         else:
             add_usage(rest, one)
     return {"prefixes": rows, "omitted": len(usages) - len(rows), "rest": asdict(rest)}
+
+
+READS = {"usage": usage}
