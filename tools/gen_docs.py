@@ -1,19 +1,14 @@
-"""MkDocs hooks: generate the references, and add the linked files from outside docs/.
+"""MkDocs hooks: generate the Python API reference, and add the linked files from outside docs/.
 
-A page's `<!-- generated: NAME -->` marker is replaced by `GENERATORS[NAME]()`. Links are written
-relative to the repository, so they also work in a checkout. A link that leaves docs/ pulls its
-target into the site, under repository/.
+Links are written relative to the repository, so they also work in a checkout. A link that leaves
+docs/ pulls its target into the site, under repository/.
 """
 
 from __future__ import annotations
 
-import os
 import posixpath
 import re
-import subprocess
 import sys
-from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from importlib import import_module
 from pathlib import Path
 
@@ -27,54 +22,13 @@ sys.path[:0] = [str(ROOT / "src"), str(ROOT)]
 
 from tools import public_api  # noqa: E402
 
-from kvorum.cli.kvorum.root import ROOT as KVORUM  # noqa: E402
-from kvorum.cli.shared.cobra import Command, Group  # noqa: E402
 from kvorum.client import Client  # noqa: E402
-from kvorum.ops.backup.metrics import ServiceMetrics  # noqa: E402
-from kvorum.rpc.metrics.families import FAMILIES  # noqa: E402
 
 DOCS = ROOT / "docs"
 LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
-MARKER = re.compile(r"<!-- generated: (\w+) -->")
+API_PAGE = DOCS / "api.md"
+GENERATED_PAGES = {API_PAGE, DOCS / "commands.md", DOCS / "metrics.md"}
 LOW_SEARCH_BOOST = 0.2
-
-
-def generate_commands() -> str:
-    """Return the help text of every `kvorum` command."""
-    paths = list(_command_paths((), KVORUM))
-    with ThreadPoolExecutor(os.cpu_count()) as pool:
-        texts = pool.map(_run_help, paths)
-    return "\n".join(
-        f"{'#' * max(2, len(path) + 1)} {' '.join(('kvorum', *path))}\n\n```text\n{text}```\n"
-        for path, text in zip(paths, texts, strict=True)
-    )
-
-
-def _command_paths(path: tuple[str, ...], command: Command | Group) -> Iterator[tuple[str, ...]]:
-    yield path
-    if isinstance(command, Group):
-        for name in command.names:
-            yield from _command_paths((*path, name), command.child(name))
-
-
-def _run_help(path: tuple[str, ...]) -> str:
-    command = [sys.executable, "-m", "kvorum.cli.kvorum", *path, "--help"]
-    env = os.environ | {"COLUMNS": "90", "PYTHONPATH": str(ROOT / "src")}
-    return subprocess.run(command, env=env, capture_output=True, text=True, check=True).stdout
-
-
-def generate_metrics() -> str:
-    """Return tables of the metrics of a member and of the backup service."""
-    lines = ["## Member", "", "| Metric | Type | Labels | Description |", "| - | - | - | - |"]
-    for family in sorted(FAMILIES, key=lambda family: family.name):
-        labels = ", ".join(f"`{label}`" for label in family.labels)
-        text = f"Alias of `{family.alias_of}`." if family.alias_of else family.help
-        lines.append(f"| `{family.name}` | {family.kind.value} | {labels} | {text} |")
-    lines += ["", "## Backup service", "", "| Metric | Type | Description |", "| - | - | - |"]
-    exposition = ServiceMetrics(0).to_prometheus()
-    for name, text, kind in re.findall(r"# HELP (\S+) (.*)\n# TYPE \S+ (\w+)", exposition):
-        lines.append(f"| `{name}` | {kind} | {text} |")
-    return "\n".join(lines)
 
 
 def generate_api() -> str:
@@ -120,13 +74,6 @@ def _directive(path: str, heading: str = "") -> str:
     return f"::: {path}\n    options: {options}\n"
 
 
-GENERATORS: dict[str, Callable[[], str]] = {
-    "api": generate_api,
-    "commands": generate_commands,
-    "metrics": generate_metrics,
-}
-
-
 def site_path(source: Path) -> str:
     """Return the place of a repository file in the site. Source files become pages."""
     if source.is_relative_to(DOCS):
@@ -169,7 +116,7 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
     if not source.exists():  # a source file, shown as a page
         page.meta["search"] = {"exclude": True}
         return markdown
-    if source.parent != DOCS or MARKER.search(markdown):
+    if source.parent != DOCS or source in GENERATED_PAGES:
         # The manual ranks above internals and generated references.
         page.meta["search"] = {"boost": LOW_SEARCH_BOOST}
 
@@ -178,4 +125,5 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
         here = posixpath.dirname(page.file.src_uri) or "."
         return f"]({posixpath.relpath(target, here)}{match[2] or ''})"
 
-    return MARKER.sub(lambda match: GENERATORS[match[1]](), LINK.sub(relink, markdown))
+    markdown = LINK.sub(relink, markdown)
+    return f"{markdown}\n\n{generate_api()}" if source == API_PAGE else markdown

@@ -1,0 +1,42 @@
+"""docs/commands.md and docs/metrics.md are what tools/gen_references.py generates."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+TOOL = "tools/gen_references.py"
+PAGES = ("docs/commands.md", "docs/metrics.md")
+
+
+def check(root: Path) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(
+        [sys.executable, str(root / TOOL), "--check"],
+        env=os.environ | {"COLUMNS": "60"},  # the pages must not depend on the terminal
+        capture_output=True,
+        text=True,
+        check=False,
+    )
+
+
+def test_reference_pages_are_up_to_date() -> None:
+    done = check(ROOT)
+    assert done.returncode == 0, done.stderr
+
+
+@pytest.mark.parametrize("page", PAGES)
+def test_check_reports_outdated_page_and_leaves_it(page: str, tmp_path: Path) -> None:
+    for name in (TOOL, *PAGES):
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        shutil.copy(ROOT / name, tmp_path / name)
+    (tmp_path / page).write_text("outdated\n")
+    done = check(tmp_path)
+    assert done.returncode == 1
+    assert f"{page} is not up to date" in done.stderr
+    assert (tmp_path / page).read_text() == "outdated\n"
