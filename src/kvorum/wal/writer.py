@@ -330,7 +330,7 @@ def purge_segments(directory: Path, max_wals: int) -> list[Path]:
     for segment in files.list_segments(directory)[:-max_wals]:  # none for 0
         if files.is_locked(segment.path):
             break
-        segment.path.unlink()
+        files.unlink_soon(segment.path)
         removed.append(segment.path)
     return removed
 
