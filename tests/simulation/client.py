@@ -12,14 +12,15 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from kvorum.errors import WireError
+from kvorum.errors import CorruptionError, WireError
+from kvorum.mvcc.store import Store
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.fast_path import FAST_PARSERS
 from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.services import auth, cluster, kv, maintenance
 from kvorum.server.api.member import MemberApi
-from kvorum.server.interfaces.read_scheduler import await_response
+from kvorum.server.interfaces.read_scheduler import LongRead
 from tests.simulation import backups, responses
 from tests.simulation.machine import Machine
 from tests.simulation.oracle import LeaseRecord
@@ -161,12 +162,29 @@ class Client:
             if api.is_learner():
                 request = type(call.request).FromString(raw)
                 method = LearnerGuard(api.is_learner, server.options.version).unary(method)
-            settle(bytes(await await_response(method(request, raw), self)))
+            settle(await self._receive(method(request, raw), server.state.store))
         except WireError as error:
             settle(error)
         except Exception as error:
             call.machine.on_uncaught(error)
             settle(Unanswered("internal error"))
+
+    async def _receive(self, response: Any, store: Store) -> bytes | Exception:
+        """Take a response as `rpc.grpc.large_responses` sends it to a client that may be slow."""
+        if not isinstance(response, bytes | LongRead):
+            response = await response
+        if not isinstance(response, LongRead):
+            return bytes(response)
+        reloads, pause_s, parts = store.reloads, self.rng.choice((0, 0, 0.02, 0.2)), []
+        try:
+            for part in await response.start(self, streamed=True):
+                parts.append(part)
+                await asyncio.sleep(pause_s)
+        except CorruptionError:
+            if store.reloads == reloads:
+                raise
+            return Unanswered("a snapshot has replaced the rows")
+        return b"".join(parts)
 
     async def api_of(self, server: Any, token: bytes | None) -> MemberApi:
         """Bind the API to a token, as `rpc.grpc.auth` does."""

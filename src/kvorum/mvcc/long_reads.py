@@ -9,7 +9,9 @@ A read sees one revision, the requested one or the current one at its start, and
 compaction. If a leader's snapshot replaces the store (`Store.reloads`), restart the read.
 
 It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
-Their values are read again once the selection is known.
+Their values are read again once the selection is known. So are those of a `streamed` range beyond
+`HELD_BYTES_MAX`: gRPC sends a message's length first, so they are read once for their size, and
+again as the client takes them.
 """
 
 from __future__ import annotations
@@ -17,10 +19,11 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
+from math import inf
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeVar
 
-from kvorum.errors import WireError
+from kvorum.errors import StoppedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.requests import (
@@ -38,9 +41,40 @@ from kvorum.mvcc.requests import (
     sort_key,
     txn_head,
 )
+from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
+
+
+class Unread:
+    """The end of a range's response, as row keys. Its `revision` must stay pinned."""
+
+    def __init__(self, store: Store, revision: int) -> None:
+        self._store = store
+        self._steps: list[bytes] = []
+        self.revision = revision
+        self.size = 0
+        """Its encoded size."""
+        self.held_bytes = 0
+
+    def add(self, rows: Sequence[bytes], size: int) -> None:
+        self._steps.append(b"".join(rows))
+        self.size += size
+        self.held_bytes += len(self._steps[-1])
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Read and encode it, a step at a time.
+
+        Raises:
+            CorruptionError: a row is missing, as it may be after a leader's snapshot.
+            StoppedError: the member has stopped.
+        """
+        for step in self._steps:
+            if self._store.backend.is_closed:
+                raise StoppedError
+            rows = [step[at : at + PUT_ROW_BYTES] for at in range(0, len(step), PUT_ROW_BYTES)]
+            yield b"".join(encoded_kvs(self._store.values(rows), keys_only=False))
 
 
 class Chunks(NamedTuple):
@@ -48,6 +82,8 @@ class Chunks(NamedTuple):
 
     parts: list[bytes]
     keys: int
+    unread: Unread | None = None
+    """What belongs before the last part."""
 
 
 Steps = Generator[int, None, Chunks]
@@ -55,25 +91,28 @@ Steps = Generator[int, None, Chunks]
 
 STEP_KEYS: Final = 512
 """Keys scanned per step: 0.2 to 1 ms."""
-STEP_BYTES: Final = 1024 * 1024
-"""Bytes of values read per step, exceeded by at most one value."""
+STEP_BYTES: Final = 256 * 1024
+"""Bytes of values read per step, exceeded by at most one value. They stay in the CPU cache."""
+HELD_BYTES_MAX: Final = 64 * 1024 * 1024
+"""What a streamed range keeps in memory. A page of 10,000 Pods fits, and is read only once."""
+RUN_BYTES: Final = 1024 * 1024
 RUN_KEYS: Final = 16 * STEP_KEYS
-"""Keys sorted at once. Sorted runs are merged in steps."""
+"""Keys, or bytes of them, that are sorted at once. Sorted runs are merged in steps."""
 SORTED_KEY_BYTES: Final = 150
 """The memory of a key that waits to be sorted."""
 
 _T = TypeVar("_T")
 
 
-def long_range(store: Store, request: RangeRequest) -> Steps:
-    """Return the steps of a range.
+def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -> Steps:
+    """Return the steps of a range. Only if it is `streamed` may the result have `unread` rows.
 
     Raises:
         FutureRevisionError, CompactedError
     """
     revision = request.revision if request.revision > 0 else store.revision
     store.check_readable(revision, store.revision)
-    return pinned(store, revision, begin_range(store, request, revision))
+    return pinned(store, revision, begin_range(store, request, revision, streamed=streamed))
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
@@ -194,10 +233,13 @@ def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None
     return has_keys or holds_for_none(compare)
 
 
-def begin_range(store: Store, request: RangeRequest, revision: int) -> Steps:
+def begin_range(
+    store: Store, request: RangeRequest, revision: int, *, streamed: bool = False
+) -> Steps:
     """Return the steps of a range. The caller keeps `revision` from being compacted."""
     counting = begin_count(store, request.key, range_bound(request.range_end), revision)
-    return _range_steps(store, request, revision, counting)
+    room = HELD_BYTES_MAX if streamed and not request.keys_only else inf
+    return _range_steps(store, request, revision, counting, room)
 
 
 def begin_count(
@@ -218,7 +260,11 @@ def begin_count(
 
 
 def _range_steps(
-    store: Store, request: RangeRequest, revision: int, counting: Generator[int, None, int]
+    store: Store,
+    request: RangeRequest,
+    revision: int,
+    counting: Generator[int, None, int],
+    room_bytes: float,
 ) -> Steps:
     count = yield from counting
     if request.count_only or not count:
@@ -230,14 +276,19 @@ def _range_steps(
     if selected.filtered or selected.reorders:
         chosen, matching = yield from _chosen(store, rows, request, selected)
         rows = (chosen[at : at + STEP_KEYS] for at in range(0, len(chosen), STEP_KEYS))
-    parts, keys = [], 0
-    for _, values in scan_values(store, rows):
+    parts, keys, unread = [], 0, Unread(store, revision)
+    for step_rows, values in scan_values(store, rows):
         keys += len(values)
-        part = b"".join(encoded_kvs(values, keys_only=request.keys_only))
-        parts.append(part)
-        yield len(part)
+        fields = encoded_kvs(values, keys_only=request.keys_only)
+        if room_bytes > 0:
+            parts.append(b"".join(fields))
+            room_bytes -= len(parts[-1])
+            yield len(parts[-1])
+        else:
+            unread.add(step_rows, sum(map(len, fields)))
+            yield PUT_ROW_BYTES * len(values)
     parts.append(range_tail(count, more=0 < selected.limit < matching))
-    return Chunks(parts, keys)
+    return Chunks(parts, keys, unread if unread.size else None)
 
 
 def scan_rows(
@@ -304,7 +355,7 @@ def _chosen(
         run_bytes += grown
         held += grown
         yield grown
-        if len(run) >= RUN_KEYS or run_bytes >= STEP_BYTES:
+        if len(run) >= RUN_KEYS or run_bytes >= RUN_BYTES:
             matching += len(run)
             runs.append(_sorted(run, limit, descending=descending))
             freed = run_bytes - sum(_size(key) for key, _ in runs[-1]) if limit else 0

@@ -18,12 +18,13 @@ from typing import Final
 
 from kvorum.errors import Code, StatusError
 from kvorum.mvcc.checks import check_range
-from kvorum.mvcc.keyvalue import key_of, without_value
+from kvorum.mvcc.keyvalue import key_of
 from kvorum.mvcc.long_reads import begin_count, scan_rows
 from kvorum.mvcc.requests import (
     SORT_ASCEND,
     SORT_BY_KEY,
     SORT_NONE,
+    encoded_kvs,
     is_filtered,
     range_bound,
     range_tail,
@@ -32,14 +33,11 @@ from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_6, Rules
 from kvorum.mvcc.work import INLINE_WORK_MAX
 from kvorum.proto.rpc_pb2 import RangeRequest
-from kvorum.proto.wire import delimited
 
 KEYS_FIRST: Final = 10
 """Keys in the first chunk, which is small for low latency."""
 KEYS_MAX: Final = 2048
 """The most keys in a chunk."""
-
-_KVS: Final = b"\x12"
 
 
 def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
@@ -123,9 +121,7 @@ class RangeChunks:
             left -= len(values)
             self._next = key_of(values[-1]) + b"\0"
             self._adapt(sum(map(len, values)))
-            if self._keys_only:
-                values = [without_value(stored) for stored in values]
-            chunk = b"".join([delimited(_KVS, stored) for stored in values])
+            chunk = b"".join(encoded_kvs(values, keys_only=self._keys_only))
         self.is_last = True
         yield chunk + range_tail(count, more=0 < total < count)
 

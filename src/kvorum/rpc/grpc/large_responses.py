@@ -3,7 +3,7 @@
 A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
 which counts toward the memory budget of `ReadScheduler`, so a slow client must not keep it forever.
 Progress is checked every `POLL_INTERVAL_S`. The stream is reset after two consecutive checks
-without progress or, while other reads wait for memory, after one with less than
+without progress or, while other reads or a compaction wait for it, after one with less than
 `PROGRESS_BYTES_MIN`.
 """
 
@@ -12,13 +12,14 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import KvorumError
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
 from kvorum.server.interfaces.read_scheduler import LongResponse
 
-UNSENT_BYTES_MAX: Final = 1024 * 1024
+UNSENT_BYTES_MAX: Final = 256 * 1024
 POLL_INTERVAL_S: Final = 30.0
 PROGRESS_BYTES_MIN: Final = 32 * 1024 * 1024
 
@@ -38,7 +39,7 @@ class _Sender:
 
     def __init__(self, response: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
         self._response: LongResponse | None = response
-        self._parts = iter(response.parts)
+        self._parts = iter(response)
         self._stream = stream
         self._deadlines = deadlines
         self._given_bytes = 0
@@ -51,14 +52,19 @@ class _Sender:
     def resume(self) -> None:
         """Send further parts until the stream's buffer is full."""
         stream = self._stream
-        for part in self._parts:
-            stream.send(part)
-            self._given_bytes += len(part)
-            if stream.pending is not None and stream.pending.size > UNSENT_BYTES_MAX:
-                stream.is_paused = True  # `resume` is called when the buffer drains
-                return
+        try:
+            while stream.pending is None or stream.pending.size <= UNSENT_BYTES_MAX:
+                if (part := next(self._parts, None)) is None:
+                    break
+                stream.send(part)
+                self._given_bytes += len(part)
+        except (KvorumError, OSError):  # a leader's snapshot lacks the rows, or the member stops
+            self.cancelled()
+            stream.reset(ErrorCode.REFUSED_STREAM)  # gRPC maps it to UNAVAILABLE
+            return
         if stream.pending is not None:
-            stream.is_paused = True  # the response counts toward the budget until fully sent
+            # `resume` is called as the buffer drains. Until then the response stays in the budget.
+            stream.is_paused = True
             return
         self.cancelled()
         stream.end(ok_block(stream))

@@ -226,7 +226,7 @@ class UnaryCall:
         elif isinstance(response, LongRead):
             assert self._stream is not None
             try:
-                future = response.start(self._stream.connection)
+                future = response.start(self._stream.connection, streamed=True)
             except WireError as error:
                 self._reject(error)
                 return

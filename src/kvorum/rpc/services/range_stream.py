@@ -17,7 +17,7 @@ from kvorum.server.interfaces.clients import KvServer
 from kvorum.server.interfaces.time_budget import next_turn
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
-UNSENT_BYTES_MAX: Final = 1024 * 1024
+UNSENT_BYTES_MAX: Final = 512 * 1024
 _RANGE_RESPONSE_TAG: Final = b"\x0a"
 
 

@@ -10,6 +10,7 @@ from collections.abc import AsyncIterator
 
 from kvorum.mvcc import checks, txn_envelope
 from kvorum.mvcc import txn as transactions
+from kvorum.mvcc.long_reads import STEP_BYTES
 from kvorum.mvcc.range_stream import RangeChunks, check_range_stream
 from kvorum.mvcc.version_compat import V3_6
 from kvorum.proto import capabilities, entries, strict
@@ -74,7 +75,7 @@ class KvApi:
         if not request.serializable:
             await self.wait_linearizable()
             self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
-        chunks = RangeChunks(self._store, request, self._options.max_request_bytes)
+        chunks = RangeChunks(self._store, request, min(self._options.max_request_bytes, STEP_BYTES))
         for chunk in chunks:
             if chunks.is_last:
                 yield self._header_at(chunks.newest) + chunk

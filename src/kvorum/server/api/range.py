@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
@@ -20,12 +20,15 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.server.apply.state import State
 from kvorum.server.interfaces.read_scheduler import LongRead
+from kvorum.server.interfaces.time_budget import has_long_work
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.read_index import Reads
 
 TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
 """The work (see `mvcc.work`) of inline reads in one event loop iteration."""
+SHORT_RANGE_KEYS_MAX: Final = 64
+"""While long work is queued, a range of more keys joins it. Else lists would outrun the budget."""
 SMALL_GET_BYTES_MAX: Final = 4096
 """Gets up to this size cost no more than their request, and are not counted."""
 
@@ -82,9 +85,9 @@ class RangeReader:
 
     def range(self, request: RangeRequest) -> bytes | LongRead:
         store, started_s = self._store, monotonic_s()
-        if self._turn_work > TURN_WORK_MAX:
+        if self._turn_work > TURN_WORK_MAX or (has_long_work() and _is_list(store, request)):
             store.counters.ranges += 1
-            return self._long_read(request, (request,), long_range)
+            return self._long_read(request, (request,))
         work = store.work
         try:
             response = requests.range_inline(store, request, self._headers.at(store.revision))
@@ -93,7 +96,7 @@ class RangeReader:
             raise
         self.charge(store.work - work)
         if response is None:
-            return self._long_read(request, (request,), long_range)
+            return self._long_read(request, (request,))
         took_s = monotonic_s() - started_s
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
@@ -109,7 +112,7 @@ class RangeReader:
         if response is None:
             operations = (*request.success, *request.failure)
             ranges = (operation.request_range for operation in operations)
-            return self._long_read(request, ranges, long_txn)
+            return self._long_read(request, ranges)
         took_s = monotonic_s() - started_s
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
@@ -125,16 +128,14 @@ class RangeReader:
         body = txn_inline(store, request)
         return None if body is None else self._headers.at(store.revision) + body
 
-    def _long_read(
-        self, request: Any, ranges: Iterable[RangeRequest], read: Callable[[Store, Any], Steps]
-    ) -> LongRead:
+    def _long_read(self, request: Any, ranges: Iterable[RangeRequest]) -> LongRead:
         """Defer the read to the scheduler. The client's connection starts it."""
         store = self._store
         return LongRead(
             self._reads.long,
             request,
             sum(range_keys(store, request) for request in ranges),
-            lambda: (self._headers.at(store.revision), read(store, request)),
+            lambda streamed: (self._headers.at(store.revision), _steps(store, request, streamed)),
             None if self._auth.enabled else self._check_auth_is_disabled,
         )
 
@@ -142,6 +143,18 @@ class RangeReader:
         """Deny a queued read that bypassed the gate, if authentication was enabled since."""
         if self._auth.enabled:
             raise UserEmptyError
+
+
+def _is_list(store: Store, request: RangeRequest) -> bool:
+    if not request.range_end or request.count_only:
+        return False
+    return range_keys(store, request) > SHORT_RANGE_KEYS_MAX
+
+
+def _steps(store: Store, request: Any, streamed: bool) -> Steps:
+    if isinstance(request, TxnRequest):
+        return long_txn(store, request)
+    return long_range(store, request, streamed=streamed)
 
 
 def _reads_few_single_keys(request: TxnRequest) -> bool:

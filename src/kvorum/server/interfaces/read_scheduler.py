@@ -14,6 +14,9 @@ unfinished read, so reads cannot deadlock and one response may exceed the budget
 holds half of the budget starts no further read of that class. The response of a client that reads
 so slowly that others wait for its memory is dropped (`rpc.grpc.large_responses`).
 
+**Streaming.** Of a huge range for a gRPC client only the start is buffered (`long_reads.Unread`).
+Its revision stays pinned until it is sent, so a slow client is also dropped if a compaction waits.
+
 **Coalescing.** A read that equals a queued one shares its response. After a restart of many
 clients, or of a Kubernetes API server, most of them list the same ranges.
 
@@ -25,7 +28,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter, OrderedDict
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from contextlib import suppress
 from functools import partial
 from itertools import takewhile
@@ -33,7 +36,7 @@ from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
-from kvorum.mvcc.long_reads import Chunks, Steps
+from kvorum.mvcc.long_reads import Chunks, Steps, Unread
 from kvorum.mvcc.store import Store
 from kvorum.server.interfaces.time_budget import call_in_turn
 
@@ -58,11 +61,12 @@ class LongResponse:
     Args:
         parts: the encoded response.
         keys: the number of keys in it.
-        freed: called with its size when it is freed, on any thread.
-        is_short: returns whether other reads wait for memory.
+        freed: called with the size of `parts` when it is freed, on any thread.
+        is_short: returns whether others wait for it to be freed.
+        unread: the rows before the last part that a streamed range has not kept.
     """
 
-    __slots__ = ("_freed", "_size", "is_short", "keys", "parts")
+    __slots__ = ("_freed", "_size", "_unread", "is_short", "keys", "parts")
 
     def __init__(
         self,
@@ -70,7 +74,9 @@ class LongResponse:
         keys: int,
         freed: Callable[[int], None],
         is_short: Callable[[], bool],
+        unread: Unread | None = None,
     ) -> None:
+        self._unread = unread
         self.parts = parts
         self.is_short = is_short
         self.keys = keys
@@ -78,10 +84,15 @@ class LongResponse:
         self._freed = freed
 
     def __len__(self) -> int:
-        return self._size
+        return self._size + (self._unread.size if self._unread else 0)
+
+    def __iter__(self) -> Iterator[bytes]:
+        yield from self.parts[:-1]
+        yield from self._unread or ()
+        yield from self.parts[-1:]
 
     def __bytes__(self) -> bytes:
-        return b"".join(self.parts)
+        return b"".join(self)
 
     def __del__(self) -> None:
         self._freed(self._size)
@@ -94,20 +105,20 @@ class LongRead:
         reads: the scheduler.
         request: the Range or Txn request.
         keys: the number of keys that it visits, according to the index.
-        begin: called when it is scheduled; returns the response header and the steps. An exception
-            becomes the read's result.
+        begin: called with `streamed` when it is scheduled; returns the response header and the
+            steps. An exception becomes the read's result.
         check: called before `begin`; raises a WireError if the caller may not read any more. Equal
             reads share one `begin`, but each has its own check.
     """
 
-    __slots__ = ("begin", "check", "keys", "reads", "request")
+    __slots__ = ("begin", "check", "keys", "reads", "request", "streamed")
 
     def __init__(
         self,
         reads: ReadScheduler,
         request: Any,
         keys: int,
-        begin: Callable[[], tuple[bytes, Steps]],
+        begin: Callable[[bool], tuple[bytes, Steps]],
         check: Callable[[], None] | None = None,
     ) -> None:
         self.reads = reads
@@ -115,16 +126,19 @@ class LongRead:
         self.keys = keys
         self.begin = begin
         self.check = check
+        self.streamed = False
 
-    def start(self, client: object) -> asyncio.Future[LongResponse]:
+    def start(self, client: object, *, streamed: bool = False) -> asyncio.Future[LongResponse]:
         """Queue the read. Cancel the Future to abandon it.
 
         Args:
             client: any object that identifies the client.
+            streamed: the caller iterates over the response in steps, instead of using its `parts`.
 
         Raises:
             LongReadRefusedError: the queue is full.
         """
+        self.streamed = streamed
         return self.reads.start(self, client)
 
 
@@ -387,7 +401,7 @@ class ReadScheduler:
             if begins or job.steps is None:
                 self._drop(job)
                 job.reloads = self._store.reloads
-                job.head, job.steps = job.read.begin()
+                job.head, job.steps = job.read.begin(job.read.streamed)
             grown = next(job.steps)
         except StopIteration as end:
             self._leave(job)
@@ -401,23 +415,28 @@ class ReadScheduler:
             job.held_bytes += grown
             self._hold(job.lane, grown)
             if job.held_bytes > MESSAGE_BYTES_MAX:
+                job.fail(_too_large(job.held_bytes))
                 self._leave(job)
-                job.fail(
-                    StatusError(
-                        Code.RESOURCE_EXHAUSTED,
-                        f"grpc: trying to send message larger than max ({job.held_bytes} vs. "
-                        f"{MESSAGE_BYTES_MAX}); read fewer keys at a time (limit)",
-                    )
-                )
 
     def _respond(self, job: _Job, chunks: Chunks) -> None:
-        parts = [job.head, *chunks.parts]
-        response = LongResponse(parts, chunks.keys, partial(self._freed, job.lane), self.is_short)
-        self._hold(job.lane, len(response))
+        parts, unread, is_short = [job.head, *chunks.parts], chunks.unread, self.is_short
+        if unread is not None:
+            self._store.revisions_read.append(unread.revision)
+            is_short = partial(self._delays_others, unread.revision)
+        self._hold(job.lane, sum(map(len, parts)) + (unread.held_bytes if unread else 0))
+        freed = partial(self._freed, job.lane, unread)
+        response = LongResponse(parts, chunks.keys, freed, is_short, unread)
+        if len(response) > MESSAGE_BYTES_MAX:
+            job.fail(_too_large(len(response)))
+            return
         for future in job.futures:
             if not future.done():
                 future.set_result(response)
         self._ended(monotonic_s() - job.requested_s, job.read.request, response)
+
+    def _delays_others(self, revision: int) -> bool:
+        """Return whether reads wait for memory, or a compaction for the pin of `revision`."""
+        return self.is_short() or revision < self._store.compact_revision
 
     def _leave(self, job: _Job) -> None:
         self._running.remove(job)
@@ -432,15 +451,26 @@ class ReadScheduler:
         self._hold(job.lane, -job.held_bytes)
         job.held_bytes = 0
 
-    def _freed(self, lane: _Lane, size: int) -> None:
+    def _freed(self, lane: _Lane, unread: Unread | None, size: int) -> None:
         """Release a response's memory. Thread-safe: the gateway encodes on a thread."""
         with suppress(RuntimeError):  # the loop is closed
-            self._loop.call_soon_threadsafe(self._release, lane, size)
+            self._loop.call_soon_threadsafe(self._release, lane, unread, size)
 
-    def _release(self, lane: _Lane, size: int) -> None:
+    def _release(self, lane: _Lane, unread: Unread | None, size: int) -> None:
+        if unread is not None:
+            self._store.revisions_read.remove(unread.revision)
+            size += unread.held_bytes
         self._hold(lane, -size)
         if len(self) > 0:
             self._schedule()
+
+
+def _too_large(size: int) -> StatusError:
+    return StatusError(
+        Code.RESOURCE_EXHAUSTED,
+        f"grpc: trying to send message larger than max ({size} vs. {MESSAGE_BYTES_MAX});"
+        " read fewer keys at a time (limit)",
+    )
 
 
 def _slots(job: _Job) -> int:
@@ -454,5 +484,5 @@ def _is_due(job: _Job, now_s: float) -> bool:
 def _name(read: LongRead) -> bytes:
     """Return a key that is equal for reads with the same response at the same revision."""
     request = read.request
-    name: bytes = type(request).__name__.encode() + request.SerializeToString()
-    return name
+    kind = type(request).__name__.encode()
+    return b"%d%b%b" % (read.streamed, kind, request.SerializeToString())

@@ -17,8 +17,8 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 
-TIME_SLICE_S: Final = 0.001
-SLICES_MAX: Final = 10
+TIME_SLICE_S: Final = 0.00025
+SLICES_MAX: Final = 40
 """The longest turn, after other work has kept the loop busy."""
 IDLE_ITERATION_S: Final = 0.00005
 """An iteration this short has served no request."""
@@ -40,6 +40,11 @@ def call_in_turn(step: _Step) -> None:
         _active[loop] = deque()
         loop.call_soon(_turn, loop, TIME_SLICE_S)
     _active[loop].append(step)
+
+
+def has_long_work() -> bool:
+    """Return whether the running loop has long work."""
+    return bool(_active) and asyncio.get_running_loop() in _active
 
 
 async def next_turn() -> None:

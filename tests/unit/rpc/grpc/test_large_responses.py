@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from kvorum.errors import CorruptionError
 from kvorum.http2.errors import ErrorCode
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
@@ -32,9 +33,9 @@ class Asked:
         self.client.h2.send_data(self.stream, message, end_stream=True)
         self.client.exchange()
 
-    async def answer(self, parts: list[bytes] = PARTS) -> None:
+    async def answer(self, parts: list[bytes] = PARTS, unread=None) -> None:
         future = self.client.server.methods.futures.pop()
-        future.set_result(LongResponse(parts, 1, self._freed, lambda: self.others_wait))  # type: ignore[arg-type]
+        future.set_result(LongResponse(parts, 1, self._freed, lambda: self.others_wait, unread))  # type: ignore[arg-type]
         del future
         await asyncio.sleep(0)
         self.client.exchange()
@@ -51,6 +52,21 @@ async def test_reading_client_gets_whole_response() -> None:
     assert (response.status[0], response.ended) == ("0", True)
     assert asked.held_bytes == 0
     assert not asked.client.server.methods.app.deadlines
+
+
+async def test_response_whose_rows_are_gone_is_reset() -> None:
+    class Replaced:
+        size = 2 * PART_BYTES
+
+        def __iter__(self):
+            yield bytes(PART_BYTES)
+            raise CorruptionError("bucket key", None, "the row is missing")
+
+    asked = Asked(reads=True)
+    await asked.answer(unread=Replaced())
+    response = asked.client.responses[asked.stream]
+    assert (response.reset, response.ended) == (ErrorCode.REFUSED_STREAM, False)
+    await async_wait_until(lambda: asked.held_bytes == 0)
 
 
 async def test_slow_client_has_bounded_buffer() -> None:

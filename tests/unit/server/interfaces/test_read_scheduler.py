@@ -222,7 +222,7 @@ def sized_read(reads: ReadScheduler, name: int, keys: int, growth: list[int]) ->
         yield from growth
         return Chunks([bytes(sum(growth))], keys)
 
-    return LongRead(reads, RangeRequest(limit=name), keys, lambda: (b"", steps()))
+    return LongRead(reads, RangeRequest(limit=name), keys, lambda _: (b"", steps()))
 
 
 def scheduler(bytes_max: int) -> ReadScheduler:

@@ -1,0 +1,112 @@
+"""A huge range is read as it is sent, and still shows one revision."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from pathlib import Path
+
+import pytest
+
+from kvorum.errors import StatusError
+from kvorum.mvcc import long_reads
+from kvorum.mvcc.requests import apply_range
+from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
+from kvorum.server.interfaces import read_scheduler, time_budget
+from kvorum.server.interfaces.read_scheduler import LongRead
+from tests.seeds import seeds
+from tests.unit.server.members import running
+from tests.waiting import async_wait_until
+
+KEYS = 120
+HELD_BYTES = 2000
+
+
+@pytest.fixture(autouse=True)
+def small_steps(monkeypatch):
+    monkeypatch.setattr(long_reads, "HELD_BYTES_MAX", HELD_BYTES)
+    monkeypatch.setattr(long_reads, "STEP_BYTES", 500)
+
+
+async def put(server, number, value):
+    request = PutRequest(key=b"k%03d" % number, value=value)
+    await server.api.put(request, request.SerializeToString())
+
+
+async def fill(server):
+    await asyncio.gather(*(put(server, number, b"v" * 300) for number in range(KEYS)))
+
+
+def read_all(server, **fields) -> LongRead:
+    time_budget.call_in_turn(lambda: None)  # a list joins long work
+    found = server.api.range(RangeRequest(key=b"k", range_end=b"l", serializable=True, **fields))
+    assert isinstance(found, LongRead)
+    return found
+
+
+async def compact(server):
+    request = CompactionRequest(revision=server.state.store.revision)
+    if request.revision > server.state.store.compact_revision:
+        await server.api.compact(request, request.SerializeToString())
+
+
+async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
+    async with running(tmp_path, compaction_sleep_interval_s=0.0001) as server:
+        store = server.state.store
+        for seed in seeds(10):
+            rng = random.Random(seed)
+            await fill(server)
+            read = read_all(
+                server,
+                limit=rng.choice((0, 70, 1000)),
+                sort_order=rng.randrange(3),
+                sort_target=rng.randrange(5),
+                min_mod_revision=rng.choice((0, store.revision - 100)),
+            )
+            expected = apply_range(store, read.request, server.api.header())
+            response = await read.start("client", streamed=True)
+            assert server.reads.long.held_bytes < len(expected) / 3
+            received = []
+            for part in response:
+                received.append(part)
+                number = rng.randrange(KEYS)
+                if rng.random() < 0.5:
+                    await put(server, number, rng.randbytes(rng.randrange(600)))
+                else:
+                    delete = DeleteRangeRequest(key=b"k%03d" % number, range_end=b"k%03d9" % number)
+                    await server.api.delete_range(delete, delete.SerializeToString())
+                if rng.random() < 0.2:
+                    await compact(server)
+            assert (b"".join(received), len(response)) == (expected, len(expected))
+            del response
+            await async_wait_until(lambda: not (store.compactions or server.reads.long.held_bytes))
+            assert not store.revisions_read
+
+
+async def test_waiting_compaction_makes_a_slow_client_droppable(tmp_path: Path):
+    async with running(tmp_path) as server:
+        await fill(server)
+        response = await read_all(server).start("client", streamed=True)
+        await compact(server)
+        assert not response.is_short(), "it deletes no row of this revision"
+        await put(server, 0, b"")
+        await compact(server)
+        assert response.is_short()
+
+
+async def test_other_callers_get_all_parts_of_an_equal_read(tmp_path: Path):
+    async with running(tmp_path) as server:
+        await fill(server)
+        streamed = read_all(server).start("gRPC", streamed=True)
+        whole = await read_all(server).start("gateway")
+        assert b"".join(whole.parts) == bytes(await streamed)
+
+
+async def test_unread_rows_count_toward_the_message_limit(tmp_path: Path, monkeypatch):
+    monkeypatch.setattr(read_scheduler, "MESSAGE_BYTES_MAX", 10 * HELD_BYTES)
+    async with running(tmp_path) as server:
+        await fill(server)
+        with pytest.raises(StatusError, match="larger than max"):
+            await read_all(server).start("client", streamed=True)
+        await async_wait_until(lambda: not server.state.store.revisions_read)
+        assert server.reads.long.held_bytes == 0
