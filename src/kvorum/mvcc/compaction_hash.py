@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 import google_crc32c
 
-from kvorum.mvcc.hashing import covered, extended
+from kvorum.mvcc.hashing import HASH_CHUNK_BYTES, covered, extended
 from kvorum.mvcc.revision import first_row, is_tombstone
 from kvorum.storage.buckets import KEY
 
@@ -23,8 +23,8 @@ if TYPE_CHECKING:
 
 HASHES_KEPT: Final = 10
 """Source: etcd server/storage/mvcc (hashStorageMaxSize)."""
-STEP_ROWS: Final = 1500
-"""Rows hashed per step: 2 to 4 ms."""
+STEP_ROWS: Final = 1000
+"""Rows hashed per step, up to `HASH_CHUNK_BYTES`: 1 to 2 ms."""
 
 
 class CompactionHash(NamedTuple):
@@ -83,7 +83,9 @@ class CompactionHashing:
     def step(self) -> CompactionHash | None:
         """Hash the next rows. Returns the hash after the last."""
         store, end = self._store, first_row(self._revision + 1)
-        if rows := next(store.backend.scan(KEY, self._start, end, chunk_rows=STEP_ROWS), None):
+        scan = store.backend.scan
+        chunks = scan(KEY, self._start, end, chunk_rows=STEP_ROWS, chunk_bytes=HASH_CHUNK_BYTES)
+        if rows := next(chunks, None):
             kept = covered(store, rows, self._previous, self._revision, keeps_any=self._keeps_any)
             self._crc, self._start = extended(self._crc, kept), rows[-1][0] + b"\0"
         if store.backend.range(KEY, self._start, end, limit=1):

@@ -57,12 +57,11 @@ class Event:
             prev_kv: the encoded KeyValue at `mod_revision - 1`; None if absent or compacted.
         """
         kv = self.kv
-        body = b"\x12" + varint(len(kv)) + kv
-        if self.is_delete:
-            body = b"\x08\x01" + body
-        if prev_kv is not None:
-            body += b"\x1a" + varint(len(prev_kv)) + prev_kv
-        return b"\x5a" + varint(len(body)) + body
+        head = (b"\x08\x01\x12" if self.is_delete else b"\x12") + varint(len(kv))
+        prev_head = b"" if prev_kv is None else b"\x1a" + varint(len(prev_kv))
+        prev_kv = prev_kv or b""
+        size = len(head) + len(kv) + len(prev_head) + len(prev_kv)
+        return b"".join((b"\x5a", varint(size), head, kv, prev_head, prev_kv))
 
     def __repr__(self) -> str:
         kind = "DELETE" if self.is_delete else "PUT"

@@ -24,7 +24,8 @@ if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
 HASH_CHUNK_ROWS = 1000
-"""Rows hashed per step of a HashKV: 1 to 2 ms."""
+HASH_CHUNK_BYTES = 512 * 1024
+"""Rows and bytes hashed per step of a HashKV: 1 to 2 ms."""
 
 Rows = Sequence[tuple[bytes, bytes]]
 
@@ -75,7 +76,9 @@ class HashKV:
         self._chunks: Iterator[Rows] = iter(())
         if self.revision > 0:
             after = first_row(self.revision + 1)
-            self._chunks = store.backend.scan(KEY, b"", after, chunk_rows=HASH_CHUNK_ROWS)
+            self._chunks = store.backend.scan(
+                KEY, b"", after, chunk_rows=HASH_CHUNK_ROWS, chunk_bytes=HASH_CHUNK_BYTES
+            )
 
     def step(self) -> bool:
         """Hash a batch of rows. Returns True when done."""

@@ -3,19 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Final
 
 from kvorum.errors import CompactedError
 from kvorum.mvcc.events import Event
-from kvorum.mvcc.keyvalue import mod_field, parse
+from kvorum.mvcc.keyvalue import mod_field, summary_of
 from kvorum.mvcc.revision import first_row, is_tombstone, main_of
 from kvorum.storage.buckets import KEY
 
 if TYPE_CHECKING:
     from kvorum.mvcc.store import Store
 
-HISTORY_CHUNK_ROWS = 1000
-"""Rows read at a time: about 2 ms of work, and a bound on the values in memory."""
+HISTORY_CHUNK_ROWS: Final = 1000
+READ_BYTES: Final = 64 * 1024
+"""Rows and bytes read at a time. A sync round discards what it has read beyond its window."""
 CHUNK_EVENTS = 1000
 CHUNK_BYTES = 4 * 1024 * 1024
 """A revision with more events, or bytes, is yielded in chunks of this size."""
@@ -27,10 +28,10 @@ def read_history(
     """Yield each revision's events; see `History.events_between`."""
     split_revision = -1
     current, events, size = start, list[Event](), 0
-    rows_of = store.backend.scan(
-        KEY, first_row(max(0, start)), first_row(end + 1), chunk_rows=chunk_rows
-    )
-    for chunk in rows_of:
+    first, stop = first_row(max(0, start)), first_row(end + 1)
+    for chunk in store.backend.scan(
+        KEY, first, stop, chunk_rows=chunk_rows, chunk_bytes=READ_BYTES
+    ):
         # A compaction that started since the last chunk may have deleted rows of this one.
         if current < store.compact_revision:
             raise CompactedError
@@ -54,7 +55,7 @@ def read_history(
 
 
 def _event(row: bytes, main: int, stored: bytes) -> Event:
-    kv = parse(stored)
+    key, create, version, _ = summary_of(stored)
     if is_tombstone(row):
-        return Event(True, kv.key, stored + mod_field(main), main)
-    return Event(False, kv.key, stored, main, kv.create_revision, kv.version)
+        return Event(True, key, stored + mod_field(main), main)
+    return Event(False, key, stored, main, create, version)

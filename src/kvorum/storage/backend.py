@@ -31,6 +31,7 @@ from kvorum.storage.closed_backend import Closed, Refusal
 from kvorum.storage.committer import Committer
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
+    CHUNK_BYTES_MAX,
     MAP_BYTES_DEFAULT,
     MIB,
     Environment,
@@ -227,16 +228,17 @@ class Backend:
         end: bytes | None = None,
         *,
         chunk_rows: int = SCAN_CHUNK_ROWS,
+        chunk_bytes: int = CHUNK_BYTES_MAX,
     ) -> Iterator[list[Row]]:
         """Yield the rows in `[start, end)` in key order, in chunks of about `chunk_rows`.
 
-        Each chunk is current when it is read, so later chunks see concurrent changes. A chunk takes
-        at most a few MiB.
+        Each chunk is current when it is read, so later chunks see concurrent changes. It ends
+        once it has `chunk_bytes` from the file.
         """
         assert chunk_rows > 0
         while True:
             self._raise_refusal()
-            rows, done = self._environment.chunk(bucket, start, end, chunk_rows)
+            rows, done = self._environment.chunk(bucket, start, end, chunk_rows, chunk_bytes)
             stop = end if done else rows[-1][0] + b"\0"
             for batch in (self._sealed, self._pending):  # they may have far more rows than the file
                 keys = batch.keys_between(bucket.index, start, stop, chunk_rows + 1)

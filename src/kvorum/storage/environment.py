@@ -208,15 +208,20 @@ class Environment:
         return map(self._txn.get, keys)
 
     def chunk(
-        self, bucket: Bucket, start: bytes, end: bytes | None, rows_max: int
+        self,
+        bucket: Bucket,
+        start: bytes,
+        end: bytes | None,
+        rows_max: int,
+        bytes_max: int = CHUNK_BYTES_MAX,
     ) -> tuple[list[Row], bool]:
         """Return the next rows from `start`, and whether they end the range.
 
-        A chunk has about `rows_max` rows and `CHUNK_BYTES_MAX` bytes. It is only empty at the end,
+        A chunk has about `rows_max` rows and `bytes_max` bytes. It is only empty at the end,
         and only longer by rows with long keys.
         """
         try:
-            rows, done = self._chunk(bucket, start, end, rows_max)
+            rows, done = self._chunk(bucket, start, end, rows_max, bytes_max)
             long_keys = self._long_keys[bucket.index]
             if long_keys:
                 stop = end if done else rows[-1][0]
@@ -227,7 +232,7 @@ class Environment:
         return rows, done
 
     def _chunk(
-        self, bucket: Bucket, start: bytes, end: bytes | None, rows_max: int
+        self, bucket: Bucket, start: bytes, end: bytes | None, rows_max: int, bytes_max: int
     ) -> tuple[list[Row], bool]:
         cursor = self._cursors[bucket.index]
         if cursor is None:
@@ -242,7 +247,7 @@ class Environment:
                 break
             rows.append(row)
             size += len(row[1])
-            if size >= CHUNK_BYTES_MAX or len(rows) >= rows_max:
+            if size >= bytes_max or len(rows) >= rows_max:
                 return rows, False
         return rows, True
 

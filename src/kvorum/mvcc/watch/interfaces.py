@@ -74,8 +74,8 @@ class WatchLimits:
     A larger revision is sent whole, unless the watcher asked for fragments.
     """
 
-    window_bytes_max: int = MIB
-    """A sync round stops reading at this size, so that large values cannot exhaust memory."""
+    window_bytes_max: int = MIB // 4
+    """A sync round stops reading at this size, which bounds its time and memory."""
 
     revisions_per_round_max: int = 1_000
     """Revisions read per sync round."""

@@ -54,8 +54,8 @@ STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """Since this version the database stores its storage version, and Status has more fields."""
 STRICT_SINCE: Final = Version(3, 6)
 """See `State.is_strict`."""
-HASH_PAUSE_S: Final = 0.002
-"""The pause after a compaction step that only read rows."""
+COMPACTION_POLL_S: Final = 0.002
+"""How often a compaction checks whether the read or the commit that it waits for has ended."""
 
 
 class State:
@@ -91,7 +91,6 @@ class State:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
-        self._compaction_pause_s = HASH_PAUSE_S
         self._is_caught_up = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
@@ -253,26 +252,29 @@ class State:
 
     # Compactions.
 
-    def schedule_compaction_step(self) -> None:
+    def schedule_compaction_step(self, pause_s: float = COMPACTION_POLL_S) -> None:
         """Schedule the next compaction step, if there is one."""
         if self.store.compactions and not self._compaction_scheduled:
             self._compaction_scheduled = True
             step = partial(self._guarded, self._compact_step)
-            self._loop.call_later(self._compaction_pause_s, call_in_turn, step)
+            if pause_s > 0:
+                self._loop.call_later(pause_s, call_in_turn, step)
+            else:
+                call_in_turn(step)
 
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
-        counters = self.store.counters
-        removed, started_s = counters.rows_compacted, monotonic_s()
-        if not self.backend.is_behind:  # or backpressure would block the event loop
-            self.store.step_compaction(self._options.compaction_batch_limit)
+        store, options = self.store, self._options
+        removed, started_s = store.counters.rows_compacted, monotonic_s()
+        # While the committer is behind, backpressure would block the event loop.
+        has_run = not self.backend.is_behind and store.step_compaction(
+            options.compaction_batch_limit
+        )
         self.backend.maybe_commit_nowait()
-        has_written = counters.rows_compacted > removed
-        # A step mostly reads, which counts toward the interval between two batches of deletes.
-        interval_s = self._options.compaction_sleep_interval_s
-        pause_s = max(interval_s - (monotonic_s() - started_s), min(interval_s, HASH_PAUSE_S))
-        self._compaction_pause_s = pause_s if has_written else HASH_PAUSE_S
-        self.schedule_compaction_step()
+        pause_s = 0.0 if has_run else COMPACTION_POLL_S
+        if store.counters.rows_compacted > removed:  # the interval is between batches of deletes
+            pause_s = options.compaction_sleep_interval_s - (monotonic_s() - started_s)
+        self.schedule_compaction_step(pause_s)
 
     def _compacted(self, compaction: Compaction) -> None:
         """Log a finished compaction as the emulated version does."""

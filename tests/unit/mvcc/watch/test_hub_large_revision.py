@@ -64,8 +64,8 @@ def test_large_revision_takes_a_round_for_each_chunk(
 ) -> None:
     write_large(m)
     m.put(b"k07")
-    read = Mock(wraps=history.parse)
-    monkeypatch.setattr(history, "parse", read)
+    read = Mock(wraps=history.summary_of)
+    monkeypatch.setattr(history, "summary_of", read)
     client = m.client()
     client.create(b"k", b"l", start_revision=2)
     is_busy = True
@@ -130,8 +130,8 @@ def test_rounds_read_and_copy_bounded_bytes(
         for at in range(0, len(keys), keys_per_revision):
             changed = keys[at : at + keys_per_revision]
             m.txn([(key, None, "delete") if deletes else (key, VALUE) for key in changed])
-        reads = Mock(wraps=m.store.kv_at if deletes else history.parse)
-        monkeypatch.setattr(*((m.store, "kv_at") if deletes else (history, "parse")), reads)
+        reads = Mock(wraps=m.store.kv_at if deletes else history.summary_of)
+        monkeypatch.setattr(*((m.store, "kv_at") if deletes else (history, "summary_of")), reads)
         late.create(b"k", b"l", start_revision=start, prev_kv=deletes, **fields)
         is_busy = True
         while is_busy:
