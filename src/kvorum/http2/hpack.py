@@ -21,6 +21,8 @@ from kvorum.static import Final
 TABLE_BYTES_MAX: Final = 4096
 """SETTINGS_HEADER_TABLE_SIZE, left at its default."""
 
+SHAPES_MAX: Final = 3
+"""An API server's connection alternates between Txn and Range, and sometimes LeaseGrant."""
 CACHED_BLOCKS_MAX: Final = 64
 CACHED_BLOCK_BYTES_MAX: Final = 1024
 CACHED_HUFFMAN_BYTES_MAX: Final = 128
@@ -63,12 +65,12 @@ class HeaderDecoder:
 
     __slots__ = (
         "_checks_requests",
-        "_good_fields",
         "_literal_at",
         "_saw_bad_value",
         "_size",
         "_size_max",
         "_table",
+        "_valid_shapes",
         "is_malformed",
         "known",
     )
@@ -83,7 +85,8 @@ class HeaderDecoder:
         """Cache of `decode` results by block. The hot path reads it directly."""
         self.is_malformed = False
         """The last block is not a valid request. Such a block is never cached."""
-        self._good_fields: list[tuple[bytes, bytes]] = []
+        self._valid_shapes: list[list[tuple[bytes, bytes]]] = []
+        """The last few valid requests, without the value of their last literal field."""
         self._literal_at = 0
         """The position of the last literal field in its block."""
         self._saw_bad_value = False
@@ -104,13 +107,8 @@ class HeaderDecoder:
             raise _bad("truncated header block") from None
         except HuffmanError as error:
             raise _bad(f"bad Huffman code: {error}") from error
-        # Calls with deadlines differ in only one value, so validate their names once.
-        good, at = self._good_fields, self._literal_at
-        if at < len(good) == len(headers) and good[at][0] == headers[at][0]:
-            good[at] = headers[at]
-        if self._checks_requests and (good != headers or self._saw_bad_value):
-            self.is_malformed = not is_well_formed(headers)
-            self._good_fields = [] if self.is_malformed else list(headers)
+        if self._checks_requests:
+            self.is_malformed = not self._is_valid(headers)
         if changed:
             self.known.clear()
         elif self.is_malformed:
@@ -118,6 +116,18 @@ class HeaderDecoder:
         elif len(self.known) < CACHED_BLOCKS_MAX and len(block) <= CACHED_BLOCK_BYTES_MAX:
             self.known[block] = headers
         return headers
+
+    def _is_valid(self, headers: DecodedHeaders) -> bool:
+        """Validate a request. A method's calls differ only in their deadline, so remember it."""
+        shape, at = list(headers), self._literal_at
+        if at < len(shape):
+            shape[at] = (shape[at][0], b"")
+        if not self._saw_bad_value and shape in self._valid_shapes:
+            return True
+        if not is_well_formed(headers):
+            return False
+        self._valid_shapes = [shape, *self._valid_shapes[: SHAPES_MAX - 1]]
+        return True
 
     def _decode(self, block: bytes) -> tuple[DecodedHeaders, bool]:
         headers = DecodedHeaders()

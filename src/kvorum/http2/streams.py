@@ -154,7 +154,8 @@ class Stream:
         connection = self.connection
         size = len(data)
         if self.pending is None and size <= FRAME_BYTES_MAX and connection.may_send(self, size):
-            connection.emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, self.id) + data)
+            connection.emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, self.id))
+            connection.output.append(data)  # the owner joins the output, so this is not copied
             return True
         return self.send_parts((data,))
 

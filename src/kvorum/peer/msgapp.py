@@ -49,7 +49,9 @@ class MsgAppEncoder:
         follows = self._index == message.index
         if follows and self._term == message.log_term == message.term:
             parts = [_ENTRIES, number_of(len(entries))]
-            parts += [block_of(entry.encode()) for entry in entries]
+            for entry in entries:
+                head, data = entry.head(), entry.data or b""
+                parts += (number_of(len(head) + len(data)), head, data)
             parts.append(number_of(message.commit))
             self._index += len(entries)
             return b"".join(parts)

@@ -97,11 +97,13 @@ class Entry:
         return f"Entry({self.term}/{self.index} type={self.type} data={size})"
 
     def encode(self) -> bytes:
+        return self.head() + (self.data or b"")
+
+    def head(self) -> bytes:
+        """Return the encoding up to the bytes of `data`, for a caller that joins it with more."""
         head = b"\x08%b\x10%b\x18%b" % (varint(self.type), varint(self.term), varint(self.index))
         data = self.data
-        if data is None:
-            return head
-        return b'%b"%b%b' % (head, varint(len(data)), data)
+        return head if data is None else b'%b"%b' % (head, varint(len(data)))
 
     @classmethod
     def decode(cls, data: bytes) -> Entry:
@@ -426,8 +428,8 @@ class Message:
         head = _head(self.type, self.to, self.from_, self.term)
         parts = [head, varint(self.log_term), b"\x30", varint(self.index)]
         for entry in self.entries:
-            encoded = entry.encode()
-            parts += (b"\x3a", varint(len(encoded)), encoded)
+            start, data = entry.head(), entry.data or b""
+            parts += (b"\x3a", varint(len(start) + len(data)), start, data)
         parts += (b"\x40", varint(self.commit))
         if self.snapshot is not None:
             parts.append(delimited(b"\x4a", self.snapshot.encode()))
