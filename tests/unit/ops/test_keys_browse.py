@@ -238,7 +238,7 @@ async def test_scans_together_keep_the_rate_limit_only_while_the_cluster_takes_w
         random, now_s = Random(seed), 0.0
         space = Keyspace(random.randbytes(4) for _ in range(random.randrange(4000, 8000)))
         if is_written:
-            space.revision = count(2).__next__
+            space.revision = count(2, 100).__next__
         browser, scans = Browser(space.client), random.randint(1, 3)
         await asyncio.gather(*(scan(browser, space.keys) for _ in range(scans)))
         # Neither the first page nor the last of each scan is waited for.

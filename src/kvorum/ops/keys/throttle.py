@@ -12,16 +12,19 @@ KEYS_PER_S = 2_500
 BURST_KEYS = 10_000
 PAGE_KEYS = 100
 """The page size while throttled, and the least that a page with keys counts as."""
+WRITES_PER_S = 20
+"""Up to this rate, a scan meets too few writes to be worth slowing down."""
 QUIET_S = 5.0
-"""A cluster without a write for this long is idle, and is scanned at full speed."""
+"""A cluster that has stayed within that rate for this long is scanned at full speed."""
 
 
 class Throttle:
-    """A token bucket of keys, shared by all scans. It applies only while the revision advances."""
+    """A token bucket of keys, shared by all scans. It applies only while the cluster is busy."""
 
     def __init__(self) -> None:
-        self._revision = 0
-        self._written_s = -inf
+        self._revision, self._revision_s = 0, -inf
+        """The start of the second in which writes are being counted."""
+        self._busy_s = -inf
         self._full_s = -inf
         """When the bucket is full again."""
         self.is_active = False
@@ -29,10 +32,12 @@ class Throttle:
 
     def delay_s(self, now_s: float, revision: int, keys: int) -> float:
         """Account for a page that was read at `revision`. Returns how long its scan must wait."""
-        if self._revision and revision > self._revision:
-            self._written_s = now_s
-        self._revision = revision
-        if now_s - self._written_s > QUIET_S:
+        elapsed_s = now_s - self._revision_s
+        if revision - self._revision > WRITES_PER_S * max(1, elapsed_s):
+            self._busy_s = now_s
+        if elapsed_s >= 1:
+            self._revision, self._revision_s = revision, now_s
+        if now_s - self._busy_s > QUIET_S:
             self.is_active = False
             return 0
         if not keys:
