@@ -53,6 +53,22 @@ class Tab:
     def lists(self, selector: str, texts: list[str]) -> None:
         expect(self.page.locator(selector)).to_have_text(texts)
 
+    def fits_a_phone(self, *selectors: str) -> None:
+        """At 390 pixels nothing scrolls sideways, and these elements are within the screen."""
+        wide = self.page.viewport_size
+        self.page.set_viewport_size({"width": 390, "height": 700})
+        self.page.wait_for_function(
+            """selectors => document.querySelector("header").offsetHeight < 100 &&
+                [...document.querySelectorAll("html, .scroll")]
+                    .every((one) => one.scrollWidth <= one.clientWidth) &&
+                selectors.every((selector) => {
+                    const box = document.querySelector(selector).getBoundingClientRect();
+                    return box.width > 0 && box.left >= 0 && box.right <= innerWidth;
+                })""",
+            arg=["#health", "#theme", *selectors],
+        )
+        self.page.set_viewport_size(wide)
+
     def is_accessible(self, scheme: str) -> None:
         self.page.emulate_media(color_scheme=scheme)
         if not self.page.evaluate("'axe' in window"):
@@ -80,7 +96,7 @@ def shared_tab() -> Iterator[Tab]:
 def tab(shared_tab: Tab) -> Iterator[Tab]:
     yield shared_tab
     shared_tab.page.keyboard.press("Escape")
-    shared_tab.page.evaluate("location.hash = 'backups'")  # which neither polls nor has a tree
+    shared_tab.page.evaluate("location.hash = 'backups'")  # which has no tree
     problems, shared_tab.problems[:] = list(shared_tab.problems), []
     assert not problems
 

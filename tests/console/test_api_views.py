@@ -4,10 +4,24 @@ from __future__ import annotations
 
 import json
 import shlex
+from dataclasses import asdict
+from functools import partial
 from pathlib import Path
+from random import Random
 
-from tests.console.conftest import Site
+from kvorum.mvcc.revision import row_key
+from kvorum.ops.backup.catalog import read_catalog
+from kvorum.ops.backup.coverage import read_first_row
+from kvorum.ops.backup.lineage import witness_of
+from kvorum.ops.backup.store import open_store
+from kvorum.ops.keys.sizes import Usage
+from kvorum.ops.keys.usage_tree import LARGEST_MAX
+from tests.cluster import start_cluster
+from tests.console.conftest import Site, put_many
+from tests.console.running import start_console
 from tests.runbook.ops_cli import kvorum
+from tests.seeds import seeds
+from tests.servers import free_port
 
 
 def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path) -> None:
@@ -17,3 +31,68 @@ def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path
         words = shlex.split(site.root.call("restore-command", point=point)["command"])
         done = kvorum(*words[1:], f"--data-dir={tmp_path / 'new'}", "--dry-run", "--output=json")
         assert json.loads(done.stdout)["revision"] == site.gap - 1
+
+
+def test_first_row_of_a_revision_is_the_stored_one_unless_compacted(site: Site) -> None:
+    backups = read_catalog(open_store(site.root.call("backups")["store"])).backups
+    for backup, is_compacted in zip(backups, (True, False), strict=True):
+        row = site.etcd.call(partial(read_first_row, revision=backup.revision))
+        witness = None if is_compacted else backup.witnesses[row_key(backup.revision).hex()]
+        assert (row and witness_of(row, backup.file)) == witness
+    assert site.root.call("backups")["coverage"]["is_confirmed"]
+
+
+def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
+    for seed in seeds(1):
+        random, root = Random(seed), f"/usage/{seed}/"
+        current: dict[str, int] = {}
+        old: list[tuple[str, int]] = []
+        for _ in range(40):
+            key = root + "".join(random.choices("ab/", k=3))
+            if key in current:
+                old.append((key, current.pop(key)))
+            if random.random() < 0.3:
+                site.etcd.delete(key)
+            else:
+                site.etcd.put(key, value := "v" * random.randrange(100))
+                current[key] = len(key + value)
+        reports = [site.root.call("usage", prefix=root, history=True)]
+        site.etcd.delete_prefix(root)  # what follows is not read from the cluster
+        for report in reports:
+            prefix = report["trail"][-1]["prefix"]
+            sizes = sorted(size for key, size in current.items() if key.startswith(prefix))
+            revisions = [size for key, size in old if key.startswith(prefix)]
+            expected = asdict(Usage(len(sizes), sum(sizes), len(revisions), sum(revisions)))
+            rows = report["prefixes"]
+            assert {name: sum(row[name] for row in rows) for name in expected} == expected
+            assert [current[key["key"]] for key in report["largest"]] == sizes[::-1][:LARGEST_MAX]
+            below = [row["prefix"] for row in rows if row["name"]]
+            reports += [site.root.call("usage", prefix=one, reuse=True) for one in below]
+        assert len(reports) > 2
+
+
+def test_kubernetes_grouping_names_resources_under_any_prefix(site: Site) -> None:
+    paths = "minions/a services/specs/a/b example.com/crons/a/b namespaces/a ranges/a"
+    put_many(site, [f"/custom/{path}".encode() for path in paths.split()])
+    rows = site.root.call("usage", prefix="/custom/", by="kubernetes")["prefixes"]
+    assert {row["name"]: row["prefix"].removeprefix("/custom/") for row in rows} == {
+        "nodes": "minions/",
+        "services": "services/specs/",
+        "crons.example.com": "example.com/crons/",
+        "namespaces": "namespaces/",
+        "ranges": "ranges/",
+    }
+    site.etcd.delete_prefix("/custom/")
+
+
+def test_members_that_only_the_console_cannot_reach_are_no_loss_of_quorum() -> None:
+    def unreachable(index: int, _: str) -> list[str]:
+        return [f"--advertise-client-urls=http://127.0.0.1:{free_port()}"] if index else []
+
+    with (
+        start_cluster(["stock3.6"] * 2, flags_of=unreachable) as cluster,
+        start_console(f"--endpoints={cluster.endpoints[0]}") as console,
+    ):
+        status = console.call("status")
+    assert (status["has_quorum"], status["alarms"], bool(status["leader"])) == (True, [], True)
+    assert status["problems"] == ["m2 is unreachable: connection refused"]

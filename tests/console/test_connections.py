@@ -17,6 +17,7 @@ from tests.certificates import Certificates
 
 WAIT_S = 30.0
 Streams = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+BODY = b"GET / HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1000000\r\n\r\n"
 SECURED = pytest.mark.parametrize("is_secured", [False, True])
 
 
@@ -77,11 +78,26 @@ async def test_unfinished_request_or_handshake_is_dropped_and_a_watch_is_not(
 ) -> None:
     async with console(tmp_path, monkeypatch, is_secured) as send:
         watching = await watch(send)
-        idle = [await send(b"GET / HT"), await send(b"", is_raw=True)]
+        idle = [await send(b"GET / HT"), await send(b"", is_raw=True), await send(BODY)]
         monkeypatch.setattr(connections, "IDLE_S_MAX", 0.0)
         for streams in idle:
             await dropped(streams)
         assert (watching.at_eof(), watching.exception()) == (False, None)
+
+
+@SECURED
+async def test_request_that_trickles_is_dropped(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_secured: bool
+) -> None:
+    async def trickle(streams: Streams) -> None:
+        dropping = asyncio.create_task(dropped(streams))
+        while not (await asyncio.wait([dropping], timeout=0.02))[0]:
+            streams[1].write(b"a")
+
+    async with console(tmp_path, monkeypatch, is_secured) as send:
+        slow = [await send(b"GET / HTTP/1.1\r\nName: "), await send(BODY)]
+        monkeypatch.setattr(connections, "IDLE_S_MAX", 0.3)
+        await asyncio.gather(*map(trickle, slow))
 
 
 @SECURED

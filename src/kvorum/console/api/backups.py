@@ -1,20 +1,29 @@
-"""The Backups view: what a store can restore, and with which command."""
+"""The Backups view: whether the cluster is protected, and the command that restores it."""
 
 from __future__ import annotations
 
 import os
 import shlex
+from functools import partial
 
-from kvorum.console.api.call import Call, Documents
-from kvorum.errors import ConfigError
+from kvorum.client import Client
+from kvorum.clock import unix_ms
+from kvorum.console.api.call import Call, Document, Documents
+from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.catalog import Catalog, format_time, parse_time, read_catalog
 from kvorum.ops.backup.codec import ENCRYPTED
+from kvorum.ops.backup.coverage import find_coverage, read_first_row
+from kvorum.ops.backup.lineage import Lineage, group_lineages
 from kvorum.ops.backup.listing import catalog_document
+from kvorum.ops.backup.position import read_position
 from kvorum.ops.backup.restore import RestoreTarget, choose_backups
 from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import fetch_cluster_status, member_client
+from kvorum.ops.connection_errors import reason_of
 
 BACKUPS_MAX = 500
 """Older backups count towards the ranges, but are not listed."""
+TIMES_MAX = 200
 
 
 async def _read(call: Call) -> tuple[str, Catalog]:
@@ -26,11 +35,52 @@ async def _read(call: Call) -> tuple[str, Catalog]:
 
 
 async def catalog(call: Call) -> Documents:
+    """Report the store, and then again with its `coverage`: the cluster may be slow to answer."""
     url, found = await _read(call)
-    document = catalog_document(found)
-    for lineage in document["lineages"]:
-        lineage["backups"] = len(lineage["backups"])
-    yield {"store": url, **{name: rows[-BACKUPS_MAX:] for name, rows in document.items()}}
+    document, lineages = catalog_document(found), group_lineages(found.backups)
+    for row, lineage in zip(document["lineages"], lineages, strict=True):
+        row |= {
+            "backups": len(lineage.backups),
+            "newest_revision": lineage.newest,
+            "newest_time": format_time(lineage.newest_ms),
+            "age_s": (unix_ms() - lineage.newest_ms) / 1000,
+            "times": _times(lineage, max(2, TIMES_MAX // len(lineages))),
+        }
+    report = {"store": url, **{name: rows[-BACKUPS_MAX:] for name, rows in document.items()}}
+    yield report
+    try:
+        coverage = await _coverage(call.client, lineages)
+    except WireError as error:
+        coverage = {"error": reason_of(error)}
+    yield report | {"coverage": coverage}
+
+
+def _times(lineage: Lineage, count: int) -> list[tuple[int, str]]:
+    """Return revisions with their recorded times, at most one in each of `count` equal spans."""
+    points = [(backup.revision, backup.time_ms) for backup in lineage.backups]
+    points += [(one.last, one.end_ms) for backup in lineage.backups for one in backup.segments]
+    first = lineage.ranges[0][0]
+    width = (lineage.newest - first) // count + 1
+    spread = {(revision - first) // width: (revision, ms) for revision, ms in sorted(points)}
+    return [(revision, format_time(ms)) for revision, ms in spread.values()]
+
+
+async def _coverage(client: Client, lineages: list[Lineage]) -> Document:
+    view = await fetch_cluster_status(client)
+    cluster = {"cluster_id": f"{view.id:x}"}
+    serving = [one for one in view.voters if one.status and one.status.leader]
+    if view.alarms_error or not serving:
+        return cluster | {"error": "the cluster has no quorum"}
+    async with member_client(client, min(serving, key=lambda one: one.read_error)) as member:
+        position = await read_position(member)
+        found = await find_coverage(lineages, position, partial(read_first_row, member))
+    return cluster | {
+        "revision": position.revision,
+        "lineage": found.lineage and found.lineage.id,
+        "uncovered": found.uncovered,
+        "is_confirmed": found.is_confirmed,
+        "reason": found.reason,
+    }
 
 
 async def restore_command(call: Call) -> Documents:

@@ -14,6 +14,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.store import Store
 from kvorum.ops.doctor.activity import Activity
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
+from kvorum.ops.keys.measurement import Measurements
 from kvorum.ops.keys.names import parse_key
 from kvorum.ops.keys.pager import Range
 from kvorum.proto.kv_pb2 import KeyValue
@@ -40,6 +41,7 @@ class Console:
     allow_writes: bool
     store: Store | None
     activity: Activity = field(default_factory=Activity)
+    measurements: Measurements = field(default_factory=Measurements)
 
 
 class Call:

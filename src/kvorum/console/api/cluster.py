@@ -3,17 +3,17 @@
 from __future__ import annotations
 
 import asyncio
-import math
-from dataclasses import asdict
+from dataclasses import asdict, replace
 
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.errors import PermissionDeniedError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.doctor.checks import check_own_certificates, member_sizes, run_checks
+from kvorum.ops.doctor.checks import check_own_certificates, run_checks
 from kvorum.ops.doctor.evidence import collect_evidence
-from kvorum.ops.doctor.findings import overall_verdict, worst_first
+from kvorum.ops.doctor.findings import Check, overall_verdict, worst_first
 from kvorum.ops.doctor.http_probes import HttpProbe, probe_member
+from kvorum.ops.implementation import KVORUM, NAMES, STOCK, implementation_of
 from kvorum.proto.alarms import alarm_name
 
 HASH_S_MAX = 60.0
@@ -30,7 +30,24 @@ async def session(call: Call) -> Documents:
 
 
 async def status(call: Call) -> Documents:
-    view = _permitted(await fetch_cluster_status(call.client))
+    """Report the cluster's health; unless `brief`, also its members and activity.
+
+    None stands for whatever could not be read.
+    """
+    is_brief = call.flag("brief")
+    view = _checked(await fetch_cluster_status(call.client))
+    health = {
+        "id": f"{view.id:x}",
+        "revision": view.revision or None,
+        "has_quorum": _has_quorum(view),
+        "healthy": len(view.healthy),
+        "voters": len(view.voters),
+        "alarms": None if view.alarms_error else sorted({*_alarms(view)}),
+        "problems": _problems(view),
+    }
+    if is_brief:
+        yield health
+        return
     reached = [member for member in view.members if member.status]
     tls, verify = call.console.tls, call.client.transport.options.verify_tls
     results = await asyncio.gather(
@@ -42,39 +59,60 @@ async def status(call: Call) -> Documents:
     probes = {member.id: probe for member, probe in zip(reached, results, strict=True)}
     size = max((member.status.dbSize for member in reached if member.status), default=None)
     call.console.activity.add(unix_ms() / 1000, probes, size)
-    yield {
-        "id": f"{view.id:x}",
-        "revision": view.revision,
-        "has_quorum": view.has_quorum,
-        "healthy": len(view.healthy),
-        "voters": len(view.voters),
-        "problems": view.find_problems(),
-        "members": [_member(view, member, probes.get(member.id)) for member in view.members],
+    members = (_member(call, view, member, probes.get(member.id)) for member in view.members)
+    yield health | {
+        "leader": view.label_of(view.leader_id) if view.leader_id else None,
+        "members": await asyncio.gather(*members),
         "samples": [asdict(sample) for sample in call.console.activity.samples],
     }
 
 
-def _member(view: ClusterView, member: MemberView, probe: HttpProbe | None) -> Document:
-    role = "leader" if member.id == view.leader_id else "follower"
+def _has_quorum(view: ClusterView) -> bool:
+    # Reading the alarms takes a quorum, which may include members that only we cannot reach.
+    return view.has_quorum or not view.alarms_error
+
+
+def _problems(view: ClusterView) -> list[str]:
+    problems = view.find_problems()
+    if _has_quorum(view):
+        return [text for text in problems if not text.endswith(f"; quorum is {view.quorum}")]
+    return problems
+
+
+def _alarms(view: ClusterView, member_id: int = 0) -> list[str]:
+    return [alarm_name(one.alarm) for one in view.alarms if member_id in {0, one.memberID}]
+
+
+async def _member(
+    call: Call, view: ClusterView, member: MemberView, probe: HttpProbe | None
+) -> Document:
     document = {
         "id": f"{member.id:x}",
         "name": member.label,
         "url": member.endpoint or ", ".join(member.client_urls),
-        "alarms": [alarm_name(one.alarm) for one in view.alarms if one.memberID == member.id],
+        "alarms": _alarms(view, member.id),
     }
-    if member.status is None or probe is None:
-        return document | {"role": "unreachable", "error": member.error}
-    sizes = member_sizes(member.status, probe)
+    if (status := member.status) is None or probe is None:
+        return document | {"role": "unreachable" if member.name else "unstarted"}
+    role = "follower" if status.leader and _has_quorum(view) else "no leader"
+    role = "leader" if member.id == view.leader_id else "learner" if member.is_learner else role
+    if probe.metrics:
+        implementation = KVORUM if "kvorum_server_compiled" in probe.values else STOCK
+    else:
+        implementation = await implementation_of(call.client, member.endpoint)
+    quota = status.dbSizeQuota or probe.values.get("etcd_server_quota_backend_bytes")
+    until = probe.certificate_until
     return document | {
-        "role": "learner" if member.is_learner else role,
-        "version": member.status.version,
-        "term": member.status.raftTerm,
-        "committed": member.status.raftIndex,
-        "applied": member.applied_index,
-        "size": sizes.size,
-        "in_use": sizes.in_use,
-        "quota": sizes.quota if math.isfinite(sizes.quota) else None,
-        "certificate_until": probe.certificate_until and f"{probe.certificate_until:%Y-%m-%d}",
+        "role": role,
+        "implementation": NAMES.get(implementation),
+        "version": status.version,
+        "term": status.raftTerm,
+        "committed": status.raftIndex,
+        "applied": status.raftAppliedIndex or None,
+        "size": status.dbSize,
+        "in_use": status.dbSizeInUse or None,
+        "quota": max(0, quota) if quota else None,  # 0: disabled
+        "certificate": f"{until:%Y-%m-%d}" if until else None if probe.problem else "no TLS",
     }
 
 
@@ -84,16 +122,23 @@ async def doctor(call: Call) -> Documents:
     evidence = await collect_evidence(
         call.client, tls, hashes=hashes, hash_s_max=HASH_S_MAX, busy_s=0
     )
-    _permitted(evidence.view)
-    findings = worst_first([*run_checks(evidence), *check_own_certificates(tls)])
+    view = _checked(evidence.view)
+    omitted = {Check.HOT_KEYS} if hashes else {Check.HOT_KEYS, Check.HASH}
+    if _has_quorum(view) and not view.has_quorum:
+        omitted.add(Check.QUORUM)
+    found = [*run_checks(replace(evidence, view=view)), *check_own_certificates(tls)]
+    findings = worst_first(one for one in found if one.check not in omitted)
     yield {"verdict": overall_verdict(findings), "findings": [one.to_json() for one in findings]}
 
 
-def _permitted(view: ClusterView) -> ClusterView:
-    """Raise if the members deny their status to this user, which would look like an outage."""
+def _checked(view: ClusterView) -> ClusterView:
+    """Correct what would look like an outage: a denied status, or a majority out of our reach."""
     if any(member.error.endswith("permission denied") for member in view.members):
         raise PermissionDeniedError
-    return view
+    if view.leader_id or view.alarms_error:
+        return view
+    statuses = (member.status for member in view.members if member.status)
+    return replace(view, leader_id=max(statuses, key=lambda one: one.raftTerm).leader)
 
 
 READS = {"session": session, "status": status, "doctor": doctor}

@@ -3,70 +3,140 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Iterator
 from dataclasses import asdict
-from functools import partial
 
-from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
-from kvorum.ops.keys.browse import prefix_below
+from kvorum.clock import since_boot_s
+from kvorum.console.api.call import RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.ops.keys.browse import prefix_below, readable_ranges
 from kvorum.ops.keys.kubernetes import object_prefix
+from kvorum.ops.keys.measurement import Measurement
 from kvorum.ops.keys.names import format_key
-from kvorum.ops.keys.sizes import Usage, add_usage, largest_first, usage_by_prefix
+from kvorum.ops.keys.usage_tree import Node
+from kvorum.proto.ranges import prefix_range
 
-ROWS_MAX = 200
-
-Grouping = Callable[[bytes, int], bytes]
-"""Maps a key and a depth to a prefix."""
+ROWS_MAX = 100
+CHILDREN_MAX = 12
+"""Of each row, for the second level of the treemap."""
+TRAIL_BYTES_MAX = 100
+DRAW_S = 0.5
+REGISTRY = b"/registry/"
 
 
 async def usage(call: Call) -> Documents:
-    """Report progress, and then the largest prefixes `depth` components below `prefix`."""
-    depth, history = call.number("depth", 1), call.flag("history")
-    by_object = call.text("by", ("prefix", "kubernetes")) == "kubernetes"
-    grouping: Grouping = object_prefix if by_object else partial(prefix_below, call.key("prefix"))
-    ranges = await call.ranges()
-    scanned = 0
-    usages: dict[bytes, Usage] = {}
-    groups: dict[bytes, bytes] = {}
+    """Measure `prefix`, and report its largest prefixes and keys.
 
-    def prefix_of(key: bytes) -> bytes:
-        nonlocal scanned
-        scanned += 1
-        prefix = grouping(key, depth)
-        if prefix not in groups:
-            groups[prefix] = grouping(key, max(1, depth - 1))
-        return prefix
+    With `reuse`, a kept measurement answers, and continues if it is unfinished and not `paused`.
+    With `partial`, each progress report has the figures so far.
+    """
+    prefix, kept = call.key("prefix"), call.console.measurements
+    by_resource = call.text("by", ("prefix", "kubernetes")) == "kubernetes"
+    history, is_paused, is_partial, is_fast = map(
+        call.flag, ("history", "paused", "partial", "fast")
+    )
+    found = kept.find(prefix) if call.flag("reuse") else None
+    while True:
+        if found is None:
+            ranges = await readable_ranges(call.client, call.console.user, prefix_range(prefix))
+            # Without a quorum this fails, before the last result is replaced.
+            await call.client.kv.get(ranges[0][0], count_only=True)
+            found, is_paused = kept.begin(prefix, ranges), False
+        found.wants_history |= history
+        tree = found.tree
+        if not (found.is_done or is_paused):
+            run = found.run(call.client, call.console.browser, throttled=not is_fast)
+            scanning = asyncio.create_task(run)
+            try:
+                while not scanning.done() and (node := tree.find(prefix)):
+                    progress = call.progress(tree.root.usage.keys, found.total)
+                    yield progress | (_report(found, node, by_resource) if is_partial else {})
+                    await asyncio.wait([scanning], timeout=DRAW_S)
+            finally:
+                error = None if scanning.cancel() else scanning.exception()
+            if error:
+                raise error
+        if node := tree.find(prefix):
+            progress = {"scanned": tree.root.usage.keys, "total": found.total}
+            yield progress | _report(found, node, by_resource)
+            return
+        found = None  # the scan has pruned this prefix, which gets one of its own
 
-    async def scan() -> None:
-        for keys in ranges:
-            kvs = call.scan([keys], keys_only=False)
-            found = await usage_by_prefix(call.client, keys, prefix_of, history=history, kvs=kvs)
-            for prefix, more in found.items():
-                add_usage(usages.setdefault(prefix, Usage()), more)
 
-    scanning = asyncio.create_task(scan())
-    try:
-        with call.counting(ranges) as total:
-            while not scanning.done():
-                yield call.progress(min(scanned, total() or scanned), total())
-                await asyncio.wait([scanning], timeout=PROGRESS_S)
-        scanning.result()
-    finally:
-        scanning.cancel()
-    yield _report(usages, groups)
-
-
-def _report(usages: dict[bytes, Usage], groups: dict[bytes, bytes]) -> Document:
+def _report(found: Measurement, node: Node, by_resource: bool) -> Document:
+    """Describe a prefix. The last row, of that prefix itself, has what the others do not."""
+    resources = dict(_resources(node))
+    names = resources if by_resource and resources else _children(node)
     rows: list[Document] = []
-    rest, size = Usage(), 0
-    for prefix, one in largest_first(usages):
-        if len(rows) < ROWS_MAX and size <= RESPONSE_BYTES:
-            name, group = (format_key(text) if text else "" for text in (prefix, groups[prefix]))
-            rows.append({"prefix": name, "group": group, **asdict(one)})
-            size += json_size(rows[-1])
-        else:
-            add_usage(rest, one)
-    return {"prefixes": rows, "omitted": len(usages) - len(rows), "rest": asdict(rest)}
+    rest, size = asdict(node.usage), 0
+    for child in sorted(names, key=lambda one: -one.weight)[:ROWS_MAX]:
+        below = sorted(_children(child).items(), key=lambda one: -one[0].weight)[:CHILDREN_MAX]
+        row = _row(child, names[child]) | {"children": [_row(*one) for one in below]}
+        if (size := size + json_size(row)) > RESPONSE_BYTES:
+            break
+        rows.append(row)
+        rest = {name: value - row[name] for name, value in rest.items()}
+    if any(rest.values()):
+        rows.append({"prefix": _format(node.prefix), "name": None, "children": [], **rest})
+    status = found.status
+    return {
+        "is_done": found.is_done,
+        "has_keys": found.has_keys,
+        "has_history": found.wants_history,
+        "age_s": since_boot_s() - found.begun_s,
+        "has_resources": bool(resources),
+        "is_everything": not node.prefix and found.ranges == [prefix_range(b"")],
+        "file": status and {"size": status.dbSize, "in_use": status.dbSizeInUse or None},
+        "trail": list(_trail(node.prefix)),
+        "usage": asdict(node.usage),
+        "prefixes": rows,
+        "largest": [
+            {
+                "key": format_key(key.name),
+                "name": format_key(key.name[len(node.prefix) :] or key.name),
+                "bytes": key.size,
+                "is_truncated": key.is_truncated,
+                "is_child": prefix_below(node.prefix, key.name) == node.prefix,
+            }
+            for key in sorted(node.largest, key=lambda one: (-one.size, one.name))
+        ],
+    }
+
+
+def _format(prefix: bytes) -> str:
+    return format_key(prefix) if prefix else ""
+
+
+def _row(node: Node, name: bytes) -> Document:
+    return {"prefix": format_key(node.prefix), "name": format_key(name), **asdict(node.usage)}
+
+
+def _children(node: Node) -> dict[Node, bytes]:
+    return {child: child.prefix[len(node.prefix) :] for child in node.children.values()}
+
+
+def _trail(prefix: bytes) -> Iterator[Document]:
+    """Yield the prefixes down to this one. Those of a very long one are a single step."""
+    parent = b""
+    while parent != prefix:
+        below = prefix_below(parent, prefix)
+        below = prefix if below == parent or len(below) > TRAIL_BYTES_MAX else below
+        yield {"prefix": format_key(below), "name": format_key(below[len(parent) :])}
+        parent = below
+
+
+def _resources(node: Node) -> Iterator[tuple[Node, bytes]]:
+    """Yield the Kubernetes resources with their names, if the node has an API server's prefix."""
+    for root in [node] if node.prefix else node.children.values():
+        if root.prefix != REGISTRY and not all(
+            root.prefix + name in root.children for name in (b"namespaces/", b"ranges/")
+        ):
+            continue
+        for child, name in _children(root).items():
+            # An API group, and `services/`, have their resources one level down.
+            is_group = child.children and (b"." in name or name == b"services/")
+            for one in child.children.values() if is_group else [child]:
+                key = REGISTRY + one.prefix[len(root.prefix) :] + b"name"
+                yield one, object_prefix(key, 1).removesuffix(b"/") or name
 
 
 READS = {"usage": usage}

@@ -1,145 +1,292 @@
-// The Backups view: for each lineage, what can be restored, and the command for a chosen point.
+// The Backups view: whether the cluster is protected, what can be restored, and with which command.
 
-import { call, session } from "./api.js";
+import { call, session, stream } from "./api.js";
 import {
+  ago,
   badge,
-  button,
   card,
   copyButton,
-  empty,
+  facts,
+  failure,
   field,
   fill,
   form,
   h,
   load,
-  loaded,
-  note,
+  number,
+  patch,
+  plural,
+  prose,
   size,
-  table,
+  sleep,
+  stackedTable,
   textInput,
+  unknown,
 } from "./ui.js";
 
-const spans = (list) =>
-  list.map(([first, last]) => (first < last ? `${first}–${last}` : first)).join(", ");
+const REFRESH_MS = 15_000;
+const LATE_MS = 60_000;
+/** A running backup service is a few seconds behind a cluster that takes writes. */
+const CURRENT_S_MAX = 60;
+const TICK_PX = 140;
+const TERMS = {
+  Revision: "The cluster's counter of writes. A restore goes back to one revision.",
+  "Full backup": "A snapshot. It has every revision since the compaction before it.",
+  Segment: "The writes that followed a full backup, as recorded by `kvorum backup`.",
+  Gap: "Revisions that were compacted before a backup saw them, or whose files are missing.",
+  Lineage: "The backups of one history. A restore starts a new one, as it reuses revisions.",
+};
 
-export function backups(main, _, signal) {
-  fill(
-    main,
-    h("h1.unseen", "Backups"),
-    loaded(async () => {
-      if (!session.has_store) {
-        return card(
-          "Backups",
-          null,
-          empty(
-            "Start the console with ",
-            h("code", "--store"),
-            " to see what a backup store can restore.",
-          ),
-        );
-      }
-      const { store, lineages, backups, unusable } = await call("backups", {}, signal);
-      return h(
-        "div.stack",
-        note("Store: ", h("span.mono", store)),
-        unusable.length &&
-          h(
-            "div.alert",
-            h("strong", "These backups cannot be restored"),
-            unusable.map(({ name, reason }) => h("p", `${name}: ${reason}`)),
-          ),
-        !lineages.length && card("Backups", null, empty("The store has no complete backup.")),
-        lineages.toReversed().map((lineage, index) =>
-          lineageCard(
-            lineage,
-            backups.filter((backup) => backup.lineage === lineage.id),
-            !index,
-            signal,
-          ),
-        ),
-      );
+const utc = (time) => time.slice(0, 19).replace("T", " ");
+const spans = (list) =>
+  list.map((span) => [...new Set(span)].map(number).join("–")).join("; ") || "none";
+const verdictCard = (tone, title, ...body) =>
+  h(`section.card.verdict.${tone}`, h("h2", title), body);
+
+export async function backups(main, _, signal) {
+  const [top, list] = [
+    h("div.stack", h("p.loading", { role: "status" }, "Loading…")),
+    h("div.stack"),
+  ];
+  fill(main, h("h1.unseen", "Backups"), top);
+  if (!session.has_store) {
+    const advice = "Start the console with `--store` to see what a backup store can restore.";
+    return fill(top, verdictCard("neutral", "Protection is unknown", h("p", prose(advice))));
+  }
+  const terms = Object.entries(TERMS).map(([term, text]) =>
+    h("div", h("dt", term), h("dd", prose(text))),
+  );
+  const glossary = card("Terms", null, h("dl.explained", terms));
+  const cards = new Map();
+  let drawn = null;
+  const draw = (report) => {
+    if (!drawn) main.append(list, glossary);
+    drawn = report;
+    patch(top, verdict(report), unusable(report));
+    const isOwn = ({ id }) => id === report.coverage?.lineage;
+    const lineages = report.lineages.toReversed().sort((one, other) => isOwn(other) - isOwn(one));
+    const shown = lineages.map(({ id }) => {
+      if (!cards.has(id)) cards.set(id, lineageCard(id, signal));
+      return cards.get(id);
+    });
+    if (shown.length !== list.children.length || shown.some((one, at) => one !== list.children[at]))
+      fill(list, shown);
+    list.hidden = !shown.length;
+    shown.forEach((one, at) => one.update(lineages[at], report, !at));
+  };
+  const withdraw = (error) => {
+    patch(top, verdictCard("warning", "Protection is unknown", failure(error)));
+    list.remove();
+    glossary.remove();
+    drawn = null;
+  };
+  addEventListener("resize", () => drawn && draw(drawn), { signal });
+  for (; !signal.aborted; await sleep(REFRESH_MS)) {
+    while (document.hidden && !signal.aborted) await sleep(500);
+    const late = drawn && setTimeout(withdraw, LATE_MS, new Error("The store is not responding."));
+    try {
+      for await (const report of stream("backups", {}, signal))
+        if (report.coverage || !drawn) draw(dated(report));
+    } catch (error) {
+      if (!signal.aborted) withdraw(error);
+    }
+    clearTimeout(late);
+  }
+}
+
+/** Give each lineage an `age()` in seconds, which grows while the report is shown. */
+function dated(report) {
+  const received = Date.now();
+  for (const one of report.lineages) one.age = () => one.age_s + (Date.now() - received) / 1000;
+  return report;
+}
+
+/** Answer "am I protected?". `coverage` is missing until the cluster has answered. */
+function verdict({ store, lineages, coverage }) {
+  const where = h("small", "Store: ", h("span.mono", store));
+  const unprotected = (title, text) =>
+    verdictCard("problem", `Not protected: ${title}`, h("p", prose(text)), where);
+  const start = "Start `kvorum backup` with this store.";
+  if (!lineages.length) return unprotected("the store has no complete backup", start);
+  const { cluster_id, revision, uncovered, is_confirmed, reason, error } = coverage ?? {};
+  const candidates = lineages.filter((one) => !cluster_id || one.cluster_id === cluster_id);
+  if (!candidates.length)
+    return unprotected(
+      "these are backups of another cluster",
+      `This is cluster ${cluster_id}. ${start}`,
+    );
+  if (reason)
+    return unprotected(
+      "these are backups of another history",
+      `The cluster does not continue them, as after a restore: ${reason}. ${start}`,
+    );
+  const lineage = candidates.find(({ id }) => id === coverage?.lineage) ?? candidates.at(-1);
+  const isCompared = revision !== undefined;
+  const isCurrent = !uncovered || Math.abs(lineage.age()) < CURRENT_S_MAX;
+  const behind = uncovered
+    ? `${plural(uncovered, "revision is", "revisions are")} not backed up`
+    : "every revision is backed up";
+  const doubt = isCompared
+    ? !is_confirmed &&
+      "That the cluster continues this lineage is judged by its ID, revision and Raft index: " +
+        "it no longer has a revision to compare."
+    : coverage && `The store cannot be compared with the cluster: ${error}.`;
+  const [tone, title] = !isCompared
+    ? coverage
+      ? ["warning", "Protection is unknown"]
+      : ["neutral", "Checking…"]
+    : isCurrent
+      ? ["ok", uncovered ? "Protected, except for the last minute" : "Protected"]
+      : ["warning", "The backups are behind"];
+  return verdictCard(
+    tone,
+    title,
+    h(
+      "p",
+      ["The newest restorable point is from ", h("strong", ago(lineage.age()))],
+      isCompared ? ["; ", h("strong", behind), "."] : ".",
+    ),
+    doubt && h("p", doubt),
+    facts({
+      "Restorable up to": `revision ${number(lineage.newest_revision)}`,
+      "Recorded at (UTC)": utc(lineage.newest_time),
+      "The cluster is at": isCompared ? `revision ${number(revision)}` : unknown(),
+      "Not backed up": isCompared ? plural(uncovered, "revision") : unknown(),
     }),
+    where,
   );
 }
 
-function lineageCard({ id, cluster_id, ranges, gaps }, backups, isNewest, signal) {
-  const [first, last] = [ranges[0][0], Math.max(ranges.at(-1)[1], gaps.at(-1)?.[1] ?? 0)];
-  const percent = (revisions) => `${(100 * revisions) / (last - first + 1)}%`;
-  const input = textInput("point", "", {
-    placeholder: "latest, or e.g. 1200, 2026-12-17T09:30:00Z",
-  });
+const unusable = ({ unusable }) =>
+  unusable.length &&
+  h(
+    "div.alert",
+    h("strong", "These backups cannot be restored"),
+    unusable.map(({ name, reason }) => h("p", `${name}: ${reason}`)),
+  );
+
+/** A card whose `update` leaves the chosen point alone. */
+function lineageCard(id, signal) {
+  const input = textInput("point", "", { placeholder: "latest, 1200 or 2026-12-17 09:30:00" });
+  const [badges, bar, axis, legend, command, rows] = [
+    h("span.actions"),
+    h("div.timeline"),
+    h("div.ticks"),
+    h("p.legend"),
+    h("div"),
+    h("div", { onclick: ({ target }) => target.value && choose(target.value) }),
+  ];
+  let newest;
   const slider = h("input", {
     type: "range",
-    min: first,
-    max: last,
-    value: last,
     "aria-label": "Revision to restore",
-    oninput: () => (input.value = slider.value),
+    oninput: () => (input.value = slider.value = Math.min(slider.value, newest)),
     onchange: () => choose(slider.value),
   });
-  const command = h("div");
   const choose = (point) => {
     input.value = point;
-    if (/^\d*$/.test(point)) slider.value = point || last;
+    if (/^\d*$/.test(point)) slider.value = point || newest;
     load(command, async () => {
       const found = await call("restore-command", { lineage: id, point }, signal);
       return h("div.command", h("pre", found.command), copyButton(found.command));
     });
   };
-  if (isNewest) choose("");
-  const span =
-    (kind) =>
-    ([from, to]) =>
-      h(`div.${kind}`, {
-        title: spans([[from, to]]),
-        style: { left: percent(from - first), width: percent(to - from + 1) },
-      });
-  return card(
+  const element = card(
     `Lineage ${id}`,
-    [isNewest && badge("newest", "accent"), badge(`cluster ${cluster_id}`)],
-    h(
-      "div.timeline",
-      ranges.map(span("restorable")),
-      gaps.map(span("gap")),
-      backups.map(({ name, revision }) =>
-        h("div.full", { title: name, style: { left: percent(revision - first + 0.5) } }),
-      ),
-    ),
+    badges,
+    axis,
+    bar,
     slider,
-    h("div.axis", h("span", `revision ${first}`), h("span", `revision ${last}`)),
-    h(
-      "p.legend",
-      h("span", h("span.swatch.restorable"), `Restorable: ${spans(ranges)}`),
-      h("span", h("span.swatch.gap"), `Gaps: ${spans(gaps) || "none"}`),
-      h("span", h("span.swatch.full"), "Full backup"),
-    ),
+    legend,
     form(
       ({ point }) => choose(point),
-      field("Revision or time to restore", input),
+      field("Revision or time (UTC) to restore", input),
       h("button.primary", "Show command"),
     ),
     command,
-    table(
-      [
-        "Full backup",
-        "Taken",
-        ">Revision",
-        ">Size",
-        ">Segments",
-        "Reaches",
-        ">Up to revision",
-      ],
-      backups
-        .toReversed()
-        .map((backup) => [
-          h("span.mono", backup.name),
-          backup.time,
-          button(`${backup.revision}`, () => choose(`${backup.revision}`), "quiet"),
-          size(backup.size_bytes),
-          `${backup.segments}`,
-          backup.newest_time,
-          button(`${backup.newest_revision}`, () => choose(`${backup.newest_revision}`), "quiet"),
-        ]),
-    ),
+    rows,
+  );
+  element.update = (lineage, { backups, coverage }, isFirst) => {
+    const { cluster_id, ranges, gaps, times } = lineage;
+    const own = backups.filter((backup) => backup.lineage === id);
+    const now = coverage?.lineage === id ? coverage.revision : 0;
+    newest = lineage.newest_revision;
+    const [first, last] = [ranges[0][0], Math.max(newest, gaps.at(-1)?.[1] ?? 0, now)];
+    const place = (revision) => (100 * (revision - first + 1)) / (last - first + 1);
+    const span = (kind, [from, to]) =>
+      h(`div.${kind}`, {
+        title: spans([[from, to]]),
+        style: { left: `${place(from - 1)}%`, right: `${100 - place(to)}%` },
+      });
+    const missing = now > newest && [newest + 1, now];
+    patch(badges, relation(lineage, coverage), badge(`cluster ${cluster_id}`));
+    patch(
+      bar,
+      ranges.map((range) => span("restorable", range)),
+      missing && span("missing", missing),
+      gaps.map((gap) => span("gap", gap)),
+      own.map(({ name, revision }) =>
+        h("div.full", { title: name, style: { left: `${place(revision)}%` } }),
+      ),
+    );
+    const points = times.map(([revision, time]) => [revision, utc(time)]);
+    patch(axis, ticks(points, missing && [now, "now"], place, axis.clientWidth));
+    patch(
+      legend,
+      h("span", h("span.swatch.restorable"), `Restorable: ${spans(ranges)}`),
+      h("span", h("span.swatch.gap"), `Gaps: ${spans(gaps)}`),
+      missing && h("span", h("span.swatch.missing"), `Not backed up: ${spans([missing])}`),
+      h("span", h("span.swatch.full"), "Full backup"),
+    );
+    patch(rows, backupTable(own));
+    Object.assign(slider, { min: first, max: last });
+    if (!input.value) slider.value = newest;
+    if (isFirst && !command.hasChildNodes()) choose("");
+  };
+  return element;
+}
+
+function relation({ id, cluster_id }, coverage) {
+  if (coverage?.lineage === id) return badge("this cluster", "accent");
+  if (coverage?.cluster_id && coverage.cluster_id !== cluster_id) return badge("another cluster");
+  return coverage?.revision && badge(coverage.lineage ? "earlier lineage" : "another history");
+}
+
+/** Label as many [revision, time] points as fit, each on one side of its tick, the newest first. */
+function ticks(points, now, place, width) {
+  const room = (100 * TICK_PX) / (width || 1);
+  const taken = [];
+  const isFree = (left) =>
+    left >= 0 && left + room <= 100 && taken.every((other) => Math.abs(other - left) >= room);
+  const [newest, ...older] = points.toReversed();
+  return [newest, now, ...older].filter(Boolean).map(([revision, time]) => {
+    const at = place(revision);
+    const left = [at - room, at].find(isFree);
+    if (left === undefined) return null;
+    taken.push(left);
+    return h(
+      left < at ? "div.before" : "div.after",
+      { style: left < at ? { right: `${100 - at}%` } : { left: `${at}%` } },
+      h("span", time),
+      h("small", `revision ${number(revision)}`),
+    );
+  });
+}
+
+function backupTable(backups) {
+  const point = (revision) =>
+    h("button.quiet", { type: "button", value: revision, title: "Restore it" }, number(revision));
+  return stackedTable(
+    ["Full backup (UTC)", ">Revision", ">Size", ">Segments", "Recorded until", ">Up to revision"],
+    backups
+      .toReversed()
+      .map((backup) => [
+        [utc(backup.time), h("small.mono", backup.name)],
+        point(backup.revision),
+        size(backup.size_bytes),
+        number(backup.segments),
+        utc(backup.newest_time),
+        point(backup.newest_revision),
+      ]),
   );
 }

@@ -1,24 +1,24 @@
 // A line chart and a treemap layout.
 
-import { h } from "./ui.js";
+import { clock, h, unknown } from "./ui.js";
 
-const clock = (seconds) => new Date(1000 * seconds).toLocaleTimeString("en-GB");
+const SPAN_S_MIN = 60;
 
-/** Draw one field of the samples over time. A null leaves a gap. */
-export function lineChart(title, samples, name, format) {
+/**
+ * Draw one field of the samples over time. A null breaks the line.
+ * The top is `limit`, a [value, label] pair, or else the peak.
+ */
+export function lineChart(title, samples, name, format, limit) {
   const values = samples.map((sample) => sample[name]).filter((value) => value !== null);
-  const [first, last] = [samples[0]?.time_s, samples.at(-1)?.time_s];
+  const last = samples.at(-1)?.time_s;
+  const first = Math.min(samples[0]?.time_s, last - SPAN_S_MIN);
   const peak = Math.max(0, ...values);
+  const [top, label] = limit ?? [peak, values.length ? `peak ${format(peak)}` : "no samples yet"];
+  const y = (value) => 100 - (88 * value) / (Math.max(top, peak) || 1);
   const runs = [[]];
   for (const sample of samples) {
     if (sample[name] === null) runs.push([]);
-    else
-      runs
-        .at(-1)
-        .push([
-          (100 * (sample.time_s - first)) / (last - first || 1),
-          100 - (88 * sample[name]) / (peak || 1),
-        ]);
+    else runs.at(-1).push([(100 * (sample.time_s - first)) / (last - first), y(sample[name])]);
   }
   const paths = runs
     .filter((run) => run.length)
@@ -29,15 +29,15 @@ export function lineChart(title, samples, name, format) {
   const now = samples.at(-1)?.[name];
   return h(
     "figure.card.chart",
-    h("figcaption", h("span", title), h("strong", now == null ? "–" : format(now))),
-    h("span.axis", values.length ? `peak ${format(peak)}` : "no data yet"),
+    h("figcaption", h("span", title), h("strong", now == null ? unknown() : format(now))),
+    h("span.axis", label),
     h(
       "svg",
       { viewBox: "0 0 100 100", preserveAspectRatio: "none", "aria-hidden": "true" },
-      h("line", { x1: 0, x2: 100, y1: 12, y2: 12 }),
+      h("line", { x1: 0, x2: 100, y1: top ? y(top) : 12, y2: top ? y(top) : 12 }),
       paths,
     ),
-    h("div.axis", samples.length && [h("span", clock(first)), h("span", clock(last))]),
+    h("div.axis", samples.length && [first, last].map((time) => h("span", clock(1000 * time)))),
   );
 }
 

@@ -2,7 +2,9 @@
 
 import { call } from "./api.js";
 import { lineChart } from "./charts.js";
+import { followHealth } from "./health.js";
 import {
+  ago,
   badge,
   button,
   card,
@@ -12,17 +14,20 @@ import {
   h,
   load,
   number,
+  patch,
+  percent,
   plural,
   prose,
   size,
-  sleep,
-  table,
+  stackedTable,
+  unknown,
 } from "./ui.js";
 
-const POLL_MS = 2000;
 const TONES = {
   leader: "accent",
+  "no leader": "warning",
   unreachable: "problem",
+  unstarted: "warning",
   healthy: "ok",
   degraded: "warning",
   unhealthy: "problem",
@@ -31,9 +36,11 @@ const TONES = {
   problem: "problem",
 };
 const toned = (word) => badge(word, TONES[word]);
+const known = (value, format = String) => (value == null ? unknown() : format(value));
 
-export async function cluster(main, _, signal) {
-  const live = h("div.stack", h("p.loading", { role: "status" }, "Loading…"));
+export function cluster(main, _, signal) {
+  const loading = () => h("p.loading", { role: "status" }, "Loading…");
+  const live = h("div.stack", loading());
   const results = h("div");
   const check = (compare_data) =>
     load(results, async () => findings(await call("doctor", { compare_data }, signal)));
@@ -42,105 +49,114 @@ export async function cluster(main, _, signal) {
     [button("Check again", () => check(false)), button("Also compare data", () => check(true))],
     results,
   );
+  doctor.hidden = true;
   fill(main, h("h1.unseen", "Cluster"), live, doctor);
-  let problems;
-  while (!signal.aborted) {
-    if (!document.hidden && (getSelection().isCollapsed || problems === undefined)) {
-      try {
-        const status = await call("status", {}, signal);
-        fill(live, overview(status));
-        // The findings must not contradict the members above them.
-        const now = status.problems.join().replace(/\d+ entries/g, "");
-        if (now !== problems) check(false);
-        problems = now;
-      } catch (error) {
-        fill(live, failure(error));
-        problems = undefined;
-      }
-      doctor.hidden = problems === undefined;
-    }
-    await sleep(POLL_MS);
-  }
+  let checked;
+  followHealth(({ status, error }) => {
+    patch(live, status ? overview(status) : error ? [failure(error), summary({})] : loading());
+    // The findings must not contradict the members above them.
+    const problems = status?.problems.join().replace(/\d+ entries/g, "");
+    if (status && problems !== checked) check(false);
+    checked = problems;
+    doctor.hidden = !status;
+  }, signal);
 }
 
-function overview({ id, revision, has_quorum, healthy, voters, problems, members, samples }) {
-  const alarms = [...new Set(members.flatMap((member) => member.alarms))];
+function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, members = [] }) {
+  const reached = members.filter((member) => member.version).length;
+  return h(
+    "div.card.summary",
+    facts({
+      "Voting members": known(voters, () =>
+        has_quorum
+          ? `${healthy} of ${voters} healthy`
+          : `${reached} of ${members.length} reachable`,
+      ),
+      // Without a quorum, the members that we cannot reach may know more.
+      Leader: leader ?? known(id, () => (reached < members.length ? "none reachable" : "none")),
+      Revision: known(revision, () => `${has_quorum ? "" : "at least "}${number(revision)}`),
+      Alarms: known(alarms, () => alarms.join(", ") || "none"),
+      "Cluster ID": known(id, () => h("span.mono", id)),
+    }),
+  );
+}
+
+function overview(status) {
+  const { has_quorum, problems, members, samples } = status;
+  const quota = Math.min(...members.map((member) => member.quota || Infinity));
+  const hasQuota = quota < Infinity;
   return [
-    problems.length &&
-      h(
-        "div.alert",
-        h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
-        problems.map((text) => h("p", text)),
-      ),
     h(
-      "div.card.summary",
-      facts({
-        "Voting members": `${healthy} of ${voters} healthy`,
-        Leader: members.find((member) => member.role === "leader")?.name ?? "none",
-        Revision: number(revision),
-        Alarms: alarms.join(", ") || "none",
-        "Cluster ID": h("span.mono", id),
-      }),
+      "div.alert",
+      { hidden: !problems.length },
+      problems.length && h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
+      problems.map((text) => h("p", text)),
     ),
-    h(
-      "div.charts",
-      lineChart("Requests per second", samples, "requests_per_s", number),
-      lineChart(
-        "WAL fsync p99",
-        samples,
-        "fsync_p99_s",
-        (seconds) => `≤ ${number(1000 * seconds)} ms`,
-      ),
-      lineChart("Database size", samples, "size_bytes", size),
-    ),
+    summary(status),
     card(
       "Members",
       null,
-      table(
+      stackedTable(
         [
           "Member",
+          "ID",
           "Role",
-          "Version",
+          "Server",
           ">Term",
           ">Committed",
           ">Applied",
           "Database",
-          "Certificate expires",
+          "Certificate expiry",
         ],
         members.map(memberRow),
+      ),
+    ),
+    h(
+      "div.charts",
+      lineChart("Requests per second", samples, "requests_per_s", number),
+      lineChart("WAL fsync p99", samples, "fsync_p99_s", (time) => `≤ ${number(1000 * time)} ms`),
+      lineChart(
+        "Database size",
+        samples,
+        "size_bytes",
+        (bytes) => (hasQuota ? `${size(bytes)} (${percent(bytes, quota)})` : size(bytes)),
+        hasQuota ? [quota, `quota ${size(quota)}`] : null,
       ),
     ),
   ];
 }
 
 function memberRow(member) {
-  const name = [h("strong", member.name), h("small.mono", member.url)];
-  const role = [toned(member.role), member.alarms.map((alarm) => badge(alarm, "problem"))];
-  if (member.error) return [name, role, "–", "–", "–", "–", "–", "–"];
-  const { quota } = member;
-  const database = [
+  return [
+    [h("strong", member.name), h("small.mono", member.url)],
+    h("span.mono.id", member.id),
+    [toned(member.role), member.alarms.map((alarm) => badge(alarm, "problem"))],
+    [known(member.implementation), member.version && h("small", member.version)],
+    ...[member.term, member.committed, member.applied].map((value) => known(value, number)),
+    known(member.size, () => database(member)),
+    known(member.certificate),
+  ];
+}
+
+function database({ size: bytes, in_use, quota }) {
+  return [
+    size(bytes),
+    quota ? ` of ${size(quota)}` : [", quota ", known(quota, () => "disabled")],
     quota &&
       h("meter", {
         max: quota,
-        value: member.size,
+        value: bytes,
         high: 0.8 * quota,
         optimum: 0,
         "aria-label": "Quota usage",
       }),
-    h(
-      "small",
-      size(member.size),
-      quota && ` of ${size(quota)}`,
-      member.in_use && `, ${size(member.in_use)} in use`,
-    ),
+    h("small", "in use: ", known(in_use, size)),
   ];
-  const raft = [member.term, member.committed, member.applied].map(number);
-  return [name, role, member.version, ...raft, database, member.certificate_until ?? "–"];
 }
 
 function findings({ verdict, findings }) {
   const list = (rows) =>
-    table(
+    stackedTable(
       ["Result", "Check", "Finding"],
       rows.map((finding) => [
         toned(finding.severity),
@@ -151,7 +167,7 @@ function findings({ verdict, findings }) {
   const passed = findings.filter((finding) => finding.severity === "ok");
   const others = findings.filter((finding) => finding.severity !== "ok");
   return [
-    h("p", "Verdict: ", toned(verdict)),
+    h("p", toned(verdict), h("span.note", " Checked ", ago(0), ".")),
     others.length && list(others),
     h("details", h("summary", `${plural(passed.length, "check")} passed`), list(passed)),
   ];

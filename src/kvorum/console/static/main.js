@@ -3,6 +3,7 @@
 import { call, session } from "./api.js";
 import { backups } from "./backups.js";
 import { cluster } from "./cluster.js";
+import { pollHealth } from "./health.js";
 import { keys } from "./keys.js";
 import { space } from "./space.js";
 import { badge, failure, fill, h } from "./ui.js";
@@ -37,14 +38,13 @@ async function route() {
 
 async function connect(signal) {
   Object.assign(session, await call("session", {}, signal));
-  const { endpoints, user, allow_writes } = session;
-  const more = endpoints.length > 1 ? ` +${endpoints.length - 1}` : "";
+  const { user, allow_writes } = session;
   fill(
     document.querySelector("#session"),
-    h("span.mono", { title: endpoints.join("\n") }, endpoints[0], more),
     user && badge(user),
     allow_writes ? badge("writes allowed", "warning") : badge("read-only"),
   );
+  pollHealth();
 }
 
 const root = document.documentElement;

@@ -1,141 +1,316 @@
-// The Space view: a treemap and a table of what fills the database.
+// The Space view: what fills the database, from its file down to the largest keys.
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
 import {
+  ago,
+  button,
   card,
-  checkbox,
   empty,
-  field,
+  failure,
   fill,
-  form,
-  go,
   h,
   href,
+  note,
   number,
+  patch,
+  percent,
   plural,
-  scan,
-  select,
   size,
   table,
-  textInput,
+  tabs,
+  unknown,
 } from "./ui.js";
 
-const MAP = { x: 0, y: 0, width: 1200, height: 420 };
 const HUES_COUNT = 8;
+/** How the scan goes on. It outlives a view, since following a link continues the scan. */
+const pace = { paused: false, fast: false };
 
 export function space(main, params, signal) {
-  const { prefix = "", by = "prefix", depth = "2", history, fast } = params;
-  const result = h("div");
-  const status = scan(signal, async (running, report) => {
-    let last;
-    for await (last of stream(
-      "usage",
-      { prefix, by, depth: Number(depth), history: Boolean(history), fast: Boolean(fast) },
-      running,
-    )) {
-      if (!last.prefixes) report(last);
-    }
-    const rows = rowsOf(last, params);
-    const sum = (name) => rows.reduce((total, row) => total + row[name], 0);
-    fill(
-      result,
-      rows.length ? [treemap(rows), usageTable(rows, history)] : empty("There are no keys here."),
+  const { prefix = "", by = "prefix" } = params;
+  const [trail, text, result] = [h("nav.trail", { "aria-label": "Prefix" }), h("span"), h("div")];
+  const [problem, below] = [h("div"), h("div.stack")];
+  const bar = h("progress", { "aria-label": "Progress", hidden: true });
+  let running, last, received;
+  const action = (label, change, more) =>
+    Object.assign(
+      button(label, () => measure(change, more)),
+      { hidden: true },
     );
-    return `${plural(sum("keys"), "key")}, ${size(sum("bytes"))}${history ? `; ${size(sum("revisions_bytes"))} of history` : ""}.`;
-  });
+  const actions = {
+    pause: action("Pause", { paused: true }),
+    resume: action("Continue", { paused: false }),
+    faster: action("Full speed", { fast: true }),
+    history: action("Measure history", { paused: false }, { history: true }),
+    again: action("Measure again", { paused: false, fast: false }, { reuse: false }),
+  };
+  const draw = (isRunning) => {
+    const { is_done, has_history, has_keys, throttled, scanned, total } = last;
+    const isScanning = isRunning && !is_done && !pace.paused;
+    const shown = {
+      pause: isScanning,
+      resume: !is_done && !isScanning,
+      faster: isScanning && throttled && !has_keys,
+      history: is_done && !has_history,
+      again: !isScanning,
+    };
+    for (const [name, one] of Object.entries(actions)) one.hidden = !shown[name];
+    bar.hidden = !isScanning;
+    if (total === null || has_keys) bar.removeAttribute("value");
+    else Object.assign(bar, { max: total || 1, value: scanned });
+    patch(text, state(last, isScanning, last.age_s + (Date.now() - received) / 1000));
+    patch(trail, crumbs(last, by));
+    const rows = rowsOf(last, prefix, by);
+    patch(result, treemap(rows, last, prefix, by, result.clientWidth));
+    patch(
+      below,
+      last.is_everything && fileCard(last),
+      rows.length && h("div.columns", usageCard(rows, last, by), largestCard(last)),
+    );
+  };
+  async function measure(change, more) {
+    running?.abort();
+    const stop = AbortSignal.any([signal, (running = new AbortController()).signal]);
+    const args = {
+      prefix,
+      by,
+      reuse: true,
+      partial: true,
+      ...Object.assign(pace, change),
+      ...more,
+    };
+    fill(problem);
+    try {
+      for await (last of stream("usage", args, stop)) {
+        // The server starts a prefix that it has no figures of, even while another one is paused.
+        if ("throttled" in last) pace.paused = false;
+        [more, received] = [{}, Date.now()];
+        draw(true);
+      }
+      if (last.is_done) pace.fast = false;
+    } catch (error) {
+      if (stop.aborted) return;
+      if (last) draw(false);
+      else fill(result);
+      fill(
+        problem,
+        failure(error, () => measure(change, more)),
+      );
+    }
+  }
+  fill(result, h("p.loading", { role: "status" }, "Loading…"));
+  fill(trail, crumbs({ trail: prefix ? [{ prefix, name: prefix }] : [] }, by));
   fill(
     main,
     h("h1.unseen", "Space"),
-    card(
-      "What fills the database",
-      prefix && h("a", { href: href("space", { ...params, prefix: "" }) }, "All keys"),
-      form(
-        (chosen) => go(href("space", chosen)),
-        field("Prefix", textInput("prefix", prefix)),
-        field(
-          "Group by",
-          select("by", { prefix: "Prefix", kubernetes: "Kubernetes resource and namespace" }, by),
-        ),
-        field("Depth", select("depth", { 1: "1", 2: "2", 3: "3", 4: "4" }, depth)),
-        checkbox("Include history", "history", Boolean(history)),
-        h("button.primary", "Measure"),
-      ),
-      status,
+    h(
+      "section.card",
+      h("div.bar", trail, h("a.button", { href: href("keys", { prefix }) }, "Browse keys")),
+      h("div.progress", bar, text, h("div.actions", Object.values(actions))),
+      problem,
       result,
+    ),
+    below,
+  );
+  addEventListener("resize", () => last?.is_done && draw(false), { signal });
+  measure({}, { history: Boolean(params.history) });
+}
+
+function crumbs({ trail }, by) {
+  const steps = [{ prefix: "", name: "All keys" }, ...trail];
+  return steps.map(({ prefix, name }, index) =>
+    index < trail.length
+      ? h(prefix ? "a.mono" : "a", { href: href("space", { prefix, by }) }, name)
+      : h(prefix ? "h2.mono" : "h2", name),
+  );
+}
+
+function state({ usage, is_done, has_keys, has_history, throttled, scanned, total }, isOn, age_s) {
+  const history = has_history && has_keys ? `, ${size(usage.revisions_bytes)} of history` : "";
+  const figures = h("strong", `${plural(usage.keys, "key")}, ${size(usage.bytes)}${history}`);
+  if (is_done) return [figures, ". Measured ", ago(age_s), "."];
+  const count = total === null ? "" : ` (${number(Math.min(scanned, total))} of ${number(total)})`;
+  return [
+    figures,
+    " so far. ",
+    isOn
+      ? `Reading ${has_keys ? "history" : `keys${count}`}…`
+      : ["Paused; begun ", ago(age_s), "."],
+    isOn && throttled && !has_keys && " Throttled to avoid delaying writes.",
+  ];
+}
+
+const weighed = (row) => ({ ...row, weight: row.bytes + row.revisions_bytes });
+const heaviestFirst = (rows) => rows.toSorted((one, other) => other.weight - one.weight);
+const keyName = ({ name, is_truncated }) => (is_truncated ? `${name}…` : name);
+const keyTarget = ({ key, is_truncated }) => href("keys", is_truncated ? { prefix: key } : { key });
+
+/** The longer prefixes, the largest keys directly under this one, and the rest. */
+function rowsOf({ prefixes, largest, has_resources }, prefix, by) {
+  const linked = (row) => ({ ...weighed(row), link: href("space", { prefix: row.prefix, by }) });
+  const keys = largest
+    .filter((key) => key.is_child)
+    .map((key) => ({ ...key, name: keyName(key), link: keyTarget(key), isKey: true }))
+    .map((key) => weighed({ ...key, keys: 1, revisions_bytes: 0 }));
+  const rows = prefixes
+    .filter((row) => row.name !== null)
+    .map((row) => ({ ...linked(row), children: row.children.map(linked) }));
+  const all = heaviestFirst([...rows, ...keys]).map((row, index) => ({
+    ...row,
+    hue: `hue${index % HUES_COUNT}`,
+  }));
+  const own = prefixes.find((row) => row.name === null);
+  if (!own) return all;
+  const rest = weighed({
+    ...own,
+    keys: own.keys - keys.length,
+    bytes: own.bytes - totalWeight(keys),
+  });
+  const name = rest.keys ? plural(rest.keys, "other key") : "old revisions";
+  const link = !(has_resources && by === "kubernetes") && href("keys", { prefix });
+  return rest.weight ? [...all, { ...rest, name, link, hue: "rest", isRest: true }] : all;
+}
+
+function treemap(rows, report, prefix, by, width) {
+  const grouping = (text, by) => [text, href("space", { prefix, by })];
+  const groupings = {
+    prefix: grouping("By prefix", "prefix"),
+    kubernetes: grouping("By Kubernetes resource", "kubernetes"),
+  };
+  if (!rows.length) return empty(report.is_done ? "There are no keys here." : "No keys yet.");
+  const shown = rows.filter((row) => row.link);
+  return [
+    h("div", report.has_resources && tabs("Grouping", groupings, by)),
+    // The table has the same data, and leads to the same places.
+    h("div.treemap", { "aria-hidden": "true" }, tiles(shown, width, innerWidth < 720 ? 300 : 380)),
+    report.has_history && h("small.caption", "Tiles and shares include history."),
+  ];
+}
+
+/** Tile a box of the given pixels. A large enough tile shows its own children. */
+function tiles(rows, width, height) {
+  const share = (part, whole) => `${(100 * part) / whole}%`;
+  return tile(rows, { x: 0, y: 0, width, height }).map(([row, box]) => {
+    const isNested = row.children?.length && box.width > 110 && box.height > 80;
+    const rest = isNested && row.weight - totalWeight(row.children);
+    const inner = isNested && [...row.children, ...(rest ? [{ weight: rest, isRest: true }] : [])];
+    const style = {
+      left: share(box.x, width),
+      width: share(box.width, width),
+      top: share(box.y, height),
+      height: share(box.height, height),
+    };
+    return h(
+      ["div.tile", row.hue, isNested && "nested"].filter(Boolean).join("."),
+      { style },
+      h(
+        "a",
+        {
+          href: row.link,
+          tabindex: -1,
+          title: row.name && `${row.name}\n${size(row.weight)}, ${plural(row.keys, "key")}`,
+        },
+        box.width > 54 &&
+          box.height > 40 && [
+            h(row.isRest ? "span" : "span.mono", row.name ?? "other keys"),
+            h("strong", size(row.weight)),
+          ],
+      ),
+      isNested && h("div.inner", tiles(inner, box.width - 8, box.height - 30)),
+    );
+  });
+}
+
+function usageCard(rows, { has_history, has_resources }, by) {
+  const total = totalWeight(rows);
+  const history = ({ isKey, revisions, revisions_bytes }) =>
+    !isKey && h("span", { title: plural(revisions, "revision") }, size(revisions_bytes));
+  const name = ({ hue, link, isRest, name }) =>
+    h(
+      "div.named",
+      h(`span.swatch.${hue}`),
+      h(`${link ? "a" : "span"}${isRest ? "" : ".mono"}`, { href: link }, name),
+    );
+  return card(
+    has_resources && by === "kubernetes" ? "Resources" : "Contents",
+    null,
+    table(
+      ["Name", ">Keys", ">Size", ...(has_history ? [">History"] : []), ">Share"],
+      rows.map((row) => [
+        name(row),
+        number(row.keys),
+        size(row.bytes),
+        ...(has_history ? [history(row)] : []),
+        percent(row.weight, total),
+      ]),
     ),
   );
 }
 
-function rowsOf({ prefixes, omitted, rest }, params) {
-  const isPath = params.by !== "kubernetes";
-  const rows = prefixes.map((row) => ({
-    ...row,
-    label: row.prefix || (isPath ? "(no prefix)" : "(not Kubernetes)"),
-    link:
-      isPath &&
-      row.prefix &&
-      row.prefix !== params.prefix &&
-      href("space", { ...params, prefix: row.prefix }),
-  }));
-  if (omitted)
-    rows.push({
-      ...rest,
-      group: null,
-      label: plural(omitted, "smaller prefix", "smaller prefixes"),
-    });
-  for (const row of rows) row.weight = row.bytes + row.revisions_bytes;
-  // A color per group, unless one group would color nearly everything.
-  const groups = [...new Set(rows.map((row) => row.group))];
-  const isDominated =
-    totalWeight(rows.filter((row) => row.group === groups[0])) > 0.8 * totalWeight(rows);
-  return rows.map((row, index) => ({
-    ...row,
-    hue: `hue${(isDominated ? index : groups.indexOf(row.group)) % HUES_COUNT}`,
-  }));
-}
-
-function treemap(rows) {
-  const groups = [...Map.groupBy(rows, (row) => row.group).values()]
-    .map((members) => ({ members, weight: totalWeight(members) }))
-    .sort((one, other) => other.weight - one.weight);
-  const percent = (part, whole) => `${(100 * part) / whole}%`;
-  const tiles = tile(groups, MAP)
-    .flatMap(([group, box]) => tile(group.members, box))
-    .map(([row, box]) =>
-      h(
-        `${row.link ? "a" : "div"}.${row.hue}`,
-        {
-          href: row.link,
-          tabindex: row.link && -1,
-          title: `${row.label}\n${size(row.weight)}, ${plural(row.keys, "key")}`,
-          style: {
-            left: percent(box.x, MAP.width),
-            width: percent(box.width, MAP.width),
-            top: percent(box.y, MAP.height),
-            height: percent(box.height, MAP.height),
-          },
-        },
-        box.width > 70 &&
-          box.height > 44 && [h("span.mono", row.label), h("strong", size(row.weight))],
+function largestCard({ largest, usage, has_keys }) {
+  // Keys directly under the prefix are in the table already.
+  if (largest.every((key) => key.is_child)) return null;
+  return card(
+    has_keys ? "Largest keys" : "Largest keys so far",
+    null,
+    h(
+      "div.largest",
+      table(
+        ["Key", ">Size", ">Share"],
+        largest.map((key) => [
+          h("a.mono", { href: keyTarget(key) }, keyName(key)),
+          size(key.bytes),
+          percent(key.bytes, usage.bytes),
+        ]),
       ),
-    );
-  return h("div.treemap", { "aria-hidden": "true" }, tiles); // the table has the same data and links
+    ),
+  );
 }
 
-function usageTable(rows, history) {
-  const total = totalWeight(rows);
-  return table(
-    ["Prefix", ">Keys", ">Size", ...(history ? [">Revisions", ">History"] : []), ">Share"],
-    rows.map((row) => [
-      [
-        h(`span.swatch.${row.hue}`),
-        row.link ? h("a.mono", { href: row.link }, row.label) : h("span.mono", row.label),
-      ],
-      number(row.keys),
-      size(row.bytes),
-      ...(history ? [number(row.revisions), size(row.revisions_bytes)] : []),
-      `${((100 * row.weight) / total).toFixed(1)}%`,
-    ]),
+function fileCard({ file, usage, has_keys, has_history, is_done }) {
+  if (!file) return card("Database file", null, note("Its size is ", unknown(), "."));
+  const isSplit = has_history && is_done;
+  const used = usage.bytes + (isSplit ? usage.revisions_bytes : 0);
+  const rest = !has_keys
+    ? ["Not measured yet", "The remaining keys, old revisions and overhead."]
+    : isSplit
+      ? ["Overhead", "The metadata of each revision, leases, users, and partly filled pages."]
+      : [
+          "History and overhead",
+          "Old revisions, until a compaction; metadata; partly filled pages.",
+        ];
+  const parts = [
+    ["hue0", usage.bytes, "Keys and values", "The current version of each key."],
+    isSplit && [
+      "hue2",
+      usage.revisions_bytes,
+      "History",
+      "Replaced and deleted versions. Compaction frees them.",
+    ],
+    ["rest", Math.max(0, (file.in_use ?? file.size) - used), ...rest],
+    [
+      "free",
+      file.in_use && file.size - file.in_use,
+      "Free pages",
+      ["New writes reuse them; ", h("code", "kvorum defrag"), " returns them to the disk."],
+    ],
+  ].filter(Boolean);
+  return card(
+    `Database file: ${size(file.size)}`,
+    h("span.note", "on one member, when measured"),
+    h(
+      "div.parts",
+      parts.map(([kind, bytes]) => h(`div.${kind}`, { style: { flexGrow: bytes ?? 0 } })),
+    ),
+    h(
+      "dl.explained",
+      parts.map(([kind, bytes, name, text]) =>
+        h(
+          "div",
+          h("dt", h(`span.swatch.${kind}`), name),
+          h("dd", h("strong", bytes === null ? unknown() : size(bytes)), h("small", text)),
+        ),
+      ),
+    ),
   );
 }

@@ -24,6 +24,27 @@ export function fill(element, ...children) {
   return element;
 }
 
+/** Like `fill`, but existing nodes stay, with their focus and selection, and their handlers. */
+export function patch(element, ...children) {
+  const fresh = [...fill(h("div"), children).childNodes];
+  const old = [...element.childNodes];
+  for (const node of old.slice(fresh.length)) node.remove();
+  fresh.forEach((node, index) => {
+    const kept = old[index];
+    if (!kept) return element.append(node);
+    if (kept.isEqualNode(node)) return;
+    if (kept.nodeName !== node.nodeName || !node.attributes) return kept.replaceWith(node);
+    for (const name of kept.getAttributeNames())
+      if (!node.hasAttribute(name)) kept.removeAttribute(name);
+    for (const { name, value } of node.attributes) {
+      if (name === "style") kept.style.cssText = value;
+      else kept.setAttribute(name, value);
+    }
+    patch(kept, [...node.childNodes]);
+  });
+  return element;
+}
+
 export const href = (view, params) => `#${view}?${new URLSearchParams(params)}`;
 export const keyLink = (key, more) =>
   h("a.mono", { href: href("keys", { key, ...more }) }, key.replace(/^(.{300}).+/su, "$1…"));
@@ -31,6 +52,7 @@ export const button = (text, onclick, kind = "plain") =>
   h(`button.${kind}`, { type: "button", onclick }, text);
 export const badge = (text, tone = "neutral") => h(`span.badge.${tone}`, text);
 export const note = (...text) => h("p.note", ...text);
+export const unknown = () => h("span.unknown", "unknown");
 export const empty = (...text) => h("p.empty", ...text);
 export const field = (label, input) => h("label.field", h("span", label), input);
 export const checkbox = (label, name, checked) =>
@@ -70,7 +92,11 @@ export const tabs = (label, links, current) =>
 /** A table. A heading that begins with ">" marks a column of numbers. */
 export function table(headings, rows) {
   const cell = (tag, index, content) =>
-    h(headings[index].startsWith(">") ? `${tag}.number` : tag, content);
+    h(
+      headings[index].startsWith(">") ? `${tag}.number` : tag,
+      { "data-label": headings[index].replace(">", "") },
+      content,
+    );
   const row = (cells) =>
     h(
       "tr",
@@ -83,6 +109,9 @@ export function table(headings, rows) {
   const body = h("tbody", rows.map(row));
   return Object.assign(h("div.scroll", h("table", h("thead", head), body)), { body, row });
 }
+
+/** A table whose rows become labelled blocks on a narrow screen. */
+export const stackedTable = (headings, rows) => h("div.stacked", table(headings, rows));
 
 export const facts = (pairs) =>
   h(
@@ -112,6 +141,30 @@ export function duration(seconds) {
       ? `${minutes} min ${seconds % 60} s`
       : `${seconds} s`;
 }
+
+export function percent(part, whole) {
+  const share = whole ? (100 * part) / whole : 0;
+  return share > 0 && share < 0.1 ? "<0.1%" : `${share.toFixed(1)}%`;
+}
+
+export const clock = (ms) => new Date(ms).toLocaleTimeString("en-GB");
+
+const UNITS = { day: 86400, hour: 3600, minute: 60 };
+
+/** How long ago something happened that is `seconds` old now. The text keeps up with the time. */
+export const ago = (seconds) => dated(h("time", { "data-ms": Date.now() - 1000 * seconds }));
+
+function dated(element) {
+  const seconds = (Date.now() - element.dataset.ms) / 1000;
+  const [unit, length] = Object.entries(UNITS).find(([, length]) => seconds >= length) ?? [];
+  const text = unit
+    ? `${plural(Math.floor(seconds / length), unit)} ago`
+    : seconds < -60
+      ? "in the future, by this clock"
+      : "less than a minute ago";
+  return patch(element, text);
+}
+setInterval(() => document.querySelectorAll("time[data-ms]").forEach(dated), 1000);
 
 /** The remaining time of a lease, unless it is renewed. */
 export function countdown(ttl) {

@@ -9,18 +9,19 @@ from dataclasses import dataclass
 
 from kvorum.ops.doctor.http_probes import HttpProbe, quantile_s
 
-SAMPLES_MAX = 150
+SAMPLES_MAX = 300
+WINDOW_S = 300.0
 INTERVAL_S_MIN = 1.0
 """Rates over a shorter time are noise."""
-INTERVAL_S_MAX = 60.0
-"""After a longer pause, the series starts again."""
+INTERVAL_S_MAX = 12.0
+"""A longer pause is a gap: a sample without values."""
 REQUESTS = "grpc_server_started_total"
 WAL_FSYNC = "etcd_disk_wal_fsync_duration_seconds"
 
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """The cluster since the previous sample. None means that no member reported it."""
+    """The cluster since the previous sample. None means unknown."""
 
     time_s: float
     requests_per_s: float | None
@@ -44,9 +45,14 @@ class Activity:
         interval_s = time_s - self._time_s
         if 0 <= interval_s < INTERVAL_S_MIN:
             return
-        if not 0 <= interval_s <= INTERVAL_S_MAX:
+        if interval_s < 0:  # the clock was set back
             self.samples.clear()
+        while self.samples and self.samples[0].time_s < time_s - WINDOW_S:
+            self.samples.popleft()
+        if not 0 <= interval_s <= INTERVAL_S_MAX:
             self._probes = {}
+            if self.samples:
+                self.samples.append(Sample(time_s - interval_s / 2, None, None, None))
         rates, fsyncs = [], []
         for member_id in probes.keys() & self._probes.keys():
             before = self._probes[member_id].values
@@ -59,6 +65,11 @@ class Activity:
                 requests = sum(value for name, value in added.items() if name.startswith(REQUESTS))
                 rates.append(requests / interval_s)
                 fsyncs.append(quantile_s(added, WAL_FSYNC, 0.99))
-        fsync_s = max((s for s in fsyncs if s is not None and math.isfinite(s)), default=None)
-        self.samples.append(Sample(time_s, sum(rates) if rates else None, fsync_s, size_bytes))
+        rate, fsync_s = sum(rates), max(filter(None, fsyncs), default=math.inf)
+        # Without one of the reachable members, the sum and the maximum would be too low.
+        is_known = len(rates) == len(probes) > 0
+        is_bounded = is_known and math.isfinite(fsync_s)
+        self.samples.append(
+            Sample(time_s, rate if is_known else None, fsync_s if is_bounded else None, size_bytes)
+        )
         self._time_s, self._probes = time_s, probes
