@@ -98,6 +98,7 @@ nav:
           - internals/replication.md
           - internals/watches.md
           - internals/peer-protocol.md
+          - internals/console.md
           - internals/simulation.md
           - internals/etcd-fixes.md
           - internals/threat-model.md
