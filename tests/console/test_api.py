@@ -68,6 +68,7 @@ def test_read_only_console_rejects_writes_that_etcd_would_allow(site: Site) -> N
 
 def test_random_arguments_get_an_answer_or_a_clear_error(site: Site) -> None:
     names = "key prefix start text values revision before after until offset format depth by point"
+    names += " filter paths value encoding language stale ignore_case"
     values = [
         None,
         True,
@@ -86,7 +87,7 @@ def test_random_arguments_get_an_answer_or_a_clear_error(site: Site) -> None:
         [-1],
         {},
     ]
-    calls = sorted(READS.keys() - {"tail", "doctor", "status"})
+    calls = sorted(READS.keys() - {"tail", "follow", "doctor", "status"})
     for seed in seeds(150):
         random = Random(seed)
         arguments = {name: random.choice(values) for name in random.sample(names.split(), 3)}
@@ -169,7 +170,7 @@ def test_tree_search_and_space_equal_the_model_as_keys_change(site: Site) -> Non
             lines = console.post("search", prefix="/team/", text="09a").lines
             while (start := lines[-1]["next"]) is not None:
                 lines += console.post("search", prefix="/team/", text="09a", start=start).lines
-            found = [parse_key(key) for line in lines for key in line["matches"]]
+            found = [parse_key(one["key"]) for line in lines for one in line["matches"]]
             assert found == [key for key in seen if b"09a" in key]
             rows = console.call("usage", prefix="/team/", depth=1)["prefixes"]
             assert sum(row["keys"] for row in rows) == len(seen)
@@ -222,6 +223,9 @@ def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
     for everything in ({}, {"prefix": '""'}, {"key": '""'}):
         assert site.root.post("delete", revision=2**62, **everything).error == (400, "invalid")
     assert len(site.etcd.get_prefix("/doomed/")) == 2
+    revision = site.root.call("delete-preview", prefix="/doomed/")["revision"]
+    site.etcd.delete_prefix("/doomed/")
+    assert site.root.post("delete", prefix="/doomed/", revision=revision).error == (409, "refused")
 
 
 @pytest.mark.extended
@@ -240,7 +244,12 @@ def test_any_value_where_secrets_are_stored_is_hidden(site: Site) -> None:
     for value in (b"\xd9\xd9\xf7open sesame", b'{"data": "open sesame"}', b"open sesame"):
         site.etcd.put(key, value)
         replies = [site.root.post("value", key=key, format=form) for form in ("", "source", "hex")]
-        replies.append(site.root.post("history", key=key))
+        replies += [site.root.post(name, key=key) for name in ("history", "conflict")]
+        replies.append(site.root.post("whole", key=key, format="source"))
+        replies.append(site.root.post("table", prefix="/registry/secrets/odd/"))
+        replies.append(
+            site.root.post("search", prefix=key, text="E", values=True, ignore_case=True)
+        )
         assert not any(b"sesame" in reply.body or b"73 65" in reply.body for reply in replies)
         found = site.root.post("search", prefix=key, text="sesame", values=True).lines
         assert not any(one["matches"] for one in found)
@@ -279,6 +288,14 @@ def test_secret_is_in_no_response_until_revealed(site: Site) -> None:
             assert reply.lines[0]["format"] == "kubernetes"
             seen += reply.body
         seen += site.root.post("history", key=name).body
+        seen += site.root.post("whole", key=name, format="source").body
+        seen += site.root.post("conflict", key=name, value="{}").body
+    seen += site.root.post("table", prefix="/hidden/").body
+    seen += site.root.post("search", prefix="/hidden/", text="d", values=True).body
+    third = value.replace(PASSWORD, "b3RoZXI=")
+    site.root.call("put", key=key, value=third, mod_revision=second)
+    changed = site.root.call("history", key=key)["versions"][0]["changes"]
+    assert changed == ["data.password: (hidden) → (hidden)"]
     seen += site.root.post("diff", key=key, before=first, after=second).body
     assert PASSWORD.encode() not in seen
     assert not any(

@@ -20,9 +20,10 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from kvorum.client import ConnectDeadlineError, DeadlineExceededError
-from kvorum.console.api import backups, cluster, key, keys, space
+from kvorum.console.api import backups, cluster, edit, key, keys, space, table
 from kvorum.console.api.call import Call, Console, Document, Documents
 from kvorum.console.guard import error_response
+from kvorum.console.stale import with_serializable_reads
 from kvorum.errors import (
     CompactedError,
     ConfigError,
@@ -43,21 +44,28 @@ REQUEST_BYTES_MAX = 32 * 1024 * 1024
 
 Handler = Callable[[Call], Documents]
 
+STALE_READS: dict[str, Handler] = {**key.READS, **keys.READS, **table.READS}
+"""With the argument `stale`, these need no quorum."""
 READS: dict[str, Handler] = {
+    **STALE_READS,
     **backups.READS,
     **cluster.READS,
-    **key.READS,
-    **keys.READS,
+    **edit.READS,
     **space.READS,
 }
-WRITES: dict[str, Handler] = {**key.WRITES}
+WRITES: dict[str, Handler] = {**edit.WRITES}
 
 
 def create_app(console: Console, stopping: asyncio.Event) -> Starlette:
     """Return the application. Its requests end when `stopping` is set."""
+    stale = with_serializable_reads(console)
     routes = [
         Route(
-            f"/api/{name}", _Endpoint(console, handler, name in WRITES, stopping), methods=["POST"]
+            f"/api/{name}",
+            _Endpoint(
+                console, stale if name in STALE_READS else None, handler, name in WRITES, stopping
+            ),
+            methods=["POST"],
         )
         for name, handler in (READS | WRITES).items()
     ]
@@ -68,6 +76,7 @@ def create_app(console: Console, stopping: asyncio.Event) -> Starlette:
 @dataclass(frozen=True, slots=True)
 class _Endpoint:
     console: Console
+    stale: Console | None
     handler: Handler
     is_write: bool
     stopping: asyncio.Event
@@ -99,7 +108,10 @@ class _Endpoint:
 
     async def _run(self, body: bytes, response: _Lines) -> None:
         try:
-            async with aclosing(self.handler(Call(self.console, _parse(body)))) as documents:
+            call = Call(self.console, arguments := _parse(body))
+            if self.stale and call.flag("stale"):
+                call = Call(self.stale, arguments)
+            async with aclosing(self.handler(call)) as documents:
                 async for document in documents:
                     await response.write(document)
         except RecursionError:

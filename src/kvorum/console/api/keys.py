@@ -6,12 +6,10 @@ import asyncio
 from contextlib import AsyncExitStack, aclosing, suppress
 from time import monotonic
 
-from kvorum.client import Client
 from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.console.previews import excerpt, find, preview
 from kvorum.console.values import is_hidden
 from kvorum.errors import ConfigError, PermissionDeniedError
-from kvorum.golang.quote import quote
-from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
@@ -21,7 +19,9 @@ EVENTS_MAX = 100
 """Of one watch response; older events are only counted."""
 LEASES_MAX = 50
 LEASE_KEYS_MAX = 3
-PREVIEW_BYTES = 80
+KEY_CONTEXT_BYTES = 150, 150
+VALUE_CONTEXT_BYTES = 30, 80
+"""Shown before and after a match."""
 
 
 async def children(call: Call) -> Documents:
@@ -42,7 +42,7 @@ async def children(call: Call) -> Documents:
     yield {"children": rows, "next": following}
 
 
-def _needle(text: str) -> bytes:
+def needle_of(text: str) -> bytes:
     """Return the bytes to search for. Quotes are text, as in JSON, except around an escape."""
     with suppress(ConfigError):
         if "\\" in text:
@@ -52,10 +52,10 @@ def _needle(text: str) -> bytes:
 
 async def search(call: Call) -> Documents:
     """Report progress and the keys under `prefix` that contain `text`, also in `values`."""
-    text, in_values = _needle(call.text("text")), call.flag("values")
-    ranges = await call.ranges()
+    text, in_values = needle_of(call.text("text")), call.flag("values")
+    ignore_case, ranges = call.flag("ignore_case"), await call.ranges()
     scanned, count, size = 0, 0, 0
-    matches: list[str] = []
+    matches: list[Document] = []
     following, due_s = None, 0.0
     with call.counting(ranges) as total:
         async with aclosing(call.scan(ranges, keys_only=not in_values)) as kvs:
@@ -64,14 +64,29 @@ async def search(call: Call) -> Documents:
                     following = format_key(kv.key)
                     break
                 scanned += 1
-                if text in kv.key or (in_values and text in kv.value and not is_hidden(kv)):
-                    matches.append(format_key(kv.key))
-                    count, size = count + 1, size + json_size(matches[-1])
+                if match := _match(kv, text, ignore_case=ignore_case):
+                    matches.append(match)
+                    count, size = count + 1, size + json_size(match)
                 if monotonic() >= due_s:
                     yield {"matches": matches, **call.progress(scanned, total())}
                     matches, due_s = [], monotonic() + PROGRESS_S
         last = {"scanned": scanned, "total": total() if following else scanned, "next": following}
     yield {"matches": matches, **last}
+
+
+def _match(kv: KeyValue, text: bytes, *, ignore_case: bool) -> Document | None:
+    """Return the key, with the text before, of and after the match in its name and its value."""
+    in_key = find(kv.key, text, ignore_case=ignore_case)
+    in_value = find(kv.value, text, ignore_case=ignore_case) if kv.value else None
+    if in_value and is_hidden(kv):
+        in_value = None
+    if not (in_key or in_value):
+        return None
+    return {
+        "key": format_key(kv.key),
+        "in_key": in_key and excerpt(kv.key, in_key, *KEY_CONTEXT_BYTES),
+        "in_value": in_value and excerpt(kv.value, in_value, *VALUE_CONTEXT_BYTES),
+    }
 
 
 async def tail(call: Call) -> Documents:
@@ -105,7 +120,7 @@ async def tail(call: Call) -> Documents:
             index = reads.pop(read)
             if events := read.result().events:
                 after[index] = events[-1].kv.mod_revision
-                document = _events(list(events))
+                document = await asyncio.to_thread(_events, list(events))
                 size += json_size(document)
                 yield {**document, "resume": after}
             reads[asyncio.ensure_future(anext(watchers[index]))] = index
@@ -124,18 +139,11 @@ def _events(events: list[Event]) -> Document:
 
 def summarize(kv: KeyValue) -> Document:
     """Describe a version of a key, with the beginning of its value. A deletion has version 0."""
-    if is_hidden(kv):
-        preview = "(hidden)"
-    elif kv.value.startswith(MAGIC):
-        preview = "(Kubernetes object)"
-    else:
-        text = quote(kv.value[:PREVIEW_BYTES])[1:-1].replace('\\"', '"')
-        preview = text + "…" * (len(kv.value) > PREVIEW_BYTES)
     return {
         "revision": kv.mod_revision,
         "version": kv.version,
         "size": len(kv.value),
-        "preview": preview,
+        "preview": preview(kv),
     }
 
 
@@ -144,18 +152,20 @@ async def leases(call: Call) -> Documents:
     offset = call.number("offset")
     listed = (await call.client.leases.list()).leases
     page = listed[offset : offset + LEASES_MAX]
-    rows = await asyncio.gather(*(describe_lease(call.client, one.ID, keys=True) for one in page))
+    rows = await asyncio.gather(*(describe_lease(call, one.ID, keys=True) for one in page))
     yield {"leases": rows, "total": len(listed), "page_size": LEASES_MAX}
 
 
-async def describe_lease(client: Client, lease_id: int, *, keys: bool = False) -> Document:
-    """Describe a lease. `ttl` is negative once it has expired; `count` is None if not known."""
+async def describe_lease(call: Call, lease_id: int, *, keys: bool = False) -> Document:
+    """Describe a lease. `ttl` is negative once it has expired; it and `count` may be unknown."""
+    unknown: Document = {"id": f"{lease_id:x}", "keys": []}
+    unknown |= dict.fromkeys(("ttl", "granted", "count"))
+    if call.flag("stale"):  # only a leader knows the time
+        return unknown
     try:
-        lease = await client.leases.time_to_live(lease_id, keys=keys)
+        lease = await call.client.leases.time_to_live(lease_id, keys=keys)
     except PermissionDeniedError:
-        if not keys:
-            raise
-        return await describe_lease(client, lease_id)
+        return await describe_lease(call, lease_id) if keys else unknown
     names = map(format_key, sorted(lease.keys)[:LEASE_KEYS_MAX])
     share = RESPONSE_BYTES // LEASES_MAX // LEASE_KEYS_MAX
     return {
@@ -167,4 +177,11 @@ async def describe_lease(client: Client, lease_id: int, *, keys: bool = False) -
     }
 
 
-READS = {"children": children, "search": search, "tail": tail, "leases": leases}
+async def quorum(call: Call) -> Documents:
+    """Answer once a linearizable read succeeds."""
+    with suppress(PermissionDeniedError):
+        await call.client.kv.get(b"\0", count_only=True)
+    yield {}
+
+
+READS = {"children": children, "search": search, "tail": tail, "leases": leases, "quorum": quorum}

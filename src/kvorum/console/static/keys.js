@@ -1,13 +1,16 @@
 // The Keys view: the tree, beside the pane of a key, a prefix or the leases.
 
-import { call, session } from "./api.js";
 import { createKey } from "./edit.js";
 import { keyPane } from "./key.js";
+import { split } from "./parts.js";
 import { leasesPane, prefixPane } from "./prefix.js";
-import { button, empty, failure, fill, h, href, loaded } from "./ui.js";
+import { banner, canWrite, read, readConsistently } from "./reads.js";
+import { forgetTable } from "./table.js";
+import { button, empty, failure, fill, go, h, href, loaded } from "./ui.js";
 
 const tree = h("nav.tree", { "aria-label": "Keys", onkeydown, onfocusin: placeTabStop });
 const pane = h("section.card.pane");
+const [actions, links] = [h("div.bar"), h("nav.links", { "aria-label": "Lists" })];
 const opened = new Set();
 let params = {};
 /** For each prefix above the chosen key or prefix, its child on the way there. */
@@ -16,41 +19,54 @@ let trail = new Map();
 export function keys(main, given, signal) {
   params = given;
   if (!tree.isConnected) {
-    const actions = [
-      session.allow_writes && button("New key", () => createKey(params.prefix ?? "")),
-      button("Refresh", reloadTree),
-    ];
-    const links = h(
-      "div.links",
-      h("a", { href: "#keys" }, "Search"),
-      h("a", { href: href("keys", { tab: "live" }) }, "Live"),
-      h("a", { href: href("keys", { tab: "leases" }) }, "Leases"),
-    );
-    fill(main, h("section.card.side", h("div.bar", h("h1", "Keys"), actions), links, tree), pane);
-    reloadTree();
+    readConsistently();
+    fill(main, banner, h("section.card.side", actions, links, tree), pane);
+    reloadSide();
   }
-  const hadFocus = pane.contains(document.activeElement);
+  const isLeases = !params.key && params.tab === "leases";
+  const link = (text, target, isCurrent) =>
+    h("a", { href: target, "aria-current": isCurrent && "page" }, text);
+  const hadLink = [...links.children].indexOf(document.activeElement);
   fill(
-    pane,
-    (params.key ? keyPane : params.tab === "leases" ? leasesPane : prefixPane)(params, signal),
+    links,
+    link("All keys", "#keys", !(params.key || params.prefix || isLeases)),
+    link("Leases", href("keys", { tab: "leases" }), isLeases),
   );
+  links.children[hadLink]?.focus();
+  const hadFocus = pane.contains(document.activeElement);
+  if (params.key || params.tab) forgetTable();
+  fill(pane, (params.key ? keyPane : isLeases ? leasesPane : prefixPane)(params, signal));
   if (hadFocus) pane.querySelector("[aria-current], a, button")?.focus();
-  reveal(signal);
+  reveal();
 }
 
-addEventListener("keys-written", reloadTree);
+addEventListener("keys-written", reloadSide);
+addEventListener("keys-reads-changed", () => {
+  reloadSide();
+  if (params.tab !== "live") go(); // which reconnects by itself, and keeps its rows
+});
 new MutationObserver(placeTabStop).observe(tree, { childList: true, subtree: true });
 
-function reloadTree() {
+const create = button("New key", () =>
+  createKey(params.key ? (split(params.key).parents.at(-1)?.[0] ?? "") : (params.prefix ?? "")),
+);
+const refresh = button("Refresh", () => {
+  reloadSide();
+  go();
+});
+fill(actions, h("h1", "Keys"), create, refresh);
+
+function reloadSide() {
+  create.hidden = !canWrite();
+  forgetTable();
   fill(tree, level(""));
 }
 
-/** Open the tree down to the chosen key or prefix. The pane reports any error. */
-async function reveal(signal) {
+/** Open the tree down to the chosen key or prefix. */
+function reveal() {
   const key = params.key ?? params.prefix;
-  const { parents = [] } = key ? await call("parents", { key }, signal).catch(() => ({})) : {};
+  const parents = split(key ?? "").parents.map(([path]) => path);
   for (const parent of parents) if (parent !== params.prefix) opened.add(parent);
-  if (signal.aborted) return;
   const paths = key ? [...new Set(["", ...parents, key])] : [];
   trail = new Map(paths.slice(1).map((path, index) => [paths[index], path]));
   for (const node of tree.querySelectorAll("a, ul")) node.update();
@@ -60,7 +76,7 @@ async function reveal(signal) {
 /** List the children of a prefix: from the first, or from one on the trail that is not shown. */
 function level(prefix) {
   const list = h("ul");
-  const read = (start) => call("children", { prefix, start });
+  const readFrom = (start) => read("children", { prefix, start });
   const find = (path) => [...list.children].find((row) => row.path === path);
   const append = ({ children, next }) => {
     list.append(...children.map(item));
@@ -78,7 +94,7 @@ function level(prefix) {
     );
     const turn = async () => {
       try {
-        const page = await read(start);
+        const page = await readFrom(start);
         if (!row.parentNode) return;
         row.remove();
         (start ? append : restart)(page);
@@ -95,11 +111,11 @@ function level(prefix) {
   list.update = async () => {
     const wanted = trail.get(prefix);
     if (!wanted || !list.isPartial || find(wanted)) return;
-    const page = await read(wanted).catch(() => null);
+    const page = await readFrom(wanted).catch(() => null);
     if (wanted === trail.get(prefix) && page?.children[0]?.path === wanted) restart(page, wanted);
   };
   return loaded(async () => {
-    restart(await read(""));
+    restart(await readFrom(""));
     list.update();
     return list.children.length ? list : empty("No keys.");
   });

@@ -1,12 +1,13 @@
-// The pane of a prefix, with search and the live tail; and the pane of the leases.
+// The pane of a prefix, with its table, search and the live tail; and the pane of the leases.
 
-import { call, session, stream } from "./api.js";
-import { deleteKeys } from "./edit.js";
+import { deleteKeys, undoNotice } from "./edit.js";
+import { heading, remaining } from "./parts.js";
+import { RECONNECT_MS, canWrite, isOutage, read, reading } from "./reads.js";
+import { prefixTable } from "./table.js";
 import {
   badge,
   button,
   checkbox,
-  countdown,
   duration,
   empty,
   failure,
@@ -30,51 +31,60 @@ import {
 } from "./ui.js";
 
 const EVENTS_MAX = 200;
-const RECONNECT_MS = 1000;
 const LEASES_POLL_MS = 5000;
 
 export function prefixPane(params, signal) {
-  const { prefix = "", tab = "search" } = params;
+  const { prefix = "", tab = params.text === undefined ? "table" : "search", deleted } = params;
   const links = {
-    search: ["Search", href("keys", { prefix })],
+    table: ["Contents", href("keys", { prefix })],
+    search: ["Search", href("keys", { prefix, tab: "search" })],
     live: ["Live", href("keys", { prefix, tab: "live" })],
   };
+  const current = Object.hasOwn(links, tab) ? tab : "table";
   return [
     h(
       "div.bar",
-      prefix ? h("h2.mono", prefix) : h("h2", "All keys"),
+      prefix ? heading(prefix, false) : h("h2", "All keys"),
       h("a.button", { href: href("space", { prefix }) }, "Space usage"),
-      session.allow_writes &&
-        prefix &&
-        button("Delete prefix", () => deleteKeys({ prefix }), "danger"),
+      canWrite() && prefix && button("Delete prefix", () => deleteKeys({ prefix }), "danger"),
     ),
-    tabs("Prefix", links, tab),
-    tab === "live" ? tail(prefix, signal) : search(params, signal),
+    deleted && undoNotice({ prefix }, deleted, signal),
+    tabs("Prefix", links, current),
+    { table: prefixTable, search, live: tail }[current](params, signal),
   ];
 }
 
-function search({ prefix = "", text, values, fast }, signal) {
+const marked = ([before, match, after]) => [before, match && h("mark", match), after];
+
+const matchItem = ({ key, in_key, in_value }) => {
+  const quote = key.startsWith('"') && '"';
+  return h(
+    "li",
+    in_key ? fill(keyLink(key), quote, marked(in_key), quote) : keyLink(key),
+    in_value && h("small.mono", marked(in_value)),
+  );
+};
+
+function search({ prefix = "", text, values, ignore_case, fast }, signal) {
   const fields = form(
     (chosen) => go(href("keys", chosen)),
     field("Prefix", textInput("prefix", prefix)),
     field("Contains", textInput("text", text)),
     checkbox("Search values too", "values", Boolean(values)),
+    checkbox("Ignore case", "ignore_case", Boolean(ignore_case) || text === undefined),
     h("button.primary", "Search"),
   );
   if (text === undefined)
-    return [fields, empty("Choose a key in the tree, or search all keys under this prefix.")];
+    return [fields, empty("Search reads every key under the prefix, at any depth.")];
+  const flags = { values: Boolean(values), ignore_case: Boolean(ignore_case), fast: Boolean(fast) };
   const [list, status] = [h("ul.matches"), h("div")];
   const run = (start) =>
     fill(
       status,
       scan(signal, async (running, report) => {
         let last;
-        for await (last of stream(
-          "search",
-          { prefix, text, values: Boolean(values), fast: Boolean(fast), start },
-          running,
-        )) {
-          list.append(...last.matches.map((key) => h("li", keyLink(key))));
+        for await (last of reading("search", { prefix, text, start, ...flags }, running)) {
+          list.append(...last.matches.map(matchItem));
           report(last);
         }
         const count = plural(list.children.length, "match", "matches");
@@ -87,8 +97,9 @@ function search({ prefix = "", text, values, fast }, signal) {
   return [fields, status, list];
 }
 
-function tail(prefix, signal) {
+function tail({ prefix = "" }, signal) {
   const events = table(["Time", ">Revision", "Change", "Key", ">Size", "Value"], []);
+  events.classList.add("events", "cards");
   const status = h("span", { role: "status" }, "Connecting…");
   const problem = h("div");
   let [count, isPaused, pending] = [0, false, []];
@@ -108,7 +119,7 @@ function tail(prefix, signal) {
             version ? badge("put", "ok") : badge("delete", "problem"),
             keyLink(key, version ? { revision } : { tab: "history" }),
             version && size(bytes),
-            h("span.mono.clip", preview),
+            h("span.mono.preview", preview),
           ]),
         ),
     );
@@ -118,7 +129,7 @@ function tail(prefix, signal) {
     let frame;
     for (let after = []; !signal.aborted;) {
       try {
-        for await (const batch of stream("tail", { prefix, after }, signal)) {
+        for await (const batch of reading("tail", { prefix, after }, signal)) {
           const time = new Date().toLocaleTimeString("en-GB");
           const added = batch.events.map((event) => ({ time, ...event }));
           pending = [...pending, ...added].slice(-EVENTS_MAX);
@@ -129,12 +140,12 @@ function tail(prefix, signal) {
           frame = requestAnimationFrame(draw);
         }
       } catch (error) {
-        const isOutage = ["unavailable", "unreachable"].includes(error.kind);
+        const isPassing = isOutage(error);
         cancelAnimationFrame(frame);
         draw();
-        status.textContent = isOutage ? "Reconnecting…" : "Stopped.";
-        fill(problem, failure(error, !isOutage && (() => go())));
-        if (!isOutage) return;
+        status.textContent = isPassing ? "Reconnecting…" : "Stopped.";
+        fill(problem, failure(error, !isPassing && (() => go())));
+        if (!isPassing) return;
         await sleep(RECONNECT_MS);
       }
     }
@@ -150,12 +161,12 @@ function tail(prefix, signal) {
 
 export function leasesPane(params, signal) {
   const offset = Number(params.offset ?? 0);
-  const read = async () => leases(await call("leases", { offset }, signal), offset);
-  const body = loaded(read);
+  const readPage = async () => leases(await read("leases", { offset }, signal), offset);
+  const body = loaded(readPage);
   (async () => {
     for (await sleep(LEASES_POLL_MS); !signal.aborted; await sleep(LEASES_POLL_MS)) {
       if (!document.hidden && !body.contains(document.activeElement))
-        fill(body, await read().catch(failure));
+        fill(body, await readPage().catch(failure));
     }
   })();
   return [h("div.bar", h("h2", "Leases")), body];
@@ -166,7 +177,7 @@ function leases({ leases, total, page_size }, offset) {
   const page = (text, at) => h("a", { href: href("keys", { tab: "leases", offset: at }) }, text);
   const keys = ({ keys, count }) =>
     count === null
-      ? "not permitted"
+      ? "unknown"
       : !count
         ? "none"
         : [
@@ -178,8 +189,8 @@ function leases({ leases, total, page_size }, offset) {
       ["Lease", ">Remaining", ">Granted", "Keys"],
       leases.map((lease) => [
         h("span.mono", lease.id),
-        countdown(lease.ttl),
-        duration(lease.granted),
+        remaining(lease),
+        lease.granted === null ? "unknown" : duration(lease.granted),
         keys(lease),
       ]),
     ),

@@ -1,0 +1,188 @@
+"""A value in one line: its beginning, what a version changed, or the text around a match."""
+
+from __future__ import annotations
+
+import json
+import re
+import shlex
+from contextlib import suppress
+from itertools import zip_longest
+from typing import Any
+
+from kvorum.console.values import is_hidden
+from kvorum.golang.quote import quote
+from kvorum.ops.keys.kubernetes import (
+    ENCRYPTED,
+    decode,
+    flatten,
+    is_secret,
+    object_prefix,
+    parse_object,
+)
+from kvorum.ops.keys.kubernetes_schema import MAGIC, as_text
+from kvorum.proto.kv_pb2 import KeyValue
+
+PREVIEW_CHARS = 120
+PARSED_BYTES_MAX = 128 * 1024
+"""A list has many values, and Kubernetes' protobuf is decoded in Python."""
+CHANGES_MAX = 3
+_ROOTS = (b"/registry/", b"/kubernetes.io/")
+_WORD = re.compile(r"[A-Za-z0-9][\w.:@-]{0,252}", re.ASCII)
+_CONTINUATION = bytes(range(0x80, 0xC0))
+_ABSENT = object()
+
+
+def preview(kv: KeyValue) -> str:
+    if is_hidden(kv):
+        return "(hidden)"
+    if kv.value.startswith(ENCRYPTED):
+        return "(encrypted)"
+    if found := _object_of(kv):
+        return _clip(f"{found.get('apiVersion', '')} {found['kind']}".strip())
+    if kv.value.startswith(MAGIC):
+        return "(Kubernetes object)"
+    head = _head(kv.value, 4 * PREVIEW_CHARS)
+    text = as_text(head.replace(b"\r", b""))
+    if text is None:
+        return _clip(_escaped(head))
+    return _clip(" ".join(text.split()) + "…" * (len(head) < len(kv.value)))
+
+
+def _object_of(kv: KeyValue) -> dict[str, Any] | None:
+    is_likely = kv.value.startswith(MAGIC) or b'"kind"' in kv.value
+    return parse_object(kv.value) if is_likely and len(kv.value) <= PARSED_BYTES_MAX else None
+
+
+def _clip(text: str, most: int = PREVIEW_CHARS) -> str:
+    return text if len(text) <= most else f"{text[:most]}…"
+
+
+def _escaped(data: bytes) -> str:
+    return quote(data)[1:-1].replace('\\"', '"')
+
+
+def _head(data: bytes, size: int) -> bytes:
+    """Return about `size` bytes, without cutting a UTF-8 sequence."""
+    rest = data[size : size + 3]
+    return data[: size + len(rest) - len(rest.lstrip(_CONTINUATION))]
+
+
+# History.
+
+
+def changes(before: KeyValue | None, after: KeyValue) -> list[str]:
+    """Describe the first changed fields or line of a version; empty if a preview says as much."""
+    if before is None or not (before.version and after.version):
+        return []
+    pair = before, after
+    is_masked = any(map(is_hidden, pair))
+    if is_masked and not all(is_secret(kv.value) for kv in pair):
+        return []
+    if before.value == after.value:
+        return ["(the same value)"]
+    if max(len(kv.value) for kv in pair) > PARSED_BYTES_MAX:
+        return []
+    old, new = map(_fields, pair)
+    if old is None or new is None:
+        return [] if is_masked else _changed_line(before.value, after.value)
+    paths = [path for path in new | old if old.get(path, _ABSENT) != new.get(path, _ABSENT)]
+    lines = [
+        _clip(f"{path}: {_shown(old.get(path, _ABSENT))} → {_shown(new.get(path, _ABSENT))}")
+        for path in paths[:CHANGES_MAX]
+    ]
+    return lines + [f"and {len(paths) - CHANGES_MAX} more"] * (len(paths) > CHANGES_MAX)
+
+
+def _fields(kv: KeyValue) -> dict[str, Any] | None:
+    """Return the leaves of an object or of JSON, with those of a Secret masked."""
+    with suppress(ValueError, RecursionError):
+        if parse_object(kv.value):
+            document = decode(kv.value)
+            document["metadata"].pop("managedFields", None)
+            return dict(flatten(document))
+        if not is_hidden(kv) and isinstance(document := json.loads(kv.value), dict | list):
+            return dict(flatten(document))
+    return None
+
+
+def _shown(leaf: object) -> str:
+    if leaf is _ABSENT:
+        return "(none)"
+    is_json = isinstance(leaf, str | bool | None)
+    return _clip(json.dumps(leaf, ensure_ascii=False) if is_json else repr(leaf), 40)
+
+
+def _changed_line(before: bytes, after: bytes) -> list[str]:
+    if b"\n" not in after.strip() or as_text(after.replace(b"\r", b"")) is None:
+        return []
+    lines = enumerate(zip_longest(before.split(b"\n"), after.split(b"\n")), 1)
+    number, line = next((number, new) for number, (old, new) in lines if old != new)
+    return [_clip(f"line {number}: {'(removed)' if line is None else _escaped(line.strip())}")]
+
+
+def writer(before: KeyValue | None, after: KeyValue) -> dict[str, str] | None:
+    """Return the newest of the `managedFields` that this version of an object added or renewed."""
+    added = _managers(after) - (_managers(before) if before else set())
+    return dict(zip(("time", "manager"), max(added), strict=True)) if added else None
+
+
+def _managers(kv: KeyValue) -> set[tuple[str, str]]:
+    entries = found["metadata"].get("managedFields") if (found := _object_of(kv)) else None
+    return {
+        (_clip(entry["time"], 40), _clip(str(entry.get("manager", "")), 40))
+        for entry in (entries if isinstance(entries, list) else [])
+        if isinstance(entry, dict) and isinstance(entry.get("time"), str)
+    }
+
+
+# Search.
+
+
+def find(data: bytes, needle: bytes, *, ignore_case: bool) -> slice | None:
+    """Return where `needle` is in `data`."""
+    if (at := data.find(needle)) >= 0:
+        return slice(at, at + len(needle))
+    if not ignore_case:
+        return None
+    text, wanted = (one.decode(errors="surrogateescape") for one in (data, needle))
+    if (at := _folded(text).find(_folded(wanted))) < 0:
+        return None
+    ends = at, at + len(wanted)
+    return slice(*(len(text[:end].encode(errors="surrogateescape")) for end in ends))
+
+
+def _folded(text: str) -> str:
+    """Keep every position: only İ becomes two characters, and only Σ depends on its neighbors."""
+    return text.replace("İ", "i").lower().replace("ς", "σ")  # noqa: RUF001
+
+
+def excerpt(data: bytes, match: slice, before: int, after: int) -> list[str]:
+    """Return a match, between about that many bytes of what precedes and follows it."""
+    start = len(_head(data, max(0, match.start - before))) if match.start > before else 0
+    tail = _head(data[match.stop :], after)
+    return [
+        "…" * (start > 0) + _escaped(data[start : match.start]),
+        _clip(_escaped(_head(data[match], 4 * PREVIEW_CHARS))),
+        _escaped(tail) + "…" * (match.stop + len(tail) < len(data)),
+    ]
+
+
+# Kubernetes.
+
+
+def kubectl_edit(kv: KeyValue) -> str:
+    """Return the command that edits an object which an API server stores; otherwise nothing."""
+    found = parse_object(kv.value)
+    is_stored = found and (kv.key.startswith(_ROOTS) or "uid" in found["metadata"])
+    if not (is_stored or kv.value.startswith((MAGIC, ENCRYPTED))):
+        return ""
+    resource, *path = object_prefix(kv.key, 0).decode(errors="replace").split("/")
+    namespace, name = ["", "", *path][-2:]
+    if found and "name" in found["metadata"]:
+        group = str(found.get("apiVersion", "")).rpartition("/")[0]
+        resource = f"{found['kind']}.{group}".rstrip(".").lower()
+        namespace, name = (str(found["metadata"].get(one, "")) for one in ("namespace", "name"))
+    if not all(map(_WORD.fullmatch, (resource, name, namespace or "default"))):
+        return "kubectl edit RESOURCE NAME"  # a name that begins with "-" would be a flag
+    flags = [f"--namespace={namespace}"] if namespace else []
+    return shlex.join(["kubectl", "edit", resource, name, *flags])

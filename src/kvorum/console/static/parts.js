@@ -1,0 +1,82 @@
+// Elements that the panes and dialogs of the Keys view share.
+
+import { button, countdown, empty, h, href, note } from "./ui.js";
+
+const PARENTS_MAX = 20;
+
+/** Split a key as the tree does: each prefix above it, as [path, its last part], and the rest. */
+export function split(key) {
+  const isQuoted = key.startsWith('"');
+  const parents = [];
+  let text = "";
+  for (const [part] of key.slice(isQuoted ? 1 : 0).matchAll(/(?:\/|(?!\/))[^/]*\//gy)) {
+    if (parents.length === PARENTS_MAX) break;
+    const opening = isQuoted && !text ? '"' : "";
+    text += part;
+    parents.push([isQuoted && /\\|^ /.test(text) ? `"${text}"` : text, opening + part]);
+  }
+  return { parents, rest: key.slice(parents.map(([, part]) => part).join("").length) };
+}
+
+/** A key or prefix as a heading, with a link to each prefix above it. */
+export function heading(path, isKey) {
+  const { parents, rest } = split(path);
+  const link = ([prefix, part]) =>
+    isKey || prefix !== path ? h("a", { href: href("keys", { prefix }) }, part) : part;
+  return h("h2.mono.path", parents.map(link), rest);
+}
+
+export const remaining = (lease) => (lease.ttl === null ? "time unknown" : countdown(lease.ttl));
+
+export const secretNote = (reveal) =>
+  h(
+    "div.notice",
+    "This is a Kubernetes Secret. Its data is hidden.",
+    reveal && button("Reveal", reveal),
+  );
+
+/** Two columns; on a narrow screen, one. */
+export function diff({ rows, is_truncated, is_hidden }, titles, reveal) {
+  const side = (line, tone) => [
+    h(line ? "td.line" : "td.line.none", line && `${line[0]}`),
+    h(!line ? "td.none" : tone ? `td.${tone}` : "td", line?.[1]),
+  ];
+  const row = ([isChanged, left, right]) =>
+    left || right
+      ? h(
+          isChanged ? "tr" : "tr.same",
+          side(left, isChanged && "removed"),
+          side(right, isChanged && "added"),
+        )
+      : h("tr", h("td.skipped", { colspan: 4 }, "unchanged lines"));
+  const head = h(
+    "tr",
+    titles.map((title) => h("th", { colspan: 2 }, title)),
+  );
+  return [
+    is_hidden && secretNote(reveal),
+    rows.length
+      ? h(
+          "table.diff",
+          h("colgroup", h("col.line"), h("col"), h("col.line"), h("col")),
+          h("thead", head),
+          h("tbody.mono", rows.map(row)),
+        )
+      : empty("No visible difference."),
+    is_truncated && note("The rest of the diff is too long to show."),
+  ];
+}
+
+/** The lines of a text. `tokens` are [kind, length] from its start on; they only add classes. */
+export function lines(text, tokens = []) {
+  const all = document.createDocumentFragment();
+  let [line, at] = [null, 0];
+  for (const [kind, length] of [...tokens, ["", text.length]]) {
+    for (const [part] of text.slice(at, (at += length)).matchAll(/[^\n]*\n|[^\n]+/g)) {
+      line ??= all.appendChild(h("span.row"));
+      line.append(kind ? h(`span.token-${kind}`, part) : part);
+      if (part.endsWith("\n")) line = null;
+    }
+  }
+  return all;
+}

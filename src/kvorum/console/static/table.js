@@ -1,0 +1,154 @@
+// The table of a prefix: a page of its children, with a filter and a jump to a key.
+
+import { remaining } from "./parts.js";
+import { read, reading } from "./reads.js";
+import {
+  empty,
+  failure,
+  field,
+  fill,
+  form,
+  go,
+  h,
+  href,
+  plural,
+  scan,
+  size,
+  table,
+  textInput,
+} from "./ui.js";
+
+const TYPING_MS = 200;
+
+/** What paging within one prefix need not read again: counts, and the start of the page before. */
+let known = {};
+export const forgetTable = () => (known = {});
+
+export function prefixTable({ prefix = "", start = "", filter = "", fast }, signal) {
+  if (known.prefix !== prefix) known = { prefix, counts: new Map(), previous: new Map() };
+  const [total, problem, page] = [h("p.total", { role: "status" }), h("div"), h("div")];
+  let [drawing, timer] = [];
+  const draw = () => {
+    drawing?.abort();
+    drawing = new AbortController();
+    const args = { prefix, start, filter, fast: Boolean(fast) };
+    fill(page, rows(args, total, AbortSignal.any([signal, drawing.signal])));
+  };
+  const applyFilter = () => {
+    clearTimeout(timer);
+    if (signal.aborted) return;
+    [filter, start] = [filterInput.value, ""];
+    history.replaceState(null, "", place({ prefix, filter }));
+    draw();
+  };
+  const filterInput = textInput("filter", filter, {
+    placeholder: "name contains",
+    oninput: () => {
+      clearTimeout(timer);
+      timer = setTimeout(applyFilter, TYPING_MS);
+    },
+  });
+  const jump = ({ text }) =>
+    read("jump", { prefix, text }, signal).then(
+      (found) => go(href("keys", found)),
+      (error) => signal.aborted || fill(problem, failure(error)),
+    );
+  const target = textInput("text", "", { placeholder: "key or its start", required: true });
+  draw();
+  return [
+    h(
+      "div.finders",
+      form(applyFilter, field("Filter", filterInput)),
+      form(jump, field("Jump to", target), h("button", "Go")),
+    ),
+    problem,
+    total,
+    page,
+  ];
+}
+
+const place = ({ prefix, filter, start }) =>
+  href("keys", { prefix, ...(filter && { filter }), ...(start && { start }) });
+
+function rows(args, total, signal) {
+  const { prefix, start, filter } = args;
+  const { counts, previous } = known;
+  const list = table(["Name", "Value", ">Size", ">Revision", "Lease"], []);
+  list.classList.add("children", "cards");
+  list.hidden = true;
+  const pagers = [h("div.pager"), h("div.pager")];
+  /** The element that shows the count of a prefix. */
+  const cells = new Map([[prefix, total]]);
+  const drawCount = (path, instead = "Counting…") =>
+    fill(cells.get(path), counts.has(path) ? plural(counts.get(path), "key") : instead);
+  const row = ({ path, name, is_prefix, size: bytes, revision, lease, preview }) => {
+    const kind = is_prefix ? "prefix" : "key";
+    const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
+    if (!is_prefix)
+      return [
+        link,
+        h("span.mono.preview", preview),
+        size(bytes),
+        [h("span.narrow", "revision "), `${revision}`],
+        lease &&
+          h(
+            "span.lease",
+            h("span.narrow", "lease "),
+            h("span.mono", lease.id),
+            " · ",
+            remaining(lease),
+          ),
+      ];
+    cells.set(path, h("span.note"));
+    return [link, drawCount(path), "", "", ""];
+  };
+  const count = async (children, isWhole) => {
+    const wanted = [...cells.keys()].slice(1).concat(isWhole ? [] : [prefix]);
+    const paths = wanted.filter((path) => !counts.has(path));
+    try {
+      if (paths.length)
+        for await (const one of reading("counts", { prefix, paths: paths.join("\n") }, signal)) {
+          counts.set(one.path, one.count);
+          drawCount(one.path);
+        }
+      const sizes = children.map((one) => (one.is_prefix ? counts.get(one.path) : 1));
+      const sum = sizes.reduce((a, b) => a + b, 0);
+      if (isWhole) counts.set(prefix, sum);
+    } catch {
+      if (signal.aborted) return;
+    }
+    for (const path of cells.keys()) drawCount(path, "Count unknown");
+  };
+  const readPage = async (running, report) => {
+    const children = [];
+    let last;
+    try {
+      for await (last of reading("table", args, running)) {
+        children.push(...last.rows);
+        list.body.append(...last.rows.map((child) => list.row(row(child))));
+        list.hidden = !children.length;
+        report(last);
+      }
+    } catch (error) {
+      if (!signal.aborted) for (const path of cells.keys()) drawCount(path, "Count unknown");
+      throw error;
+    }
+    const { next } = last;
+    if (next) previous.set(`${filter}\n${next}`, start);
+    const before = previous.get(`${filter}\n${start}`);
+    const link = (text, at) => h("a.button", { href: place({ prefix, filter, start: at }) }, text);
+    for (const pager of pagers)
+      fill(
+        pager,
+        start && link("First", ""),
+        start && before !== undefined && link("Previous", before),
+        next && link("Next", next),
+      );
+    count(children, !(filter || start || next));
+    if (children.length) return null;
+    if (filter) return empty("No name here contains this. Search also looks in longer prefixes.");
+    return empty(start ? "There is no key from here on." : "There are no keys here.");
+  };
+  drawCount(prefix);
+  return [pagers[0], h("div.listing", scan(signal, readPage)), list, pagers[1]];
+}
