@@ -236,6 +236,11 @@ def test_editor_keeps_work_warns_and_continues_after_a_conflict(
     tab.click("Restore", within="dialog")
     tab.lists(".removed, .added", ["a: [mine", "a: theirs"])
     assert site.etcd.get("/new/key") == b"a: theirs"
+    tab.click("Value", "link")
+    tab.click("Delete")
+    tab.click("Delete 1 key")
+    tab.sees(".undo", "kvorum keys undelete /new/key --endpoints=")
+    assert site.etcd.get("/new/key") is None
 
 
 def test_prefix_is_a_table_and_its_deletion_is_typed_and_undone(
@@ -376,6 +381,7 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
             tab.lists(".total, .preview", ["1 key", f"round {killed}"])
             tab.sees(".stale", "Possibly stale.")
             if not killed:
+                tab.is_accessible("light")
                 tab.click("key", "link", within=".pane")
                 cluster.restart(killed)
                 tab.sees("button", "Edit")

@@ -53,7 +53,7 @@ export function prefixTable({ prefix = "", start = "", filter = "", fast }, sign
       (found) => go(href("keys", found)),
       (error) => signal.aborted || fill(problem, failure(error)),
     );
-  const target = textInput("text", "", { placeholder: "key or its start", required: true });
+  const target = textInput("text", "", { placeholder: "key or start", required: true });
   draw();
   return [
     h(
