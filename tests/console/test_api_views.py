@@ -9,6 +9,7 @@ from functools import partial
 from pathlib import Path
 from random import Random
 
+from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import row_key
 from kvorum.ops.backup.catalog import read_catalog
 from kvorum.ops.backup.coverage import read_first_row
@@ -40,6 +41,9 @@ def test_first_row_of_a_revision_is_the_stored_one_unless_compacted(site: Site) 
         witness = None if is_compacted else backup.witnesses[row_key(backup.revision).hex()]
         assert (row and witness_of(row, backup.file)) == witness
     assert site.root.call("backups")["coverage"]["is_confirmed"]
+    put_many(site, [b"/row/1", b"/row/2"])
+    revision = site.etcd.call(lambda client: client.kv.delete(b"/row/1", b"/row/3")).header.revision
+    assert site.etcd.call(partial(read_first_row, revision=revision)) == encode_tombstone(b"/row/1")
 
 
 def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:

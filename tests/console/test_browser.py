@@ -162,9 +162,7 @@ def test_pages_stay_true_as_a_mixed_cluster_and_then_the_console_fail(
             check_gap_and_members(tab, console, kinds)
             check_partial_scan(tab, console, cluster)
             check_foreign_stores(tab, console, Path(site.root.call("backups")["store"]), tmp_path)
-            assert kvorum("backup", "--once", *flags).returncode == 0
-            tab.page.clock.fast_forward(15_000)
-            tab.sees(".verdict.ok", re.compile("^Protected.*every revision is backed up.Restor"))
+            check_own_backup(tab, cluster, flags, tmp_path)
             check_lost_members(tab, console, cluster)
             audit()
             check_idle_connections_and_silence(tab, console)
@@ -209,6 +207,19 @@ def check_foreign_stores(tab: Tab, console: Console, foreign: Path, store: Path)
         path.write_text(json.dumps(json.loads(path.read_text()) | {"cluster_id": cluster_id}))
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict", "Not protected: these are backups of another history")
+
+
+def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) -> None:
+    assert kvorum("backup", "--once", *flags).returncode == 0
+    tab.page.clock.fast_forward(15_000)
+    tab.sees(".verdict.ok", re.compile("^Protected.*every revision is backed up.Restorable"))
+    path = max(store.glob("*/manifest.json"))
+    manifest = json.loads(path.read_text())
+    path.write_text(json.dumps(manifest | {"time_ms": manifest["time_ms"] - 2 * 3600_000}))
+    with Etcd(cluster.endpoints, timeout_s=60) as etcd:
+        etcd.put("/after", "the backup")
+    tab.page.clock.fast_forward(15_000)
+    tab.sees(".verdict.warning", re.compile("are behind.*2 hours ago; 1 revision is not backed up"))
 
 
 def check_lost_members(tab: Tab, console: Console, cluster: Cluster) -> None:
