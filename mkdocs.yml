@@ -59,6 +59,7 @@ nav:
       - kubernetes.md
   - Set up:
       - clusters.md
+      - sizing.md
       - security.md
       - deploying.md
       - proxies.md
