@@ -12,7 +12,6 @@ import re
 import time
 from dataclasses import dataclass
 from pathlib import Path
-from threading import Thread
 from typing import Final
 
 from kvorum.errors import ConfigError, CorruptionError
@@ -197,12 +196,3 @@ def written_bytes(fd: int) -> int:
         if error.errno != errno.ENXIO:  # no data after `offset`
             return size
     return offset
-
-
-def unlink_soon(path: Path) -> None:
-    """Unlink a segment now, and free its pages and blocks on another thread: that takes 50 ms."""
-    fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    try:
-        path.unlink()
-    finally:
-        Thread(target=lambda: os.close(fd), name="wal purge", daemon=True).start()

@@ -24,6 +24,7 @@ from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
+from kvorum.wal.disposal import dispose
 from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.reader import ADVICE, Reading, WalContents, WalEnd, mapped, read_to_end
 from kvorum.wal.records import METADATA, SNAPSHOT, STATE, Encoder, WalSnapshot, crc_frame
@@ -330,7 +331,7 @@ def purge_segments(directory: Path, max_wals: int) -> list[Path]:
     for segment in files.list_segments(directory)[:-max_wals]:  # none for 0
         if files.is_locked(segment.path):
             break
-        files.unlink_soon(segment.path)
+        dispose(segment.path)
         removed.append(segment.path)
     return removed
 
