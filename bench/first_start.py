@@ -8,30 +8,20 @@ The servers are those of `bench.production`, and take turns.
 from __future__ import annotations
 
 import argparse
-import shlex
 import tempfile
 import time
-from pathlib import Path
 
-from tests.servers import Server, free_port, is_healthy
+from tests.servers import is_healthy
 from tests.waiting import wait_until
 
-from bench.production import SERVERS, Figures, Members, table
+from bench.production import Figures, Members, commands_of, new_server, table
 
 IDLE_S = 2
 
 
 def measure(command: str) -> Figures:
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as directory:
-        server = Server(
-            command=shlex.split(command),
-            name="m1",
-            data_dir=Path(directory, "data"),
-            log_path=Path(directory, "log"),
-            client_port=free_port(),
-            peer_port=free_port(),
-            env={"PYTHONDONTWRITEBYTECODE": ""},  # as installed
-        )
+        server = new_server(command, directory, env={"PYTHONDONTWRITEBYTECODE": ""})  # as installed
         started_s = time.monotonic()
         server.start()
         try:
@@ -49,8 +39,7 @@ def main() -> None:
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
     parser.add_argument("--rounds", type=int, default=11)
     chosen = parser.parse_args()
-    given = (server.partition("=") for server in chosen.servers)
-    commands = {name: command or SERVERS[name] for name, _, command in given}
+    commands = commands_of(chosen.servers, parser)
     rounds = [
         {name: measure(command) for name, command in commands.items()}
         for _ in range(chosen.rounds + 1)

@@ -14,10 +14,11 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Any
 
 from tests.certificates import Certificates
 from tests.servers import Server, ServerError, free_port, is_healthy
@@ -64,6 +65,19 @@ class Members:
         return {file: int(file.read_text().split()[0]) / 1000 for file in files}
 
 
+def new_server(command: str, folder: str, name: str = "m1", **fields: Any) -> Server:
+    """Return a member on free ports, not yet started."""
+    return Server(
+        command=shlex.split(command),
+        name=name,
+        data_dir=Path(folder, name),
+        log_path=Path(folder, f"{name}.log"),
+        client_port=free_port(),
+        peer_port=free_port(),
+        **fields,
+    )
+
+
 @contextmanager
 def three_members(command: str, certs: Certificates) -> Iterator[Members]:
     flags = ["--snapshot-count=10000"]
@@ -72,16 +86,7 @@ def three_members(command: str, certs: Certificates) -> Iterator[Members]:
         flags += [f"--{side}trusted-ca-file={certs.ca}", f"--{side}client-cert-auth"]
     with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
         servers = [
-            Server(
-                command=shlex.split(command),
-                name=name,
-                data_dir=Path(folder, name),
-                log_path=Path(folder, f"{name}.log"),
-                client_port=free_port(),
-                peer_port=free_port(),
-                client_schemes=("https",),
-                peer_scheme="https",
-            )
+            new_server(command, folder, name, client_schemes=("https",), peer_scheme="https")
             for name in ("m1", "m2", "m3")
         ]
         ports = [free_port() for _ in servers]
@@ -169,19 +174,26 @@ def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
-    parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
-    parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--seconds", type=float, default=8, help="of each load")
-    parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument("--json", type=Path, help="write every round to this file")
-    chosen = parser.parse_args(arguments)
+def commands_of(servers: Sequence[str], parser: argparse.ArgumentParser) -> dict[str, str]:
+    """Resolve arguments of the form NAME[=COMMAND]."""
     commands = {}
-    for name, _, command in (server.partition("=") for server in chosen.servers):
+    for name, _, command in (server.partition("=") for server in servers):
         if not command and name not in SERVERS:
             parser.error(f"{name!r} needs a command; known without one: {', '.join(SERVERS)}")
         commands[name] = command or SERVERS[name]
+    return commands
+
+
+def compare(
+    parser: argparse.ArgumentParser,
+    arguments: Sequence[str] | None,
+    measure_one: Callable[[Path, str, Certificates, argparse.Namespace], Figures],
+) -> int:
+    """Measure the chosen servers in alternating rounds, and print the table."""
+    parser.add_argument("--rounds", type=int, default=5)
+    parser.add_argument("--json", type=Path, help="write every round to this file")
+    chosen = parser.parse_args(arguments)
+    commands = commands_of(chosen.servers, parser)
     names, facts, rounds = list(commands), machine_facts(), []
     del facts["build of Kvorum"]
     try:
@@ -190,7 +202,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             for count in range(chosen.rounds):
                 print(f"round {count + 1}", file=sys.stderr, flush=True)
                 order = names[::-1] if count % 2 else names
-                rounds.append({n: measure(program, commands[n], certs, chosen) for n in order})
+                rounds.append({n: measure_one(program, commands[n], certs, chosen) for n in order})
     except (LoadError, ServerError, AssertionError) as error:
         print(error, file=sys.stderr)
         return 1
@@ -198,6 +210,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if chosen.json:
         chosen.json.write_text(json.dumps({"facts": facts, "rounds": rounds}, indent=1) + "\n")
     return 0
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
+    parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
+    parser.add_argument("--seconds", type=float, default=8, help="of each load")
+    parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
+    return compare(parser, arguments, measure)
 
 
 if __name__ == "__main__":

@@ -9,8 +9,8 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
-import shlex
 import sys
 import tempfile
 import urllib.request
@@ -22,10 +22,8 @@ from tests.certificates import Certificates
 from tests.servers import Server, free_port, is_healthy
 from tests.waiting import wait_until
 
-from bench.facts import machine_facts
-from bench.loadgen import LoadError, build, load
-from bench.production import SERVERS, Figures, table
-from bench.secured import certificates
+from bench.loadgen import load
+from bench.production import SERVERS, Figures, Members, compare, new_server
 
 STREAMS = "3 RangeStreams"
 PHASES: dict[str, dict[str, object]] = {
@@ -48,16 +46,26 @@ def anonymous_mib(pids: list[int]) -> float:
     return kib / 1024
 
 
+def cpu_s(server: Server) -> tuple[float, float]:
+    """Return the CPU time of the server, and that of the load generators that have ended."""
+    times = os.times()
+    server_us = sum(Members([server], [], {}).thread_cpu_us().values())
+    return server_us / 1e6, times.children_user + times.children_system
+
+
 def run_phase(program: Path, server: Server, flags: dict[str, object]) -> Figures:
-    peak_mib = 0.0
+    peak_mib, before = 0.0, cpu_s(server)
     with ThreadPoolExecutor(1) as pool:
         running = pool.submit(load, program, "relist", server.target, **flags)
         while not running.done():
             wait([running], SAMPLE_S)
             peak_mib = max(peak_mib, anonymous_mib(server.pids()))
     report = running.result()
+    after = cpu_s(server)
     return {
         "time, s": report["seconds"],
+        "CPU, s": after[0] - before[0],
+        "CPU of the load generator, s": after[1] - before[1],
         "peak anonymous memory, MiB": peak_mib,
         "renewal p50, ms": report["extra"]["renewal_p50_ms"],
         "longest renewal, ms": report["extra"]["renewal_max_ms"],
@@ -71,16 +79,8 @@ def measure(
         port, figures = free_port(), {}
         flags = [f"--cert-file={certs.peer.cert}", f"--key-file={certs.peer.key}"]
         flags += [f"--trusted-ca-file={certs.ca}", f"--listen-metrics-urls=http://127.0.0.1:{port}"]
-        server = Server(
-            command=shlex.split(command),
-            name="m1",
-            data_dir=Path(directory, "data"),
-            log_path=Path(directory, "log"),
-            client_port=free_port(),
-            peer_port=free_port(),
-            client_schemes=("https",),
-            extra_flags=[*flags, "--snapshot-count=10000", f"--quota-backend-bytes={8 * 2**30}"],
-        )
+        flags += ["--snapshot-count=10000", f"--quota-backend-bytes={8 * 2**30}"]
+        server = new_server(command, directory, client_schemes=("https",), extra_flags=flags)
         tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
         server.start()
         try:
@@ -96,31 +96,13 @@ def measure(
         return figures
 
 
-def main() -> None:
+def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m bench.relist", description=__doc__)
     default = ["stock 3.6", "stock 3.7", f"compiled={SERVERS['compiled']} --emulated-version=3.7"]
     parser.add_argument("servers", nargs="*", default=default)
     parser.add_argument("--pods", type=int, default=150_000)
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--json", type=Path, help="write every round to this file")
-    chosen = parser.parse_args()
-    given = (server.partition("=") for server in chosen.servers)
-    commands = {name: command or SERVERS[name] for name, _, command in given}
-    names, rounds = list(commands), []
-    try:
-        program = build()
-        with certificates(with_rsa=True) as certs:
-            for count in range(chosen.rounds):
-                print(f"round {count + 1}", file=sys.stderr, flush=True)
-                order = names[::-1] if count % 2 else names
-                rounds.append({n: measure(program, commands[n], certs, chosen) for n in order})
-    except LoadError as error:
-        sys.exit(str(error))
-    print(table(rounds, names))
-    if chosen.json:
-        result = {"facts": machine_facts(), "pods": chosen.pods, "rounds": rounds}
-        chosen.json.write_text(json.dumps(result, indent=1) + "\n")
+    return compare(parser, None, measure)
 
 
 if __name__ == "__main__":
-    main()
+    sys.exit(main())
