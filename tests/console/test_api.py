@@ -68,7 +68,7 @@ def test_read_only_console_rejects_writes_that_etcd_would_allow(site: Site) -> N
 
 def test_random_arguments_get_an_answer_or_a_clear_error(site: Site) -> None:
     names = "key prefix start text values revision before after until offset format depth by point"
-    names += " filter paths value encoding language stale ignore_case"
+    names += " filter paths value encoding language stale ignore_case lines coverage"
     values = [
         None,
         True,
@@ -170,9 +170,11 @@ def test_tree_search_and_space_equal_the_model_as_keys_change(site: Site) -> Non
             lines = console.post("search", prefix="/team/", text="09a").lines
             while (start := lines[-1]["next"]) is not None:
                 lines += console.post("search", prefix="/team/", text="09a", start=start).lines
-            found = [parse_key(one["key"]) for line in lines for one in line["matches"]]
+            found = [parse_key(key) for line in lines for key in line["matches"]]
             assert found == [key for key in seen if b"09a" in key]
             rows = console.call("usage", prefix="/team/", depth=1)["prefixes"]
+            assert sum(row["keys"] for row in rows) == len(seen)
+            rows = console.call("space", prefix="/team/")["prefixes"]
             assert sum(row["keys"] for row in rows) == len(seen)
         for stem in stems:
             site.etcd.delete_prefix(stem)
@@ -225,7 +227,8 @@ def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:
     assert len(site.etcd.get_prefix("/doomed/")) == 2
     revision = site.root.call("delete-preview", prefix="/doomed/")["revision"]
     site.etcd.delete_prefix("/doomed/")
-    assert site.root.post("delete", prefix="/doomed/", revision=revision).error == (409, "refused")
+    gone = site.root.post("delete", prefix="/doomed/", revision=revision, must_exist=True)
+    assert gone.error == (409, "refused")
 
 
 @pytest.mark.extended

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import json
+import os
+import shlex
 import sys
 from random import Random
 from typing import Any
@@ -129,11 +131,13 @@ def test_undo_restores_more_than_one_rollback_can_and_nothing_else(site: Site) -
 @pytest.mark.extended
 def test_undo_names_the_user_without_the_password_and_takes_a_key_with_nul(site: Site) -> None:
     cert, key = site.certificates.client
-    flags = [f"--cert={cert}", f"--key={key}", "--user=alice:password", "--allow-writes"]
+    flags = [f"--cert={os.path.relpath(cert)}", f"--key={key}", "--user=alice:password"]
+    flags.append("--allow-writes")
     site.etcd.put("/team/a/nul\0key", "kept")
     with start_console(*site.flags, *flags) as alice:
         [command] = delete_and_undo(alice, key='"/team/a/nul\\x00key"')
-    assert command.endswith(" --user=alice")
+    assert {"--user=alice", f"--cert={cert}"} <= {*shlex.split(command)}
+    assert "password" not in command
     run_commands(f"{command} --password=password")
     assert site.etcd.get("/team/a/nul\0key") == b"kept"
     site.etcd.delete("/team/a/nul\0key")

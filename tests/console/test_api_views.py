@@ -40,7 +40,7 @@ def test_first_row_of_a_revision_is_the_stored_one_unless_compacted(site: Site) 
         row = site.etcd.call(partial(read_first_row, revision=backup.revision))
         witness = None if is_compacted else backup.witnesses[row_key(backup.revision).hex()]
         assert (row and witness_of(row, backup.file)) == witness
-    assert site.root.call("backups")["coverage"]["is_confirmed"]
+    assert site.root.call("backups", coverage=True)["coverage"]["is_confirmed"]
     put_many(site, [b"/row/1", b"/row/2"])
     revision = site.etcd.call(lambda client: client.kv.delete(b"/row/1", b"/row/3")).header.revision
     assert site.etcd.call(partial(read_first_row, revision=revision)) == encode_tombstone(b"/row/1")
@@ -60,7 +60,7 @@ def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
             else:
                 site.etcd.put(key, value := "v" * random.randrange(100))
                 current[key] = len(key + value)
-        reports = [site.root.call("usage", prefix=root, history=True)]
+        reports = [site.root.call("space", prefix=root, history=True)]
         site.etcd.delete_prefix(root)  # what follows is not read from the cluster
         for report in reports:
             prefix = report["trail"][-1]["prefix"]
@@ -71,14 +71,14 @@ def test_usage_and_history_of_each_prefix_equal_the_model(site: Site) -> None:
             assert {name: sum(row[name] for row in rows) for name in expected} == expected
             assert [current[key["key"]] for key in report["largest"]] == sizes[::-1][:LARGEST_MAX]
             below = [row["prefix"] for row in rows if row["name"]]
-            reports += [site.root.call("usage", prefix=one, reuse=True) for one in below]
+            reports += [site.root.call("space", prefix=one, reuse=True) for one in below]
         assert len(reports) > 2
 
 
 def test_kubernetes_grouping_names_resources_under_any_prefix(site: Site) -> None:
     paths = "minions/a services/specs/a/b example.com/crons/a/b namespaces/a ranges/a"
     put_many(site, [f"/custom/{path}".encode() for path in paths.split()])
-    rows = site.root.call("usage", prefix="/custom/", by="kubernetes")["prefixes"]
+    rows = site.root.call("space", prefix="/custom/", by="kubernetes")["prefixes"]
     assert {row["name"]: row["prefix"].removeprefix("/custom/") for row in rows} == {
         "nodes": "minions/",
         "services": "services/specs/",

@@ -86,7 +86,7 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     largest = f"/space/{MARKUP}"
     site.etcd.put(largest, "replaced")
     site.etcd.put(largest, "v" * 5000)
-    site.root.call("usage")
+    site.root.call("space")
     site.etcd.put("/registry/pods/shop/later", "")
     tab.open(site.root, "space")
     tab.sees(".progress", "Measured less than a minute ago")
@@ -181,7 +181,7 @@ def check_gap_and_members(tab: Tab, console: Console, kinds: list[str]) -> None:
 
 
 def check_partial_scan(tab: Tab, console: Console, cluster: Cluster) -> None:
-    assert console.call("usage", prefix="/idle/")["is_done"]
+    assert console.call("space", prefix="/idle/")["is_done"]
     with Etcd(cluster.endpoints, timeout_s=60) as etcd:
         puts = [op_put(b"/many/%d/%d" % divmod(number, 60), b"") for number in range(120)]
         etcd.call(lambda client: client.kv.txn().then(*puts).commit())

@@ -20,7 +20,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from kvorum.client import ConnectDeadlineError, DeadlineExceededError
-from kvorum.console.api import backups, cluster, edit, key, keys, space, table
+from kvorum.console.api import backups, cluster, edit, key, keys, space, table, usage
 from kvorum.console.api.call import Call, Console, Document, Documents
 from kvorum.console.guard import error_response
 from kvorum.console.stale import with_serializable_reads
@@ -52,6 +52,7 @@ READS: dict[str, Handler] = {
     **cluster.READS,
     **edit.READS,
     **space.READS,
+    **usage.READS,
 }
 WRITES: dict[str, Handler] = {**edit.WRITES}
 

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import shlex
-import string
 from collections.abc import Sequence
 from contextlib import aclosing
 from itertools import groupby
@@ -17,7 +15,6 @@ from kvorum.proto.ranges import prefix_range
 
 KEYS_MAX = 200_000
 COMMANDS_MAX = 500
-_PLAIN = frozenset(f"{string.ascii_letters}{string.digits}/._-")
 
 Entry = tuple[bytes, int]
 """A key, and its size with the value."""
@@ -46,8 +43,7 @@ async def undo_commands(console: Console, deleted: Part, revision: int) -> tuple
         parts = [(parts[0][0].partition(b"\0")[0], True)]
     if any(b"\0" in path for path, _ in parts):
         raise _no_command_error("the keys have NUL bytes, which a command line cannot hold")
-    flags = _connection_flags(console)
-    commands = [_command(part, revision, flags) for part in parts]
+    commands = [console.command_line(*_arguments(part, revision)) for part in parts]
     if len(commands) > COMMANDS_MAX or sum(map(len, commands)) > RESPONSE_BYTES:
         raise _no_command_error(f"undoing this would take {len(commands):,} commands")
     return len(entries), commands
@@ -72,35 +68,12 @@ def split(prefix: bytes, entries: Sequence[Entry]) -> list[Part]:
     return sorted(parts)
 
 
-def _command(part: Part, revision: int, flags: list[str]) -> str:
+def _arguments(part: Part, revision: int) -> list[str]:
     path, is_prefix = part
-    name, argument = "rollback" if is_prefix else "undelete", _shell_word(path)
-    if is_prefix:
-        flags = [f"--to-revision={revision - 1}", f"--from-revision={revision}", *flags]
+    argument = path.decode(errors="surrogateescape")
+    flags = [f"--to-revision={revision - 1}", f"--from-revision={revision}"] if is_prefix else []
     words = [*flags, "--", argument] if path.startswith(b"-") else [argument, *flags]
-    return " ".join(["kvorum", "keys", name, *words])
-
-
-def _connection_flags(console: Console) -> list[str]:
-    """Return the flags that reach this cluster as this user. The command asks for a password."""
-    transport, tls = console.client.transport, console.tls
-    values = {"endpoints": ",".join(console.client.endpoints)}
-    if tls:
-        files = {"cacert": tls.ca_file, "cert": tls.cert_file, "key": tls.key_file}
-        values |= {name: os.path.abspath(path) for name, path in files.items() if path}
-    if not transport.options.verify_tls:
-        values["insecure-skip-tls-verify"] = "true"
-    if transport.cached_token != ():  # otherwise the user is that of the certificate, or none
-        values["user"] = console.user
-    return [_shell_word(os.fsencode(f"--{name}={value}")) for name, value in values.items()]
-
-
-def _shell_word(word: bytes) -> str:
-    text = word.decode(errors="surrogateescape")
-    if text.isprintable():
-        return shlex.quote(text)
-    plain = (chr(byte) if chr(byte) in _PLAIN else f"\\x{byte:02x}" for byte in word)
-    return f"$'{''.join(plain)}'"
+    return ["keys", "rollback" if is_prefix else "undelete", *words]
 
 
 def _no_command_error(reason: str) -> RefusedError:

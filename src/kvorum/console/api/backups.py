@@ -35,7 +35,8 @@ async def _read(call: Call) -> tuple[str, Catalog]:
 
 
 async def catalog(call: Call) -> Documents:
-    """Report the store, and then again with its `coverage`: the cluster may be slow to answer."""
+    """Report the store; with `coverage`, then again with that: the cluster may be slow."""
+    wants_coverage = call.flag("coverage")
     url, found = await _read(call)
     document, lineages = catalog_document(found), group_lineages(found.backups)
     for row, lineage in zip(document["lineages"], lineages, strict=True):
@@ -48,6 +49,8 @@ async def catalog(call: Call) -> Documents:
         }
     report = {"store": url, **{name: rows[-BACKUPS_MAX:] for name, rows in document.items()}}
     yield report
+    if not wants_coverage:
+        return
     try:
         coverage = await _coverage(call.client, lineages)
     except WireError as error:

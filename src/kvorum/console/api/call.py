@@ -40,6 +40,8 @@ class Console:
     """The etcd user that the client acts as; empty if there is none."""
     allow_writes: bool
     store: Store | None
+    command_line: Callable[..., str]
+    """Turns arguments into a `kvorum` command for a shell, with the connection flags."""
     activity: Activity = field(default_factory=Activity)
     measurements: Measurements = field(default_factory=Measurements)
 

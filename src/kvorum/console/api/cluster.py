@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
+import math
 from dataclasses import asdict, replace
 
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.errors import PermissionDeniedError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.doctor.checks import check_own_certificates, run_checks
+from kvorum.ops.doctor.checks import check_own_certificates, member_sizes, run_checks
 from kvorum.ops.doctor.evidence import collect_evidence
 from kvorum.ops.doctor.findings import Check, overall_verdict, worst_first
 from kvorum.ops.doctor.http_probes import HttpProbe, probe_member
@@ -93,17 +94,21 @@ async def _member(
         "alarms": _alarms(view, member.id),
     }
     if (status := member.status) is None or probe is None:
-        return document | {"role": "unreachable" if member.name else "unstarted"}
-    role = "follower" if status.leader and _has_quorum(view) else "no leader"
-    role = "leader" if member.id == view.leader_id else "learner" if member.is_learner else role
+        state = "unreachable" if member.name else "unstarted"
+        return document | {"role": "unreachable", "state": state, "error": member.error}
+    role = "leader" if member.id == view.leader_id else "follower"
+    role = "learner" if member.is_learner else role
+    is_leaderless = role == "follower" and not (status.leader and _has_quorum(view))
     if probe.metrics:
         implementation = KVORUM if "kvorum_server_compiled" in probe.values else STOCK
     else:
         implementation = await implementation_of(call.client, member.endpoint)
     quota = status.dbSizeQuota or probe.values.get("etcd_server_quota_backend_bytes")
-    until = probe.certificate_until
+    assumed_quota = member_sizes(status, probe).quota
+    until = probe.certificate_until and f"{probe.certificate_until:%Y-%m-%d}"
     return document | {
         "role": role,
+        "state": "no leader" if is_leaderless else role,
         "implementation": NAMES.get(implementation),
         "version": status.version,
         "term": status.raftTerm,
@@ -111,8 +116,10 @@ async def _member(
         "applied": status.raftAppliedIndex or None,
         "size": status.dbSize,
         "in_use": status.dbSizeInUse or None,
-        "quota": max(0, quota) if quota else None,  # 0: disabled
-        "certificate": f"{until:%Y-%m-%d}" if until else None if probe.problem else "no TLS",
+        "quota": assumed_quota if math.isfinite(assumed_quota) else None,
+        "reported_quota": max(0, quota) if quota else None,  # 0: disabled
+        "certificate_until": until,
+        "certificate": until or (None if probe.problem else "no TLS"),
     }
 
 
@@ -123,9 +130,7 @@ async def doctor(call: Call) -> Documents:
         call.client, tls, hashes=hashes, hash_s_max=HASH_S_MAX, busy_s=0
     )
     view = _checked(evidence.view)
-    omitted = {Check.HOT_KEYS} if hashes else {Check.HOT_KEYS, Check.HASH}
-    if _has_quorum(view) and not view.has_quorum:
-        omitted.add(Check.QUORUM)
+    omitted = {Check.QUORUM} if _has_quorum(view) and not view.has_quorum else set()
     found = [*run_checks(replace(evidence, view=view)), *check_own_certificates(tls)]
     findings = worst_first(one for one in found if one.check not in omitted)
     yield {"verdict": overall_verdict(findings), "findings": [one.to_json() for one in findings]}

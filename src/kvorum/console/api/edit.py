@@ -108,7 +108,7 @@ async def delete_preview(call: Call) -> Documents:
 async def delete(call: Call) -> Documents:
     keys, revision = _deleted_range(call), call.number("revision", 1)
     # Deleting nothing makes no revision, and the undo would name that of another write.
-    if not (await call.client.kv.get(*keys, count_only=True)).count:
+    if call.flag("must_exist") and not (await call.client.kv.get(*keys, count_only=True)).count:
         raise RefusedError("someone else has deleted this meanwhile", "")
     yield {"revision": await delete_unless_changed(call.client, keys, revision)}
 

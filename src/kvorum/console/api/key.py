@@ -12,18 +12,19 @@ from kvorum.console.api.keys import describe_lease, summarize
 from kvorum.console.previews import changes, kubectl_edit, writer
 from kvorum.console.values import FORMATS, Row, Value, side_by_side
 from kvorum.errors import CompactedError, KeyNotFoundError
+from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.history import read_history
 from kvorum.ops.keys.kubernetes_schema import as_text
+from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION
 from kvorum.proto.kv_pb2 import KeyValue
 
 CHUNK_CHARS = 128 * 1024
 """JSON takes at most six bytes for a character."""
-CHUNK_LINES = 3_000
-"""The page has an element for each."""
 FOLLOW_CHECK_S = 3.0
 FOLLOW_PAUSE_S = 0.25
 VERSIONS_MAX = 50
+PARENTS_MAX = 20
 DIFF_ROWS_MAX = 2_000
 DIFF_LINE_CHARS_MAX = 2_000
 
@@ -33,11 +34,24 @@ async def fetch(call: Call, revision: int = 0) -> KeyValue | None:
     return kvs[0] if kvs else None
 
 
+async def parents(call: Call) -> Documents:
+    """List the prefixes above `key`, outermost first."""
+    key, prefixes = call.key("key"), [b""]
+    while (
+        len(prefixes) <= PARENTS_MAX and (below := prefix_below(prefixes[-1], key)) != prefixes[-1]
+    ):
+        prefixes.append(below)
+    yield {"parents": [format_key(prefix) for prefix in prefixes[1:]]}
+
+
 async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
     """Return a key, its value in `format`, and facts. The format `source` is what `put` takes."""
     wanted, reveal = call.text("format", ("", "source", *FORMATS)), call.flag("reveal")
-    if (kv := await fetch(call, call.number("revision"))) is None:
+    revision = call.number("revision")
+    response = await call.client.kv.get(call.key("key", required=True), revision=revision)
+    if not response.kvs:
         raise KeyNotFoundError
+    kv = response.kvs[0]
 
     def render() -> tuple[KeyValue, str, Document]:
         stored, source, form = Value(kv, reveal=reveal), as_text(kv.value), wanted
@@ -52,6 +66,7 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
             "encoding": "hex" if source is None else "text",
             "is_hidden": stored.is_hidden,
             "kubectl": kubectl_edit(kv),
+            "revision": revision or response.header.revision,
             "size": len(kv.value),
             "version": kv.version,
             "create_revision": kv.create_revision,
@@ -63,12 +78,12 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
 
 
 async def value(call: Call) -> Documents:
-    """Return the chunk of a value that begins at `offset`."""
-    offset = call.number("offset")
+    """Return the chunk of a value that begins at `offset`, of at most `lines` if that is given."""
+    offset, lines_max = call.number("offset"), call.number("lines") or CHUNK_CHARS
     kv, text, facts = await _rendered(call)
     chunk = text[offset : offset + CHUNK_CHARS]
-    *lines, rest = chunk.split("\n", CHUNK_LINES)
-    end = offset + len(chunk) - (len(rest) if len(lines) == CHUNK_LINES else 0)
+    *lines, rest = chunk.split("\n", lines_max)
+    end = offset + len(chunk) - (len(rest) if len(lines) == lines_max else 0)
     yield {
         "text": text[offset:end],
         "next": end if end < len(text) else None,
@@ -165,6 +180,7 @@ def clip(text: str) -> str:
 
 
 READS = {
+    "parents": parents,
     "value": value,
     "whole": whole,
     "highlight": highlight,

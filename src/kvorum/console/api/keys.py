@@ -10,6 +10,8 @@ from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, 
 from kvorum.console.previews import excerpt, find, preview
 from kvorum.console.values import is_hidden
 from kvorum.errors import ConfigError, PermissionDeniedError
+from kvorum.golang.quote import quote
+from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
@@ -19,6 +21,7 @@ EVENTS_MAX = 100
 """Of one watch response; older events are only counted."""
 LEASES_MAX = 50
 LEASE_KEYS_MAX = 3
+PREVIEW_BYTES = 80
 KEY_CONTEXT_BYTES = 150, 150
 VALUE_CONTEXT_BYTES = 30, 80
 """Shown before and after a match."""
@@ -66,12 +69,16 @@ async def search(call: Call) -> Documents:
                 scanned += 1
                 if match := _match(kv, text, ignore_case=ignore_case):
                     matches.append(match)
-                    count, size = count + 1, size + json_size(match)
+                    count, size = count + 1, size + json_size(_listed([match]))
                 if monotonic() >= due_s:
-                    yield {"matches": matches, **call.progress(scanned, total())}
+                    yield {**_listed(matches), **call.progress(scanned, total())}
                     matches, due_s = [], monotonic() + PROGRESS_S
         last = {"scanned": scanned, "total": total() if following else scanned, "next": following}
-    yield {"matches": matches, **last}
+    yield {**_listed(matches), **last}
+
+
+def _listed(matches: list[Document]) -> Document:
+    return {"matches": [one["key"] for one in matches], "excerpts": matches}
 
 
 def _match(kv: KeyValue, text: bytes, *, ignore_case: bool) -> Document | None:
@@ -138,12 +145,23 @@ def _events(events: list[Event]) -> Document:
 
 
 def summarize(kv: KeyValue) -> Document:
-    """Describe a version of a key, with the beginning of its value. A deletion has version 0."""
+    """Describe a version of a key, with the beginning of its value. A deletion has version 0.
+
+    `preview` has the first bytes, escaped; `summary` is easier to read.
+    """
+    if is_hidden(kv):
+        beginning = "(hidden)"
+    elif kv.value.startswith(MAGIC):
+        beginning = "(Kubernetes object)"
+    else:
+        text = quote(kv.value[:PREVIEW_BYTES])[1:-1].replace('\\"', '"')
+        beginning = text + "…" * (len(kv.value) > PREVIEW_BYTES)
     return {
         "revision": kv.mod_revision,
         "version": kv.version,
         "size": len(kv.value),
-        "preview": preview(kv),
+        "preview": beginning,
+        "summary": preview(kv),
     }
 
 

@@ -23,7 +23,7 @@ DRAW_S = 0.5
 REGISTRY = b"/registry/"
 
 
-async def usage(call: Call) -> Documents:
+async def space(call: Call) -> Documents:
     """Measure `prefix`, and report its largest prefixes and keys.
 
     With `reuse`, a kept measurement answers, and continues if it is unfinished and not `paused`.
@@ -139,4 +139,4 @@ def _resources(node: Node) -> Iterator[tuple[Node, bytes]]:
                 yield one, object_prefix(key, 1).removesuffix(b"/") or name
 
 
-READS = {"usage": usage}
+READS = {"space": space}

@@ -85,7 +85,7 @@ export async function backups(main, _, signal) {
     while (document.hidden && !signal.aborted) await sleep(500);
     const late = drawn && setTimeout(withdraw, LATE_MS, new Error("The store is not responding."));
     try {
-      for await (const report of stream("backups", {}, signal))
+      for await (const report of stream("backups", { coverage: true }, signal))
         if (report.coverage || !drawn) draw(dated(report));
     } catch (error) {
       if (!signal.aborted) withdraw(error);

@@ -83,7 +83,7 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
 
 function overview(status) {
   const { has_quorum, problems, members, samples } = status;
-  const quota = Math.min(...members.map((member) => member.quota || Infinity));
+  const quota = Math.min(...members.map((member) => member.reported_quota || Infinity));
   const hasQuota = quota < Infinity;
   return [
     h(
@@ -130,7 +130,7 @@ function memberRow(member) {
   return [
     [h("strong", member.name), h("small.mono", member.url)],
     h("span.mono.id", member.id),
-    [toned(member.role), member.alarms.map((alarm) => badge(alarm, "problem"))],
+    [toned(member.state), member.alarms.map((alarm) => badge(alarm, "problem"))],
     [known(member.implementation), member.version && h("small", member.version)],
     ...[member.term, member.committed, member.applied].map((value) => known(value, number)),
     known(member.size, () => database(member)),
@@ -138,7 +138,7 @@ function memberRow(member) {
   ];
 }
 
-function database({ size: bytes, in_use, quota }) {
+function database({ size: bytes, in_use, reported_quota: quota }) {
   return [
     size(bytes),
     quota ? ` of ${size(quota)}` : [", quota ", known(quota, () => "disabled")],
@@ -165,7 +165,9 @@ function findings({ verdict, findings }) {
       ]),
     );
   const passed = findings.filter((finding) => finding.severity === "ok");
-  const others = findings.filter((finding) => finding.severity !== "ok");
+  const others = findings.filter(
+    ({ severity, text }) => severity !== "ok" && !text.endsWith(": not requested"),
+  );
   return [
     h("p", toned(verdict), h("span.note", " Checked ", ago(0), ".")),
     others.length && list(others),

@@ -262,7 +262,7 @@ export const deleteKeys = (range) =>
     });
     const submit = async () => {
       try {
-        const done = await call("delete", { ...range, revision });
+        const done = await call("delete", { ...range, revision, must_exist: true });
         return href("keys", { ...range, deleted: done.revision });
       } catch (error) {
         if (error.kind !== "refused") throw error;

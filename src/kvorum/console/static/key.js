@@ -77,7 +77,7 @@ async function history({ key, until = 0 }, signal) {
       h("span.narrow", ` ${name}`),
     );
   const canCompare = versions.length > 1;
-  const row = ({ revision, version, size: bytes, preview, changes, writer }) => [
+  const row = ({ revision, version, size: bytes, summary, changes, writer }) => [
     [
       version
         ? h("a", { href: href("keys", { key, revision: readable(revision) }) }, `${revision}`)
@@ -87,7 +87,7 @@ async function history({ key, until = 0 }, signal) {
     ],
     [
       version
-        ? (changes.length ? changes : [preview]).map((text) => h("span.mono.change", text))
+        ? (changes.length ? changes : [summary]).map((text) => h("span.mono.change", text))
         : badge("deleted", "problem"),
       writer && h("small", written(writer)),
     ],

@@ -84,7 +84,7 @@ function search({ prefix = "", text, values, ignore_case, fast }, signal) {
       scan(signal, async (running, report) => {
         let last;
         for await (last of reading("search", { prefix, text, start, ...flags }, running)) {
-          list.append(...last.matches.map(matchItem));
+          list.append(...last.excerpts.map(matchItem));
           report(last);
         }
         const count = plural(list.children.length, "match", "matches");
@@ -112,14 +112,14 @@ function tail({ prefix = "" }, signal) {
       ...pending
         .splice(0)
         .reverse()
-        .map(({ time, revision, version, key, size: bytes, preview }) =>
+        .map(({ time, revision, version, key, size: bytes, summary }) =>
           events.row([
             time,
             `${revision}`,
             version ? badge("put", "ok") : badge("delete", "problem"),
             keyLink(key, version ? { revision } : { tab: "history" }),
             version && size(bytes),
-            h("span.mono.preview", preview),
+            h("span.mono.preview", summary),
           ]),
         ),
     );

@@ -81,7 +81,7 @@ export function space(main, params, signal) {
     };
     fill(problem);
     try {
-      for await (last of stream("usage", args, stop)) {
+      for await (last of stream("space", args, stop)) {
         // The server starts a prefix that it has no figures of, even while another one is paused.
         if ("throttled" in last) pace.paused = false;
         [more, received] = [{}, Date.now()];

@@ -81,13 +81,13 @@ function rows(args, total, signal) {
   const cells = new Map([[prefix, total]]);
   const drawCount = (path, instead = "Counting…") =>
     fill(cells.get(path), counts.has(path) ? plural(counts.get(path), "key") : instead);
-  const row = ({ path, name, is_prefix, size: bytes, revision, lease, preview }) => {
+  const row = ({ path, name, is_prefix, size: bytes, revision, lease, summary }) => {
     const kind = is_prefix ? "prefix" : "key";
     const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
     if (!is_prefix)
       return [
         link,
-        h("span.mono.preview", preview),
+        h("span.mono.preview", summary),
         size(bytes),
         [h("span.narrow", "revision "), `${revision}`],
         lease &&

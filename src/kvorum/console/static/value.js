@@ -19,6 +19,8 @@ import {
   sleep,
 } from "./ui.js";
 
+/** Each line is an element. */
+const CHUNK = { lines: 3000 };
 const FORMATS = { kubernetes: "Kubernetes", json: "JSON", yaml: "YAML", text: "Text", hex: "Hex" };
 const LANGUAGES = { kubernetes: "yaml", json: "json", yaml: "yaml", text: "" };
 /** Tokens that take longer color the text after it is shown. */
@@ -39,7 +41,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
     turn = new AbortController();
     const own = AbortSignal.any([signal, turn.signal]);
     try {
-      const next = await read("value", Object.assign(args, options), own);
+      const next = await read("value", { ...Object.assign(args, options), ...CHUNK }, own);
       const language = LANGUAGES[next.format];
       const colored =
         language !== undefined &&
@@ -139,7 +141,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
 
   const more = async (shown) => {
     try {
-      const chunk = await read("value", { ...args, offset: shown.next }, signal);
+      const chunk = await read("value", { ...args, ...CHUNK, offset: shown.next }, signal);
       if (shown !== found) return;
       if (chunk.mod_revision !== found.mod_revision) return show();
       Object.assign(found, { text: found.text + chunk.text, next: chunk.next });

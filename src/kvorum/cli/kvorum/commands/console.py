@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from importlib.util import find_spec
 
 from kvorum.cli.kvorum.offline import offline
@@ -44,6 +45,16 @@ def console(call: Context) -> None:
     run_operation(call, _console)
 
 
+def _pin_connection_flags(operation: Operation) -> None:
+    """Keep the page's commands right in a shell with another directory and other variables."""
+    flag_set = operation.call.flag_set
+    if "endpoints" not in flag_set.changed:
+        flag_set.set("endpoints", ",".join(operation.client.endpoints))
+    for name in flag_set.changed & {"cacert", "cert", "key"}:
+        if path := operation.call.get_str(name):
+            flag_set.set(name, os.path.abspath(path))
+
+
 async def _console(operation: Operation) -> None:
     from kvorum.console.api.call import Console  # noqa: PLC0415
     from kvorum.console.server import plan_listener, serve  # noqa: PLC0415 - needs the extra
@@ -59,7 +70,9 @@ async def _console(operation: Operation) -> None:
         user=user,
         allow_writes=call.get_bool("allow-writes"),
         store=open_store(call.get_str("store")) if call.get_str("store") else None,
+        command_line=operation.command_line,
     )
+    _pin_connection_flags(operation)
     # Wrong endpoints and credentials fail here, and not in the browser. It needs no quorum.
     await operation.client.cluster.member_list(linearizable=False)
 
