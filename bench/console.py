@@ -42,7 +42,7 @@ TABLE_S_MAX, RATIO_MAX = 1.0, 1.2
 TXN_KEYS = 125
 VALUE = b"v" * 128
 NAMES = [bytes(Random(seed).choices(range(97, 123), k=8)) for seed in range(SUBPREFIXES_COUNT)]
-SCANS = {"search": ("search", {"text": "no such key"}), "Space": ("usage", {"depth": 2})}
+SCANS = {"search": ("search", {"text": "no such key"}), "Space": ("space", {})}
 
 
 async def fill(client: Client, count: int) -> None:
