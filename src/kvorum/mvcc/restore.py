@@ -38,6 +38,8 @@ from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, MARKS, META, SCHED
 from kvorum.storage.files import DatabaseFile, Row
 
 PROGRESS_S = 5.0
+CHUNK_BYTES = 256 * 1024
+"""Rows that are indexed while they are still in the CPU cache."""
 STEP_ROWS = 500
 STEP_KEYS = 4096
 """Step sizes that take about 2 ms."""
@@ -151,7 +153,7 @@ def build_index(backend: Backend, log: Logger | None = None) -> StoredIndex:
     finished, scheduled = compact_revisions(lambda name: backend.get(META, name))
     index, leases = KeyIndex(), dict[bytes, int]()
     restorer = Restorer(index, leases, max(finished, scheduled))
-    rows = backend.scan(KEY)
+    rows = backend.scan(KEY, chunk_bytes=CHUNK_BYTES)
     revision = restorer.run(rows if log is None else _log_progress(rows, backend.count(KEY), log))
     for _ in pack(index):
         pass
