@@ -214,6 +214,15 @@ def test_concurrent_edits_have_one_winner_and_keep_the_lease(site: Site) -> None
     assert site.root.post("put", key="/edited", value="created again").error == (409, "refused")
     stale = {"revision": put.header.revision, "mod_revision": put.header.revision}
     assert site.root.post("restore", key="/edited", **stale).error == (409, "refused")
+    # After a restore of the cluster, a page has the right revisions with other values.
+    first, other = site.root.call("history", key="/edited")["versions"][-1]["digest"], "0" * 64
+    seen = {"key": "/edited", "mod_revision": stored["mod_revision"], "digest": stored["digest"]}
+    restore = {**seen, "revision": put.header.revision, "restored_digest": first}
+    assert site.root.post("put", **seen | {"digest": other}).error == (409, "refused")
+    for name in ("digest", "restored_digest"):
+        assert site.root.post("restore", **restore | {name: other}).error == (409, "refused")
+    site.root.call("restore", **restore)
+    assert site.etcd.get("/edited") == b""
 
 
 def test_delete_needs_a_current_preview_and_a_prefix(site: Site) -> None:

@@ -18,6 +18,7 @@ from kvorum.console.api.table import ROWS_MAX
 from kvorum.console.previews import changes, excerpt, find, kubectl_edit
 from kvorum.console.syntax import UNCHECKED
 from kvorum.console.undo import split
+from kvorum.console.values import Value, editable_text
 from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.kubernetes import ENCRYPTED
 from kvorum.ops.keys.names import format_key, parse_key
@@ -123,6 +124,9 @@ def test_undo_restores_more_than_one_rollback_can_and_nothing_else(site: Site) -
     commands = delete_and_undo(site.root, prefix=format_key(prefix))
     assert len(commands) == 3
     site.etcd.put(prefix + b"a later key", "")
+    for key in (prefix, prefix + b"a"):
+        site.etcd.put(key, "of a later deletion")
+        site.etcd.delete(key)
     run_commands("\n".join(commands))
     assert site.etcd.get_prefix(prefix) == {**values, prefix + b"a later key": b""}
     site.etcd.delete_prefix(prefix)
@@ -160,6 +164,16 @@ def test_split_covers_each_key_once_with_parts_that_fit() -> None:
             assert len(part) == 1 or sum(size for _, size in part) <= CHANGES_BYTES_MAX
             covered += part
         assert covered == entries
+
+
+def test_a_value_is_editable_text_if_a_text_area_can_return_it() -> None:
+    parts = ["a", "\xa0", "\u3000", "\u200c", "👩\u200d💻", "\r\n", "\n", "\r"]
+    for seed in seeds(200):
+        text = "".join(Random(seed).choices(parts, k=5))
+        held, data = text.replace("\r\n", "\n").replace("\r", "\n"), text.encode()
+        assert editable_text(data) == (text if text in {held, held.replace("\n", "\r\n")} else None)
+        assert editable_text(data + b"\0") is editable_text(data + b"\xff") is None
+        assert Value(KeyValue(value=data), reveal=False).formats[0] == "text"
 
 
 def test_tokens_cover_the_text_in_utf16_units() -> None:

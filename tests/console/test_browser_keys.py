@@ -148,6 +148,24 @@ def test_markup_and_binary_keys_stay_text(site: Site, tab: Tab) -> None:
     tab.click("Save")
     tab.sees(".value", "00 ff")
     assert site.etcd.get(b"/odd/\x00\xff") == b"\x00\xff"
+    text = "\ufeffa\xa0\u3000\u200c👩\u200d💻\ufffd\r\nb\r\n"
+    site.etcd.put(b"/odd/\x00\xff", text)
+    tab.sees(".facts", "Version3")
+    tab.click("Edit")
+    for encoding in ("hex", "text"):
+        tab.page.get_by_label("Written as").select_option(encoding)
+    expect(tab.page.locator("textarea")).to_have_value(text.replace("\r", ""))
+    tab.type("Value", text.replace("\r", "") + "c\n")
+    tab.click("Save")
+    tab.sees(".facts", "Version4")
+    assert site.etcd.get(b"/odd/\x00\xff") == f"{text}c\r\n".encode()
+    tab.click("Edit")
+    tab.sees("dialog", "keeps its lease")
+    site.etcd.delete(b"/odd/\x00\xff")
+    tab.click("Save")
+    tab.sees("dialog", "created without a lease")
+    expect(tab.page.locator("dialog")).not_to_contain_text("keeps its lease")
+    tab.click("Create it again")
     tab.click("Delete")
     tab.sees("dialog", "Delete 1 key")
     tab.page.go_back()
@@ -202,8 +220,11 @@ def test_editor_keeps_work_warns_and_continues_after_a_conflict(
     for _ in range(3):  # a browser lets a page refuse only the first Escape
         page.keyboard.press("Escape")
     tab.click("Keep editing")
+    url = page.url
     page.go_back()
     tab.click("Keep editing")
+    expect(page).to_have_url(url)
+    tab.lists(".pane h2", ["/new/key"])
     with page.expect_event("dialog") as asked:
         page.evaluate("setTimeout(() => location.reload())")
     assert (asked.value.type, tab.problems.pop()) == ("beforeunload", "")
@@ -226,6 +247,12 @@ def test_editor_keeps_work_warns_and_continues_after_a_conflict(
     tab.sees(".value", "a: [mine")
     tab.click("Edit")
     tab.type("Value", "unwanted")
+    page.go_back()
+    tab.click("Discard")
+    tab.lists(".pane h2", ["/new/other"])
+    page.go_forward()
+    tab.click("Edit")
+    tab.type("Value", "unwanted")
     tab.click("Cancel")
     tab.click("Discard")
     tab.click("History", "link")
@@ -239,7 +266,7 @@ def test_editor_keeps_work_warns_and_continues_after_a_conflict(
     tab.click("Value", "link")
     tab.click("Delete")
     tab.click("Delete 1 key")
-    tab.sees(".undo", "kvorum keys undelete /new/key --endpoints=")
+    tab.sees(".undo", re.compile(r"kvorum keys undelete /new/key --revision=\d+ --endpoints="))
     assert site.etcd.get("/new/key") is None
 
 
@@ -295,8 +322,9 @@ def test_prefix_is_a_table_and_its_deletion_is_typed_and_undone(
     has_no_markup(tab)
     audit()
     assert not site.etcd.get_prefix(prefix)
+    site.etcd.put(f"{prefix}z", "newer")
     run_commands(copied(tab, "Copy command"))
-    assert site.etcd.get_prefix(prefix) == before
+    assert site.etcd.get_prefix(prefix) == {**before, f"{prefix}z".encode(): b"newer"}
     site.etcd.delete_prefix(prefix)
     site.etcd.call(lambda client: client.leases.revoke(lease))
 
@@ -380,9 +408,11 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
             tab.click("/a/", "link", within=".pane")
             tab.lists(".total, .preview", ["1 key", f"round {killed}"])
             tab.sees(".stale", "Possibly stale.")
+            tab.lists("#session", ["read-only"])
             if not killed:
                 tab.is_accessible("light")
                 tab.click("key", "link", within=".pane")
                 cluster.restart(killed)
                 tab.sees("button", "Edit")
+                tab.lists("#session", ["writes allowed"])
                 expect(tab.page.locator(".stale")).to_be_empty()

@@ -1,4 +1,4 @@
-"""The `kvorum keys` commands that undo a deletion."""
+"""The `kvorum keys undelete` commands that undo a deletion."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def undo_commands(console: Console, deleted: Part, revision: int) -> tuple
 
 
 def split(prefix: bytes, entries: Sequence[Entry]) -> list[Part]:
-    """Cover sorted keys with disjoint parts, each of which one rollback can restore."""
+    """Cover sorted keys with disjoint parts, each of which one transaction can restore."""
     parts: list[Part] = []
     pending = [(prefix, entries)] if entries else []
     while pending:
@@ -71,14 +71,14 @@ def split(prefix: bytes, entries: Sequence[Entry]) -> list[Part]:
 def _arguments(part: Part, revision: int) -> list[str]:
     path, is_prefix = part
     argument = path.decode(errors="surrogateescape")
-    flags = [f"--to-revision={revision - 1}", f"--from-revision={revision}"] if is_prefix else []
+    flags = [*(["--prefix"] if is_prefix else []), f"--revision={revision}"]
     words = [*flags, "--", argument] if path.startswith(b"-") else [argument, *flags]
-    return ["keys", "rollback" if is_prefix else "undelete", *words]
+    return ["keys", "undelete", *words]
 
 
 def _no_command_error(reason: str) -> RefusedError:
     return RefusedError(
         reason,
-        "run `kvorum keys rollback` to the revision before for longer prefixes in turn, or restore "
-        "a backup",
+        "run `kvorum keys undelete --prefix --revision=N` with this revision for longer prefixes "
+        "in turn, or restore a backup",
     )

@@ -13,7 +13,7 @@ from typing import Any
 
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
-from kvorum.ops.keys.kubernetes_schema import MAGIC, as_text
+from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
 
 FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
@@ -23,6 +23,7 @@ COMPARED_LINES_MAX = 2_000
 """Between the first and the last difference. Matching takes quadratic time."""
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
 _SECRETS_PREFIXES = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
+_CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
 
 Line = tuple[int, str]
@@ -35,6 +36,22 @@ def is_hidden(kv: KeyValue) -> bool:
     """Return whether a value is a Kubernetes Secret, or is stored unencrypted where those are."""
     is_placed = kv.key.startswith(_SECRETS_PREFIXES) and not kv.value.startswith(ENCRYPTED)
     return (is_placed and bool(kv.value)) or is_secret(kv.value)
+
+
+def editable_text(data: bytes) -> str | None:
+    """Return a value as text, if the editor can give the same bytes back.
+
+    A text area turns every line ending into LF, so all must be LF, or all CRLF. NUL marks binary.
+    """
+    is_uniform = b"\r" not in data or data.count(b"\r") == data.count(b"\r\n") == data.count(b"\n")
+    return _decoded(data) if is_uniform and b"\0" not in data else None
+
+
+def _decoded(data: bytes) -> str | None:
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        return None
 
 
 def indented(document: str) -> str:
@@ -68,7 +85,8 @@ class Value:
         formats = ["kubernetes"] if is_object else []
         if self._json is not None:
             formats += ["json", "yaml"]
-        is_text = as_text(self.data.replace(b"\r", b"")) is not None
+        text = _decoded(self.data)
+        is_text = text is not None and not _CONTROL.search(text)
         return formats + (["text", "hex"] if is_text else ["hex", "text"])
 
     @cached_property

@@ -131,6 +131,8 @@ def test_nearly_full_database_is_reported_unless_compacted() -> None:
         Severity.WARNING,
         "m1: at the current write rate, the quota lasts at least 10 hours",
     ) in found(growing, "space")
+    stalled = evidence(replace(member(1), read_error="timeout"), m1=HttpProbe(values=values))
+    assert not any("write rate" in text for _, text in found(stalled, "space"))
     values = {**values, "etcd_debugging_mvcc_db_compaction_keys_total": 7.0}
     compacted = evidence(member(1), m1=HttpProbe(values=values))
     assert all(severity is Severity.OK for severity, _ in found(compacted, "space"))

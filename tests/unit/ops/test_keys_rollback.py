@@ -11,7 +11,12 @@ import pytest
 from kvorum.client import Client, prefix_range
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.reader import _has_reliable_progress
-from kvorum.ops.keys.rollback import CHANGES_BYTES_MAX, apply_plan, plan_rollback
+from kvorum.ops.keys.rollback import (
+    CHANGES_BYTES_MAX,
+    apply_plan,
+    plan_rollback,
+    plan_undelete_revision,
+)
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 
@@ -77,6 +82,36 @@ async def test_delete_just_before_the_transaction_is_reported(
     monkeypatch.setattr(type(client.kv), "get", get_then_delete)
     with pytest.raises(OperationError, match="other keys of the range were deleted"):
         await apply_plan(client, plan)
+
+
+async def test_undelete_of_a_revision_restores_only_its_missing_keys(client: Client) -> None:
+    for seed in seeds(20):
+        rng, prefix = random.Random(seed), b"/undelete/%d/" % seed
+        keys, names = prefix_range(prefix), [prefix + b"%d" % number for number in range(3)]
+        old, newer = dict.fromkeys(rng.sample(names, rng.randint(1, 2)), b"old"), {}
+        for key, value in old.items():
+            await client.kv.put(key, value)
+        revision = (await client.kv.delete(*keys)).header.revision
+        for key in rng.sample(names, 2):
+            await client.kv.put(key, b"newer")
+            if rng.random() < 0.5:
+                await client.kv.delete(key)
+            else:
+                newer[key] = b"newer"
+        if old.keys() & newer.keys():
+            with pytest.raises(RefusedError) as refusal:
+                await plan_rollback(client, keys, revision - 1, from_revision=revision)
+            assert f"undelete --prefix --revision={revision}" in str(refusal.value)
+        with pytest.raises(RefusedError, match="deleted no such key"):
+            await plan_undelete_revision(client, keys, revision + 1)
+        if old.keys() <= newer.keys():
+            with pytest.raises(RefusedError, match="no key is missing"):
+                await plan_undelete_revision(client, keys, revision)
+        else:
+            plan = await plan_undelete_revision(client, keys, revision)
+            assert len(plan.notes) == len(old.keys() & newer.keys())
+            await apply_plan(client, plan, guard_range=False)
+        assert {one.key: one.value for one in (await client.kv.get(*keys)).kvs} == old | newer
 
 
 async def test_random_rollback_equals_the_model_or_changes_nothing(client: Client) -> None:

@@ -13,7 +13,12 @@ from kvorum.console.undo import KEYS_MAX, Part, undo_commands
 from kvorum.console.values import Value, indented
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.keys.edit import delete_unless_changed, put_unless_changed, restore_unless_changed
+from kvorum.ops.keys.edit import (
+    delete_unless_changed,
+    digest_of,
+    put_unless_changed,
+    restore_unless_changed,
+)
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import FIRST_REVISION
@@ -63,6 +68,7 @@ async def conflict(call: Call) -> Documents:
         lambda: {
             **compare([Value(kv, reveal=reveal) if kv else None for kv in (current, draft)]),
             "mod_revision": current.mod_revision if current else 0,
+            "digest": digest_of(current),
             "kubectl": kubectl_edit(current) if current else "",
         }
     )
@@ -70,16 +76,15 @@ async def conflict(call: Call) -> Documents:
 
 async def put(call: Call) -> Documents:
     key, expected = call.key("key", required=True), call.number("mod_revision")
-    yield {
-        "revision": await put_unless_changed(call.client, key, _draft(call), expected),
-        "key": format_key(key),
-    }
+    digest = call.text("digest")
+    revision = await put_unless_changed(call.client, key, _draft(call), expected, digest)
+    yield {"revision": revision, "key": format_key(key)}
 
 
 async def restore(call: Call) -> Documents:
     key, revision = call.key("key", required=True), call.number("revision", 1)
-    expected = call.number("mod_revision")
-    yield {"revision": await restore_unless_changed(call.client, key, revision, expected)}
+    seen = call.number("mod_revision"), call.text("digest"), call.text("restored_digest")
+    yield {"revision": await restore_unless_changed(call.client, key, revision, *seen)}
 
 
 def _deleted(call: Call) -> Part:

@@ -10,11 +10,11 @@ from kvorum.console import syntax
 from kvorum.console.api.call import RESPONSE_BYTES, Call, Document, Documents, json_size
 from kvorum.console.api.keys import describe_lease, summarize
 from kvorum.console.previews import changes, kubectl_edit, writer
-from kvorum.console.values import FORMATS, Row, Value, side_by_side
+from kvorum.console.values import FORMATS, Row, Value, editable_text, side_by_side
 from kvorum.errors import CompactedError, KeyNotFoundError
 from kvorum.ops.keys.browse import prefix_below
+from kvorum.ops.keys.edit import digest_of
 from kvorum.ops.keys.history import read_history
-from kvorum.ops.keys.kubernetes_schema import as_text
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION
 from kvorum.proto.kv_pb2 import KeyValue
@@ -54,7 +54,7 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
     kv = response.kvs[0]
 
     def render() -> tuple[KeyValue, str, Document]:
-        stored, source, form = Value(kv, reveal=reveal), as_text(kv.value), wanted
+        stored, source, form = Value(kv, reveal=reveal), editable_text(kv.value), wanted
         if form == "source" and not stored.is_hidden:
             text = kv.value.hex(" ") if source is None else source
         else:
@@ -71,6 +71,7 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
             "version": kv.version,
             "create_revision": kv.create_revision,
             "mod_revision": kv.mod_revision,
+            "digest": digest_of(kv),
         }
         return kv, text, facts
 
@@ -138,12 +139,18 @@ async def history(call: Call) -> Documents:
         "oldest_revision": found.oldest_revision,
         "is_compacted": found.oldest_revision > FIRST_REVISION,
         "mod_revision": current.mod_revision if current else 0,
+        "digest": digest_of(current),
     }
 
 
 def _versions(kvs: tuple[KeyValue, ...]) -> list[Document]:
     return [
-        {**summarize(kv), "changes": changes(before, kv), "writer": writer(before, kv)}
+        {
+            **summarize(kv),
+            "changes": changes(before, kv),
+            "writer": writer(before, kv),
+            "digest": digest_of(kv),
+        }
         for before, kv in pairwise([None, *kvs])
         if kv is not None
     ][::-1]

@@ -102,14 +102,23 @@ function dated(report) {
 }
 
 /** Answer "am I protected?". `coverage` is missing until the cluster has answered. */
-function verdict({ store, lineages, coverage }) {
+function verdict({ store, backups, lineages, unusable, coverage }) {
   const where = h("small", "Store: ", h("span.mono", store));
   const unprotected = (title, text) =>
     verdictCard("problem", `Not protected: ${title}`, h("p", prose(text)), where);
   const start = "Start `kvorum backup` with this store.";
-  if (!lineages.length) return unprotected("the store has no complete backup", start);
   const { cluster_id, revision, uncovered, is_confirmed, reason, error } = coverage ?? {};
   const candidates = lineages.filter((one) => !cluster_id || one.cluster_id === cluster_id);
+  // A broken backup has no lineage. If it is the latest, it may be the one of this history.
+  const broken = unusable.at(-1);
+  const isOlder = (name) => parseInt(name) <= parseInt(broken.name);
+  const latest = backups.findLast((one) => candidates.some(({ id }) => id === one.lineage));
+  if (broken && (reason || !candidates.length) && (!latest || isOlder(latest.name)))
+    return unprotected(
+      `backup ${broken.name} cannot be restored`,
+      `${broken.reason}, and no other backup covers this cluster. ${start}`,
+    );
+  if (!lineages.length) return unprotected("the store has no complete backup", start);
   if (!candidates.length)
     return unprotected(
       "these are backups of another cluster",

@@ -1,4 +1,4 @@
-// The dialogs that write. Each sends the revision that it showed, and the server checks it.
+// The dialogs that write. Each sends the revision and digest that it showed, for the server to check.
 
 import { call, session, stream } from "./api.js";
 import { diff } from "./parts.js";
@@ -42,19 +42,33 @@ function dialog(title, prepare) {
     fill(question);
     body.querySelector("textarea").focus();
   };
-  const dismiss = () => {
-    if (isBusy) return;
-    if (!isDirty()) return close();
+  const ask = (discard) => {
     const choices = h(
       "div.bar.end",
       button("Keep editing", keep),
-      button("Discard", close, "danger"),
+      button("Discard", discard, "danger"),
     );
     fill(
       question,
       h("div.notice.warning", { role: "alert" }, "Your changes are not saved.", choices),
     );
     choices.firstChild.focus();
+  };
+  const dismiss = () => {
+    if (isBusy) return;
+    if (isDirty()) ask(close);
+    else close();
+  };
+  // Back cannot be cancelled, so it is undone before the router sees it, and repeated on Discard.
+  const url = location.href;
+  const onpopstate = () => {
+    if (!isBusy && !isDirty()) return close();
+    history.pushState(null, "", url);
+    if (isBusy) return;
+    ask(() => {
+      close();
+      history.back();
+    });
   };
   const onkeydown = (event) => {
     if (event.key !== "Escape" || event.isComposing) return;
@@ -70,7 +84,7 @@ function dialog(title, prepare) {
   const cross = h("button.quiet", { "aria-label": "Close", onclick: dismiss }, "✕");
   const heading = h("div.bar", h("h2", title), cross);
   const element = h("dialog.writing", { "aria-label": title, onkeydown, onclose }, heading, body);
-  addEventListener("popstate", dismiss, { signal: open.signal });
+  addEventListener("popstate", onpopstate, { signal: open.signal });
   addEventListener("beforeunload", (event) => isDirty() && event.preventDefault(), {
     signal: open.signal,
   });
@@ -105,21 +119,34 @@ function dialog(title, prepare) {
   draw();
 }
 
-/** Return the same bytes in the other encoding, or null if a text area cannot hold them. */
-function recoded(text, encoding) {
-  if (encoding === "hex") {
-    const bytes = Array.from(new TextEncoder().encode(text));
-    return bytes.map((byte) => byte.toString(16).padStart(2, "0")).join(" ");
-  }
-  const digits = text.replace(/\s/g, "");
+const toHex = (text) =>
+  Array.from(new TextEncoder().encode(text), (byte) => byte.toString(16).padStart(2, "0")).join(
+    " ",
+  );
+
+/** Return hex digits as text, or null by the rule of the server's `editable_text`. */
+function toText(hex) {
+  const digits = hex.replace(/\s/g, "");
   if (digits.length % 2 || /[^\da-f]/i.test(digits)) return null;
   const bytes = Uint8Array.from(digits.match(/../g) ?? [], (pair) => parseInt(pair, 16));
-  const decoded = new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
-  return /[\0\r\ufffd]/.test(decoded) ? null : decoded;
+  try {
+    const text = new TextDecoder("utf-8", { ignoreBOM: true, fatal: true }).decode(bytes);
+    const isMixed = text.includes("\r") && /\r(?!\n)|(?<!\r)\n/.test(text);
+    return isMixed || text.includes("\0") ? null : text;
+  } catch {
+    return null;
+  }
 }
 
+const NOT_TEXT =
+  "Only UTF-8 without NUL, with all lines ending in LF or all in CRLF, can be edited as text.";
+const KEEPS_LEASE = "It is saved only if nobody else has written the key. The key keeps its lease.";
+const NO_LEASE = "The key is created without a lease, so it will not expire.";
+
 /** The editor of `key`, or with `isNew` of a key that is still to be named. */
-function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, reveal }, problem) {
+function editor(shown, problem) {
+  const { key, isNew, text = "", encoding = "text", mod_revision = 0 } = shown;
+  let { digest, reveal } = shown;
   const area = h("textarea.mono", { name: "value", rows: 14, spellcheck: "false" }, text);
   const choice = select("encoding", { text: "Text", hex: "Hex bytes" }, encoding);
   const name = isNew && textInput("key", key, { required: true });
@@ -127,7 +154,11 @@ function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, re
   const firstLabel = isNew ? "Create" : "Save";
   /** The revision that a write must find, and the draft whose warning has been shown. */
   let [expected, label, warned] = [mod_revision, firstLabel, null];
-  let unchanged = text;
+  let unchanged = area.value;
+  /** A text area has only LF, so CRLF is put back in what leaves it. */
+  let isCrlf = text.includes("\r");
+  const withEndings = (value) => (isCrlf ? value.replaceAll("\n", "\r\n") : value);
+  const terms = note(!isNew && KEEPS_LEASE);
   action.textContent = label;
 
   const onEdit = () => {
@@ -138,15 +169,17 @@ function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, re
   action.addEventListener("click", (event) => event.detail > 1 && event.preventDefault());
   area.addEventListener("input", onEdit);
   choice.addEventListener("change", () => {
-    const other = recoded(area.value, choice.value);
-    if (other !== null && area.value === unchanged) unchanged = other;
-    if (other === null) choice.value = "hex";
-    else area.value = other;
-    fill(hint, other === null && "Only UTF-8 without CR or NUL can be edited as text.");
+    const other = choice.value === "hex" ? toHex(withEndings(area.value)) : toText(area.value);
+    fill(hint, other === null && NOT_TEXT);
+    if (other === null) return void (choice.value = "hex");
+    const wasUnchanged = area.value === unchanged;
+    [area.value, isCrlf] = [other, other.includes("\r")];
+    if (wasUnchanged) unchanged = area.value;
   });
   if (name)
     name.addEventListener("input", () => {
-      [expected, label] = [0, firstLabel]; // what was agreed to was about another key
+      [expected, digest, label] = [0, "", firstLabel]; // what was agreed to was about another key
+      fill(terms);
       fill(problem);
       onEdit();
     });
@@ -185,12 +218,13 @@ function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, re
     );
     problem.scrollIntoView({ block: "nearest" });
     if (found.kubectl) return;
-    expected = found.mod_revision;
+    [expected, digest] = [found.mod_revision, found.digest];
+    fill(terms, expected ? KEEPS_LEASE : NO_LEASE);
     action.textContent = label = expected ? `Overwrite revision ${expected}` : "Create it again";
   };
 
   const submit = async (fields) => {
-    const draft = { key, ...fields };
+    const draft = { key, ...fields, value: withEndings(fields.value) };
     if (expected && warned !== draft.value) {
       const { warning } = await call("check", draft);
       if (warning) {
@@ -203,7 +237,8 @@ function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, re
     }
     try {
       area.readOnly = true;
-      return href("keys", { key: (await call("put", { ...draft, mod_revision: expected })).key });
+      const written = await call("put", { ...draft, mod_revision: expected, digest });
+      return href("keys", { key: written.key });
     } catch (error) {
       if (error.kind !== "refused") throw error;
       warned = null;
@@ -219,8 +254,7 @@ function editor({ key, isNew, text = "", encoding = "text", mod_revision = 0, re
       h("div.bar.options", field("Written as", choice), button("Indent JSON", indent)),
       hint,
       field("Value", area),
-      !isNew &&
-        note("It is saved only if nobody else has written the key. The key keeps its lease."),
+      terms,
     ],
     action,
     submit,
@@ -238,7 +272,8 @@ export const editKey = ({ key, reveal }) =>
     return editor({ ...found, key, reveal }, problem);
   });
 
-export const restoreKey = (key, revision, mod_revision) =>
+/** `seen` has the key's `mod_revision` and `digest`, and the version's `restored_digest`. */
+export const restoreKey = (key, revision, seen) =>
   dialog("Restore a version", () => ({
     content: [
       h("p.mono", key),
@@ -247,7 +282,7 @@ export const restoreKey = (key, revision, mod_revision) =>
       ),
     ],
     action: h("button.primary", "Restore"),
-    submit: async () => void (await call("restore", { key, revision, mod_revision })),
+    submit: async () => void (await call("restore", { key, revision, ...seen })),
   }));
 
 /** Delete {key} or {prefix}, after a preview. */
@@ -302,6 +337,10 @@ export const deleteKeys = (range) =>
     };
   });
 
+const UNDO_LIMITS =
+  "A key that has been written again keeps its newer value. " +
+  "One whose lease has expired needs `--without-lease`.";
+
 /** Say how to undo the deletion of {key} or {prefix} in a revision. */
 export function undoNotice(range, revision, signal) {
   const element = h("div.undo", { role: "status" }, `Deleted in revision ${revision}. Reading…`);
@@ -320,7 +359,7 @@ export function undoNotice(range, revision, signal) {
         count && copyButton(text, "Copy command"),
       ),
       count && h("pre", { tabindex: 0 }, text),
-      count && h("small", prose("A key whose lease has expired by then needs `--without-lease`.")),
+      count && h("small", prose(UNDO_LIMITS)),
     );
   };
   call("undo", { ...range, revision: Number(revision) }, signal).then(draw, (error) =>

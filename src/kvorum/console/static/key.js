@@ -39,7 +39,7 @@ export function keyPane(params, signal) {
 
 async function history({ key, until = 0 }, signal) {
   const found = await read("history", { key, until: Number(until) }, signal);
-  const { versions, omitted, mod_revision } = found;
+  const { versions, omitted, mod_revision, digest } = found;
   // Reading the history replays revisions, which is too much work to repeat at every write.
   const outdated = h("div", { role: "status" });
   const onState = (state) => {
@@ -77,7 +77,7 @@ async function history({ key, until = 0 }, signal) {
       h("span.narrow", ` ${name}`),
     );
   const canCompare = versions.length > 1;
-  const row = ({ revision, version, size: bytes, summary, changes, writer }) => [
+  const row = ({ revision, version, size: bytes, summary, changes, writer, digest }) => [
     [
       version
         ? h("a", { href: href("keys", { key, revision: readable(revision) }) }, `${revision}`)
@@ -94,10 +94,12 @@ async function history({ key, until = 0 }, signal) {
     version && [h("span.narrow", "version "), number(version)],
     version && size(bytes),
     ...(canCompare ? [radio("before", revision), radio("after", revision)] : []),
-    ...(canWrite() ? [version && revision !== mod_revision && restore(revision)] : []),
+    ...(canWrite() ? [version && revision !== mod_revision && restore(revision, digest)] : []),
   ];
-  const restore = (revision) =>
-    button("Restore", () => restoreKey(key, readable(revision), mod_revision), "quiet");
+  const restore = (revision, restored_digest) => {
+    const seen = { mod_revision, digest, restored_digest };
+    return button("Restore", () => restoreKey(key, readable(revision), seen), "quiet");
+  };
   if (canCompare) compare(false);
   const list = table(
     [

@@ -5,8 +5,9 @@ import { backups } from "./backups.js";
 import { cluster } from "./cluster.js";
 import { pollHealth } from "./health.js";
 import { keys } from "./keys.js";
+import { drawSession } from "./reads.js";
 import { space } from "./space.js";
-import { badge, failure, fill, h } from "./ui.js";
+import { failure, fill, h } from "./ui.js";
 
 const VIEWS = { cluster, keys, space, backups };
 const main = document.querySelector("main");
@@ -38,12 +39,7 @@ async function route() {
 
 async function connect(signal) {
   Object.assign(session, await call("session", {}, signal));
-  const { user, allow_writes } = session;
-  fill(
-    document.querySelector("#session"),
-    user && badge(user),
-    allow_writes ? badge("writes allowed", "warning") : badge("read-only"),
-  );
+  drawSession();
   pollHealth();
 }
 

@@ -1,7 +1,7 @@
 // The reads of the Keys view. Without a quorum it offers serializable ones, until one is back.
 
 import { call, session, stream } from "./api.js";
-import { button, fill, h, sleep } from "./ui.js";
+import { badge, button, fill, h, sleep } from "./ui.js";
 
 export const RECONNECT_MS = 1000;
 
@@ -35,8 +35,17 @@ export async function joined(chunks) {
   return { ...last, text };
 }
 
+/** Say in the header as whom the page acts, and whether it can write now. */
+export const drawSession = () =>
+  fill(
+    document.querySelector("#session"),
+    session.user && badge(session.user),
+    canWrite() ? badge("writes allowed", "warning") : badge("read-only"),
+  );
+
 export function readConsistently() {
   stale = false;
+  drawSession();
   fill(banner);
 }
 
@@ -51,6 +60,7 @@ function offer() {
       "A member that still runs can show its own copy of the keys.",
       button("Show possibly stale data", () => {
         stale = true;
+        drawSession();
         show(
           "Possibly stale.",
           "This is a member's own copy, read without a quorum. It may lack recent writes.",

@@ -164,7 +164,7 @@ def _space(evidence: Evidence) -> Findings:
             yield Finding(NOTE, Check.FRAGMENTATION, label, value, text, fix)
         elif sizes.in_use:  # not reported before 3.4
             yield Finding(OK, Check.FRAGMENTATION, label, value, text)
-        if probe is not None:
+        if probe is not None and evidence.view.has_quorum:  # or nothing is being written
             yield from _growth(label, sizes, probe)
 
 

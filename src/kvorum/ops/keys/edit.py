@@ -1,37 +1,80 @@
 """Writes that succeed only if the keys are still as their author saw them.
 
-Each returns the new revision, or raises RefusedError and changes nothing.
+Each returns the new revision, or raises RefusedError and changes nothing. A restored cluster reuses
+revisions, so a `mod_revision` does not identify a value; a digest, if one is given, does.
 """
 
 from __future__ import annotations
 
-from kvorum.client import Client, compare_mod, op_delete
+from contextlib import suppress
+from hashlib import sha256
+
+from kvorum.client import Client, compare_mod, compare_value, op_delete
+from kvorum.errors import RequestTooLargeError
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.pager import Range
-from kvorum.ops.keys.rollback import apply_plan, plan_rollback, require_range_guards
-from kvorum.proto.rpc_pb2 import PutRequest, RequestOp
+from kvorum.ops.keys.rollback import (
+    CHANGES_BYTES_MAX,
+    operation_of,
+    plan_rollback,
+    require_range_guards,
+)
+from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.rpc_pb2 import Compare, PutRequest, RequestOp
 
 
-async def put_unless_changed(client: Client, key: bytes, value: bytes, mod_revision: int) -> int:
+def digest_of(kv: KeyValue | None) -> str:
+    """Return what identifies a key's value; empty if there is no key."""
+    return sha256(kv.value).hexdigest() if kv else ""
+
+
+async def put_unless_changed(
+    client: Client, key: bytes, value: bytes, mod_revision: int, digest: str = ""
+) -> int:
     """Replace a key's value and keep its lease; with `mod_revision` 0, create the key."""
     put = RequestOp(request_put=PutRequest(key=key, value=value, ignore_lease=mod_revision > 0))
-    response = await client.kv.txn().when(compare_mod(key, "=", mod_revision)).then(put).commit()
-    if not response.succeeded:
-        raise _changed_error(mod_revision)
-    return response.header.revision
+    return await _write(client, key, put, mod_revision, digest)
 
 
 async def restore_unless_changed(
-    client: Client, key: bytes, to_revision: int, mod_revision: int
+    client: Client,
+    key: bytes,
+    to_revision: int,
+    mod_revision: int,
+    digest: str = "",
+    restored_digest: str = "",
 ) -> int:
     """Roll a key back, without its lease if that has expired. `mod_revision` 0: it is deleted."""
     plan = await plan_rollback(client, (key, b""), to_revision, without_lease=True)
     if not plan.changes:
         raise RefusedError(f"the key already has the value of revision {to_revision}", "")
-    current = plan.changes[0].before
-    if (current.mod_revision if current else 0) != mod_revision:
-        raise _changed_error(mod_revision)
-    return await apply_plan(client, plan, guard_range=False)
+    [change] = plan.changes
+    if restored_digest and restored_digest != digest_of(change.after):
+        raise _reused_error(to_revision)
+    return await _write(client, key, operation_of(change), mod_revision, digest)
+
+
+async def _write(
+    client: Client, key: bytes, operation: RequestOp, mod_revision: int, digest: str
+) -> int:
+    async def commit(*more: Compare) -> int:
+        guards = compare_mod(key, "=", mod_revision), *more
+        response = await client.kv.txn().when(*guards).then(operation).commit()
+        if not response.succeeded:
+            raise _changed_error(mod_revision)
+        return response.header.revision
+
+    if digest:
+        kvs = (await client.kv.get(key)).kvs
+        if not kvs or kvs[0].mod_revision != mod_revision:
+            raise _changed_error(mod_revision)
+        if digest_of(kvs[0]) != digest:
+            raise _reused_error(mod_revision)
+        # If both values do not fit into one request, the check above has to do.
+        if len(kvs[0].value) + operation.ByteSize() <= CHANGES_BYTES_MAX:
+            with suppress(RequestTooLargeError):
+                return await commit(compare_value(key, "=", kvs[0].value))
+    return await commit()
 
 
 async def delete_unless_changed(client: Client, keys: Range, revision: int) -> int:
@@ -43,6 +86,11 @@ async def delete_unless_changed(client: Client, keys: Range, revision: int) -> i
     if not response.succeeded:
         raise RefusedError(f"a key was written after revision {revision}", "nothing was deleted")
     return response.header.revision
+
+
+def _reused_error(revision: int) -> RefusedError:
+    reason = f"revision {revision} has another value than the one shown, as after a restore"
+    return RefusedError(reason, "nothing was written")
 
 
 def _changed_error(mod_revision: int) -> RefusedError:

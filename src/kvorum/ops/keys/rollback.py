@@ -101,7 +101,8 @@ async def _as_of(client: Client, change: Difference, now: int, since: int) -> Di
     if [(kv.value, kv.lease) for kv in current] != expected:
         raise RefusedError(
             f"{quote(change.key)} has changed since revision {since}",
-            "omit --from-revision to roll back all later changes too",
+            f"if revision {since} deleted keys, `kvorum keys undelete --prefix --revision={since}` "
+            "with the same prefix restores those that are still missing, and keeps newer values",
         )
     return Difference(change.key, current[0] if current else None, change.after)
 
@@ -132,6 +133,44 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
         raise await _compacted_error(client, keys, "this key")
     compacted = oldest if oldest > FIRST_REVISION else 0
     return replace(builder.plan(keys, now, count), compact_revision=compacted)
+
+
+async def plan_undelete_revision(
+    client: Client, keys: Range, revision: int, *, without_lease: bool = False
+) -> Plan:
+    """Plan the restore of the keys that `revision` deleted and that are still missing.
+
+    Raises:
+        RefusedError: the revision is compacted, none of its keys can be restored, or the plan is
+            too large.
+        ConfigError: the revision is in the future.
+    """
+    now, count = await _revision_and_count(client, keys)
+    if revision > now:
+        raise ConfigError(f"there is no revision {revision} yet; the current one is {now}")
+    builder, deleted, newer = _PlanBuilder(client, without_lease), 0, []
+    try:
+        async for change in differences(client, keys, revision, revision - 1):
+            if change.before is not None or change.after is None:
+                continue
+            deleted += 1
+            current = (await client.kv.get(change.key, revision=now)).kvs
+            if not current:
+                await builder.add(change)
+            elif current[0].value != change.after.value:
+                newer.append(f"{quote(change.key)} was written again, and keeps its newer value")
+    except CompactedError:
+        raise await _compacted_error(client, keys, f"revision {revision - 1}") from None
+    plan = builder.plan(keys, now, count)
+    see_history = "`kvorum keys history KEY` shows a key's versions"
+    if not deleted:
+        raise RefusedError(f"revision {revision} deleted no such key", see_history)
+    if not plan.changes and plan.skipped:
+        reason = f"the lease of {quote(plan.skipped[0].key)} has expired"
+        raise RefusedError(reason, "pass --without-lease")
+    if not plan.changes and newer:
+        raise RefusedError(f"no key is missing: {newer[0]}", see_history)
+    return replace(plan, notes=tuple(newer))
 
 
 async def require_range_guards(client: Client, instead: str) -> None:
@@ -175,7 +214,7 @@ async def apply_plan(client: Client, plan: Plan, *, guard_range: bool = True) ->
 
 
 async def _commit(client: Client, guards: list[Compare], changed: Sequence[Difference]) -> int:
-    operations = [_operation(change) for change in changed]
+    operations = [operation_of(change) for change in changed]
     if len(operations) > OPS_MAX:
         operations = [
             RequestOp(request_txn=TxnRequest(success=operations[at : at + NESTED_OPS_MAX]))
@@ -232,7 +271,8 @@ class _PlanBuilder:
         return self._live_leases[lease]
 
 
-def _operation(change: Difference) -> RequestOp:
+def operation_of(change: Difference) -> RequestOp:
+    """Return the put or delete that makes a change."""
     if change.after is None:
         return op_delete(change.key)
     return op_put(change.key, change.after.value, lease=change.after.lease)

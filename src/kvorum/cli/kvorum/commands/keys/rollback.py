@@ -29,6 +29,7 @@ from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
 from kvorum.ops.keys.names import format_key
+from kvorum.ops.keys.reader import FIRST_REVISION
 from kvorum.ops.keys.rollback import (
     OPS_MAX,
     Plan,
@@ -36,6 +37,7 @@ from kvorum.ops.keys.rollback import (
     count_changes,
     plan_rollback,
     plan_undelete,
+    plan_undelete_revision,
     require_range_guards,
 )
 from kvorum.ops.legacy import with_legacy_fields
@@ -103,6 +105,7 @@ before its deletion began, with its namespace, and without deleted owners.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
+@flag("revision", INT64, 0, "restore only what this revision deleted, with the values it had then")
 @without_lease_flag
 @kubernetes_flag
 @show_secrets_flag
@@ -114,10 +117,18 @@ def undelete(call: Context) -> None:
 
 async def _undelete(operation: Operation) -> None:
     call = operation.call
-    key = single_argument(call, "`kvorum keys undelete KEY`")
-    keys = prefix_range(key) if call.get_bool("prefix") else (key, b"")
+    revision, is_prefix = call.get_int("revision"), call.get_bool("prefix")
+    if "revision" in call.flag_set.changed and revision <= FIRST_REVISION:
+        raise ConfigError(f"--revision must be at least {FIRST_REVISION + 1}")
+    is_everything = revision and is_prefix and list(call.args) == [""]
+    key = b"" if is_everything else single_argument(call, "`kvorum keys undelete KEY`")
+    keys = prefix_range(key) if is_prefix else (key, b"")
     await _require_one_cluster(operation)
-    plan = await plan_undelete(operation.client, keys, without_lease=call.get_bool("without-lease"))
+    client, without_lease = operation.client, call.get_bool("without-lease")
+    if revision:
+        plan = await plan_undelete_revision(client, keys, revision, without_lease=without_lease)
+    else:
+        plan = await plan_undelete(client, keys, without_lease=without_lease)
     await _finish(operation, plan, guard_range=False)
 
 
