@@ -57,7 +57,7 @@ class Limits:
         stream_buffer_bytes: int = 4 * 1024 * 1024,
         unsent_bytes: int = 256 * 1024 * 1024,
         held_bytes: int = 256 * 1024 * 1024,
-        output_bytes: int = 256 * 1024,
+        output_bytes: int = 1024 * 1024,
     ) -> None:
         self.concurrent_streams: Final = concurrent_streams
         """Further streams get REFUSED_STREAM, which the client may retry."""

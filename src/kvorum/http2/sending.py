@@ -2,7 +2,8 @@
 
 A client may grant windows of gigabytes and never read its socket. So only `Limits.output_bytes` of
 the connection window are usable (`window`) until the owner has taken the output and reports with
-`refill` that the socket is writable. The remainder is kept in `_withheld`.
+`refill` that the socket is writable. The remainder is kept in `_withheld`. Buffered data takes at
+most `BULK_BYTES` of it per `refill`, so a large response leaves room for small ones.
 
 Invariants
     I1  a stream in `_blocked` has `pending` bytes or trailers, and none of its later frames is in
@@ -36,6 +37,7 @@ from kvorum.http2.frames import (
 from kvorum.http2.streams import Stream
 from kvorum.static import Final
 
+BULK_BYTES: Final = 256 * 1024
 LATE_STREAMS_MAX: Final = 1024
 """Streams that we closed first are remembered, because the client may still send trailers."""
 RESUMED_AT_ONCE_MAX: Final = 256
@@ -73,6 +75,7 @@ class Sender:
         """Callbacks by waiter, run in order once the connection is no longer congested."""
         self._wake = wake
         self._withheld = WINDOW_DEFAULT
+        self._bulk_room = 0
         self._receiving = False
         self._last_stream_id = 0
         self._going_away = False
@@ -84,6 +87,11 @@ class Sender:
     def is_congested(self) -> bool:
         """Whether so much data is unsent that new requests must wait."""
         return self.unsent_bytes > self.limits.unsent_bytes
+
+    @property
+    def needs_refill(self) -> bool:
+        """Whether buffered data waits for `refill`."""
+        return self.unsent_bytes > 0 and not (self.window and self._bulk_room)
 
     def emit(self, data: bytes | memoryview) -> None:
         self.output.append(data)
@@ -108,14 +116,14 @@ class Sender:
 
     def refill(self) -> None:
         """Release more of the client's window, now that the socket is writable."""
-        window = self.window
-        room = min(self._withheld, self.limits.output_bytes - window)
+        was_exhausted = not (self.window and self._bulk_room)
+        self._bulk_room = BULK_BYTES
+        room = min(self._withheld, self.limits.output_bytes - self.window)
         if room > 0:
-            self.window = window + room
+            self.window += room
             self._withheld -= room
-            if window == 0 and self._blocked:
-                # With a window above 0, streams are blocked only by their own windows.
-                self._send_blocked()
+        if was_exhausted and self._blocked:  # otherwise only their own windows block streams
+            self._send_blocked()
         if self.waiting:
             self._resume()
 
@@ -199,11 +207,12 @@ class Sender:
         assert pending is not None
         emit, stream_id = self.emit, stream.id
         while pending.size:
-            size = min(pending.size, self.window, stream.window, FRAME_BYTES_MAX)
+            size = min(pending.size, self.window, self._bulk_room, stream.window, FRAME_BYTES_MAX)
             if size <= 0:
                 break
             # A frame may span chunks, and a chunk may span frames, so nothing is copied.
             self.window -= size
+            self._bulk_room -= size
             self.unsent_bytes -= size
             stream.window -= size
             self.sent_since_ping = True
@@ -237,7 +246,7 @@ class Sender:
 
     def _send_blocked(self) -> None:
         for stream in tuple(self._blocked.values()):
-            if self.window <= 0:
+            if not (self.window and self._bulk_room):
                 break
             if stream.pending is not None:
                 self._send_pending(stream)

@@ -386,7 +386,7 @@ class ClientConnection(asyncio.Protocol):
             else:
                 self._transport.writelines(output)
         if not (self._is_write_paused or self._awaits_turn):
-            if http2.unsent_bytes and not http2.window and (has_written or not is_turn):
+            if http2.needs_refill and (has_written or not is_turn):
                 self._awaits_turn = True  # the rest of a large response is long work
                 call_in_turn(self._send_more)
             else:

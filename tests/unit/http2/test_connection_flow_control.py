@@ -297,3 +297,19 @@ def test_small_pending_chunks_are_coalesced() -> None:
     while pending.size:
         taken += b"".join(pending.take(min(pending.size, 777)))
     assert taken == expected
+
+
+def test_large_response_leaves_room_for_a_small_one() -> None:
+    client = RawClient(Limits())
+    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 2**31 - 1)))
+    client.receive(http2_frame(UPDATE, 0, 0, u32(2**31 - 1 - 65_535)))
+    for number in (1, 3):
+        client.receive(client.open(number, STREAM))
+    connection = client.server.connection
+    large, small = connection.streams[1], connection.streams[3]
+    large.send(bytes(3_000_000))
+    assert connection.needs_refill
+    assert sum(map(len, connection.output)) < 300_000
+    small.send(b"small")
+    assert small.pending is None
+    assert data_bytes(client.receive(b"")) == 3_000_005
