@@ -207,7 +207,7 @@ $(LOWEST)/.done: $(VENV)/bin/python pyproject.toml tools/lowest_versions.py
 
 COMPILE = HATCH_BUILD_HOOKS_ENABLE=true $(BIN)/python -m hatchling build --target wheel
 
-SOURCES := $(shell find src tools/compiled_modules.py -type f ! -name '*.pyc')
+SOURCES := $(shell find src tools/compiled_modules.py tools/pgo_training.py -type f ! -name '*.pyc')
 
 $(COMPILED_DIR): $(VENV)/.dev $(SOURCES)
 	rm -rf $@ build/wheel
@@ -222,7 +222,7 @@ $(BUNDLE)/wheel: $(TOOLCHAIN)/.done $(SOURCES)
 	rm -rf $(BUNDLE) && mkdir -p $(BUNDLE)/source
 	cp -R src tools pyproject.toml README.md LICENSE .gitignore $(BUNDLE)/source
 	cd $(BUNDLE)/source && HATCH_BUILD_HOOKS_ENABLE=true LDSHARED="$$CC -shared" \
-		$(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
+		PGO_TRAINING=tools/pgo_training.py $(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
 	mv $(BUNDLE)/source/dist $@
 
 # The package's entry points are Python wrappers that need PYTHONPATH, so link to the binaries.

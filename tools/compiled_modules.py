@@ -6,6 +6,10 @@ Their source is in the wheel too: tracebacks show it.
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
+import sys
+from copy import deepcopy
 from pathlib import Path
 from typing import Any
 
@@ -13,6 +17,8 @@ from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 OPTIMIZE = os.environ.get("OPTIMIZE", "2")
 """As in gcc's `-O2`. 0 takes a fifth of the time, and is for tests."""
+TRAINING = os.environ.get("PGO_TRAINING") if OPTIMIZE != "0" else None
+"""A script to run for gcc's profile-guided optimization, which doubles the build time."""
 
 
 class CompiledModules(BuildHookInterface[Any]):
@@ -40,10 +46,32 @@ class CompiledModules(BuildHookInterface[Any]):
             one.extra_compile_args += ["-DNDEBUG", "-Wno-error"]
             # Functions that nobody outside can replace are called directly, or inlined.
             one.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
-        build = Distribution({"ext_modules": extensions}).get_command_obj("build_ext")
-        build.build_lib, build.build_temp, build.parallel = "build/lib", "build/temp", 2
-        build.ensure_finalized()
-        build.run()
+
+        def compile_with(*flags: str) -> Any:
+            flagged = deepcopy(extensions)
+            for one in flagged:
+                one.extra_compile_args = [*one.extra_compile_args, *flags]
+                one.extra_link_args = [*one.extra_link_args, *flags]
+            build = Distribution({"ext_modules": flagged}).get_command_obj("build_ext")
+            build.build_lib, build.build_temp, build.parallel = "build/lib", "build/temp", 2
+            build.force = bool(flags)
+            build.ensure_finalized()
+            build.run()
+            return build
+
+        if TRAINING:
+            compile_with("-fprofile-generate")
+            shutil.copytree("src/kvorum", "build/lib/kvorum", dirs_exist_ok=True)
+            environment = os.environ | {"PYTHONPATH": str(Path("build/lib").resolve())}
+            subprocess.run([sys.executable, TRAINING], env=environment, check=True)
+            if not any(Path("build/temp").rglob("*.gcda")):
+                raise RuntimeError(f"{TRAINING} has left no profile")
+            # Code that the training does not reach is optimized as without a profile.
+            build = compile_with(
+                "-fprofile-use", "-fprofile-partial-training", "-fprofile-correction"
+            )
+        else:
+            build = compile_with()
         build_data["pure_python"], build_data["infer_tag"] = False, True
         build_data["force_include"] = {
             build.get_ext_fullpath(one.name): build.get_ext_filename(one.name) for one in extensions
