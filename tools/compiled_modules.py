@@ -64,12 +64,11 @@ class CompiledModules(BuildHookInterface[Any]):
             shutil.copytree("src/kvorum", "build/lib/kvorum", dirs_exist_ok=True)
             environment = os.environ | {"PYTHONPATH": str(Path("build/lib").resolve())}
             subprocess.run([sys.executable, TRAINING], env=environment, check=True)
-            if not any(Path("build/temp").rglob("*.gcda")):
+            if not any(Path("build/temp").rglob("__native*.gcda")):
                 raise RuntimeError(f"{TRAINING} has left no profile")
             # Code that the training does not reach is optimized as without a profile.
-            build = compile_with(
-                "-fprofile-use", "-fprofile-partial-training", "-fprofile-correction"
-            )
+            flags = "-fprofile-partial-training", "-fprofile-correction", "-Wno-missing-profile"
+            build = compile_with("-fprofile-use", *flags)
         else:
             build = compile_with()
         build_data["pure_python"], build_data["infer_tag"] = False, True
