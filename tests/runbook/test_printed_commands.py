@@ -125,6 +125,7 @@ def test_commands_quoted_in_messages_succeed(
             file = files.get(line.split()[-2], f"file{number}")
             whole = f"{line} {COMPLETED.get(line, '')}"
             whole = whole.replace("--endpoints=1", f"--endpoints={server.target}")
+            whole = whole.replace("--revision=1", f"--revision={revision + 1}")
             endpoint = "" if "--endpoints" in whole else server.target
             run(filled(whole, **values, REVISION=revision, FILE=file), endpoint)
 

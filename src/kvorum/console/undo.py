@@ -79,6 +79,6 @@ def _arguments(part: Part, revision: int) -> list[str]:
 def _no_command_error(reason: str) -> RefusedError:
     return RefusedError(
         reason,
-        "run `kvorum keys undelete --prefix --revision=N` with this revision for longer prefixes "
+        "run `kvorum keys undelete PREFIX --prefix --revision=N` for longer prefixes "
         "in turn, or restore a backup",
     )

@@ -101,7 +101,7 @@ async def test_undelete_of_a_revision_restores_only_its_missing_keys(client: Cli
         if old.keys() & newer.keys():
             with pytest.raises(RefusedError) as refusal:
                 await plan_rollback(client, keys, revision - 1, from_revision=revision)
-            assert f"undelete --prefix --revision={revision}" in str(refusal.value)
+            assert f"undelete PREFIX --prefix --revision={revision}" in str(refusal.value)
         with pytest.raises(RefusedError, match="deleted no such key"):
             await plan_undelete_revision(client, keys, revision + 1)
         if old.keys() <= newer.keys():

@@ -101,8 +101,9 @@ async def _as_of(client: Client, change: Difference, now: int, since: int) -> Di
     if [(kv.value, kv.lease) for kv in current] != expected:
         raise RefusedError(
             f"{quote(change.key)} has changed since revision {since}",
-            f"if revision {since} deleted keys, `kvorum keys undelete --prefix --revision={since}` "
-            "with the same prefix restores those that are still missing, and keeps newer values",
+            f"if revision {since} deleted keys, "
+            f"`kvorum keys undelete PREFIX --prefix --revision={since}` "
+            "restores those that are still missing, and keeps newer values",
         )
     return Difference(change.key, current[0] if current else None, change.after)
 
