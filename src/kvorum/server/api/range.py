@@ -106,13 +106,12 @@ class RangeReader:
     def txn(self, request: TxnRequest) -> bytes | LongRead:
         started_s, work = monotonic_s(), self._store.work
         try:
-            response = None if self.is_busy else self._txn_inline(request)
+            waits = self.is_busy or (has_long_work() and _has_list(self._store, request))
+            response = None if waits else self._txn_inline(request)
         finally:
             self.charge(self._store.work - work)
         if response is None:
-            operations = (*request.success, *request.failure)
-            ranges = (operation.request_range for operation in operations)
-            return self._long_read(request, ranges)
+            return self._long_read(request, _ranges(request))
         took_s = monotonic_s() - started_s
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
@@ -149,6 +148,15 @@ def _is_list(store: Store, request: RangeRequest) -> bool:
     if not request.range_end or request.count_only:
         return False
     return range_keys(store, request) > SHORT_RANGE_KEYS_MAX
+
+
+def _has_list(store: Store, request: TxnRequest) -> bool:
+    compared = [RangeRequest(key=one.key, range_end=one.range_end) for one in request.compare]
+    return any(_is_list(store, one) for one in (*compared, *_ranges(request)))
+
+
+def _ranges(request: TxnRequest) -> list[RangeRequest]:
+    return [operation.request_range for operation in (*request.success, *request.failure)]
 
 
 def _steps(store: Store, request: Any, streamed: bool) -> Steps:

@@ -70,6 +70,22 @@ async def test_response_is_complete_and_releases_memory(server: EtcdServer) -> N
     await async_wait_until(lambda: server.reads.long.held_bytes == 0)
 
 
+@pytest.mark.parametrize("part", ["compare", "success", "failure"])
+async def test_transaction_with_a_list_joins_long_work(server: EtcdServer, part: str) -> None:
+    def read_txn(keys: int) -> Any:
+        span = {"key": b"k", "range_end": b"k%05d" % keys}
+        operation = {"request_range": span | {"serializable": True}}
+        request = TxnRequest(**{part: [span if part == "compare" else operation]})
+        return server.api.txn(request, request.SerializeToString())
+
+    await async_wait_until(lambda: not time_budget.has_long_work())
+    inline = read_txn(65)
+    time_budget.call_in_turn(lambda: None)
+    short, deferred = read_txn(64), read_txn(65)
+    assert (type(inline), type(short), type(deferred)) == (bytes, bytes, LongRead)
+    assert bytes(await done(deferred.start("client"))) == inline
+
+
 async def test_equal_reads_share_response(server: EtcdServer) -> None:
     first, second = (read(server).start(client) for client in "ab")
     assert await done(first) is await done(second)
