@@ -238,8 +238,10 @@ class WaitQueue:
 class StdlibThread:
     """`threading.Thread`."""
 
-    def __init__(self, kernel: Kernel, *, target: Callable[[], object], **_: object) -> None:
-        self._kernel, self._target = kernel, target
+    def __init__(
+        self, kernel: Kernel, *, target: Callable[..., object], args: tuple = (), **_: object
+    ) -> None:
+        self._kernel, self._target = kernel, lambda: target(*args)
 
     def start(self) -> None:
         self._thread = self._kernel.thread.process.spawn(self._target)

@@ -33,6 +33,7 @@ from kvorum.server.replication import heartbeat_thread
 from kvorum.server.snapshots import sender
 from kvorum.server.workers import pool, worker
 from kvorum.storage import lmdb_file, lmdb_open
+from kvorum.wal import disposal
 from tests.simulation import kernel as primitives
 from tests.simulation import workers
 from tests.simulation.disk import Lmdb
@@ -108,6 +109,7 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
         patches.add(module, "set", _OrderedSet)
     patches.set(lmdb_open, "lmdb", _like(lmdb, open=partial(Lmdb, kernel)))
     patches.set(lmdb_file, "_pinned", partial(workers.pin_copy, kernel, lmdb_file._pinned))
+    patches.set(disposal, "_check_unshared", lambda _: None)  # the disk keeps every file open
     errors = SimpleNamespace(
         write=lambda text: kernel.thread.process.worker.stderr.write(text.encode())
     )
@@ -225,7 +227,7 @@ def _open(kernel: Kernel, *arguments: Any, **options: Any) -> Any:
     """Open a file object, whose buffer is lost if the process is killed."""
     resources, file = kernel.thread.process.resources, open(*arguments, **options)  # noqa: SIM115
     resources.pop(file.fileno(), None)
-    resources[file] = file.raw.close
+    resources[file] = getattr(file, "raw", file).close
     return file
 
 

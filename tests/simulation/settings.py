@@ -80,6 +80,7 @@ CONSTANTS = {
     "lease.lease.MANY_KEYS": (1,),
     "lease.lease._WALKED_KEYS_MAX": (1, 2),
     "lease.queue._STALE_MIN": (1,),
+    "wal.disposal.STEP_BYTES": (700,),
 }
 """Values that make rare paths common, by name below `kvorum`. A run uses about half of them."""
 

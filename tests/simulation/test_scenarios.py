@@ -165,6 +165,29 @@ def test_member_that_only_receives_snapshots_purges_old_files(sim):
     sim.settle()
 
 
+SHRINKING = Settings(
+    voters=1,
+    options=FEW_FILES,
+    constants={"wal.disposal.STEP_BYTES": 300, "wal.disposal.PAUSE_S": 0.0001},
+    segment_bytes=2_000,
+)
+
+
+@pytest.mark.parametrize("sim", [SHRINKING], indirect=True, ids=["shrinking"])
+def test_power_loss_while_a_purged_segment_shrinks(sim):
+    member, wal = sim.leader, sim.leader.server.options.wal_path
+    for _ in range(15):
+        oldest = min(wal.glob("*.wal"))
+        while oldest.exists():
+            sim.put(b"k%d" % sim.unique())
+        sim.run(seconds=sim.client.rng.uniform(0, 0.004))
+        sim.crash(member)
+        # A restart skips old segments, but stock etcd reads them all.
+        assert min(path.stat().st_size for path in wal.glob("*.wal")) >= SHRINKING.segment_bytes
+        sim.restart(member)
+        sim.settle()
+
+
 @pytest.mark.parametrize(
     "sim", [Settings(options={"emulated_version": "3.6"})], indirect=True, ids=["3.6"]
 )
