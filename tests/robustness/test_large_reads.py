@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import random
 import urllib.request
 from base64 import b64decode
 from concurrent.futures import ThreadPoolExecutor
@@ -10,9 +11,11 @@ from threading import Event
 
 import pytest
 
-from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.mvcc.long_reads import HELD_BYTES_MAX
+from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
+from tests.seeds import SEED
 from tests.servers import start_server
 from tests.waiting import wait_until
 
@@ -95,6 +98,31 @@ def _same_by_the_gateway(url: str) -> None:
         found = json.load(answer)
     assert found["count"] == str(len(found["kvs"])) == str(KEYS + len(ENDS))
     assert b64decode(found["kvs"][-1]["key"]) == ENDS[-1]
+
+
+def test_streamed_range_shows_one_revision_despite_writes_and_compactions() -> None:
+    rng = random.Random(SEED)
+    keys = [b"pods/%03d" % number for number in range(3 * HELD_BYTES_MAX // 2 >> 20)]
+    with start_server() as server, Calls(server.target) as reader, Calls(server.target) as writer:
+        history = []
+
+        def put(key: bytes) -> int:
+            value = rng.randbytes(rng.randrange(1_000_000, 1_100_000))
+            history.append((writer.put(key, value).header.revision, key, value))
+            return history[-1][0]
+
+        for key in keys:
+            put(key)
+        listing = reader.range_call.future(EVERYTHING, timeout=DEADLINE_S)
+        while not listing.done():
+            writer.compact(put(rng.choice(keys[-10:])))
+        found = listing.result()
+        assert found.header.revision < history[-1][0], "no write overlapped the read"
+        expected = {key: value for at, key, value in history if at <= found.header.revision}
+        assert [kv.key for kv in found.kvs] == keys
+        assert [kv.key for kv in found.kvs if kv.value != expected[kv.key]] == []
+        compaction = CompactionRequest(revision=put(keys[0]), physical=True)
+        writer.compact_call(compaction, timeout=DEADLINE_S)  # the read has released its revision
 
 
 def test_busy_connection_gets_every_page_and_every_put_acknowledged() -> None:
