@@ -26,7 +26,7 @@ from tests.waiting import wait_until
 
 from bench.backup_size import anonymous_mib, children_of
 from bench.data_files import make_snapshot
-from bench.production import ROOT, SERVERS
+from bench.production import ROOT, commands_of
 from kvorum.proto.rpc_pb2 import CompactionRequest, MemberAddRequest, PutRequest
 from kvorum.server.maintenance.index_saver import CHANGES_MIN
 
@@ -107,8 +107,8 @@ def join(first: Server, second: Server) -> None:
         )
 
 
-def steps(name: str, rows: int, folder: Path) -> Iterator[Row]:
-    command, snapshot = shlex.split(SERVERS[name]), folder / "snapshot.db"
+def steps(name: str, command: list[str], rows: int, folder: Path) -> Iterator[Row]:
+    snapshot = folder / "snapshot.db"
     first, second = member(command, folder, "m1"), member(command, folder, "m2")
     etcdutl = [*command[:-1], f"{command[-1]}utl"]
     etcdctl = [ETCDCTL, f"--endpoints={first.target}", f"--command-timeout={DEADLINE_S}s"]
@@ -140,14 +140,18 @@ def steps(name: str, rows: int, folder: Path) -> Iterator[Row]:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.large_database", description=__doc__)
     parser.add_argument("sizes", nargs="+", type=float, metavar="GIB")
-    parser.add_argument("--servers", nargs="+", choices=SERVERS, default=["stock 3.6", "compiled"])
+    parser.add_argument(
+        "--servers", nargs="+", default=["stock 3.6", "compiled"], metavar="NAME[=COMMAND]"
+    )
     chosen = parser.parse_args()
+    commands = commands_of(chosen.servers, parser)
     for size in chosen.sizes:
-        for name in chosen.servers:
+        for name, command in commands.items():
             print(f"{size:g} GiB, {name}", flush=True)
             with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
                 rows = int(size * 2**30 / ROW_BYTES)
-                for step, took_s, peak_mib, p99_ms in steps(name, rows, Path(folder)):
+                measured = steps(name, shlex.split(command), rows, Path(folder))
+                for step, took_s, peak_mib, p99_ms in measured:
                     puts = "" if p99_ms is None else f"  put p99 {p99_ms:8.1f} ms"
                     print(f"  {step:22} {took_s:7.1f} s {peak_mib:6.0f} MiB{puts}", flush=True)
 
