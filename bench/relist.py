@@ -13,6 +13,7 @@ import os
 import re
 import sys
 import tempfile
+import time
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import suppress
@@ -35,6 +36,28 @@ PHASES: dict[str, dict[str, object]] = {
     "3 watches from revision 1": {"phase": "watch", "clients": 3},
 }
 SAMPLE_S = 0.05
+QUIET_S, SLOW_FSYNC_S = 3, 0.02
+
+
+def wait_for_quiet_disk(directory: str) -> None:
+    """Wait until no fsync has been slow for `QUIET_S`.
+
+    A VM's disk stalls after the previous phase has freed gigabytes of files or memory.
+    """
+    os.sync()
+    slow_at_s = time.monotonic()
+
+    def is_quiet() -> bool:
+        nonlocal slow_at_s
+        started_s = time.monotonic()
+        os.pwrite(probe.fileno(), bytes(4096), 0)
+        os.fdatasync(probe.fileno())
+        if time.monotonic() - started_s > SLOW_FSYNC_S:
+            slow_at_s = time.monotonic()
+        return started_s - slow_at_s > QUIET_S
+
+    with tempfile.TemporaryFile(dir=directory) as probe:
+        wait_until(is_quiet, "the disk stays slow", timeout_s=300, interval_s=0.01)
 
 
 def anonymous_mib(pids: list[int]) -> float:
@@ -89,6 +112,7 @@ def measure(
                 has_streams = json.load(response)["etcdserver"].startswith("3.7")
             for name, phase in PHASES.items():
                 if has_streams or name != STREAMS:
+                    wait_for_quiet_disk(directory)
                     found = run_phase(program, server, {**phase, **tls, "total": chosen.pods})
                     figures |= {f"{name}: {figure}": value for figure, value in found.items()}
         finally:
