@@ -145,9 +145,12 @@ class RangeReader:
 
 
 def _is_list(store: Store, request: RangeRequest) -> bool:
-    if not request.range_end or request.count_only:
+    """Return whether a range may visit many keys. In the past, it also visits the later changes."""
+    if not request.range_end:
         return False
-    return range_keys(store, request) > SHORT_RANGE_KEYS_MAX
+    if 0 < request.revision < store.revision:
+        return True
+    return not request.count_only and range_keys(store, request) > SHORT_RANGE_KEYS_MAX
 
 
 def _has_list(store: Store, request: TxnRequest) -> bool:

@@ -86,6 +86,16 @@ async def test_transaction_with_a_list_joins_long_work(server: EtcdServer, part:
     assert bytes(await done(deferred.start("client"))) == inline
 
 
+@pytest.mark.parametrize("fields", [{"count_only": True}, {"limit": 1}])
+async def test_range_at_a_past_revision_joins_long_work(server: EtcdServer, fields: dict) -> None:
+    past, put = server.state.store.revision, PutRequest(key=b"new")
+    await done(server.api.put(put, put.SerializeToString()))
+    time_budget.call_in_turn(lambda: None)
+    assert isinstance(server.api.range(RangeRequest(**ALL, **fields)), bytes)
+    response = await done(read(server, revision=past, **fields).start("client"))
+    assert RangeResponse.FromString(bytes(response)).count == KEYS
+
+
 async def test_equal_reads_share_response(server: EtcdServer) -> None:
     first, second = (read(server).start(client) for client in "ab")
     assert await done(first) is await done(second)
