@@ -129,7 +129,7 @@ groups:
     labels:
       severity: warning
     annotations:
-      summary: '{{ $labels.instance }} rejected large reads because its read buffer limit was reached.'
+      summary: '{{ $labels.instance }} rejected large reads, or cancelled those of slow clients.'
       description: Find the client that reads large ranges, and have it paginate (limit).
 - name: kvorum-backup
   rules:

@@ -115,7 +115,9 @@ class EtcdServer:
             log=log,
         )
         self.node = self.proposals.node = self._make_node(opened)
-        long_reads = ReadScheduler(self.state.store, self.slow.long_read)
+        long_reads = ReadScheduler(
+            self.state.store, self.slow.long_read, dropped=self.slow.dropped_response
+        )
         self.reads = Reads(
             self.node, self.state.applied, options.request_timeout_s, self.slow, long_reads
         )

@@ -210,7 +210,7 @@ KVORUM = (
         wait="5m",
         severity=WARNING,
         summary=(
-            "{{ $labels.instance }} rejected large reads because its read buffer limit was reached."
+            "{{ $labels.instance }} rejected large reads, or cancelled those of slow clients."
         ),
         remediation="Find the client that reads large ranges, and have it paginate (limit).",
     ),

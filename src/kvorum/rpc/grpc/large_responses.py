@@ -58,9 +58,9 @@ class _Sender:
                     break
                 stream.send(part)
                 self._given_bytes += len(part)
-        except (KvorumError, OSError):  # a leader's snapshot lacks the rows, or the member stops
-            self.cancelled()
-            stream.reset(ErrorCode.REFUSED_STREAM)  # gRPC maps it to UNAVAILABLE
+        except (KvorumError, OSError):
+            # gRPC maps the code to UNAVAILABLE.
+            self._reset(ErrorCode.REFUSED_STREAM, "the database was replaced or closed")
             return
         if stream.pending is not None:
             # `resume` is called as the buffer drains. Until then the response stays in the budget.
@@ -76,13 +76,20 @@ class _Sender:
         sent_bytes = max(0, self._given_bytes - (0 if pending is None else pending.size))
         taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
-        if (is_silent and taken_bytes == 0) or (
-            taken_bytes < PROGRESS_BYTES_MIN and response.is_short()
-        ):
-            self.cancelled()
-            self._stream.reset(ErrorCode.ENHANCE_YOUR_CALM)  # gRPC maps it to RESOURCE_EXHAUSTED
+        code = ErrorCode.ENHANCE_YOUR_CALM  # gRPC maps it to RESOURCE_EXHAUSTED
+        if is_silent and taken_bytes == 0:
+            self._reset(code, "the client stopped reading")
+        elif taken_bytes < PROGRESS_BYTES_MIN and response.is_short():
+            self._reset(code, "the client reads slowly while other reads or a compaction wait")
         else:
             self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
+
+    def _reset(self, code: ErrorCode, reason: str) -> None:
+        """Give up. A status cannot follow half a message, so only the log has the reason."""
+        if self._response is not None:
+            self._response.dropped(reason)
+        self.cancelled()
+        self._stream.reset(code)
 
     # See `http2.streams.Receiver`.
 

@@ -64,9 +64,10 @@ class LongResponse:
         freed: called with the size of `parts` when it is freed, on any thread.
         is_short: returns whether others wait for it to be freed.
         unread: the rows before the last part that a streamed range has not kept.
+        dropped: called with the reason if the member gives up sending it.
     """
 
-    __slots__ = ("_freed", "_size", "_unread", "is_short", "keys", "parts")
+    __slots__ = ("_freed", "_size", "_unread", "dropped", "is_short", "keys", "parts")
 
     def __init__(
         self,
@@ -75,7 +76,9 @@ class LongResponse:
         freed: Callable[[int], None],
         is_short: Callable[[], bool],
         unread: Unread | None = None,
+        dropped: Callable[[str], None] = lambda _: None,
     ) -> None:
+        self.dropped = dropped
         self._unread = unread
         self.parts = parts
         self.is_short = is_short
@@ -217,6 +220,7 @@ class ReadScheduler:
         store: the MVCC store.
         ended: called with the duration, request and result of each finished read.
         bytes_max: the memory budget.
+        dropped: called with the request and the reason of each response that is cancelled.
     """
 
     def __init__(
@@ -224,7 +228,9 @@ class ReadScheduler:
         store: Store,
         ended: Callable[[float, Any, LongResponse | WireError], None],
         bytes_max: int = BYTES_MAX,
+        dropped: Callable[[Any, str], None] = lambda *_: None,
     ) -> None:
+        self._dropped = dropped
         self._store = store
         self._ended = ended
         self._bytes_max = bytes_max
@@ -425,7 +431,8 @@ class ReadScheduler:
             is_short = partial(self._delays_others, unread.revision)
         self._hold(job.lane, sum(map(len, parts)) + (unread.held_bytes if unread else 0))
         freed = partial(self._freed, job.lane, unread)
-        response = LongResponse(parts, chunks.keys, freed, is_short, unread)
+        dropped = partial(self._count_dropped, job.read.request)
+        response = LongResponse(parts, chunks.keys, freed, is_short, unread, dropped)
         if len(response) > MESSAGE_BYTES_MAX:
             job.fail(_too_large(len(response)))
             return
@@ -433,6 +440,10 @@ class ReadScheduler:
             if not future.done():
                 future.set_result(response)
         self._ended(monotonic_s() - job.requested_s, job.read.request, response)
+
+    def _count_dropped(self, request: Any, reason: str) -> None:
+        self.refused_total += 1
+        self._dropped(request, reason)
 
     def _delays_others(self, revision: int) -> bool:
         """Return whether reads wait for memory, or a compaction for the pin of `revision`."""

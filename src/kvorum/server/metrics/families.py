@@ -277,7 +277,9 @@ TLS: tuple[Family, ...] = (
 LONG_READS: tuple[Family, ...] = (
     gauge("kvorum_long_reads_pending", "Large reads queued or running."),
     gauge("kvorum_long_reads_buffered_bytes", "Unsent response bytes of large reads."),
-    counter("kvorum_long_reads_rejected_total", "Large reads rejected."),
+    counter(
+        "kvorum_long_reads_rejected_total", "Large reads rejected, or cancelled while sending."
+    ),
 )
 """Kvorum only: see `server.interfaces.read_scheduler`."""
 

@@ -70,6 +70,11 @@ class SlowRequests:
         if took_s > self.limit_s:
             self.read(took_s, request, answer)
 
+    def dropped_response(self, request: RangeRequest | TxnRequest, reason: str) -> None:
+        """Log a cancelled large response. Its client sees only a reset stream."""
+        text = compact(request) if isinstance(request, RangeRequest) else txn_text(request)
+        self._log.warn("cancelled a large response", reason=reason, request=text)
+
     def record_stall(self, took_s: float, by: str) -> None:
         """Record and log an event loop stall."""
         self._counters.loop_stalls_s[by].observe(took_s)

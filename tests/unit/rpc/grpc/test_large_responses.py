@@ -26,6 +26,7 @@ class Asked:
     def __init__(self, *, reads: bool) -> None:
         self.held_bytes = SIZE
         self.others_wait = False
+        self.reasons = []
         self.client = H2Client()
         self.client.reads = reads
         self.stream = self.client.open(LATER)
@@ -35,7 +36,11 @@ class Asked:
 
     async def answer(self, parts: list[bytes] = PARTS, unread=None) -> None:
         future = self.client.server.methods.futures.pop()
-        future.set_result(LongResponse(parts, 1, self._freed, lambda: self.others_wait, unread))  # type: ignore[arg-type]
+        future.set_result(
+            LongResponse(
+                parts, 1, self._freed, lambda: self.others_wait, unread, self.reasons.append
+            )
+        )
         del future
         await asyncio.sleep(0)
         self.client.exchange()
@@ -66,6 +71,7 @@ async def test_response_whose_rows_are_gone_is_reset() -> None:
     await asked.answer(unread=Replaced())
     response = asked.client.responses[asked.stream]
     assert (response.reset, response.ended) == (ErrorCode.REFUSED_STREAM, False)
+    assert asked.reasons == ["the database was replaced or closed"]
     await async_wait_until(lambda: asked.held_bytes == 0)
 
 
@@ -90,6 +96,7 @@ async def test_stalled_client_is_reset(monkeypatch: pytest.MonkeyPatch) -> None:
     asked.client.exchange()
     assert asked.client.responses[asked.stream].reset == ErrorCode.ENHANCE_YOUR_CALM
     assert asked.client.server.connection.unsent_bytes == 0
+    assert asked.reasons == ["the client stopped reading"]
 
 
 async def test_slow_client_is_reset_when_others_wait(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -97,3 +97,18 @@ async def test_fast_request_is_not_logged(tmp_path: Path) -> None:
         await put(server, b"k")
         server.api.range(RangeRequest(key=b"k"))
         assert server.counters.slow_applies == 0
+
+
+async def test_cancelled_response_is_logged_and_counted(tmp_path: Path) -> None:
+    told = Told()
+    async with running(tmp_path) as server:
+        server.slow._log = told.log
+        server.api._range_reader.charge(10**9)  # the next read is deferred
+        read = server.api.range(RangeRequest(key=b"a", range_end=b"b", serializable=True))
+        (await read.start("client")).dropped("a reason")
+        assert server.reads.long.refused_total == 1
+    (event,) = (one for one in told.events if one.message == "cancelled a large response")
+    assert event.fields == {
+        "reason": "a reason",
+        "request": 'key:"a" range_end:"b" serializable:true ',
+    }
