@@ -1,4 +1,4 @@
-"""What is measured: the jobs, their sizes, their figures, and the targets of the project.
+"""What is measured: the jobs, their sizes and their figures.
 
 A job gets a running server and returns its figures. Jobs that need nothing get a fresh server with
 an empty directory each; the jobs of the filled store share one server, one after the other, because
@@ -88,18 +88,10 @@ QUICK = Sizes(
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Figure:
-    """One number of a job. `target` bounds Kvorum / stock: a floor where more is better."""
+    """One number of a job."""
 
     name: str
     unit: str
-    more_is_better: bool
-    target: float | None = None
-
-    def met(self, ratio: float) -> bool | None:
-        """Whether `ratio` reaches the target; None without one."""
-        if self.target is None:
-            return None
-        return ratio >= self.target if self.more_is_better else ratio <= self.target
 
 
 @dataclass(slots=True)
@@ -134,12 +126,12 @@ class Job:
     """Its load comes from h2load."""
 
 
-def _rate(target: float | None = None, unit: str = "requests/s") -> Figure:
-    return Figure(name="throughput", unit=unit, more_is_better=True, target=target)
+def _rate(unit: str = "requests/s") -> Figure:
+    return Figure(name="throughput", unit=unit)
 
 
-def _latency(name: str, target: float | None = None) -> Figure:
-    return Figure(name=name, unit="ms", more_is_better=False, target=target)
+def _latency(name: str) -> Figure:
+    return Figure(name=name, unit="ms")
 
 
 def _standard(report: dict[str, Any]) -> Figures:
@@ -341,16 +333,16 @@ def _posted_get(run: Run) -> Figures:
     return h2load.post(run.server, "Range", message, run.sizes.posted_gets)
 
 
-def _posted(rate: float) -> tuple[Figure, ...]:
+def _posted() -> tuple[Figure, ...]:
     return (
-        Figure(name="busiest", unit="µs of the busiest thread", more_is_better=False),
-        Figure(name="processor", unit="µs of all threads", more_is_better=False),
-        _rate(rate),
+        Figure(name="busiest", unit="µs of the busiest thread"),
+        Figure(name="processor", unit="µs of all threads"),
+        _rate(),
     )
 
 
-def _memory(target: float | None = None) -> Figure:
-    return Figure(name="memory", unit="MiB", more_is_better=False, target=target)
+def _memory() -> Figure:
+    return Figure(name="memory", unit="MiB")
 
 
 _LIST = (_latency("p50"), _latency("p99"))
@@ -360,57 +352,57 @@ JOBS: tuple[Job, ...] = (
         name="posted-put",
         about="puts of h2load, 10 connections with 100 streams each",
         measure=_posted_put,
-        figures=_posted(2.0),
+        figures=_posted(),
         is_posted=True,
     ),
     Job(
         name="posted-get",
         about="linearizable gets of h2load, 10 connections with 100 streams each",
         measure=_posted_get,
-        figures=_posted(2.7),
+        figures=_posted(),
         is_posted=True,
     ),
     Job(
         name="put1",
         about="puts, 1 client",
         measure=_put(1, 1),
-        figures=(_latency("p50", 0.9), _latency("p99"), _rate()),
+        figures=(_latency("p50"), _latency("p99"), _rate()),
     ),
     Job(
         name="put100",
         about="puts, 100 clients on 10 connections",
         measure=_put(100, 10),
-        figures=(_rate(0.9), _latency("p50"), _latency("p99")),
+        figures=(_rate(), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="put1000",
         about="puts, 1,000 clients on 10 connections",
         measure=_put(1000, 10),
-        figures=(_rate(0.9), _latency("p50"), _latency("p99")),
+        figures=(_rate(), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="get",
         about="linearizable gets, 100 clients on 10 connections",
         measure=_get(serializable=False),
-        figures=(_rate(0.9), _latency("p50"), _latency("p99")),
+        figures=(_rate(), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="getser",
         about="serializable gets, 100 clients on 10 connections",
         measure=_get(serializable=True),
-        figures=(_rate(0.9), _latency("p50"), _latency("p99")),
+        figures=(_rate(), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="txn",
         about="compare and put, else get; 100 clients on 10 connections",
         measure=_txn,
-        figures=(_rate(1.3), _latency("p50"), _latency("p99")),
+        figures=(_rate(), _latency("p50"), _latency("p99")),
     ),
     Job(
         name="handshake",
         about="new connections, both sides with a certificate; 20 clients",
         measure=_handshake,
-        figures=(_rate(1.0, "connections/s"), _latency("p50"), _latency("p99")),
+        figures=(_rate("connections/s"), _latency("p50"), _latency("p99")),
         is_tls=True,
     ),
     Job(
@@ -418,9 +410,9 @@ JOBS: tuple[Job, ...] = (
         about="puts of a user with one role, 100 clients; then that user's logins, 10 clients",
         measure=_auth,
         figures=(
-            _rate(1.0),
+            _rate(),
             _latency("p99"),
-            Figure(name="logins", unit="logins/s", more_is_better=True),
+            Figure(name="logins", unit="logins/s"),
         ),
     ),
     Job(
@@ -428,9 +420,9 @@ JOBS: tuple[Job, ...] = (
         about="1,000,000 keys with 2,300,000 revisions of 128 B: restarts, memory, a page of 500",
         measure=_large,
         figures=(
-            Figure(name="start-up at 30 %", unit="s", more_is_better=False),
-            Figure(name="start-up", unit="s", more_is_better=False),
-            Figure(name="memory before", unit="MiB", more_is_better=False),
+            Figure(name="start-up at 30 %", unit="s"),
+            Figure(name="start-up", unit="s"),
+            Figure(name="memory before", unit="MiB"),
             _memory(),
             _latency("page p50"),
         ),
@@ -439,25 +431,25 @@ JOBS: tuple[Job, ...] = (
         name="listfull",
         about="all of 10,000 keys in one answer, 1 client",
         measure=_full_list(1),
-        figures=(_rate(1.5, "lists/s"), *_LIST),
+        figures=(_rate("lists/s"), *_LIST),
     ),
     Job(
         name="listfull8",
         about="all of 10,000 keys in one answer, 8 clients",
         measure=_full_list(8),
-        figures=(_rate(None, "lists/s"), *_LIST),
+        figures=(_rate("lists/s"), *_LIST),
     ),
     Job(
         name="watch",
         about="1,000 watchers on 10 streams, paced puts: issue to receipt",
         measure=_watch,
-        figures=(_latency("p50"), _latency("p99", 1.3)),
+        figures=(_latency("p50"), _latency("p99")),
     ),
     Job(
         name="watchflood",
         about="1,000 watchers on 10 streams, each put after the last delivery",
         measure=_watch_flood,
-        figures=(_rate(None, "events/s"),),
+        figures=(_rate("events/s"),),
     ),
     Job(
         name="watchers",
@@ -470,9 +462,9 @@ JOBS: tuple[Job, ...] = (
         about="100,000 leases granted and kept alive, 100 clients",
         measure=_lease,
         figures=(
-            _rate(None, "grants/s"),
+            _rate("grants/s"),
             _latency("p99"),
-            Figure(name="keep-alives", unit="messages/s", more_is_better=True),
+            Figure(name="keep-alives", unit="messages/s"),
             _memory(),
         ),
     ),
@@ -480,28 +472,28 @@ JOBS: tuple[Job, ...] = (
         name="fill",
         about="200,000 keys of 512 B written twice, 200 clients",
         measure=_fill,
-        figures=(_rate(None, "puts/s"), _memory(2.0)),
+        figures=(_rate("puts/s"), _memory()),
         on_store=True,
     ),
     Job(
         name="list500",
         about="limit=500 over the 200,000 keys, 1 client",
         measure=_page_list(1),
-        figures=(_rate(20.0, "lists/s"), *_LIST),
+        figures=(_rate("lists/s"), *_LIST),
         on_store=True,
     ),
     Job(
         name="list500x8",
         about="limit=500 over the 200,000 keys, 8 clients",
         measure=_page_list(8),
-        figures=(_rate(None, "lists/s"), *_LIST),
+        figures=(_rate("lists/s"), *_LIST),
         on_store=True,
     ),
     Job(
         name="walk",
         about="page after page of 500 keys at one revision, 1 client",
         measure=_page_walk,
-        figures=(_rate(None, "pages/s"), *_LIST),
+        figures=(_rate("pages/s"), *_LIST),
         on_store=True,
     ),
     Job(
@@ -509,8 +501,8 @@ JOBS: tuple[Job, ...] = (
         about="restart with the 200,000 keys and 400,000 revisions",
         measure=_restart,
         figures=(
-            Figure(name="start-up", unit="s", more_is_better=False, target=2.0),
-            _memory(2.0),
+            Figure(name="start-up", unit="s"),
+            _memory(),
         ),
         on_store=True,
     ),

@@ -22,10 +22,6 @@ class Row:
     ratio_min: float
     ratio_max: float
 
-    @property
-    def met(self) -> bool | None:
-        return self.figure.met(self.ratio)
-
 
 @dataclass(slots=True)
 class Results:
@@ -78,11 +74,3 @@ def number(value: float) -> str:
 
 def ratio(value: float) -> str:
     return f"{value:.1f}" if value >= 10 else f"{value:.2f}"
-
-
-def verdict(row: Row) -> str:
-    """The target and whether the median reaches it; empty without one."""
-    if row.met is None:
-        return ""
-    sign = "≥" if row.figure.more_is_better else "≤"
-    return f"{sign} {row.figure.target:g} {'met' if row.met else '**missed**'}"

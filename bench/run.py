@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import argparse
 import shutil
+import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
 
-from tests.servers import ServerError, server_command, start_server
+from tests.servers import ServerError, server_command, start_server, under_test_is_stock
 
 from bench import h2load
 from bench.facts import machine_facts, server_version
@@ -156,6 +157,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(error, file=sys.stderr)
         return 2
     facts = machine_facts()
+    if under_test_is_stock():  # or any other program
+        version = subprocess.check_output([*server_command(), "--version"], text=True)
+        facts["build of Kvorum"] = "; ".join(version.splitlines())
     with secured(with_rsa=chosen.rsa) if chosen.tls else nullcontext(Sides()) as sides:
         results, versions = measure(
             chosen.names, chosen.rounds, program, sizes, sides, chosen.stock
@@ -168,13 +172,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
             facts["date"][:10]
             + "-tls" * chosen.tls
             + "-rsa" * chosen.rsa
-            + "-other-stock" * (chosen.stock != STOCK)
             + "-server" * chosen.server
             + "-compiled" * IS_COMPILED
             + "-quick" * chosen.quick
         )
-        for path in write(chosen.out, stem, results, facts, sizes):
-            print(f"wrote {path}")
+        path = chosen.out / f"{stem}.json"
+        write(path, results, facts, sizes)
+        print(f"wrote {path}")
     return 1 if results.failures else 0
 
 
