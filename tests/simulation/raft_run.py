@@ -48,12 +48,15 @@ class RoughCluster(RaftCluster):
         return self.rng.choice((unknown_type, unknown_transition))
 
     def _hand_over(self, message: Message, receiver: Member) -> None:
-        if self.rng.random() < 0.1:
+        # As in etcd, a follower forwards a damaged read. It is the leader that refuses it.
+        is_damaged = message.type == MessageType.READ_INDEX and not message.entries
+        if is_damaged or self.rng.random() < 0.1:
             damaged, before = self._damaged(message), _promised(receiver.node)
             with suppress(*REFUSALS):
                 receiver.node.step(damaged)
             assert _promised(receiver.node) == before, f"{receiver.id} has accepted {damaged!r}"
-        super()._hand_over(message, receiver)
+        if not is_damaged:
+            super()._hand_over(message, receiver)
 
     def _damaged(self, original: Message) -> Message:
         """Return a copy that no correct member sends."""
