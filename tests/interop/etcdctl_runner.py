@@ -106,6 +106,8 @@ class _Runner:
         out, err = self._normaliser.stdout(stdout), self._normaliser.stderr(stderr)
         if step.usage:
             out, err = _without_usage(out, err)
+        if step.repeats:
+            out = b"".join(dict.fromkeys(out.splitlines(keepends=True)))
         if step.any_order:
             out = b"".join(sorted(out.splitlines(keepends=True)))
             err = b"".join(sorted(err.splitlines(keepends=True)))

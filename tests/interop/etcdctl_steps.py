@@ -37,6 +37,8 @@ class Step:
     """The output holds a usage text, which differs in wording."""
     any_order: bool = False
     """Lines of the output may come in any order."""
+    repeats: bool = False
+    """How often a line is printed depends on timing."""
     modern: bool = False
     """Not for clients before 3.5."""
 

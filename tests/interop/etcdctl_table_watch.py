@@ -80,7 +80,8 @@ LEASES = Script(
         ),
         Step("lease keep-alive {lease}"),
         Step("lease grant 300", save=("second", LEASE)),
-        Step("lease keep-alive {second}", until=b"keepalived"),
+        # clientv3 sends a keep-alive every 500 ms until the first response has arrived.
+        Step("lease keep-alive {second}", until=b"keepalived", repeats=True),
         Step("lease revoke {second} -w json"),
         Step("lease grant 300", save=("third", LEASE)),
         Step("lease revoke {third} -w fields"),
