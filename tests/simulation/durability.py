@@ -40,6 +40,15 @@ class Durability:
         self._written_index = max(self._written_index, snapshot.index)
         self._state, self._index = self._written, self._written_index
 
+    def _is_overwritten(self, ack: Message) -> bool:
+        """Return whether a later leader replaced the acknowledged entry before it was written.
+
+        That is safe once its term is durable: the WAL ends as if the entry had been written first.
+        """
+        log = self._machine.server.node.raw.raft.log
+        is_gone = log.last_index < ack.index or log.term(ack.index) > ack.term
+        return is_gone and self._state.term > ack.term
+
     def check(self, message: Message) -> None:
         state, kind = self._state, message.type
         if kind in LEADER_MESSAGES:
@@ -50,7 +59,7 @@ class Durability:
                 message.to,
             )
         elif kind == MessageType.APP_RESP and not message.reject:
-            is_durable = self._index >= message.index
+            is_durable = self._index >= message.index or self._is_overwritten(message)
         else:
             return
         self._machine.kernel.check(
