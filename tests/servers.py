@@ -24,6 +24,7 @@ import socket
 import subprocess
 import sys
 import tempfile
+import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -192,6 +193,15 @@ class Server:
             return False
 
         wait_until(is_ready, lambda: f"not ready{self._tail()}", timeout_s=deadline_s)
+
+    def wait_versions(self) -> None:
+        """Wait for the cluster and storage versions, which stock sets only after it is ready."""
+
+        def are_set() -> bool:
+            with urllib.request.urlopen(f"{self.peer_url}/version", timeout=10) as response:
+                return {"not_decided", "unknown"}.isdisjoint(json.load(response).values())
+
+        wait_until(are_set, lambda: f"a version is not set{self._tail()}")
 
     def wait_exit(self, deadline_s: float = STOP_DEADLINE_S) -> int:
         """Wait for the process to exit, and return its exit code."""

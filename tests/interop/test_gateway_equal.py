@@ -27,6 +27,7 @@ SINCE_3_5_10 = (Post("/v3/maintenance/hashkv"),)
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
     with start_server(kind, extra_flags=flags) as server:
+        server.wait_versions()
         return run(server, steps)
 
 

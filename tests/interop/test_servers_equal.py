@@ -38,6 +38,7 @@ def run_on(
     flags = (*SAME_IDENTITY, *script.server_flags, *emulated)
     with ExitStack() as stack:
         server = stack.enter_context(start_server(kind, extra_flags=flags))
+        server.wait_versions()
         environment = {"PYTHONPATH": server_environment()["PYTHONPATH"]}
         outcomes = run_script(client, server.target, script, environment=environment, modern=modern)
     return [replace(one, stdout=_without_patch(one.stdout)) for one in outcomes]
