@@ -9,6 +9,7 @@ import zlib
 
 import pytest
 
+from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.replication.read_index import Reads
 from tests.seeds import SEED
 from tests.simulation import __main__ as command
@@ -69,6 +70,45 @@ def test_power_loss_without_fsync_fails_a_check():
         sim.restart(member)
         with pytest.raises(Violation):
             sim.get(b"k")
+
+
+def add_slow_voter(sim):
+    """Give a single member a lease, and a second voter that needs longer than its TTL."""
+    for _ in range(400):
+        sim.put(b"k")
+    sim.grant(ttl_s=2)
+    voter = sim.add_machine()
+    sim.call("Cluster/MemberAdd", rpc.MemberAddRequest(peerURLs=[voter.url]))
+    voter.start()
+    sim.run(seconds=12)
+    assert sim.oracle.model.now.leases
+
+
+ONE_ENTRY_PER_ROUND_TRIP = Settings(
+    voters=1,
+    network_latency_s=0.02,
+    disk_latency_s=0.02,
+    constants={
+        "server.replication.node.MAX_INFLIGHT_MESSAGES": 1,
+        "server.replication.node.MAX_SIZE_PER_MESSAGE": 1,
+    },
+)
+
+
+def test_lease_may_outlive_its_ttl_while_the_quorum_catches_up():
+    with Simulation(SEED, ONE_ENTRY_PER_ROUND_TRIP) as sim:
+        add_slow_voter(sim)
+        sim.run_until(lambda: not sim.oracle.model.now.leases, "the lease expires")
+
+
+def test_lease_behind_a_stuck_catch_up_fails_the_check():
+    with Simulation(SEED, ONE_ENTRY_PER_ROUND_TRIP) as sim:
+        add_slow_voter(sim)
+        transport = sim.leader.server.node.transport
+        send = transport.send
+        transport.send = lambda batch: send([one for one in batch if not one.entries])
+        with pytest.raises(Violation, match="lease outlives its TTL"):
+            sim.run(seconds=15)
 
 
 def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
