@@ -239,7 +239,7 @@ class Simulation:
 
         def is_settled() -> bool:
             return self.leader is not None and all(
-                one.is_serving and one.server.state.applied.index == self.oracle.index
+                one.is_staying and one.server.state.applied.index == self.oracle.index
                 for one in self.members() or self.machines
                 if not one.holds
             )

@@ -85,6 +85,11 @@ class Machine:
     def is_leader(self) -> bool:
         return self.server is not None and self.server.node.is_leader()
 
+    @property
+    def is_staying(self) -> bool:
+        """Whether it serves and is not about to exit. After SIGTERM a leader first transfers."""
+        return self.is_serving and not (self._is_terminated or self.server.failed.done())
+
     def note_heard(self, sender: Machine, sent_s: float) -> None:
         """Record a message. Only those that reach a leader can confirm anything."""
         if self.is_leader:

@@ -111,6 +111,16 @@ def test_lease_behind_a_stuck_catch_up_fails_the_check():
             sim.run(seconds=15)
 
 
+def test_cluster_is_not_settled_while_a_member_shuts_down():
+    with Simulation(SEED) as sim:
+        sim.settle()
+        leader = sim.leader
+        process = leader.process
+        leader.terminate()
+        sim.settle()
+        assert leader.process not in (None, process)
+
+
 def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
     seed = next(seed for seed in range(100) if len(random_run.plan(seed)[1]) > 10)
     needed = {2, 7}
