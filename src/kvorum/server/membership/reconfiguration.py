@@ -108,7 +108,8 @@ class Reconfiguration:
         self._timeout_s = timeout_s
         self._timeout_error = timeout_error
         self._log = log
-        self._waiting: dict[int, asyncio.Future[None]] = {}
+        self._waiting: dict[int, asyncio.Future[Exception | None]] = {}
+        """An error is a result here: asyncio logs an exception that its waiter left behind."""
 
     async def add(self, peer_urls: Sequence[str], *, is_learner: bool) -> Member:
         """Add a member, with a newly generated ID.
@@ -199,12 +200,8 @@ class Reconfiguration:
 
     def _end(self, change_id: int, error: Exception | None) -> None:
         future = self._waiting.pop(change_id, None)
-        if future is None or future.done():
-            return
-        if error is None:
-            future.set_result(None)
-        else:
-            future.set_exception(error)
+        if future is not None and not future.done():
+            future.set_result(error)
 
     def _log_change(self, change: ConfChange, before: Member | None) -> None:
         """Log a change. Source: the log lines of 3.5.1 and 3.6.16."""
@@ -242,12 +239,14 @@ class Reconfiguration:
         started_s = monotonic_s()
         try:
             async with asyncio.timeout(self._timeout_s):
-                await self._propose(change)
-                await future
+                await self._propose(change, future)
+                error = await future
         except TimeoutError:
             raise self._timeout_error(started_s) from None
         finally:
             self._waiting.pop(change.id, None)
+        if error is not None:
+            raise error
         self._log.info(
             "applied a configuration change through raft",
             local_member_id=hex_id(self._own_id),
@@ -255,13 +254,13 @@ class Reconfiguration:
             raft_conf_change_node_id=hex_id(change.node_id),
         )
 
-    async def _propose(self, change: ConfChange) -> None:
-        """Propose, retrying while there is no leader."""
-        while True:
+    async def _propose(self, change: ConfChange, ended: asyncio.Future[Exception | None]) -> None:
+        """Propose, retrying while there is no leader, until the member stops."""
+        while not ended.done():
             try:
                 self._port.propose_conf_change(change)
             except ProposalDroppedError:
-                await asyncio.sleep(RETRY_S)
+                await asyncio.wait((ended,), timeout=RETRY_S)
             else:
                 return
 

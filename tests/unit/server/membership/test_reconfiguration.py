@@ -289,3 +289,15 @@ async def test_stop_fails_pending_change(make: Make) -> None:
     member.reconfiguration.fail_all(StoppedError())
     with pytest.raises(StoppedError):
         await change
+
+
+async def test_stop_fails_change_that_waits_for_a_leader(make: Make) -> None:
+    member = make(*THREE, timeout_s=5)
+    member.leaderless = 1_000
+    change = asyncio.ensure_future(member.reconfiguration.remove(3))
+    await async_wait_until(lambda: member.leaderless < 1_000)
+    member.reconfiguration.fail_all(StoppedError())
+    member.leaderless = 0
+    with pytest.raises(StoppedError):
+        await change
+    assert not member.proposed
