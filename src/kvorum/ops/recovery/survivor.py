@@ -10,6 +10,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise, zip_longest
 from pathlib import Path
+from typing import Final
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.baseline import Baseline, differences
@@ -20,9 +21,12 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.ownership import WAL_SUFFIXES
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import index_of
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, DecodeError
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.plural import pluralize
+from kvorum.proto import entries
+from kvorum.proto.etcdserver_pb2 import Request as V2Request
+from kvorum.proto.raftpb import Entry, EntryType
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, parse_version
 from kvorum.storage.buckets import (
     CLUSTER,
@@ -34,6 +38,9 @@ from kvorum.storage.buckets import (
     META,
 )
 from kvorum.wal import read_wal, valid_snapshot_entries
+
+_WRITES: Final = ("put", "delete_range", "txn", "lease_revoke")
+"""The requests that can add a revision."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -167,14 +174,33 @@ def _check_same_history(earlier: Survivor, later: Survivor) -> None:
         old, new = (newest_revision(one, compact_revision(one)) for one in (first, second))
         row = first.last(KEY.name)
         has_row = row is None or second.get(KEY.name, row[0]) in {None, row[1]}
-    # An entry adds at most one revision.
-    if not (has_row and 0 <= new - old <= later.applied_index - earlier.applied_index):
+    if not (has_row and (new == old or 0 < new - old <= _revisions_max(earlier, later))):
         raise RefusedError(
             f"the members have diverged: {earlier.data_dir} has revision {old} at Raft index "
             f"{earlier.applied_index}, and {later.data_dir} has revision {new} at "
             f"{later.applied_index}",
             "pass only the data directory whose data you trust",
         )
+
+
+def _revisions_max(earlier: Survivor, later: Survivor) -> int:
+    """Return how many revisions the entries between two applied indexes can have added.
+
+    Each adds at most one. Those that the WAL no longer has count as writes.
+    """
+    between = range(earlier.applied_index + 1, later.applied_index + 1)
+    log = read_wal(later.wal_dir, valid_snapshot_entries(later.wal_dir)[-1]).entries
+    return len(between) - sum(entry.index in between and not _may_write(entry) for entry in log)
+
+
+def _may_write(entry: Entry) -> bool:
+    if entry.type != EntryType.NORMAL or not entry.data:
+        return False
+    try:
+        request = entries.decode(entry.data)
+    except DecodeError:
+        return True
+    return not isinstance(request, V2Request) and any(map(request.HasField, _WRITES))
 
 
 def most_recent(survivors: Iterable[Survivor]) -> Survivor:
