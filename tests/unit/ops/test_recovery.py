@@ -10,6 +10,7 @@ import os
 import shutil
 import subprocess
 import sys
+from collections.abc import Iterable
 from itertools import count
 from pathlib import Path
 
@@ -131,7 +132,12 @@ async def stopped_member(directory: Path, *unapplied: InternalRaftRequest) -> Pa
     """Return the data directory of a member whose WAL has a segment for each unapplied request."""
     async with member_of(directory, "m1", {"m1": new_url()}) as member:
         await async_wait_until(lambda: member.server.state.cluster.version)
-    wal_dir = directory / "m1" / "member" / "wal"
+    append_to_wal(directory / "m1", unapplied)
+    return directory / "m1"
+
+
+def append_to_wal(data_dir: Path, unapplied: Iterable[InternalRaftRequest]) -> None:
+    wal_dir = data_dir / "member" / "wal"
     wal, contents = Wal.open(wal_dir, valid_snapshot_entries(wal_dir)[-1], segment_bytes=1)
     with wal:
         for index, request in enumerate(unapplied, contents.last_index + 1):
@@ -140,7 +146,6 @@ async def stopped_member(directory: Path, *unapplied: InternalRaftRequest) -> Pa
                 term=contents.hard_state.term, index=index, data=request.SerializeToString()
             )
             wal.save(None, [entry], must_sync=True)
-    return directory / "m1"
 
 
 def put(key: bytes, value: bytes = b"value") -> InternalRaftRequest:

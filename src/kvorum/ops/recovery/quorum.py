@@ -18,6 +18,7 @@ import asyncio
 import os
 import secrets
 import shutil
+from collections.abc import Iterable
 from dataclasses import dataclass
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -91,8 +92,12 @@ async def _is_listening(peer_url: str) -> bool:
     return True
 
 
-def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> Recovered:
+def force_new_cluster(
+    survivor: Survivor, report_progress: ProgressCallback, peers: Iterable[Survivor] = ()
+) -> Recovered:
     """Turn the directory into a single-member cluster, and verify it.
+
+    `peers` are the survivors that were not chosen. The result must have their data.
 
     Raises:
         OperationError: the recovery or its verification failed; the copy is kept.
@@ -112,7 +117,7 @@ def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> 
     report_progress("removing the other members (etcd --force-new-cluster)")
     try:
         original = Survivor.read(copy)
-        baseline, identity = _recover(survivor, original, is_stock=is_stock)
+        baseline, identity = _recover(survivor, original, peers, is_stock=is_stock)
     except (KvorumError, OSError) as error:
         raise OperationError(
             f"{data_dir} is not recovered: {error}\nThe original is in {copy}. Run the command "
@@ -124,10 +129,10 @@ def force_new_cluster(survivor: Survivor, report_progress: ProgressCallback) -> 
 
 
 def _recover(
-    survivor: Survivor, original: Survivor, *, is_stock: bool
+    survivor: Survivor, original: Survivor, peers: Iterable[Survivor], *, is_stock: bool
 ) -> tuple[Baseline, Identity]:
     data_dir, wal_dir = survivor.data_dir, survivor.wal_dir
-    baseline = replay(survivor, original)
+    baseline = replay(survivor, original, peers)
     member = replace_member_id(data_dir, wal_dir, 1 + secrets.randbits(63))
     run_temporary_member(survivor)
     if is_stock:

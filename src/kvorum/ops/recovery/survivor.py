@@ -10,37 +10,29 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import pairwise, zip_longest
 from pathlib import Path
-from typing import Final
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.baseline import Baseline, differences
 from kvorum.datadir.dump import find_wal_directory
 from kvorum.datadir.dump_requests import decoded_metadata
-from kvorum.datadir.hashkv import compact_revision, newest_revision
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.ownership import WAL_SUFFIXES
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import index_of
-from kvorum.errors import ConfigError, DecodeError
+from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.plural import pluralize
-from kvorum.proto import entries
-from kvorum.proto.etcdserver_pb2 import Request as V2Request
-from kvorum.proto.raftpb import Entry, EntryType
+from kvorum.ops.recovery.divergence import count_writes, find_divergence
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, parse_version
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,
     CONSISTENT_INDEX,
     FINISHED_COMPACT_REV,
-    KEY,
     MEMBERS,
     META,
 )
 from kvorum.wal import read_wal, valid_snapshot_entries
-
-_WRITES: Final = ("put", "delete_range", "txn", "lease_revoke")
-"""The requests that can add a revision."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -163,44 +155,21 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
             raise ConfigError(
                 f"{survivor.data_dir} and {survivors[0].data_dir} belong to different clusters"
             )
-    for pair in pairwise(sorted(survivors, key=lambda survivor: survivor.applied_index)):
-        _check_same_history(*pair)
+    for earlier, later in pairwise(sorted(survivors, key=lambda one: one.applied_index)):
+        _check_same_history(earlier, later, later.database, later.applied_index)
     return survivors
 
 
-def _check_same_history(earlier: Survivor, later: Survivor) -> None:
-    """Refuse databases that one Raft log cannot have led to: the log would not rank them."""
-    with open_input(earlier.database) as first, open_input(later.database) as second:
-        old, new = (newest_revision(one, compact_revision(one)) for one in (first, second))
-        row = first.last(KEY.name)
-        has_row = row is None or second.get(KEY.name, row[0]) in {None, row[1]}
-    if not (has_row and (new == old or 0 < new - old <= _revisions_max(earlier, later))):
+def _check_same_history(earlier: Survivor, later: Survivor, database: Path, index: int) -> None:
+    """Refuse unless `earlier` can have led to `database`, which is `later` at the Raft `index`."""
+    log = read_wal(later.wal_dir, valid_snapshot_entries(later.wal_dir)[-1]).entries
+    writes = count_writes(log, range(earlier.applied_index + 1, index + 1))
+    if reason := find_divergence(earlier.database, database, writes):
         raise RefusedError(
-            f"the members have diverged: {earlier.data_dir} has revision {old} at Raft index "
-            f"{earlier.applied_index}, and {later.data_dir} has revision {new} at "
-            f"{later.applied_index}",
+            f"the members have diverged: {earlier.data_dir} is at Raft index "
+            f"{earlier.applied_index} and {later.data_dir} at {index}, but {reason}",
             "pass only the data directory whose data you trust",
         )
-
-
-def _revisions_max(earlier: Survivor, later: Survivor) -> int:
-    """Return how many revisions the entries between two applied indexes can have added.
-
-    Each adds at most one. Those that the WAL no longer has count as writes.
-    """
-    between = range(earlier.applied_index + 1, later.applied_index + 1)
-    log = read_wal(later.wal_dir, valid_snapshot_entries(later.wal_dir)[-1]).entries
-    return len(between) - sum(entry.index in between and not _may_write(entry) for entry in log)
-
-
-def _may_write(entry: Entry) -> bool:
-    if entry.type != EntryType.NORMAL or not entry.data:
-        return False
-    try:
-        request = entries.decode(entry.data)
-    except DecodeError:
-        return True
-    return not isinstance(request, V2Request) and any(map(request.HasField, _WRITES))
 
 
 def most_recent(survivors: Iterable[Survivor]) -> Survivor:
@@ -208,13 +177,15 @@ def most_recent(survivors: Iterable[Survivor]) -> Survivor:
     return max(survivors, key=lambda survivor: (survivor.last_term, survivor.last_index))
 
 
-def replay(survivor: Survivor, original: Survivor) -> Baseline:
+def replay(survivor: Survivor, original: Survivor, peers: Iterable[Survivor] = ()) -> Baseline:
     """Apply the survivor's WAL, verify the result against `original`, and return its baseline.
 
-    `original` is another directory, which has the state before.
+    `original` is another directory, which has the state before. `peers` are the survivors that
+    were not chosen.
 
     Raises:
         OperationError: the member does not start, or has lost data.
+        RefusedError: the result lacks the data of a peer.
     """
     with open_input(original.database) as database:
         before = Baseline.read(database)
@@ -229,6 +200,10 @@ def replay(survivor: Survivor, original: Survivor) -> Baseline:
         problems.append(f"Raft index: expected {survivor.last_index}, found {applied}")
     if problems:
         raise OperationError(f"the data changed when the WAL was applied: {'; '.join(problems)}")
+    for peer in peers:
+        # `read_survivors` could not compare the revisions that were only in this WAL.
+        if peer.applied_index > original.applied_index:
+            _check_same_history(peer, original, path, survivor.last_index)
     return baseline
 
 

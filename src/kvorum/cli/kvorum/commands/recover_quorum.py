@@ -118,7 +118,8 @@ async def _recover(operation: Operation) -> None:
             f"would turn {best.data_dir} into a single-member cluster",
         )
         return
-    recovered = force_new_cluster(best, operation.report_progress)
+    peers = [survivor for survivor in survivors if survivor != best]
+    recovered = force_new_cluster(best, operation.report_progress, peers)
     copy, revision = recovered.copy, recovered.baseline.revision
     joining = [add_command(member.name, member.peer_urls) for member in recovered.removed]
     lines = [

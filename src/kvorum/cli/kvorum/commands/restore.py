@@ -303,7 +303,7 @@ def _from_data_dirs(
             f"{survivor.data_dir} ends at Raft index {survivor.last_index}, term "
             f"{survivor.last_term}{': using it' if survivor is chosen else ''}"
         )
-    path = snapshot_of(chosen, directory)
+    path = snapshot_of(chosen, directory, [one for one in survivors if one != chosen])
     if revision is not None:
         path = snapshot_at_revision(path, None, revision, report_progress)
     return Snapshot.read(path, revision, "data directory", f"{chosen.cluster_id:x}")
