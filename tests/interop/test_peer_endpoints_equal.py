@@ -26,6 +26,7 @@ from tests.interop.peer_rows import (
     Row,
     heartbeat,
 )
+from tests.robustness.calls import Calls
 from tests.servers import Server
 from tests.stock import require_stock_34, require_stock_35
 from tests.waiting import wait_until
@@ -154,12 +155,28 @@ def rows_of(rows: list[Row]) -> list[tuple[Row, str]]:
     ]
 
 
+def wait_raft_advanced(pair: Pair) -> None:
+    """Stock before 3.6 responds to a configuration change before Raft knows that it is applied.
+
+    Until then it drops the next one (etcd issue 15528). A read index comes in a later Ready.
+    """
+    for member in pair.cluster.members:
+        with Calls(member.target) as calls:
+            calls.get(b"a")
+
+
+def ask_in_pair(pair: Pair, asked: int, row: Row, kind: str) -> Answer:
+    if row.path.startswith("/members/promote/"):
+        wait_raft_advanced(pair)
+    return ask(pair.cluster.members[asked], pair.words(asked), row, kind)
+
+
 def differences(pair: Pair, rows: list[Row]) -> list[str]:
     found = []
     for row, kind in rows_of(rows):
-        ours = ask(pair.cluster.members[OURS], pair.words(OURS), row, kind)
+        ours = ask_in_pair(pair, OURS, row, kind)
         try:
-            stock = ask(pair.cluster.members[STOCK], pair.words(STOCK), row, kind)
+            stock = ask_in_pair(pair, STOCK, row, kind)
         except http.client.RemoteDisconnected:
             # Where 3.4.23 would log an error of these, its handler breaks down.
             assert pair.version == "3.4", row
@@ -175,7 +192,8 @@ def test_peer_endpoints_match_stock(pair: Pair) -> None:
     rows = [row for row in SHARED if not row.to_leader]
     if pair.version == "3.5":
         rows += SINCE_35
-    assert not differences(pair, rows)
+    found = differences(pair, rows)
+    assert not found, "\n".join(found)
 
 
 def test_peer_message_from_removed_member_gets_403(pair: Pair) -> None:
