@@ -118,6 +118,10 @@ def force_new_cluster(
     try:
         original = Survivor.read(copy)
         baseline, identity = _recover(survivor, original, peers, is_stock=is_stock)
+    except RefusedError as error:
+        raise OperationError(
+            f"{data_dir} is not recovered: {error}\nIt was changed; the original is in {copy}"
+        ) from error
     except (KvorumError, OSError) as error:
         raise OperationError(
             f"{data_dir} is not recovered: {error}\nThe original is in {copy}. Run the command "

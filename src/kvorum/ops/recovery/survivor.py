@@ -22,7 +22,7 @@ from kvorum.datadir.stored_state import index_of
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.plural import pluralize
-from kvorum.ops.recovery.divergence import count_writes, find_divergence
+from kvorum.ops.recovery.divergence import count_writes, find_conflict, find_divergence
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, parse_version
 from kvorum.storage.buckets import (
     CLUSTER,
@@ -32,7 +32,7 @@ from kvorum.storage.buckets import (
     MEMBERS,
     META,
 )
-from kvorum.wal import read_wal, valid_snapshot_entries
+from kvorum.wal import WalContents, read_wal, valid_snapshot_entries
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -82,7 +82,11 @@ class Survivor:
                 Member.decode(row[1]) for rows in database.rows(MEMBERS.name) for row in rows
             ]
         if not version:
-            raise ConfigError(f"{data_dir}: its cluster has never had a leader")
+            raise ConfigError(
+                f"{data_dir} has no cluster version: its cluster has never had a leader, or its "
+                "member was killed right after the bootstrap. Leave it out, or start the member "
+                "with --force-new-cluster"
+            )
         return cls(
             data_dir=data_dir,
             wal_dir=wal_dir,
@@ -97,6 +101,10 @@ class Survivor:
             cluster_version=parse_version(version.decode(errors="replace")).short,
             members=tuple(members),
         )
+
+    def read_log(self) -> WalContents:
+        """Read the WAL from its latest snapshot."""
+        return read_wal(self.wal_dir, valid_snapshot_entries(self.wal_dir)[-1])
 
     def copy_member_to(self, target: Path) -> None:
         """Copy database, snapshots and WAL into `target/member`, wherever links or flags put them.
@@ -157,19 +165,29 @@ def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> 
             )
     for earlier, later in pairwise(sorted(survivors, key=lambda one: one.applied_index)):
         _check_same_history(earlier, later, later.database, later.applied_index)
+    chosen = most_recent(survivors)
+    for peer in survivors:
+        if peer is not chosen and (index := find_conflict(peer.read_log(), chosen.read_log())):
+            raise _diverged(
+                f"the WALs of {peer.data_dir} and {chosen.data_dir} differ at Raft index {index}"
+            )
     return survivors
 
 
 def _check_same_history(earlier: Survivor, later: Survivor, database: Path, index: int) -> None:
     """Refuse unless `earlier` can have led to `database`, which is `later` at the Raft `index`."""
-    log = read_wal(later.wal_dir, valid_snapshot_entries(later.wal_dir)[-1]).entries
-    writes = count_writes(log, range(earlier.applied_index + 1, index + 1))
+    writes = count_writes(later.read_log().entries, range(earlier.applied_index + 1, index + 1))
     if reason := find_divergence(earlier.database, database, writes):
-        raise RefusedError(
-            f"the members have diverged: {earlier.data_dir} is at Raft index "
-            f"{earlier.applied_index} and {later.data_dir} at {index}, but {reason}",
-            "pass only the data directory whose data you trust",
+        raise _diverged(
+            f"the databases of {earlier.data_dir} and {later.data_dir} have the applied indexes "
+            f"{earlier.applied_index} and {index}, but {reason}"
         )
+
+
+def _diverged(reason: str) -> RefusedError:
+    return RefusedError(
+        f"the members have diverged: {reason}", "pass only the data directory whose data you trust"
+    )
 
 
 def most_recent(survivors: Iterable[Survivor]) -> Survivor:
