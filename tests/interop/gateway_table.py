@@ -142,6 +142,8 @@ MAINTENANCE = Script(
         Post("/v3/maintenance/hashkv"),
         Post("/v3/maintenance/snapshot", "{"),
         Post("/v3/maintenance/snapshot", "[]"),
+        # Stock's empty database is about one chunk, and the last chunk has no `remaining_bytes`.
+        _put("large", "x" * 150_000),
         Listen("/v3/maintenance/snapshot", "{}", first_lines=1),
         Post("/v3/cluster/member/list"),
         Post("/v3/cluster/member/list", '{"linearizable":true}'),
