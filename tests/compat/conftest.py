@@ -4,7 +4,10 @@ import pytest
 
 from tests.compat.releases import RELEASES, Release
 
+# The first two commits are both 0.1.0, for which the later one stands in CI.
+PARAMS = (pytest.param(RELEASES[0], marks=pytest.mark.extended), *RELEASES[1:])
 
-@pytest.fixture(scope="session", params=RELEASES, ids=lambda release: release.commit[:7])
+
+@pytest.fixture(scope="session", params=PARAMS, ids=lambda release: release.commit[:7])
 def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
     return request.param.extract(tmp_path_factory.mktemp("release"))

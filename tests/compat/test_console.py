@@ -1,4 +1,4 @@
-"""A script gets from today's console what it got from that of 0.2.0."""
+"""A script gets from today's console what it got from each released one."""
 
 from __future__ import annotations
 
@@ -7,13 +7,18 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import pytest
+
 from kvorum import Etcd
-from tests.compat.releases import RELEASES
+from tests.compat.releases import RELEASES, Release
 from tests.console.running import Console, start_console
 from tests.runbook.ops_cli import kvorum
 from tests.servers import start_server
 
-FIRST_WITH_CONSOLE = RELEASES[2]
+WITH_CONSOLE = (
+    *(pytest.param(one, marks=pytest.mark.extended) for one in RELEASES[2:-1]),
+    RELEASES[-1],
+)
 LIST_ROUTES = "from kvorum.console.app import READS, WRITES; print(*READS, *WRITES)"
 POD = "/registry/pods/shop/web"
 KEYS = {
@@ -27,7 +32,7 @@ KEYS = {
 }
 VARYING = {"committed", "applied", "size", "in_use", "time_s", "size_bytes", "verdict"}
 """These fields of `status` and `doctor` depend on the time, so only their types are compared."""
-STREAMS = {"search", "usage"}
+STREAMS = {"search", "usage", "space", "table", "counts", "whole"}
 """Progress comes before their result. The others answer with one JSON document."""
 
 Request = tuple[str, dict[str, Any]]
@@ -61,6 +66,17 @@ def requests(revision: int) -> Iterator[Request]:
     yield "put", {"key": "/a/b/e", "value": "conflicts"}
     yield "put", {"key": "/new", "value": "x", "encoding": "hex"}
     yield "restore", {"key": "/a/b/e", "revision": revision - 1, "mod_revision": 1}
+    for name in ("table", "space"):
+        yield from ((name, {"prefix": prefix}) for prefix in ("", "/a/"))
+    yield "table", {"prefix": "/a/", "filter": "LINE"}
+    yield "counts", {"prefix": "/a/", "paths": "b/"}
+    yield "jump", {"prefix": "/a/", "text": "/a/b/e"}
+    yield "whole", {"key": POD}
+    yield "highlight", {"language": "json", "text": KEYS[POD]}
+    for name in ("check", "indent", "conflict"):
+        yield name, {"key": POD, "value": '{"kind": "Pod"}'}
+    yield "undo", {"prefix": "/a/", "revision": revision}
+    yield "quorum", {}
 
 
 def differences(old: Any, new: Any, path: str) -> Iterator[str]:
@@ -80,7 +96,7 @@ def differences(old: Any, new: Any, path: str) -> Iterator[str]:
         for pair in zip(old, new, strict=True):
             yield from differences(*pair, path)
     else:
-        varies = name == "ttl" or (route in {"status", "doctor"} and name in VARYING)
+        varies = name in {"ttl", "age_s"} or (route in {"status", "doctor"} and name in VARYING)
         if type(old) is not type(new) or (old != new and not varies):
             yield f"{path}: {old!r:.200} has become {new!r:.200}"
 
@@ -110,8 +126,14 @@ def first_events(console: Console, after: int) -> list[dict[str, Any]]:
         return [json.loads(tail.readline()) for _ in range(2)]
 
 
-def test_every_route_answers_as_it_did(tmp_path: Path) -> None:
-    release = FIRST_WITH_CONSOLE.extract(tmp_path)
+def followed(console: Console) -> dict[str, Any]:
+    with console.open("/api/follow", json.dumps({"key": POD}).encode()) as follow:
+        return json.loads(follow.readline())
+
+
+@pytest.mark.parametrize("release", WITH_CONSOLE, ids=lambda one: one.commit[:7], indirect=True)
+def test_every_route_answers_as_it_did(release: Release, tmp_path: Path) -> None:
+    routes = {*release.python("-c", LIST_ROUTES).split()}
     (tmp_path / "store").mkdir()
     with start_server() as server, Etcd([server.target], encoding=None, timeout_s=60) as etcd:
         for key, value in KEYS.items():
@@ -126,14 +148,17 @@ def test_every_route_answers_as_it_did(tmp_path: Path) -> None:
             start_console(*flags, "--allow-writes", env=release.variables) as old,
             start_console(*flags, "--allow-writes") as new,
         ):
-            assert old.request("/api/space", b"{}").status != 200  # or it is today's code
+            # Or it is today's code.
+            assert (old.request("/api/space", b"{}").status == 200) == ("space" in routes)
             found = [
                 f"{text}, for {arguments}"
                 for name, arguments in requests(revision)
+                if name in routes
                 for text in differences(*(answer(one, name, arguments) for one in (old, new)), name)
             ]
             found += differences(*(first_events(one, 1) for one in (old, new)), "tail")
+            if "follow" in routes:
+                found += differences(*map(followed, (old, new)), "follow")
             found += differences(*map(write, (old, new)), "writes")
     assert not found, "\n".join(found)
-    compared = {name for name, _ in requests(revision)} | {"tail"}
-    assert compared == {*release.python("-c", LIST_ROUTES).split()}
+    assert routes <= {name for name, _ in requests(revision)} | {"tail", "follow"}

@@ -1,0 +1,89 @@
+"""Today's code takes over a rolling restart from the journal of a release that was killed."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+import yaml
+
+from tests.cluster import Cluster
+from tests.compat.releases import RELEASES, Release
+from tests.runbook.background import Run, background_runs
+from tests.runbook.ops_cli import STATE
+from tests.runbook.test_upgrade_local import local_cluster, upgrade
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.parametrize(
+    "release",
+    [release for release in RELEASES if release.has_journal],
+    ids=lambda release: release.commit[:7],
+    indirect=True,
+)
+Begin = Callable[..., Run]
+RESUMED = "after an interrupted run"
+
+
+@pytest.fixture
+def cluster() -> Iterator[Cluster]:
+    with local_cluster(["kvorum3.5"]) as started:
+        yield started
+
+
+@pytest.fixture
+def begin(tmp_path: Path) -> Iterator[Begin]:
+    with background_runs(tmp_path) as begin:
+        yield begin
+
+
+def journal_of(cluster: Cluster) -> Path:
+    name = f"kvorum-journal-{cluster.status(0).header.cluster_id:x}.json"
+    return Path(STATE["XDG_STATE_HOME"], "kvorum", "journals", name)
+
+
+@pytest.mark.parametrize("to", ["3.6", pytest.param("3.5", marks=pytest.mark.extended)])
+def test_journal_of_a_pod_resumes_or_rolls_back(
+    release: Release, to: str, cluster: Cluster, begin: Begin, tmp_path: Path
+) -> None:
+    (member,), journal, manifest = cluster.members, journal_of(cluster), tmp_path / "etcd.yaml"
+    container = {"image": "kvorum", "command": ["etcd", *member.flags()]}
+    old = "# A rewrite loses this line.\n" + yaml.safe_dump({"spec": {"containers": [container]}})
+    manifest.write_text(old)
+    flags, no_crictl = ["--local", f"--manifest={manifest}"], {"PATH": str(tmp_path)}
+    run = begin(*upgrade(cluster, "3.6"), *flags, env=no_crictl | release.variables)
+    wait_until(lambda: manifest.read_text() != old, lambda: run.text)
+    run.kill()
+    if to == "3.5":
+        cluster.stop(0)
+
+    run = begin(*upgrade(cluster, to), *flags, env=no_crictl)
+    assert run.wait_for_output(RESUMED), run.text
+    wait_until(lambda: (manifest.read_text() == old) == (to == "3.5"), lambda: run.text)
+    (container,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
+    member.extra_flags = container["command"][1:]
+    cluster.restart(0)
+    run.wait_done()
+    assert cluster.status(0).version.startswith(to)
+    assert not journal.exists()
+
+
+@pytest.mark.extended
+def test_journal_of_a_process_rolls_back(
+    release: Release, cluster: Cluster, begin: Begin, tmp_path: Path
+) -> None:
+    journal, hanging = journal_of(cluster), tmp_path / "etcd"
+    hanging.write_text(
+        '#!/bin/sh\n[ "$1" = --version ] && echo "Git SHA: kvorum" && exit\nexec sleep 300\n'
+    )
+    hanging.chmod(0o755)
+    run = begin(*upgrade(cluster, "3.6"), "--local", f"--binary={hanging}", env=release.variables)
+    wait_until(lambda: not cluster.running(), lambda: run.text)
+    wait_until(lambda: '"process":' in journal.read_text(), "the journal names the new process")
+    run.kill()
+
+    run = begin(*upgrade(cluster, "3.5"), "--local")
+    run.wait_done()
+    assert RESUMED in run.text
+    assert cluster.status(0).version.startswith("3.5")
+    assert not journal.exists()
