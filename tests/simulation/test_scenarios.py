@@ -12,6 +12,8 @@ from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
 from tests.simulation.settings import Settings
 
+SLOW_ELECTIONS = {"election_timeout_ms": 8000, "heartbeat_interval_ms": 200}
+
 
 def suffer(sim, victim, kind, seconds=inf):
     return inject(sim, Fault(0, kind, 0, seconds), victim)
@@ -132,6 +134,23 @@ def test_leader_that_missed_its_transfer_does_not_renew_a_revoked_lease(sim):
     sim.heal()
     sim.run_until(renewed.done, "the response")
     assert renewed.result().TTL == 0
+
+
+@pytest.mark.parametrize("sim", [Settings(options=SLOW_ELECTIONS)], indirect=True, ids=["8 s"])
+def test_restarted_follower_elects_no_leader_while_the_old_one_may_renew(sim):
+    old, (restarted, new) = sim.leader, sim.followers
+    renewal = rpc.LeaseKeepAliveRequest(ID=sim.grant(ttl_s=100))
+    sim.cut([old], [new])
+    sim.run_until(lambda: new.server.node.leader_id() == 0, "a campaign")
+    raft = new.server.node.raw.raft
+    sim.run_until(lambda: raft.randomized_election_timeout - raft.election_elapsed < 8, "the next")
+    sim.call("Lease/LeaseKeepAlive", renewal, old)
+    confirmed_s = sim.kernel.now
+    sim.isolate(old)
+    sim.crash(restarted, power_loss=False)
+    sim.restart(restarted)
+    sim.run_until(lambda: sim.leader not in (old, None), "a new leader")
+    assert sim.kernel.now - confirmed_s >= 8
 
 
 def test_leader_that_cannot_receive_is_replaced(sim):

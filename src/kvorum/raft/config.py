@@ -59,6 +59,8 @@ class Config:
         async_storage_writes: request storage writes and applies by messages (see `ready`).
         fewer_messages: a follower does not acknowledge a new commit index, and its MsgReadIndex
             counts as its heartbeat response (see `readonly`). Peers need not set it.
+        is_restart: the member may have heard a leader just before it stopped. With `check_quorum`
+            it ignores votes for its first election timeout, as it would have without the restart.
         step_down_on_removal: a leader that is removed or demoted becomes a follower.
         disable_conf_change_validation: append every configuration change.
         trace: receives trace events.
@@ -84,6 +86,7 @@ class Config:
     disable_proposal_forwarding: bool = False
     async_storage_writes: bool = False
     fewer_messages: bool = False
+    is_restart: bool = False
     step_down_on_removal: bool = False
     disable_conf_change_validation: bool = False
     trace: Trace | None = None

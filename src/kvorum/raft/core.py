@@ -90,6 +90,7 @@ class Raft:
         heartbeat_elapsed: ticks since the last heartbeat.
         randomized_election_timeout: ticks after which this member campaigns.
         leader_lost: the connection to the leader broke, and it has not been heard since.
+        restart_ticks: the ticks that are left of the first election timeout after a restart.
     """
 
     __slots__ = (
@@ -110,6 +111,7 @@ class Raft:
         "randomized_election_timeout",
         "read_states",
         "reads",
+        "restart_ticks",
         "role",
         "sent_timeout_now",
         "term",
@@ -146,6 +148,7 @@ class Raft:
         self.heartbeat_elapsed = 0
         self.randomized_election_timeout = 0
         self.leader_lost = False
+        self.restart_ticks = config.election_tick if config.is_restart else 0
 
         hard_state, conf_state = config.storage.initial_state()
         self.switch_config(configuration_of(conf_state))
@@ -299,6 +302,8 @@ class Raft:
 
     def tick(self) -> None:
         """Advance the logical clock by one tick."""
+        if self.restart_ticks:
+            self.restart_ticks -= 1
         if self.role is StateRole.LEADER:
             leader.tick(self)
         else:

@@ -122,15 +122,18 @@ def campaign(raft: Raft, kind: Campaign) -> None:
 
 
 def is_withheld(raft: Raft, message: Message) -> bool:
-    """Return whether to ignore a vote request because the leader was heard recently.
+    """Return whether to ignore a vote request because the leader was, or may have been, heard.
+
+    A leader relies on this when it renews leases: no other can be elected within an election
+    timeout of a quorum's last response.
 
     Source: Raft thesis 4.2.3. It needs check-quorum, or it would keep a leader without quorum
     alive.
     """
+    has_heard = raft.lead != NO_MEMBER and raft.election_elapsed < raft.config.election_tick
     return (
         raft.config.check_quorum
-        and raft.lead != NO_MEMBER
-        and raft.election_elapsed < raft.config.election_tick
+        and (has_heard or raft.restart_ticks > 0)
         and message.context != TRANSFER_CONTEXT
     )
 
