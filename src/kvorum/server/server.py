@@ -157,6 +157,7 @@ class EtcdServer:
             restore=self.installer.restore,
             role_changed=self._role_changed,
             failed=self._fail,
+            request_timeout_s=options.request_timeout_s,
         )
 
     def _connect(self, opened: OpenedMember, network: Network | None) -> None:

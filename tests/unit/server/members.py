@@ -15,6 +15,7 @@ from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.requests import apply_range
 from kvorum.proto.fast_path import parse_fast_put
+from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
@@ -79,6 +80,11 @@ def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) 
     request: Any = PutRequest(key=key, value=value, **more)
     raw = request.SerializeToString()
     return server.api.put(parse_fast_put(raw) or request, raw)
+
+
+def forward(server: EtcdServer, data: bytes) -> None:
+    """Propose an entry as another member does."""
+    server.node.step(Message(MessageType.PROP, server.member_id, 2, entries=[Entry(data=data)]))
 
 
 async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -> int:

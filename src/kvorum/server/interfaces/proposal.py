@@ -65,7 +65,7 @@ class Proposal:
             end_all((self,))
 
     def cancel(self) -> None:
-        """Stop waiting. The entry is still applied if it commits."""
+        """Stop waiting. If the proposal has left the queue, it may still be applied."""
         self.is_done = True
         self.waiter = None
 

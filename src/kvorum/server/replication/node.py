@@ -3,10 +3,14 @@
     propose ──▶ queue ──▶ core ──▶ WAL thread ──▶ core ──▶ apply ──▶ the caller's future
 
 On a leader, proposals queue up while a WAL write is in flight and form the next batch (group
-commit): one write, one fsync, one pass through the core. A follower forwards them in every loop
-iteration, because its own WAL does not delay them. Nothing waits for a timer. When a write
-completes, the next is submitted *before* the committed entries are applied, so disk and CPU
-overlap.
+commit): one write, one fsync, one pass through the core. Those that followers forward join the same
+queue, and *every* completed write releases it, so no traffic can hold a proposal back for longer
+than one write. The next write is submitted before the committed entries are applied, so disk and
+CPU overlap. A follower forwards its proposals in every loop iteration, because its own WAL does not
+delay them. Nothing waits for a timer.
+
+A proposal leaves the queue only if its caller still waits. Otherwise a write that timed out long
+ago could overwrite a later one.
 
 A HardState that only advances the commit index (each batch has one) is not worth waking the WAL
 thread. It is written with the next entries, or at the next tick. Losing it is harmless: the commit
@@ -20,6 +24,7 @@ from __future__ import annotations
 import asyncio
 import random
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, Protocol
 
@@ -28,6 +33,7 @@ from kvorum.proto.raftpb import (
     ConfChange,
     ConfState,
     Entry,
+    EntryType,
     HardState,
     Message,
     MessageType,
@@ -51,6 +57,8 @@ from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, n
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
+_PROP: Final[int] = MessageType.PROP
+_NORMAL: Final[int] = EntryType.NORMAL
 
 READ_RETRY_S: Final = 0.5
 """The retry interval of ReadIndex requests. Source: etcd (readIndexRetryTime)."""
@@ -111,6 +119,7 @@ class Node:
         role_changed: called when the term, the leader or this member's role changes.
         failed: called with a fatal error, such as a failed write or a broken invariant. The node
             has stopped by then.
+        request_timeout_s: how long a follower waits for a proposal that it has forwarded.
     """
 
     def __init__(
@@ -126,6 +135,7 @@ class Node:
         restore: Callable[[Snapshot], None],
         role_changed: Callable[[], None],
         failed: Callable[[BaseException], None],
+        request_timeout_s: float,
         limits: ProposalLimits | None = None,
     ) -> None:
         self.raw = raw
@@ -146,8 +156,7 @@ class Node:
         self._term = 0
         """The term that `role_changed` last saw."""
         self._pending = pending
-        self._leaderless = False
-        """Proposals have waited for a leader, so some may have timed out."""
+        self._request_timeout_s = request_timeout_s
         self._failed = failed
         self._limits = limits or ProposalLimits()
         self._loop = asyncio.get_running_loop()
@@ -155,11 +164,13 @@ class Node:
         self._proposals_bytes = 0
         self._leader_terms: dict[bytes, int] = {}
         """Queued proposals that only this member may append, and the term in which it may."""
+        self._forwarded: dict[bytes, tuple[int, float]] = {}
+        """Queued proposals of followers, with the term and the deadline of their callers."""
         self._reads: list[IndexWaiter] = []
         self._read_round: _Round | None = None
         self.read_rounds = 0
         self._appends_in_flight = 0
-        """WAL jobs whose `done` has not run. A leader proposes only when this is 0."""
+        """WAL jobs whose `done` has not run."""
         self._deferred_hard_state: HardState | None = None
         self._saving: set[int] = set()
         """Indexes of the leader's snapshots that are being saved."""
@@ -189,7 +200,7 @@ class Node:
     # Requests.
 
     def propose(self, data: bytes) -> None:
-        """Queue a proposal. It comes back through `apply`, or its waiter is failed.
+        """Queue a proposal. It comes back through `apply`, or its waiter in `pending` is failed.
 
         Raises:
             TooManyRequestsError: the queue is full; nothing was queued.
@@ -279,6 +290,9 @@ class Node:
         """
         if self._stopped:
             return
+        if message.type == _PROP and self.is_leader() and _has_only_requests(message):
+            self._queue_forwarded(message.entries)
+            return
         try:
             self.raw.step(message)
         except (ProposalDroppedError, PeerNotFoundError):
@@ -288,6 +302,17 @@ class Node:
                 raise
             self._end(error)
         self._schedule()
+
+    def _queue_forwarded(self, entries: list[Entry]) -> None:
+        """Queue a follower's proposals, which it fails after its timeout or a change of leader."""
+        awaited = (self.raw.raft.term, self._loop.time() + self._request_timeout_s)
+        for entry in entries:
+            data = entry.data or b""
+            try:
+                self.propose(data)
+            except TooManyRequestsError:
+                return  # Raft has no response to a proposal, so the follower times out
+            self._forwarded[data] = awaited
 
     def report_unreachable(self, member_id: int) -> None:
         """Report a lost message: the member is probed until it responds."""
@@ -303,10 +328,17 @@ class Node:
         """Report whether a snapshot reached a member."""
         if not self._stopped:
             self.raw.report_snapshot(member_id, ok)
+            if ok and self.is_leader():
+                # Stock 3.6 advances its applied index only with the entry after a snapshot, and
+                # rejects all proposals until then, its own too. An idle cluster has no such entry.
+                with suppress(ProposalDroppedError):  # the next leader appends one
+                    self.raw.propose(b"")
             self._schedule()
 
     def transfer_leader(self, member_id: int) -> None:
         """Start a leadership transfer."""
+        if self._may_propose():
+            self._propose_queued()  # the core drops proposals from now on
         self.raw.transfer_leader(member_id)
         self._schedule()
 
@@ -344,7 +376,7 @@ class Node:
             return
         try:
             # Everything queued since the last iteration or write forms one batch.
-            if self._may_propose():
+            if self._may_propose() and not (self._appends_in_flight and self.is_leader()):
                 self._propose_queued()
             if self._reads and self._read_round is None:
                 self._start_read_round()
@@ -358,35 +390,36 @@ class Node:
         self._failed(error)
 
     def _may_propose(self) -> bool:
-        """Return False while there is no leader, or while the leader's WAL write is in flight.
+        """Return whether there are proposals, and a leader for them.
 
         A proposal that waits out a failover succeeds; one sent to a dead leader can only fail.
         """
         raft = self.raw.raft
-        if not self._proposals or (self._appends_in_flight and raft.role is StateRole.LEADER):
-            return False
-        if raft.lead == 0 or raft.leader_lost:
-            self._leaderless = True
-            return False
-        return True
+        return bool(self._proposals) and raft.lead != 0 and not raft.leader_lost
 
     def _propose_queued(self) -> None:
         batch = self._proposals
         self._proposals = []
         self._proposals_bytes = 0
-        if self._leaderless:
-            # Do not write proposals whose clients already got a timeout.
-            self._leaderless = False
-            batch = [data for data in batch if self._pending.is_awaited(data)]
         if self._leader_terms:
             batch = self._without_deposed(batch)
-        if not batch:
+        forwarded, self._forwarded = self._forwarded, {}
+        term, now_s = self.raw.raft.term, self._loop.time()
+        led_term = term if self.is_leader() else -1
+        awaited = []
+        for data in batch:
+            until = forwarded.get(data)
+            if until is None:
+                if self._pending.mark_sent(data, term):
+                    awaited.append(data)
+            elif until[0] == led_term and now_s < until[1]:
+                awaited.append(data)
+        if not awaited:
             return
-        self._pending.mark_sent(batch, self.raw.raft.term)
         try:
-            self.raw.propose_batch(batch)
+            self.raw.propose_batch(awaited)
         except ProposalDroppedError:
-            self._pending.drop(batch)
+            self._pending.drop([data for data in awaited if data not in forwarded])
 
     def _without_deposed(self, batch: list[bytes]) -> list[bytes]:
         """Fail and remove the proposals of a leadership that has ended."""
@@ -564,6 +597,13 @@ class Node:
             self.transport.send(outgoing)
 
 
+def _has_only_requests(message: Message) -> bool:
+    """Return False for a MsgProp that the core must see at once, such as a membership change."""
+    return not message.term and all(
+        entry.type == _NORMAL and bool(entry.data) for entry in message.entries
+    )
+
+
 def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
     """Create the Raft core, with the backend's consistent index as its applied index."""
     return RawNode(
@@ -581,6 +621,7 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
             pre_vote=options.pre_vote,
             async_storage_writes=True,
             fewer_messages=True,
+            is_restart=not opened.is_new,
         )
     )
 

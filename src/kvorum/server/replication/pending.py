@@ -33,11 +33,6 @@ class PendingTable:
     def add(self, data: bytes, proposal: Proposal) -> None:
         self._by_data[data] = proposal
 
-    def is_awaited(self, data: bytes) -> bool:
-        """Return whether `data` still has a waiter."""
-        pending = self._by_data.get(data)
-        return pending is not None and not pending.is_done
-
     def fail(self, data: bytes, error: WireError) -> None:
         """Fail the proposal of `data`."""
         pending = self._by_data.pop(data, None)
@@ -68,12 +63,16 @@ class PendingTable:
         for data in batch:
             self.fail(data, NoLeaderError())
 
-    def mark_sent(self, batch: list[bytes], term: int) -> None:
-        """Record that the Raft core got `batch` in `term`."""
-        for data in batch:
-            pending = self._by_data.get(data)
-            if pending is not None:
-                pending.term = term
+    def mark_sent(self, data: bytes, term: int) -> bool:
+        """Record that the Raft core gets `data` in `term`. Returns False if nobody waits for it."""
+        pending = self._by_data.get(data)
+        if pending is None:
+            return False
+        if pending.is_done:
+            del self._by_data[data]
+            return False
+        pending.term = term
+        return True
 
     def fail_before(self, term: int) -> None:
         """Fail the proposals of earlier terms, once an entry of `term` has been applied.

@@ -43,6 +43,7 @@ from tests.unit.server.members import (
     DEADLINE_S,
     NEVER_S,
     crashed_copy,
+    forward,
     founding,
     options_of,
     put,
@@ -155,7 +156,7 @@ async def test_unawaited_response_is_not_built(
     raw = request.SerializeToString()
     async with running(tmp_path / "d", backend_batch_interval_s=NEVER_S) as server:
         await put_many(server, 20)
-        server.node.propose(entries.encode(entries.TXN, raw, 1))  # as another member does
+        forward(server, entries.encode(entries.TXN, raw, 1))  # as another member does
         await put(server, b"after")
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
@@ -182,7 +183,7 @@ async def test_write_scanning_too_many_keys_is_not_proposed(
         index = server.state.applied.index
         with pytest.raises(TooManyKeysError):
             server.api.txn(request, raw)
-        server.node.propose(entries.encode(entries.TXN, raw, 1))
+        forward(server, entries.encode(entries.TXN, raw, 1))
         await put(server, b"after")
         assert server.state.applied.index == index + 2
         assert b"a" in rows(server)
@@ -229,7 +230,7 @@ async def test_unknown_request_stops_member(tmp_path: Path) -> None:
     """What it would have done is unknown, so nothing after it may be answered."""
     async with running(tmp_path) as server:
         await put(server, b"before")
-        server.node.propose(UNKNOWN)
+        forward(server, UNKNOWN)
         with pytest.raises(DecodeError, match="downgrade_version_test"):
             await in_time(asyncio.shield(server.failed), DEADLINE_S)
         with pytest.raises(StoppedError):
@@ -255,11 +256,11 @@ async def test_pending_proposal_is_anonymous_once_auth_is_enabled(
         InternalRaftRequest(auth_enable={}),
     )
     async with running(tmp_path) as server:
-        server.node.propose(requests[-1].SerializeToString())  # refused: there is no root user
+        forward(server, requests[-1].SerializeToString())  # refused: there is no root user
         await put(server, b"before")
         assert not server.state.auth.enabled
         for request in requests:
-            server.node.propose(request.SerializeToString())
+            forward(server, request.SerializeToString())
         with pytest.raises(UserEmptyError):
             await put(server, b"after")
         assert server.state.auth.enabled
@@ -268,7 +269,7 @@ async def test_pending_proposal_is_anonymous_once_auth_is_enabled(
 
 async def test_undecodable_entry_stops_member(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
-        server.node.propose(b"\xff\xff\xff")
+        forward(server, b"\xff\xff\xff")
         with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
             await in_time(asyncio.shield(server.failed), DEADLINE_S)
 
@@ -280,7 +281,7 @@ async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
         server.state.backend.commit()
         index, before = server.state.applied.index, rows(server)
         lost = [put_nowait(server, b"lost%d" % number) for number in range(3)]
-        server.node.propose(UNKNOWN)
+        forward(server, UNKNOWN)
         with pytest.raises(DecodeError):
             await in_time(asyncio.shield(server.failed), DEADLINE_S)
         assert len(rows(server)) == len(before) + 3

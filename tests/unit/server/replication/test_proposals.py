@@ -52,8 +52,9 @@ async def test_fail_affects_one_proposal_only() -> None:
 async def test_new_term_fails_exactly_proposals_sent_before_it() -> None:
     table = PendingTable()
     old, answered, new, queued = (waiting(table, b"%d" % n, 10.0) for n in range(4))
-    table.mark_sent([b"0", b"1"], 4)
-    table.mark_sent([b"2", b"expired"], 5)
+    table.mark_sent(b"0", 4)
+    table.mark_sent(b"1", 4)
+    assert [table.mark_sent(data, 5) for data in (b"2", b"expired")] == [True, False]
     table.pop(b"1").end()
     table.fail_before(4)
     assert len(table) == 3
