@@ -93,15 +93,11 @@ MUTATIONS: dict[str, list[Edit]] = {
     "header-term-stays-old": [(_NODE, " or raw.raft.term != self._term:", ":")],
     "leader-before-own-vote": [("raft/candidate.py", "elif raft.id in tracker.votes:", "else:")],
     "renewal-without-confirmation": [
-        (
-            _LEASES,
-            "max(self._elected_s, since_boot_s() - self._election_timeout_s)",
-            "self._elected_s",
-        )
+        (_LEASES, "max(oldest_s, self._elected_s)", "self._elected_s")
     ],
     "revoke-is-forwarded": [(_NODE, "        if self._leader_terms:\n", "        if False:\n")],
-    "lagging-leader-renews": [(_LEASES, "            and not self._is_behind()\n", "")],
-    "unknown-lease-is-gone": [(_LEASES, "            and self._lessor.exists(lease_id)\n", "")],
+    "lagging-leader-renews": [(_LEASES, "if self._has_unapplied_change(lease_id)", "if False")],
+    "unknown-lease-is-gone": [(_LEASES, "if self._caught_up_s < arrived_s", "if False")],
     "auth-skips-pending-writes": [
         (
             "server/apply/applier.py",

@@ -255,20 +255,31 @@ class Lessor:
         """
         if not self.is_leader:
             raise NotLeaderError
+        lease = self.extend(lease_id)
+        if lease is None:
+            raise LeaseNotFoundError
+        if lease.remaining_s:
+            self._resets[lease_id] = None
+        self._renewed_total += 1
+        return lease.ttl
+
+    def extend(self, lease_id: int) -> Lease | None:
+        """Restart a lease's TTL, for a renewal whose response has to wait.
+
+        Returns:
+            The lease, or None if it does not exist or has expired.
+        """
         lease = self._leases.get(lease_id)
         now = self._clock()
         if lease is None or lease.expiry <= now:
-            raise LeaseNotFoundError
+            return None
         lease.expiry = expiry = now + lease.ttl
         if expiry < lease.expiry_due:  # `promote` had extended it beyond its TTL
             lease.expiry_due = expiry
             self._expiries.push(expiry, lease_id)
-        if lease.remaining_s:
-            self._resets[lease_id] = None
         if lease.checkpoint_due == inf and lease.ttl > self._checkpoint_interval_s:
             self._plan_checkpoint(lease, now)
-        self._renewed_total += 1
-        return lease.ttl
+        return lease
 
     def expired(self, limit: int) -> list[int]:
         """Return up to `limit` expired leases to revoke, earliest first.

@@ -7,6 +7,8 @@ one upstream stream. One that fails there is retried separately, on any member.
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
+from functools import partial
 from typing import Final, NamedTuple
 
 from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
@@ -17,6 +19,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import LeaseNotFoundError, WireError
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from kvorum.proxy.connections import Caller
+from kvorum.server.interfaces.coroutines import Deferred
 
 FRESH_PART: Final = 20
 """A response is reused for TTL divided by this. Clients renew every TTL / 3."""
@@ -47,8 +50,11 @@ class Renewals:
         """Return the latest upstream response header, encoded as field 1 of a response."""
         return self._header
 
-    def lease_renew(self, lease_id: int) -> asyncio.Future[int]:
-        """Renew a lease. The result is its TTL, or 0 if it does not exist."""
+    def lease_renew(self, lease_id: int) -> Awaitable[int]:
+        """Renew a lease when the result is awaited. That is its TTL, or 0 if it does not exist."""
+        return Deferred(partial(self._shared_renewal, lease_id))
+
+    def _shared_renewal(self, lease_id: int) -> asyncio.Future[int]:
         now_s = monotonic_s()
         known = self._known.get(lease_id)
         if known is None or not _is_fresh(known, now_s):

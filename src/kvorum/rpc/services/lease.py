@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict, deque
 from collections.abc import Awaitable
-from itertools import islice
+from functools import partial
 from typing import Final, Protocol
 
 from kvorum.errors import TooManyRequestsError, WireError
@@ -24,10 +25,10 @@ from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
 from kvorum.server.interfaces.clients import LeaseServer, Response, StatusSource
 from kvorum.server.workers.steps import in_steps
 
-FORWARDED_MAX: Final = 16
-"""Concurrent renewals that one call forwards to the leader."""
+RUNNING_MAX: Final = 16
+"""Renewals of one call that are awaited at once. On a follower, each takes a connection."""
 WAITING_MAX: Final = 200_000
-"""Renewals that one call may queue for the leader.
+"""Unanswered renewals of one call.
 
 A client may keep all its leases alive on one stream, and send them all at once.
 """
@@ -77,71 +78,101 @@ class LeaseRenewer(Protocol):
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]: ...
 
 
+class _Renewal:
+    """The renewal of one lease, for one or more requests."""
+
+    __slots__ = ("lease_id", "result")
+
+    def __init__(self, lease_id: int, result: int | Awaitable[int]) -> None:
+        self.lease_id = lease_id
+        self.result = result
+        """The TTL, once it is known."""
+
+
 class KeepAlives:
     """One LeaseKeepAlive call: each message renews a lease and gets a response, in order.
 
-    The leader responds immediately. A follower forwards a few renewals at a time, and queues the
-    rest here.
+    Every message reaches the server when it arrives, so a leader restarts the TTL at once, however
+    many responses are outstanding. It usually returns the TTL too. Other results are awaited a few
+    at a time.
     """
 
-    __slots__ = ("_call", "_response", "_server", "_task", "_waiting")
+    __slots__ = (
+        "_call",
+        "_is_half_closed",
+        "_queued",
+        "_response",
+        "_running",
+        "_server",
+        "_unanswered",
+    )
 
     def __init__(self, server: LeaseRenewer, call: Call) -> None:
         self._server = server
         self._call = call
         self._response = LeaseKeepAliveResponse()
         """Reused for every response, which is faster than allocating one."""
-        self._waiting: dict[int, None] = {}
-        """Ordered set of the leases to renew."""
-        self._task: asyncio.Task[None] | None = None
+        self._unanswered: deque[_Renewal] = deque()
+        """An item for each request."""
+        self._queued: OrderedDict[int, _Renewal] = OrderedDict()
+        """Those that are not awaited yet, by lease. A Go client repeats them every 500 ms."""
+        self._running: set[asyncio.Future[int]] = set()
+        self._is_half_closed = False
 
     def message(self, request: LeaseKeepAliveRequest) -> None:
-        if self._task is None:
-            lease_id = request.ID
-            ttl_s = self._server.lease_renew(lease_id)
-            if isinstance(ttl_s, int):
-                self._respond(lease_id, ttl_s)
-            else:
-                self._task = asyncio.ensure_future(self._forward(lease_id, ttl_s))
-            return
-        if len(self._waiting) >= WAITING_MAX and request.ID not in self._waiting:
+        if len(self._unanswered) >= WAITING_MAX:
             raise TooManyRequestsError
-        self._waiting[request.ID] = None
+        lease_id = request.ID
+        result = self._server.lease_renew(lease_id)
+        if not isinstance(result, int):
+            renewal = self._queued.setdefault(lease_id, _Renewal(lease_id, result))
+            renewal.result = result  # it is valid for the earlier requests too
+            self._unanswered.append(renewal)
+            self._advance()
+        elif self._unanswered:
+            self._unanswered.append(_Renewal(lease_id, result))
+        else:
+            self._respond(lease_id, result)
 
     def half_closed(self) -> None:
-        if self._task is None:
-            self._call.finish()
-        else:
-            self._task.add_done_callback(lambda _: self._call.finish())
+        self._is_half_closed = True
+        self._advance()
 
     def closed(self) -> None:
-        if self._task is not None:
-            self._task.cancel()
+        self._unanswered.clear()
+        self._queued.clear()
+        while self._running:
+            self._running.pop().cancel()
+
+    def _advance(self) -> None:
+        """Send the responses whose turn has come, and await further renewals."""
+        unanswered = self._unanswered
+        while unanswered and isinstance(ttl_s := unanswered[0].result, int):
+            self._respond(unanswered.popleft().lease_id, ttl_s)
+        while self._queued and len(self._running) < RUNNING_MAX:
+            _, renewal = self._queued.popitem(last=False)
+            assert not isinstance(renewal.result, int)
+            future = asyncio.ensure_future(renewal.result)
+            future.add_done_callback(partial(self._renewed, renewal))
+            self._running.add(future)
+        if self._is_half_closed and not unanswered:
+            self._call.finish()
+
+    def _renewed(self, renewal: _Renewal, future: asyncio.Future[int]) -> None:
+        self._running.discard(future)
+        try:
+            renewal.result = future.result()
+        except asyncio.CancelledError:
+            return
+        except WireError as error:
+            self._call.finish(error)
+        else:
+            self._advance()
 
     def _respond(self, lease_id: int, ttl_s: int) -> None:
         response = self._response
         response.ID, response.TTL = lease_id, ttl_s
         self._call.send(frame(self._server.header() + response.SerializeToString()))
-
-    async def _forward(self, lease_id: int, renewal: Awaitable[int]) -> None:
-        """Respond once the leader has, then drain the queued renewals."""
-        try:
-            self._respond(lease_id, await renewal)
-            while self._waiting:
-                ids = list(islice(self._waiting, FORWARDED_MAX))
-                for queued_id in ids:
-                    del self._waiting[queued_id]
-                ttls = await asyncio.gather(*map(self._renew, ids))
-                for queued_id, ttl_s in zip(ids, ttls, strict=True):
-                    self._respond(queued_id, ttl_s)
-        except WireError as error:
-            self._task = None
-            self._call.finish(error)
-        self._task = None
-
-    async def _renew(self, lease_id: int) -> int:
-        ttl_s = self._server.lease_renew(lease_id)
-        return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
 
 def streams(server: LeaseBackend) -> StreamMethods:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 from collections.abc import Awaitable
+from functools import partial
 
 from kvorum.errors import LeaseNotFoundError, NotLeaderError
 from kvorum.proto import entries
@@ -13,6 +14,7 @@ from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.rbac_policy import LEASE_KEEP_ALIVE
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.interfaces.clients import LeaseTtl, Response
+from kvorum.server.interfaces.coroutines import Deferred
 from kvorum.server.workers.steps import in_steps, sorted_in_steps
 
 
@@ -47,8 +49,10 @@ class LeasesApi:
         except LeaseNotFoundError:
             return 0
         except NotLeaderError:
-            return self._renew_at_leader(lease_id)
-        return renewed if isinstance(renewed, int) else self._renew_later(lease_id, renewed)
+            return Deferred(partial(self._renew_at_leader, lease_id))
+        if isinstance(renewed, int):
+            return renewed
+        return Deferred(partial(self._renew_later, lease_id, renewed))
 
     async def _renew_later(self, lease_id: int, renewed: Awaitable[int]) -> int:
         try:

@@ -54,8 +54,6 @@ class PeerApi:
         return self._state.store.revision, value, compact_revision, hashed
 
     async def lease_renew_here(self, lease_id: int) -> int:
-        self._check_is_leader()
-        await self._api.wait_linearizable()
         renewed = self._leases.renew(lease_id)
         return renewed if isinstance(renewed, int) else await renewed
 

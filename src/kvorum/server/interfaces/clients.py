@@ -67,6 +67,8 @@ class LeaseServer(Protocol):
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]:
         """Renew a lease, locally on the leader and by forwarding on a follower.
 
+        A leader restarts the TTL in this call. An awaitable does nothing until it is awaited.
+
         Returns:
             The granted TTL in seconds, or 0 if the lease does not exist.
         """

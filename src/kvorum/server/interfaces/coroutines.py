@@ -3,13 +3,25 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
-from typing import Any, NoReturn, TypeVar
+from typing import Any, Generic, NoReturn, TypeVar
 
 from kvorum.errors import WireError
 
 T = TypeVar("T")
+
+
+class Deferred(Generic[T]):
+    """Calls `start` when it is awaited. Unlike a coroutine, it may be dropped without a warning."""
+
+    __slots__ = ("_start",)
+
+    def __init__(self, start: Callable[[], Awaitable[T]]) -> None:
+        self._start = start
+
+    def __await__(self) -> Generator[Any, None, T]:
+        return self._start().__await__()
 
 
 async def shared_result(future: asyncio.Future[T]) -> T:

@@ -8,16 +8,18 @@ A leader may have been deposed without knowing it: after a pause (SIGSTOP, suspe
 a transfer. Its clients renewed with the new leader, so by its clock all leases have expired. So it
 confirms its leadership by ReadIndex before it revokes.
 
-A new leader extends every lease by an election timeout, which covers only the renewals that the old
-one grants within that time. So a renewal needs a confirmation that is at most that old. Stock
-renews without confirming.
+A renewal has two parts. The TTL restarts the moment that it arrives, which is always safe, so
+nothing that it waits for afterwards can make it lose to expiry. The *response* is a promise, and
+waits until that can be kept:
 
-A new leader must not renew a lease that an earlier one is revoking. So revokes and checkpoints are
-never forwarded, and a new leader applies its predecessors' entries before it renews.
-
-A leader's apply can also lag behind a quorum's, because it waits for the local disk. A follower may
-then have acknowledged a grant or a revoke, so the leader catches up before it renews. So may a
-transferee, which needs no election timeout: after a transfer has begun, each renewal is confirmed.
+- A new leader extends every lease by an election timeout, which covers only the renewals that the
+  old one grants within that time. So a quorum must have confirmed the leadership at most that long
+  ago. Once a transfer has begun, the transferee needs no election timeout, so the confirmation must
+  be newer than the renewal. It takes a round trip, and no disk. Stock renews without confirming.
+- A follower may have acknowledged a grant or a revoke that the leader has yet to apply, and an
+  earlier leader may have proposed a revoke. So the leader catches up if it does not know the lease,
+  or if an unapplied entry names it (`lease_changes`). Revokes and checkpoints are never forwarded,
+  so none can appear later.
 
 Source: docs/facts/client.md, "Limits" and "Leases"; etcd server (LeaseRenew, revokeExpiredLeases;
 etcd issues 15247 and 20615).
@@ -27,6 +29,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from functools import partial
 from math import inf
 from typing import Any, Final
 
@@ -44,7 +47,7 @@ from kvorum.lease.lessor import CHECKPOINTS_PER_BATCH_MAX, REVOKES_PER_S_MAX
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseRevokeRequest
 from kvorum.server.interfaces.clients import LeaseTtl
-from kvorum.server.interfaces.coroutines import shared_result
+from kvorum.server.interfaces.coroutines import Deferred, shared_result
 from kvorum.server.options import ServerOptions
 from kvorum.server.workers.steps import sorted_in_steps
 
@@ -63,10 +66,10 @@ class LeaseManager:
         lessor: the leases.
         propose: proposes a request of the member's own, as the leader.
         is_confirmed_leader: returns whether leadership is certain without asking peers.
-        is_behind: returns whether committed entries wait to be applied, or a transferee may have
-            committed some.
-        wait_linearizable: the linearizable read barrier. If this member is the leader afterwards,
-            its leadership was confirmed.
+        is_transferred: returns whether another member was told to campaign in this term.
+        has_unapplied_change: see `UnappliedLeaseChanges.has`.
+        wait_read_index: returns once a leader has been confirmed by a quorum.
+        wait_linearizable: the same, and then waits until all earlier commits are applied.
     """
 
     def __init__(
@@ -76,13 +79,17 @@ class LeaseManager:
         options: ServerOptions,
         *,
         is_confirmed_leader: Callable[[], bool],
-        is_behind: Callable[[], bool],
+        is_transferred: Callable[[], bool],
+        has_unapplied_change: Callable[[int], bool],
+        wait_read_index: Callable[[], Awaitable[None]],
         wait_linearizable: Callable[[], Awaitable[None]],
     ) -> None:
         self._lessor = lessor
         self._propose = propose
         self._is_confirmed_leader = is_confirmed_leader
-        self._is_behind = is_behind
+        self._is_transferred = is_transferred
+        self._has_unapplied_change = has_unapplied_change
+        self._wait_read_index = wait_read_index
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
         self._election_timeout_s = options.election_timeout_s
@@ -90,6 +97,8 @@ class LeaseManager:
         self._elected_s = 0.0
         self._confirmed_s = -inf
         """When the last successful leadership confirmation started."""
+        self._caught_up_s = -inf
+        """The same for the last one that also waited for apply."""
         self._in_flight = 0
         self._revoking: asyncio.Task[None] | None = None
         self._stopped = False
@@ -123,7 +132,7 @@ class LeaseManager:
 
     async def _revoke_if_leading(self) -> None:
         try:
-            await self._confirm_lead()
+            await self._catch_up()
         except WireError:
             return  # the next round retries
         if self._lessor.is_leader:
@@ -140,6 +149,8 @@ class LeaseManager:
     def renew(self, lease_id: int) -> int | Awaitable[int]:
         """Renew a lease. Returns its TTL in seconds, or an awaitable of it.
 
+        The TTL restarts in this call. The awaitable does nothing until it is awaited.
+
         Either form raises:
             LeaseNotFoundError: the lease does not exist.
             NotLeaderError: forward the request to the leader.
@@ -147,19 +158,34 @@ class LeaseManager:
         """
         if not self._lessor.is_leader:
             raise NotLeaderError
-        is_current = (
-            self._confirmed_s >= max(self._elected_s, since_boot_s() - self._election_timeout_s)
-            and not self._is_behind()
-            and self._lessor.exists(lease_id)
-        )
-        if not is_current and not self._is_confirmed_leader():
-            return self._renew_if_leading(lease_id)
-        return self._renew(lease_id)
+        arrived_s = since_boot_s()
+        oldest_s = arrived_s - (0 if self._is_transferred() else self._election_timeout_s)
+        if self._next_wait(lease_id, arrived_s, oldest_s) is None:
+            return self._renew(lease_id)
+        self._lessor.extend(lease_id)
+        return Deferred(partial(self._renew_later, lease_id, arrived_s, oldest_s))
 
-    async def _renew_if_leading(self, lease_id: int) -> int:
-        await self._confirm_unless_deposed()
-        while self._elected_s > self._confirmed_s and self._lessor.is_leader:
-            await self._confirm_unless_deposed()  # another leader responded, before the election
+    def _next_wait(
+        self, lease_id: int, arrived_s: float, oldest_s: float
+    ) -> Callable[[], Awaitable[None]] | None:
+        """Return what the response to a renewal has to wait for, or None.
+
+        Args:
+            lease_id: the lease.
+            arrived_s: when the renewal arrived. One wait serves all that arrived before it began.
+            oldest_s: the start of the oldest confirmation that it accepts.
+        """
+        if self._is_confirmed_leader():
+            return None
+        if not self._lessor.exists(lease_id):
+            return self._catch_up if self._caught_up_s < arrived_s else None
+        if self._confirmed_s < max(oldest_s, self._elected_s):
+            return self._confirm_lead
+        return self._catch_up if self._has_unapplied_change(lease_id) else None
+
+    async def _renew_later(self, lease_id: int, arrived_s: float, oldest_s: float) -> int:
+        while self._lessor.is_leader and (wait := self._next_wait(lease_id, arrived_s, oldest_s)):
+            await self._unless_deposed(wait())
         ttl_s = self._renew(lease_id)
         return ttl_s if isinstance(ttl_s, int) else await ttl_s
 
@@ -172,24 +198,31 @@ class LeaseManager:
         return LeaseTtl(granted_s, remaining_s, keys)
 
     async def _confirm_lead(self) -> None:
-        """Confirm leadership by ReadIndex, and apply everything committed before.
+        """Confirm leadership by ReadIndex.
 
         Any leader responds, so the caller must check `lessor.is_leader` afterwards.
         """
         requested_s = since_boot_s()
-        await self._wait_linearizable()
+        await self._wait_read_index()
         self._confirmed_s = max(self._confirmed_s, requested_s)
 
-    async def _confirm_unless_deposed(self) -> None:
-        """Like `_confirm_lead`, but give up with the leadership: the local disk may be stalled."""
-        confirming = asyncio.ensure_future(self._confirm_lead())
+    async def _catch_up(self) -> None:
+        """Like `_confirm_lead`, and apply everything that was committed before."""
+        requested_s = since_boot_s()
+        await self._wait_linearizable()
+        self._confirmed_s = max(self._confirmed_s, requested_s)
+        self._caught_up_s = max(self._caught_up_s, requested_s)
+
+    async def _unless_deposed(self, wait: Awaitable[None]) -> None:
+        """Wait, but give up with the leadership: the local disk may be stalled."""
+        waiting = asyncio.ensure_future(wait)
         try:
-            while self._lessor.is_leader and not confirming.done():
-                await asyncio.wait((confirming,), timeout=END_POLL_S)
-            if confirming.done():
-                confirming.result()
+            while self._lessor.is_leader and not waiting.done():
+                await asyncio.wait((waiting,), timeout=END_POLL_S)
+            if waiting.done():
+                waiting.result()
         finally:
-            confirming.cancel()
+            waiting.cancel()
 
     def _renew(self, lease_id: int) -> int | Awaitable[int]:
         lessor = self._lessor
@@ -197,10 +230,12 @@ class LeaseManager:
             ttl_s = lessor.renew(lease_id)
         except LeaseNotFoundError:
             if lessor.exists(lease_id):
-                return self._wait_end(lease_id)
+                return Deferred(partial(self._wait_end, lease_id))
             raise
         proposed = self.renewed()
-        return ttl_s if proposed is None else self._after_reset(proposed, lease_id, ttl_s)
+        if proposed is None:
+            return ttl_s
+        return Deferred(partial(self._after_reset, proposed, lease_id, ttl_s))
 
     async def _after_reset(self, reset: asyncio.Future[bytes], lease_id: int, ttl_s: int) -> int:
         """Return the TTL once the checkpoint reset is applied, unless a revoke came first."""

@@ -25,6 +25,7 @@ from kvorum.server.maintenance.defrag_scheduler import POLL_INTERVAL_S as DEFRAG
 from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
 from kvorum.server.maintenance.index_saver import IndexSaver
 from kvorum.server.maintenance.key_hashes import KeyHashes
+from kvorum.server.maintenance.lease_changes import UnappliedLeaseChanges
 from kvorum.server.maintenance.lease_expiry import LeaseManager
 from kvorum.server.maintenance.nospace import POLL_INTERVAL_S as RECOVERY_POLL_INTERVAL_S
 from kvorum.server.maintenance.nospace import NospaceRecovery
@@ -79,9 +80,9 @@ class Maintenance:
             partial(state.propose, as_leader=True),
             options,
             is_confirmed_leader=lambda: node.read_index_nowait() is not None,
-            is_behind=lambda: (
-                state.applied.index < node.raw.committed or node.raw.raft.sent_timeout_now
-            ),
+            is_transferred=lambda: node.raw.raft.sent_timeout_now,
+            has_unapplied_change=UnappliedLeaseChanges(node.raw.raft.log, state.applied).has,
+            wait_read_index=reads.wait_read_index,
             wait_linearizable=reads.wait_linearizable,
         )
         self.exports_on_shutdown = False

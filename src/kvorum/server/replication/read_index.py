@@ -48,6 +48,15 @@ class _Read:
         return self.future.done()
 
 
+class _Confirmation(_Read):
+    """Waits for a read index, but not until that is applied."""
+
+    __slots__ = ()
+
+    def on_read_index(self, index: int) -> None:
+        self.reads.respond_at(0, self)
+
+
 class Reads:
     """Serves each read once the local state is recent enough for it.
 
@@ -113,6 +122,13 @@ class Reads:
             UnavailableError: no leader responded in time.
         """
         return completion_of(lambda: self.read(False, _empty_response, None))
+
+    def wait_read_index(self) -> asyncio.Future[Any]:
+        """Wait until a quorum has confirmed a leader. Raises the errors of `read`."""
+        read = _Confirmation(self, _empty_response, None, self._loop.create_future(), monotonic_s())
+        self._node.read_index(read)
+        self._waiting.append(read)
+        return read.future
 
     def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""

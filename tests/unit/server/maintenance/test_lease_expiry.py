@@ -168,7 +168,9 @@ def kept(
             log.propose,
             options_of(tmp_path, lease_checkpoint=True),
             is_confirmed_leader=lambda: False,
-            is_behind=lambda: False,
+            is_transferred=lambda: False,
+            has_unapplied_change=lambda _: False,
+            wait_read_index=log.wait_linearizable,
             wait_linearizable=log.wait_linearizable,
         )
         keeper._confirmed_s = clock()
@@ -231,6 +233,21 @@ async def test_stalled_leader_confirms_leadership_before_renewing(
     log.confirmations[0].set_result(None)
     with pytest.raises(NotLeaderError):
         await task
+
+
+async def test_renewal_that_waits_for_a_confirmation_does_not_lose_to_expiry(
+    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
+) -> None:
+    keeper, lessor, log = kept
+    clock.now_s += TTL_S - 1
+    renewal = keeper.renew(1)
+    clock.now_s += 2
+    assert lessor.expired(1) == []
+    task = asyncio.ensure_future(renewal)
+    await turns()
+    log.confirmations[0].set_result(None)
+    assert await task == TTL_S
+    assert lessor.statistics().renewed_total == 1
 
 
 async def test_stalled_leader_retries_until_confirmed(

@@ -174,13 +174,82 @@ async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_rev
             await renewal
 
 
+async def test_lease_renewal_does_not_wait_for_the_disk_of_the_leader(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        await grant_with_key(cluster, leader)
+        with stalled_disk(leader):
+            await put(follower, b"committed, and not applied on the leader")
+            assert await renew(leader) > 0  # the first one needs a confirmation
+            assert await in_time(leader.peer_api.lease_renew_here(LEASE_ID), DEADLINE_S) > 0
+            assert leader.state.applied.index < leader.node.raw.committed
+
+
+async def test_one_confirmation_serves_all_earlier_renewals_after_an_aborted_transfer(
+    tmp_path: Path,
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, _, _)):
+        await grant_with_key(cluster, leader)
+        leader.node.raw.raft.sent_timeout_now = True
+        renewals = [leader.api.lease_renew(LEASE_ID + number % 2) for number in range(100)]
+        before = leader.node.read_rounds
+        ttls = [await renewal for renewal in renewals]
+        assert ttls == [100_000, 0] * 50
+        assert leader.node.read_rounds == before + 2  # the unknown lease also waits for apply
+
+
+@pytest.mark.parametrize("ending", ["cancelled", "timed out", "forwarded", "deposed"])
+async def test_proposal_that_nobody_awaits_does_not_leave_the_queue(
+    tmp_path: Path, ending: str
+) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        with stalled_disk(leader):
+            await put(follower, b"keeps later proposals in the queue")
+            if ending == "forwarded":
+                leader.node._request_timeout_s = 0.0
+            proposer = leader if ending in {"cancelled", "timed out"} else follower
+            proposal = put_nowait(proposer, b"k", b"stale")
+            await async_wait_until(lambda: leader.node._proposals)
+            if ending == "cancelled":
+                proposal.cancel()
+            elif ending == "timed out":
+                leader.proposals.pending.expire(proposal.deadline_s)
+            elif ending == "deposed":
+                await cluster.elect(follower)
+                await async_wait_until(lambda: proposal.error)
+        await put(leader, b"later")
+        assert b"k" not in rows(leader)
+
+
+async def test_proposals_queued_before_a_transfer_succeed(tmp_path: Path) -> None:
+    async with memory_cluster(tmp_path) as (_, (leader, follower, _)):
+        with stalled_disk(leader):
+            await put(follower, b"keeps later proposals in the queue")
+            proposal = put_nowait(follower, b"k")
+            await async_wait_until(lambda: leader.node._proposals)
+            leader.node.transfer_leader(follower.member_id)
+            await in_time(proposal, DEADLINE_S)
+
+
+async def test_snapshot_is_followed_by_an_entry_in_an_idle_cluster(tmp_path: Path) -> None:
+    """Without one, a stock 3.6 follower rejects its own publish request."""
+    options = {"snapshot_count": 5, "snapshot_catchup_entries": 1}
+    async with memory_cluster(tmp_path, **options) as (cluster, (leader, _, lagging)):
+        cluster.isolate(lagging)
+        needed = lagging.node.raw.raft.log.last_index + 1
+        while leader.node.raw.raft.log.first_index() <= needed + 1:
+            await put(leader, b"k")
+        cluster.heal()
+        await async_wait_until(lambda: cluster.snapshots)
+        await async_wait_until(lambda: lagging.state.applied.index > cluster.snapshots[-1][1])
+
+
 async def test_lease_renewal_on_a_stalled_leader_is_forwarded_once_it_is_deposed(
     tmp_path: Path,
 ) -> None:
     async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
         await grant_with_key(cluster, old)
         with stalled_disk(old):
-            await put(new, b"committed, and not applied on the leader")
+            await revoke(new)  # committed, and not applied on the leader
             renewal = asyncio.ensure_future(renew(old))
             await cluster.elect(new)
             with pytest.raises(NotLeaderError):

@@ -1,0 +1,52 @@
+"""Progress on disks that are slow but sound, under writes that never pause."""
+
+import asyncio
+
+import pytest
+
+from kvorum.proto import rpc_pb2 as rpc
+
+TTL_S = 4
+
+
+def new_put(sim):
+    return rpc.PutRequest(key=b"k", value=b"%d" % sim.unique())
+
+
+def write_steadily(sim, member, interval_s):
+    """Start puts at a fixed rate. One that fails ends the simulation."""
+
+    async def write():
+        while True:
+            sim.spawn(sim.client.call("KV/Put", new_put(sim), member))
+            await asyncio.sleep(interval_s)
+
+    return sim.spawn(write())
+
+
+def took_s(sim, method, request, member):
+    started_s = sim.kernel.now
+    sim.call(method, request, member)
+    return sim.kernel.now - started_s
+
+
+@pytest.mark.parametrize("slow", ["leader", "all"])
+@pytest.mark.parametrize("fsync_s", [pytest.param(0.01, marks=pytest.mark.extended), 0.05, 0.1])
+def test_every_member_serves_while_a_follower_writes(sim, fsync_s, slow):
+    leader, members = sim.leader, sim.members()
+    renewal = rpc.LeaseKeepAliveRequest(ID=sim.grant(TTL_S, [b"renewed"]))
+    sim.grant(TTL_S, [b"abandoned"])
+    expiry_s = sim.kernel.now + TTL_S
+    for member in members if slow == "all" else [leader]:
+        member.disk.latency_s = fsync_s
+    writer = write_steadily(sim, sim.followers[0], fsync_s / 8)
+    # A put takes up to two fsyncs on each of two members. The simulated ones vary widely.
+    bound_s = 15 * fsync_s
+    while sim.kernel.now < expiry_s + 0.5 + bound_s:
+        for member in members:
+            assert took_s(sim, "KV/Put", new_put(sim), member) < bound_s
+            assert took_s(sim, "Lease/LeaseKeepAlive", renewal, member) < 0.01, "no fsync"
+    assert sim.get(b"abandoned") is None
+    assert sim.get(b"renewed") is not None
+    assert sim.leader is leader
+    writer.cancel()

@@ -1,0 +1,88 @@
+"""A LeaseKeepAlive stream: one response for each request, in order."""
+
+import asyncio
+import random
+
+from kvorum.errors import NoLeaderError
+from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse
+from kvorum.rpc.grpc.frames import HEAD_BYTES
+from kvorum.rpc.services.lease import RUNNING_MAX, KeepAlives
+from kvorum.server.interfaces.coroutines import Deferred
+from tests.seeds import seeds
+from tests.waiting import async_wait_until
+
+
+class Stream:
+    """The server and the call. A lease's TTL is its ID, and the test ends each slow renewal."""
+
+    def __init__(self, is_slow):
+        self.is_slow = is_slow
+        self.arrived, self.responses, self.running, self.status = [], [], [], []
+        self.handler = KeepAlives(self, self)
+
+    def request(self, lease_id):
+        self.handler.message(LeaseKeepAliveRequest(ID=lease_id))
+
+    def header(self):
+        return b""
+
+    def lease_renew(self, lease_id):
+        self.arrived.append(lease_id)
+        return Deferred(lambda: self._slowly(lease_id)) if self.is_slow() else lease_id
+
+    async def _slowly(self, lease_id):
+        self.running.append(asyncio.get_running_loop().create_future())
+        await self.running[-1]
+        return lease_id
+
+    def send(self, frames):
+        response = LeaseKeepAliveResponse.FromString(frames[HEAD_BYTES:])
+        assert response.TTL == response.ID
+        self.responses.append(response.ID)
+
+    def finish(self, error=None):
+        self.status.append(error)
+        self.handler.closed()
+
+
+async def test_each_request_is_passed_on_at_once_and_answered_in_order():
+    for seed in seeds(30):
+        rng = random.Random(seed)
+        slow_share, leases = rng.choice((0.1, 0.9, 1)), rng.choice((1, 5, 100))
+        stream = Stream(lambda rng=rng, share=slow_share: rng.random() < share)
+        requests = [rng.randint(1, leases) for _ in range(150)]
+        sent = 0
+        while not stream.status:
+            if sent < len(requests) and rng.random() < 0.8:
+                stream.request(requests[sent])
+                sent += 1
+                assert stream.arrived == requests[:sent]
+                if sent == len(requests):
+                    stream.handler.half_closed()
+            elif stream.running:
+                stream.running.pop(rng.randrange(len(stream.running))).set_result(None)
+            await asyncio.sleep(0)
+            assert len(stream.running) <= RUNNING_MAX
+        assert (stream.responses, stream.status) == (requests, [None])
+
+
+async def test_renewal_that_hangs_holds_up_no_other():
+    stream = Stream(lambda: True)
+    for lease_id in range(1, 5 * RUNNING_MAX + 1):
+        stream.request(lease_id)
+    for _ in range(5 * RUNNING_MAX - 1):
+        await async_wait_until(lambda: len(stream.running) > 1)
+        stream.running.pop().set_result(None)
+    assert not stream.responses
+    stream.running.pop().set_result(None)
+    await async_wait_until(lambda: len(stream.responses) == 5 * RUNNING_MAX)
+
+
+async def test_failed_renewal_ends_the_call_and_cancels_the_others():
+    stream, error = Stream(lambda: True), NoLeaderError()
+    for lease_id in range(1, 3 * RUNNING_MAX):
+        stream.request(lease_id)
+    await async_wait_until(lambda: len(stream.running) == RUNNING_MAX)
+    stream.running.pop().set_exception(error)
+    await async_wait_until(lambda: all(future.cancelled() for future in stream.running))
+    assert (stream.responses, stream.status) == ([], [error])
