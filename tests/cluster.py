@@ -7,6 +7,9 @@
 
 Kinds: `kvorum`, `kvorum3.2` to `kvorum3.7` (with `--emulated-version`), and `stock3.2` to
 `stock3.7` (see `tests.stock`).
+
+`start_cluster(realistic=True)` has what loopback and a fast disk hide: fsyncs of 10 ms, a round
+trip of 2 ms, URLs with host names, and members that drop packets while they are down.
 """
 
 from __future__ import annotations
@@ -35,7 +38,9 @@ from kvorum.proto.rpc_pb2 import (
     StatusRequest,
     StatusResponse,
 )
-from tests.network.namespace import why_not
+from tests import slow_disk
+from tests.network import namespace
+from tests.network.hosts import Hosts
 from tests.network.network import Network
 from tests.proxy import Proxy
 from tests.robustness.calls import Calls
@@ -49,6 +54,12 @@ CATCH_UP_S = 60.0
 CALL_S = 5.0
 LOG_TAIL_CHARS = 3000
 
+FSYNC_S = 0.010
+"""What etcd still calls healthy. Source: etcd's FAQ, on `wal_fsync_duration_seconds`."""
+ROUND_TRIP_S = 0.002
+SPARE_NODES = 1
+"""For members that are added to a realistic cluster."""
+
 
 def command_of(kind: str) -> tuple[list[str], list[str]]:
     """Return the command and the flags that start a member of `kind`."""
@@ -61,6 +72,11 @@ def command_of(kind: str) -> tuple[list[str], list[str]]:
 
 def is_kvorum(kind: str) -> bool:
     return kind.startswith("kvorum")
+
+
+def host_name(index: int) -> str:
+    """Return the name of a member's host in a realistic cluster."""
+    return f"m{index + 1}.etcd.test"
 
 
 def start_member(
@@ -89,7 +105,11 @@ class Cluster:
     proxy: Proxy | None = None
     """Carries the peer traffic, with `proxied=True`."""
     packets: Network | None = None
-    """One network namespace per member, with `packets=True`."""
+    """One network namespace per member, with `packets=True` or `realistic=True`."""
+    hosts: Hosts | None = None
+    """Resolves the names in `endpoints` and `advertised`, with `realistic=True`."""
+    disks: list[slow_disk.SlowDisk] = field(default_factory=list)
+    """Each member's, with `realistic=True`."""
 
     @property
     def network(self) -> Proxy | Network:
@@ -100,11 +120,16 @@ class Cluster:
 
     @property
     def endpoints(self) -> list[str]:
-        return [member.client_url for member in self.members]
+        if self.hosts is None:
+            return [member.client_url for member in self.members]
+        return [
+            f"http://{host_name(index)}:{member.client_port}"
+            for index, member in enumerate(self.members)
+        ]
 
     @property
     def targets(self) -> list[str]:
-        """`host:port` of each member's client port."""
+        """`address:port` of each member's client port."""
         return [member.target for member in self.members]
 
     @property
@@ -152,6 +177,12 @@ class Cluster:
             peer_scheme=peer_scheme,
         )
         self.members.append(member)
+        if self.hosts is not None:
+            self.disks.append(slow_disk.SlowDisk(self.folder / f"{member.name}.fsync", FSYNC_S))
+            member.command = [*self.hosts.command(), *self.disks[index].command(), *command]
+            advertised = f"{peer_scheme}://{host_name(index)}:{member.peer_port}"
+            own_flags.append(f"--advertise-client-urls={self.endpoints[index]}")
+            self._set_reachable(index, False)
         self.advertised.append(advertised or member.peer_url)
         if index == len(self.kinds):
             self.kinds.append(kind)
@@ -169,21 +200,25 @@ class Cluster:
             member = self.members[index]
             if not any(flag.startswith("--initial-cluster=") for flag in member.extra_flags):
                 member.extra_flags.append(f"--initial-cluster={self.initial_cluster}")
+            self._set_reachable(index, True)
             member.start()
 
     def kill(self, index: int) -> None:
         """Send SIGKILL, also to a paused member."""
         self.paused.discard(index)
+        self._set_reachable(index, False)
         self.members[index].kill9()
 
     def stop(self, index: int) -> int:
         """SIGTERM. Returns the exit code."""
-        return self.members[index].terminate()
+        code = self.members[index].terminate()
+        self._set_reachable(index, False)
+        return code
 
     def restart(self, index: int, *, wait: bool = True) -> None:
         """Restart on the same data directory."""
-        member = self.members[index]
-        member.restart(wait=False)
+        self._set_reachable(index, True)
+        self.members[index].restart(wait=False)
         if wait:
             self.wait_healthy(index)
 
@@ -305,6 +340,11 @@ class Cluster:
         with Calls(self.members[index].target) as calls:
             return calls.status_call(StatusRequest(), timeout=CALL_S)
 
+    def _set_reachable(self, index: int, is_reachable: bool) -> None:
+        """In a realistic cluster the host is down with its member: it sends no FIN and no RST."""
+        if self.hosts is not None and self.packets is not None:
+            (self.packets.plug if is_reachable else self.packets.unplug)(index)
+
     def _is_healthy(self, index: int) -> bool:
         member = self.members[index]
         return is_healthy(member.client_port, host=member.host)
@@ -358,6 +398,14 @@ def _commits(target: str) -> bool:
     return True
 
 
+def _make_realistic(cluster: Cluster) -> None:
+    network = cluster.packets = Network(len(cluster.kinds) + SPARE_NODES, round_trip_s=ROUND_TRIP_S)
+    addresses = {host_name(node): network.address(node) for node in range(network.count)}
+    cluster.hosts = Hosts(cluster.folder / "hosts", addresses)
+    if (reason := cluster.hosts.why_not() or slow_disk.why_not()) is not None:
+        pytest.skip(reason)
+
+
 @contextlib.contextmanager
 def start_cluster(
     kinds: Sequence[str] = ("kvorum", "kvorum", "kvorum"),
@@ -368,6 +416,7 @@ def start_cluster(
     wait: bool = True,
     proxied: bool = False,
     packets: bool = False,
+    realistic: bool = False,
 ) -> Iterator[Cluster]:
     """Run a healthy cluster during the `with` block; then kill it and remove its files.
 
@@ -378,8 +427,9 @@ def start_cluster(
         wait: False returns when the processes are started.
         proxied: the members reach each other through `cluster.proxy`.
         packets: run the members in network namespaces; skips the test if the kernel has none.
+        realistic: as `packets`, with the disks, network and names of the module's docstring.
     """
-    if packets and (reason := why_not()) is not None:
+    if (packets or realistic) and (reason := namespace.why_not()) is not None:
         pytest.skip(reason)
     cluster = Cluster(Path(tempfile.mkdtemp(prefix="kvorum-cluster-")), list(kinds))
     try:
@@ -388,7 +438,9 @@ def start_cluster(
         if proxied:
             cluster.proxy = Proxy(ports)
             urls = [f"http://127.0.0.1:{port}" for port in cluster.proxy.ports]
-        if packets:
+        if realistic:
+            _make_realistic(cluster)
+        elif packets:
             cluster.packets = Network(len(kinds))
         for index, (kind, port, url) in enumerate(zip(kinds, ports, urls, strict=True)):
             own = [*flags, *flags_of(index, kind)]

@@ -26,7 +26,16 @@ TIERS = ("fast", "integration", "extended", "soak")
 TESTS = Path(__file__).parent
 INTEGRATION_DIRECTORIES = tuple(
     TESTS / name
-    for name in ("compat", "console", "interop", "kubernetes", "network", "robustness", "runbook")
+    for name in (
+        "compat",
+        "console",
+        "interop",
+        "kubernetes",
+        "network",
+        "realistic",
+        "robustness",
+        "runbook",
+    )
 )
 STOCK_TIERS = {
     "3.2": "extended",
@@ -43,6 +52,9 @@ ALLOWED_SKIPS: dict[str, str] = {
     ),
     "this machine lets root mount nothing": (
         "containers without CAP_SYS_ADMIN; a file size limit is tested everywhere"
+    ),
+    "this machine cannot delay fsyncs with seccomp": (
+        "Linux before 5.19, sandboxes, other processors than x86-64 and arm64"
     ),
     "no Raft scenario scripts": "they are not part of the repository",
 }

@@ -21,7 +21,7 @@ from typing import TypeVar
 
 NOT_ROOT = "network namespaces need root"
 NOT_HERE = "this machine gives root no network namespaces with TUN devices"
-"""Start of the reason of a skip that CI accepts too (tests/conftest.py)."""
+"""Start of the reason of a skip that CI accepts too (tests/tiers.py)."""
 
 MTU_BYTES = 1500
 PREFIX_MASK = "255.255.255.0"
@@ -35,7 +35,7 @@ _IFF_UP = 0x1
 _NAME = "16s"
 _REQUEST_BYTES = 40
 
-_libc = ctypes.CDLL(None, use_errno=True)
+libc = ctypes.CDLL(None, use_errno=True)
 
 T = TypeVar("T")
 
@@ -50,7 +50,7 @@ class Namespace:
         """`what()`, inside: a socket that is made there stays there."""
 
         def inside() -> T:
-            _check(_libc.setns(self.fd, _CLONE_NEWNET))
+            check(libc.setns(self.fd, _CLONE_NEWNET))
             return what()
 
         return _in_thread(inside)
@@ -108,13 +108,13 @@ def _in_thread(what: Callable[[], T]) -> T:
 
 
 def _make() -> int:
-    _check(_libc.unshare(_CLONE_NEWNET))
+    check(libc.unshare(_CLONE_NEWNET))
     fd = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
     _bring_up(b"lo")
     return fd
 
 
-def _check(result: int) -> None:
+def check(result: int) -> None:
     if result != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))

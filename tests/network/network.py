@@ -34,14 +34,17 @@ class Network:
     Args:
         count: how many nodes.
         seed: of what is lost and of how long packets take.
+        round_trip_s: of every link without a fault.
     """
 
-    def __init__(self, count: int, seed: int = 0) -> None:
+    def __init__(self, count: int, seed: int = 0, round_trip_s: float = 0.0) -> None:
         self.count = count
         self.host = count
         """Number of the host in pairs."""
         self._subnet = free_subnet()
-        self._rules: dict[Pair, Rule] = {}
+        self._healthy = Rule(delay_s=round_trip_s / 2)
+        self._rules = dict.fromkeys([*self.pairs(), *self.client_pairs()], self._healthy)
+        self._unplugged: set[int] = set()
         self._opened = contextlib.ExitStack()
         try:
             self._start(seed)
@@ -74,7 +77,7 @@ class Network:
         self._opened.callback(self._router.wait, END_S)
         self._opened.enter_context(self._control)  # closed first: that ends the router
         self._control.settimeout(ANSWER_S)
-        self.counts()  # it runs
+        self._ask(self._rules)
 
     # Who is there.
 
@@ -107,7 +110,7 @@ class Network:
 
     def change(self, pairs: Iterable[Pair], **changes: Any) -> None:
         """Change fields of the links' rules (`tests.network.rules.Rule`)."""
-        changed = {pair: replace(self._rules.get(pair, Rule()), **changes) for pair in pairs}
+        changed = {pair: replace(self._rules[pair], **changes) for pair in pairs}
         self._rules.update(changed)
         self._ask(changed)
 
@@ -125,9 +128,18 @@ class Network:
     def lose(self, pairs: Iterable[Pair], chance: float) -> None:
         self.change(pairs, loss=chance)
 
+    def unplug(self, node: int) -> None:
+        """Drop all packets from and to the node until `plug`, whatever the rules say."""
+        self._unplugged.add(node)
+        self._ask(self._rules)
+
+    def plug(self, node: int) -> None:
+        self._unplugged.discard(node)
+        self._ask(self._rules)
+
     def heal(self) -> None:
         """A good network again."""
-        self._rules = dict.fromkeys(self._rules, Rule())
+        self._rules = dict.fromkeys(self._rules, self._healthy)
         self._ask(self._rules)
 
     def counts(self) -> dict[Pair, Counts]:
@@ -139,6 +151,7 @@ class Network:
         self._opened.close()
 
     def _ask(self, rules: dict[Pair, Rule]) -> dict[Pair, Counts]:
+        rules = rules | {pair: Rule(blocked=True) for pair in rules if self._unplugged & {*pair}}
         request = {"rules": [[a, b, rule.to_json()] for (a, b), rule in rules.items()]}
         self._control.send(json.dumps(request).encode())
         answer = self._control.recv(ANSWER_BYTES_MAX)

@@ -1,0 +1,1 @@
+"""Scenarios on `start_cluster(realistic=True)`, under steady writes, with stock as the control."""
