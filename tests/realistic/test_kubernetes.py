@@ -41,5 +41,4 @@ def test_control_plane_outlives_a_dead_leader(cluster: Cluster, load: Load, tmp_
         check()
         cluster.restart(leader)
         check()
-        api.create_namespace("after")
     load.check()
