@@ -27,13 +27,16 @@ SERVER_PACKAGES = {
 CLIENT_PARTS = {
     "aliases",
     "client",
+    "dialing",
     "errors",
     "facade",
     "golang",
     "http2",
     "option",
     "proto",
+    "resolving",
     "static",
+    "threads",
 }
 
 ELSEWHERE = f"""

@@ -33,6 +33,19 @@ STANDARD_TERMS = {
 }
 """A paraphrase that users cannot search for → the term that they do search for."""
 
+NETWORK_CALLS = {
+    *(
+        "getaddrinfo",
+        "getnameinfo",
+        "getfqdn",
+        "gethostbyaddr",
+        "gethostbyname",
+        "gethostbyname_ex",
+    ),
+    *("create_connection", "open_connection", "sock_connect"),
+    *("HTTPConnection", "HTTPSConnection", "build_opener", "urlopen"),
+}
+
 _PROSE = re.compile(r'""".*?"""|# [^\n]*', re.DOTALL)
 _CODE_SPAN = re.compile(r"`[^`]*`|^ +\w+: ", re.MULTILINE)
 
@@ -144,6 +157,29 @@ def caught(function: ast.AST) -> dict[str, set[str]]:
         if isinstance(node, ast.ExceptHandler) and node.name and node.type:
             kinds.setdefault(node.name, set()).add(ast.unparse(node.type))
     return kinds
+
+
+def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
+    """The event loop and `socket` try addresses in turn, and look names up in a shared pool."""
+
+    def own_calls(path: Path) -> set[str]:
+        return {
+            name
+            for node in ast.walk(tree_of(path))
+            if isinstance(node, ast.Call)
+            and not any(keyword.arg == "sock" for keyword in node.keywords)
+            for part in (node.func, *node.args[:1])  # the latter for `partial` and `to_thread`
+            if (name := getattr(part, "attr", None) or getattr(part, "id", "")) in NETWORK_CALLS
+        }
+
+    assert violations(own_calls) == {
+        "resolving.py": {"getaddrinfo"},
+        "dialing.py": {"sock_connect"},
+        "cli/etcdctl/unary.py": {"getaddrinfo"},  # one call without an event loop, then it exits
+        "rpc/listener.py": {"getaddrinfo"},  # of an IP address
+        "testing/network.py": {"open_connection"},  # to loopback
+        "embed/discovery_v2.py": {"build_opener"},  # with handlers that use the dialer
+    }
 
 
 def paraphrases(text: str) -> dict[str, str]:

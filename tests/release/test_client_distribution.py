@@ -55,7 +55,8 @@ def test_files_import_only_each_other_protobuf_and_the_extras():
             if package not in {"kvorum", "google", *sys.stdlib_module_names}:
                 foreign.add((package, path.relative_to(SOURCE).as_posix()))
     for package, name in foreign:
-        assert name == "kvorum/client/calls/srv.py" if package == "dns" else "/tls/" in name
+        may_query_dns = name in {"kvorum/client/calls/srv.py", "kvorum/resolving.py"}
+        assert may_query_dns if package == "dns" else "/tls/" in name
 
 
 def run(*command, **env):

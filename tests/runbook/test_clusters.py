@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import Cluster, start_cluster
-from tests.dns import name_server
+from tests.dns import NameServer
 from tests.interop.params import extended
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
 from tests.servers import start_server
@@ -86,16 +86,19 @@ def test_S4_dns_srv_records_bootstrap_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """etcd --discovery-srv example.com; etcdctl --discovery-srv example.com"""
-    records: dict[str, list[tuple[int, int, int, str]]] = {}
-    with name_server(records) as server:
+    names = NameServer()
+    with names.serving() as dns_port:
+        server = f"127.0.0.1:{dns_port}"
         env = {"KVORUM_DNS_SERVER": server}
         flags = ["--discovery-srv=example.com", "--initial-cluster-token=etcd-cluster-1"]
         with found_members(tmp_path, flags, env) as cluster:
             for service in ("server", "client"):
-                records[f"_etcd-{service}._tcp.example.com"] = [
-                    (0, 0, one.peer_port if service == "server" else one.client_port, "127.0.0.1")
+                ports = [
+                    one.peer_port if service == "server" else one.client_port
                     for one in cluster.members
                 ]
+                targets = (f"0 0 {port} 127.0.0.1." for port in ports)
+                names.add(f"_etcd-{service}._tcp.example.com", "SRV", *targets)
             cluster.start()
             cluster.wait_healthy()
             monkeypatch.setenv("KVORUM_DNS_SERVER", server)

@@ -13,8 +13,9 @@ server/embed; texts checked against 3.5.1.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any, Final
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import Any, Final, TypeVar
 
 from kvorum.cluster.bootstrap import Bootstrap, Joining, bootstrap
 from kvorum.cluster.ids import bootstrap_member_id, hex_id
@@ -38,7 +39,12 @@ from kvorum.proto.versions import MIN_CLUSTER_VERSION, VERSION_NOT_DECIDED, pars
 from kvorum.resolving import resolve
 from kvorum.server.bootstrap import InitialState
 from kvorum.server.interfaces.peers import PeerError
+from kvorum.threads import start_call
 from kvorum.wal import exists
+
+T = TypeVar("T")
+UrlsKey = Callable[[Sequence[str]], frozenset[str]]
+"""Maps peer URLs to a value that is equal for two spellings of the same addresses."""
 
 PEER_QUERY_TIMEOUT_S: Final = 2.0
 """Timeout for querying the other initial members. Stock waits one second for each in turn."""
@@ -53,7 +59,8 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
     token = config.discovery or config.discovery_token
     discovers = bool(token or config.discovery_srv)
     if exists(config.wal_path):
-        return _unfinished if discovers else lambda: build_new_cluster(config)
+        # The first start has compared the advertised URLs, before it created the WAL.
+        return _unfinished if discovers else lambda: build_new_cluster(config, None)
     queries = peer_requests(config, security)
     joins = config.joins
     if token:
@@ -63,21 +70,20 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
             )
         from kvorum.embed.discovery import discover_cluster  # noqa: PLC0415 - it needs the client
 
-        discovered = await discover_cluster(config, token, log)
-        cluster, own = build_new_cluster(config, named=discovered, token=token)
+        named = await discover_cluster(config, token, log)
     else:
         named = await _configured_members(config, log)
         if joins:
             joined = await _join(config, named, queries, log)
             return lambda: joined
-        cluster, own = build_new_cluster(config, named=named)
+    cluster, own = await _resolving(partial(build_new_cluster, config, named=named, token=token))
     await _check_not_bootstrapped(cluster, own, queries)
     return lambda: (cluster, own)
 
 
 def build_new_cluster(
     config: Config,
-    resolve: Resolve = resolve,
+    resolve: Resolve | None = resolve,
     *,
     named: InitialMembers | None = None,
     token: str = "",
@@ -86,7 +92,7 @@ def build_new_cluster(
 
     Args:
         config: The member's configuration.
-        resolve: Resolves host names.
+        resolve: Resolves host names, to compare the advertised peer URLs. None skips that.
         named: The initial members, if they come from discovery instead of `--initial-cluster`.
         token: Overrides `--initial-cluster-token`.
 
@@ -95,7 +101,8 @@ def build_new_cluster(
     """
     named = initial_cluster(config) if named is None else named
     check_named(named, config.name)
-    check_advertised(named, config.name, config.initial_advertise_peer_urls, resolve)
+    if resolve is not None:
+        check_advertised(named, config.name, config.initial_advertise_peer_urls, resolve)
     check_distinct(named)
     cluster = bootstrap(named, token or config.initial_cluster_token)
     return cluster, cluster.member_named(config.name)
@@ -128,8 +135,13 @@ async def _configured_members(config: Config, log: Logger) -> InitialMembers:
     if config.discovery_srv:
         from kvorum.embed.discovery_srv import srv_cluster  # noqa: PLC0415 - it needs the client
 
-        return await asyncio.to_thread(srv_cluster, config, log)
+        return await _resolving(partial(srv_cluster, config, log))
     return initial_cluster(config)
+
+
+async def _resolving(work: Callable[[], T]) -> T:
+    """Run `work`, which blocks on DNS lookups, without delaying a shutdown."""
+    return await asyncio.wrap_future(start_call(work))
 
 
 async def _check_not_bootstrapped(
@@ -175,9 +187,19 @@ async def _join(
         members = [Member.from_record(record) for record in records]
     except DecodeError as error:
         raise ConfigError(f"cannot fetch cluster info from peer urls: {error}") from None
-    _match(cluster_id, members, named, config.initial_cluster_token)
-    by_urls = {frozenset(_resolved(member.peer_urls)): member for member in members}
-    own = by_urls[frozenset(_resolved(named[config.name]))]
+    # A URL that both sides spell alike needs no lookup: it may be that of a member that is down.
+    listed = {url for urls in named.values() for url in urls}
+    differing = list(listed ^ {url for member in members for url in member.peer_urls})
+    lookups = (_resolving(partial(_resolved, url)) for url in differing)
+    resolved = dict(zip(differing, await asyncio.gather(*lookups), strict=True))
+
+    def key_of(urls: Sequence[str]) -> frozenset[str]:
+        return frozenset(resolved.get(url, url) for url in urls)
+
+    await _resolving(
+        partial(_match, cluster_id, members, named, config.initial_cluster_token, key_of)
+    )
+    own = {key_of(member.peer_urls): member for member in members}[key_of(named[config.name])]
     # Skip ourselves: our peer port is open, but does not respond until we have started.
     await _check_version(config, [member for member in members if member is not own], queries, log)
     return Joining(cluster_id=cluster_id, members=tuple(members)), own
@@ -197,14 +219,16 @@ async def _cluster_of(
     )
 
 
-def _match(cluster_id: int, theirs: list[Member], named: InitialMembers, token: str) -> None:
+def _match(
+    cluster_id: int, theirs: list[Member], named: InitialMembers, token: str, key_of: UrlsKey
+) -> None:
     """Fail if `--initial-cluster` does not match the cluster's actual members."""
     listed = " ".join(map(_printed, theirs))
     problem = ""
     if len(theirs) != len(named):
         problem = "member count is unequal"
     else:
-        problem = _unmatched(theirs, named, token)
+        problem = _unmatched(theirs, named, token, key_of)
     if problem:
         raise ConfigError(
             f"error validating peerURLs {{ClusterID:{hex_id(cluster_id)} Members:[{listed}] "
@@ -213,11 +237,11 @@ def _match(cluster_id: int, theirs: list[Member], named: InitialMembers, token: 
         )
 
 
-def _unmatched(theirs: list[Member], named: InitialMembers, token: str) -> str:
+def _unmatched(theirs: list[Member], named: InitialMembers, token: str, key_of: UrlsKey) -> str:
     """Describe the first member missing from `named`, in etcd's words, or return ""."""
-    ours = {frozenset(_resolved(urls)) for urls in named.values()}
+    ours = {key_of(urls) for urls in named.values()}
     for member in sorted(theirs, key=lambda member: member.id):
-        if frozenset(_resolved(member.peer_urls)) not in ours:
+        if key_of(member.peer_urls) not in ours:
             by_id = {bootstrap_member_id(urls, token): urls for urls in named.values()}
             last = by_id[max(by_id)]
             return (
@@ -237,17 +261,14 @@ def _printed(member: Member) -> str:
     )
 
 
-def _resolved(urls: Sequence[str]) -> list[str]:
-    """Resolve the hosts in URLs, so that two names for one address compare equal."""
-    resolved = []
-    for text in urls:
-        scheme, _, address = text.partition("://")
-        host, _, port = address.rpartition(":")
-        try:
-            resolved.append(f"{scheme}://{resolve(host.strip('[]'), int(port))}")
-        except (OSError, ValueError):
-            resolved.append(text)
-    return resolved
+def _resolved(url: str) -> str:
+    """Resolve the host in a URL, so that two names for one address compare equal. Blocks."""
+    scheme, _, address = url.partition("://")
+    host, _, port = address.rpartition(":")
+    try:
+        return f"{scheme}://{resolve(host.strip('[]'), int(port))}"
+    except (OSError, ValueError):
+        return url
 
 
 async def _check_version(

@@ -19,6 +19,7 @@ from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Logger
 from kvorum.resolving import resolve
+from kvorum.threads import start_call
 
 SERVICES = (("etcd-server-ssl", "https"), ("etcd-server", "http"))
 
@@ -48,9 +49,10 @@ def srv_cluster(
         except LookupFailedError as error:
             problems.append(f"error querying DNS SRV records for _{name} {error}")
             continue
-        for target in targets:
+        lookups = [start_call(resolve, target.host, target.port) for target in targets]
+        for target, resolved in zip(targets, lookups, strict=True):
             try:
-                address = resolve(target.host, target.port)
+                address = resolved.result()
             except OSError as error:
                 problems.append(f"{target.host}: {error}")
                 continue

@@ -13,21 +13,22 @@ from __future__ import annotations
 import asyncio
 import json
 import socket
-from http.client import HTTPConnection, HTTPException, HTTPResponse
+from http.client import HTTPException, HTTPResponse
 from typing import Any, Final, cast
 from urllib.error import HTTPError
 from urllib.parse import urlencode, urlsplit
-from urllib.request import HTTPSHandler, ProxyHandler, Request, build_opener
+from urllib.request import HTTPHandler, HTTPSHandler, ProxyHandler, Request, build_opener
 
+from kvorum.client.calls.http import PlainConnection
 from kvorum.config.config import Config
 from kvorum.embed.discovery_registry import SIZE_NOT_FOUND, Registered, Registry, size_of
 from kvorum.errors import ConfigError, UnavailableError
 from kvorum.logs.logger import NO_LOG
+from kvorum.threads import start_call
 from kvorum.tls.blocking import TlsSocket
 from kvorum.tls.info import TlsInfo
 
 REQUEST_S: Final = 5.0
-"""Also the longest delay of a shutdown, since a request cannot be cancelled."""
 POLL_S: Final = 1.0
 RESPONSE_BYTES_MAX: Final = 1 << 20
 _CONFIG: Final = "_config"
@@ -35,15 +36,18 @@ _NOT_FOUND, _EXISTS = 100, 105
 """v2 API error codes."""
 
 
-class _HttpsHandler(HTTPSHandler):
-    """HTTPS with the system's CAs, verified by the same rules as peer connections."""
+class _Handler(HTTPHandler, HTTPSHandler):
+    """Dials as for peers. HTTPS has the system's CAs, and the same rules too."""
+
+    def http_open(self, req: Request) -> HTTPResponse:
+        return self.do_open(PlainConnection, req)
 
     def https_open(self, req: Request) -> HTTPResponse:
         from kvorum.tls.contexts import TlsClient  # noqa: PLC0415 - 100 ms that only TLS needs
 
         session = TlsClient(TlsInfo(), NO_LOG).session(urlsplit(req.full_url).hostname or "")
 
-        class Connection(HTTPConnection):
+        class Connection(PlainConnection):
             default_port = 443
 
             def connect(self) -> None:
@@ -61,7 +65,7 @@ class V2Discovery:
         proxy = config.discovery_proxy
         # As in etcd, proxy environment variables are ignored.
         proxies = ProxyHandler({"http": proxy, "https": proxy} if proxy else {})
-        self._opener = build_opener(proxies, _HttpsHandler())
+        self._opener = build_opener(proxies, _Handler())
 
     async def close(self) -> None:
         """Do nothing: no connection is kept between requests."""
@@ -102,7 +106,7 @@ class V2Discovery:
         data = urlencode(form).encode() if form else None
         request = Request(self._url + path, data, method="PUT" if form else "GET")
         try:
-            body = await asyncio.to_thread(self._send, request)
+            body = await asyncio.wrap_future(start_call(self._send, request))
         except (OSError, HTTPException) as error:
             raise UnavailableError(f"{self._url}: {error}") from None
         try:

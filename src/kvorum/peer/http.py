@@ -17,9 +17,10 @@ from urllib.parse import SplitResult, unquote, urlsplit
 
 import h11
 
+from kvorum.dialing import dial_tcp, dial_unix, open_transport
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.interfaces.peers import PeerError
-from kvorum.tls.dialer import Connect, open_stream
+from kvorum.tls.dialer import open_stream
 from kvorum.tls.handshakes import HANDSHAKE_S_MAX
 
 if TYPE_CHECKING:
@@ -77,7 +78,7 @@ class PeerConnection:
 
     Args:
         url: scheme, host and port. A path is kept as a prefix.
-        dial_timeout_s: the connect timeout.
+        dial_timeout_s: the timeout for the DNS lookup and the TCP connection.
         io_timeout_s: the idle timeout, in either direction.
         response_timeout_s: the timeout for the response header; None means `io_timeout_s`.
         tls: returns the TLS client for `https`.
@@ -96,7 +97,7 @@ class PeerConnection:
     ) -> None:
         self.url = url
         self._parts, self._problem = _split(url)
-        self._socket_path = ""
+        self._host, self._socket_path = self._parts.hostname or "", ""
         if self._parts.scheme in {"unix", "unixs"}:
             self._socket_path = unquote(self._parts.netloc + self._parts.path)
             self._parts = self._parts._replace(path="")
@@ -106,7 +107,7 @@ class PeerConnection:
             io_timeout_s if response_timeout_s is None else response_timeout_s
         )
         self._tls = tls
-        self._local = (local_address, 0) if local_address else None
+        self._local_address = local_address
         self._machine = h11.Connection(h11.CLIENT)
         self._reader: _Reader | None = None
         self._writer: asyncio.StreamWriter | None = None
@@ -263,32 +264,26 @@ class PeerConnection:
         self.close()
         if self._problem:
             raise PeerHttpError(f"{self.url}: {self._problem}")
+        session = None
         if self._parts.scheme in {"https", "unixs"}:
             if self._tls is None:
                 raise PeerHttpError(f"{self.url}: this member has no certificates for https")
-            tls = self._tls()
-            async with asyncio.timeout(self._dial_timeout_s + HANDSHAKE_S_MAX):
-                self._reader, self._writer = await self._dial(tls)
-        else:
-            async with asyncio.timeout(self._dial_timeout_s):
-                self._reader, self._writer = await self._dial(None)
-        sock = self._writer.get_extra_info("socket")
-        if sock is not None and sock.family in {socket.AF_INET, socket.AF_INET6}:
-            for option in KEEP_ALIVE:
-                sock.setsockopt(*option)
+            session = self._tls().session("localhost" if self._socket_path else self._host)
+        sock, reader = await self._dial(), _Reader(READ_BYTES)
+        connect = partial(open_transport, sock)
+        async with asyncio.timeout(HANDSHAKE_S_MAX):
+            self._reader, self._writer = reader, await open_stream(connect, session, reader)
         self._machine = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         return self._writer
 
-    async def _dial(self, tls: TlsClient | None) -> tuple[_Reader, asyncio.StreamWriter]:
-        path, host, port = self._socket_path, self._parts.hostname, self._parts.port
-        loop, reader = asyncio.get_running_loop(), _Reader(READ_BYTES)
-        connect: Connect
-        if path:
-            connect = partial(loop.create_unix_connection, path=path)
-        else:
-            connect = partial(loop.create_connection, host=host, port=port, local_addr=self._local)
-        session = None if tls is None else tls.session("localhost" if path else host or "")
-        return reader, await open_stream(connect, session, reader)
+    async def _dial(self) -> socket.socket:
+        if self._socket_path:
+            return dial_unix(self._socket_path)
+        async with asyncio.timeout(self._dial_timeout_s):
+            sock = await dial_tcp(self._host, self._parts.port or 0, self._local_address)
+        for option in KEEP_ALIVE:
+            sock.setsockopt(*option)
+        return sock
 
     async def _head(self) -> PeerResponse:
         event = await self._event(self._response_timeout_s)
@@ -330,11 +325,9 @@ class PeerConnection:
 
 
 def _reason(error: Exception) -> str:
-    """Word an error as Go does: operators search for `connection refused`."""
+    """Word an error as Go does: operators search for `connection reset by peer`."""
     number = error.errno if isinstance(error, OSError) else None
-    if number is None or number < 0:  # resolver errors have their own numbers
-        return str(error)
-    return os.strerror(number).lower()  # the event loop's text may differ
+    return os.strerror(number).lower() if number else str(error)  # the event loop's text may differ
 
 
 def _split(url: str) -> tuple[SplitResult, str]:

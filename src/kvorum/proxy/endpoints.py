@@ -33,6 +33,7 @@ from kvorum.rpc.metrics.calls import CallMetrics
 from kvorum.rpc.metrics.exposition import CONTENT_TYPE
 from kvorum.rpc.metrics.process import GcPauses, process_values
 from kvorum.server.metrics.family import Values
+from kvorum.threads import start_call
 from kvorum.tls.reload import reload_metrics
 
 if TYPE_CHECKING:
@@ -79,7 +80,7 @@ class ProxyEndpoints:
         if path in {"/health", "/proxy/health"}:
             return await self._health(request)
         if path == "/metrics":
-            return await asyncio.to_thread(self._metrics_of_member)
+            return await asyncio.wrap_future(start_call(self._metrics_of_member))
         if path == "/proxy/metrics":
             return self._own.handle(request)
         if self._pprof is not None and (path == PPROF or path.startswith(f"{PPROF}/")):

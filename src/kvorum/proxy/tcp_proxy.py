@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from typing import Final, cast
 
 from kvorum.cluster.urls import join_host_port
+from kvorum.dialing import dial_tcp, open_transport
 from kvorum.logs.logger import Logger
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import SOCKET_OPTIONS
@@ -90,7 +91,7 @@ class Gateway:
         """Connect a client to the next reachable member. Return False if there is none."""
         for remote in self._in_turn():
             try:
-                await _connect(remote, near)
+                await open_transport(await _dial(remote), lambda: ProxyConnection(None, near))
             except OSError as error:
                 self._deactivate(remote, error)
             else:
@@ -119,7 +120,7 @@ class Gateway:
             "deactivated endpoint",
             address=remote.address,
             interval=self._retry_delay_s,
-            error=dial_error(remote, error),
+            error=str(error),
         )
         if self._retrying is None or self._retrying.done():
             self._retrying = asyncio.create_task(self._retry(), name="kvorum-gateway-retry")
@@ -128,41 +129,29 @@ class Gateway:
         """Probe the inactive remotes until all are active."""
         while any(not one.is_active for one in self._remotes):
             await asyncio.sleep(self._retry_delay_s)
-            for remote in self._remotes:
-                if remote.is_active:
-                    continue
-                try:
-                    far = await _connect(remote, None)
-                except OSError as error:
-                    self._log.warn(
-                        "failed to activate endpoint (stay inactive for another interval)",
-                        address=remote.address,
-                        interval=self._retry_delay_s,
-                        error=dial_error(remote, error),
-                    )
-                else:
-                    far.transport.abort()
-                    self._activate(remote)
+            inactive = [remote for remote in self._remotes if not remote.is_active]
+            await asyncio.gather(*map(self._probe, inactive))
+
+    async def _probe(self, remote: Remote) -> None:
+        try:
+            (await _dial(remote)).close()
+        except OSError as error:
+            self._log.warn(
+                "failed to activate endpoint (stay inactive for another interval)",
+                address=remote.address,
+                interval=self._retry_delay_s,
+                error=str(error),
+            )
+        else:
+            self._activate(remote)
 
 
-async def _connect(remote: Remote, near: ProxyConnection | None) -> ProxyConnection:
-    loop = asyncio.get_running_loop()
-    async with asyncio.timeout(DIAL_S_MAX):
-        _, far = await loop.create_connection(
-            lambda: ProxyConnection(None, near), remote.host, remote.port
-        )
-    return far
-
-
-def dial_error(remote: Remote, error: OSError) -> str:
-    """Describe a dial error as Go does."""
-    if isinstance(error, TimeoutError):
-        return f"dial tcp {remote.address}: i/o timeout"
-    if isinstance(error, socket.gaierror):
-        return f"dial tcp: lookup {remote.host}: no such host"
-    is_refusal = isinstance(error, ConnectionRefusedError)
-    reason = "connect: connection refused" if is_refusal else str(error)
-    return f"dial tcp {remote.address}: {reason}"
+async def _dial(remote: Remote) -> socket.socket:
+    try:
+        async with asyncio.timeout(DIAL_S_MAX):
+            return await dial_tcp(remote.host, remote.port)
+    except TimeoutError:
+        raise OSError(f"dial tcp {remote.address}: i/o timeout") from None
 
 
 class ProxyConnection(asyncio.Protocol):

@@ -7,6 +7,8 @@ import socket
 from contextlib import suppress
 from typing import Any, Final, Protocol
 
+from kvorum.dialing import dial_blocking
+
 RECORD_BYTES_MAX: Final = 16 * 1024
 
 
@@ -81,5 +83,5 @@ def check_handshake(address: tuple[str, int], session: Session, timeout_s: float
     Raises:
         OSError
     """
-    with socket.create_connection(address, timeout_s) as plain:
+    with dial_blocking(address, timeout_s) as plain:
         TlsSocket(plain, session)

@@ -12,7 +12,7 @@ if TYPE_CHECKING:
     from kvorum.tls.session import Session
 
 Connect = Callable[[Callable[[], asyncio.Protocol]], Awaitable[tuple[asyncio.Transport, Any]]]
-"""`loop.create_connection`, with its address bound."""
+"""`open_transport`, with its socket bound."""
 
 
 class _Handshake(asyncio.Protocol):

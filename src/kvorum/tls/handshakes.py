@@ -2,6 +2,9 @@
 
 A handshake costs a millisecond of CPU and two round trips. The event loop gets a connection only
 after it is authenticated, so clients that never finish cost it nothing.
+
+The check of the client's address is part of the handshake, so a client that waits for DNS is
+aborted like any other: at the connection limit, and at shutdown.
 """
 
 from __future__ import annotations
@@ -12,12 +15,14 @@ import socket
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from threading import Thread
-from typing import TYPE_CHECKING, Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from kvorum.clock import monotonic_s
+from kvorum.tls.address_check import is_address_of
 from kvorum.tls.blocking import RECORD_BYTES_MAX
-from kvorum.tls.names import clipped, is_address_of, names_to_look_up
+from kvorum.tls.names import clipped, names_to_look_up
 
 if TYPE_CHECKING:
     from kvorum.tls.contexts import TlsServer
@@ -51,12 +56,15 @@ class Handshake:
         address: The client's address.
         tls: The session. None for a plaintext client, none of whose bytes have been read.
         unsent: Output that the socket has not accepted yet.
+        check: The task that checks the address, once the thread is done.
         error: Why the client was rejected; a `ConnectionError` if it disconnected.
     """
 
     __slots__ = (
         "_early",
+        "_is_checked",
         "address",
+        "check",
         "client",
         "error",
         "on_done",
@@ -81,12 +89,22 @@ class Handshake:
         self.tls: Session | None = None
         self.unsent = b""
         self.error: Exception | None = None
+        self.check: asyncio.Task[None] | None = None
         self._early = b""
+        self._is_checked = False
 
     def give_up(self) -> None:
-        """Abort the handshake from any thread, by shutting the socket down."""
+        """Abort the handshake from the event loop, by shutting the socket down."""
+        if self.check is not None:
+            self.check.cancel()
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
+
+    def set_error(self, error: Exception | None) -> None:
+        # The traceback would form a cycle with the handshake, and keep its 50 kB alive.
+        if error is not None:
+            error.__traceback__ = error.__context__ = error.__cause__ = None
+        self.error = error
 
     def advance(self) -> bool:
         """Continue now that the socket is ready, and return whether the handshake is complete.
@@ -127,15 +145,15 @@ class Handshake:
 
     async def check_address(self) -> None:
         """Raise PermissionError unless the client's address matches its certificate."""
-        if self.tls is None or not isinstance(self.address, tuple):
+        if self._is_checked or self.tls is None or not isinstance(self.address, tuple):
             return  # a Unix socket has no address to check
         address = self.address[0]
         names = names_to_look_up(self.tls.holder, address)
-        loop = asyncio.get_running_loop()
         async with asyncio.timeout(HANDSHAKE_S_MAX):
-            if names and not await loop.run_in_executor(None, is_address_of, address, names):
+            if names and not await is_address_of(address, names):
                 known = " ".join(f'"{name}"' for name in names)
                 raise PermissionError(f'tls: "{address}" does not match any of DNSNames [{known}]')
+        self._is_checked = True
 
 
 class Handshakes:
@@ -149,6 +167,7 @@ class Handshakes:
         self._new: deque[Handshake] = deque()
         self._open: dict[Handshake, None] = {}
         """Oldest first, which is deadline order since all have the same timeout."""
+        self._checks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
         self._stopped = asyncio.Event()
         Thread(target=self._run, name="tls-handshakes", daemon=True).start()
@@ -164,6 +183,26 @@ class Handshakes:
         self._is_stopping = True
         self._ringer.close()
         await self._stopped.wait()
+        for check in self._checks:
+            check.cancel()
+        if self._checks:
+            await asyncio.wait(self._checks)
+
+    def _finish(self, handshake: Handshake) -> None:
+        """Take over a handshake that has ended, on the event loop."""
+        if handshake.error is not None or not handshake.secured.checks_address:
+            handshake.on_done(handshake)
+            return
+        check = handshake.check = self._loop.create_task(handshake.check_address())
+        self._checks.add(check)
+        check.add_done_callback(partial(self._on_checked, handshake))
+
+    def _on_checked(self, handshake: Handshake, check: asyncio.Task[None]) -> None:
+        self._checks.remove(check)
+        handshake.check = None
+        error = ConnectionAbortedError() if check.cancelled() else check.exception()
+        handshake.set_error(cast("Exception | None", error))
+        handshake.on_done(handshake)
 
     def _run(self) -> None:
         try:
@@ -218,12 +257,9 @@ class Handshakes:
         del self._open[handshake]
         with suppress(KeyError):  # registration had failed
             self._selector.unregister(handshake.client)
-        # The traceback would form a cycle with the handshake, and keep its 50 kB alive.
-        if error is not None:
-            error.__traceback__ = error.__context__ = None
-        handshake.error = error
+        handshake.set_error(error)
         try:
-            self._loop.call_soon_threadsafe(handshake.on_done, handshake)
+            self._loop.call_soon_threadsafe(self._finish, handshake)
         except RuntimeError:  # the event loop is closed
             handshake.client.close()
 

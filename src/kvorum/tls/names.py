@@ -6,10 +6,9 @@ Source: Go crypto/x509 (VerifyHostname), etcd client/pkg/transport; checked agai
 from __future__ import annotations
 
 import re
-import socket
-from collections.abc import Iterable
-from ipaddress import ip_address
 from typing import Final, NamedTuple
+
+from kvorum.resolving import canonical_address
 
 _HOST_NAME: Final = re.compile(r"\w[\w-]*(\.\w[\w-]*)*", re.ASCII)
 _DOMAIN: Final = re.compile(r"[!-\-/-~]+(\.[!-\-/-~]+)*")
@@ -103,33 +102,6 @@ def names_to_look_up(holder: PeerIdentity, address: str) -> tuple[str, ...]:
     return holder.dns_names
 
 
-def is_address_of(address: str, names: Iterable[str]) -> bool:
-    """Return whether reverse or forward DNS matches `address` to one of `names`. Blocks."""
-    try:
-        found, aliases, _ = socket.gethostbyaddr(address)
-    except OSError:
-        found, aliases = "", []
-    for told in (found, *aliases):
-        name = told.removesuffix(".")
-        if name and any(_ends_alike(pattern, name) for pattern in names):
-            return True
-    wanted = canonical_address(address)
-    for name in names:
-        if name.startswith("*."):
-            continue
-        try:
-            places = socket.getaddrinfo(name, None, type=socket.SOCK_STREAM)
-        except (OSError, UnicodeError):  # UnicodeError: not a valid host name
-            continue
-        if any(canonical_address(str(place[4][0])) == wanted for place in places):
-            return True
-    return False
-
-
-def _ends_alike(pattern: str, name: str) -> bool:
-    return name.endswith(pattern[1:]) if pattern.startswith("*.") else name == pattern
-
-
 def _covers(pattern: str, host: str) -> bool:
     """Return whether a DNS SAN matches `host`. A wildcard matches the first label."""
     if not host.isascii() or host in {"", "."}:
@@ -139,12 +111,3 @@ def _covers(pattern: str, host: str) -> bool:
     if not (_HOST_NAME.fullmatch(name) and _HOST_NAME.fullmatch(pattern.removeprefix("*."))):
         return pattern == host
     return pattern in {name, "*." + name.partition(".")[2]}
-
-
-def canonical_address(text: str) -> str:
-    """Return the canonical form of an IP address, or "" if `text` is not one."""
-    try:
-        address = ip_address(text)
-    except ValueError:
-        return ""
-    return str(getattr(address, "ipv4_mapped", None) or address)

@@ -16,8 +16,9 @@ from typing import Any, Final, Protocol
 from OpenSSL import SSL, crypto
 from OpenSSL._util import exception_from_error_queue, ffi, lib
 
+from kvorum.resolving import canonical_address
 from kvorum.tls.alerts import RejectedError, TrafficKey, failure_text, plain_record
-from kvorum.tls.names import PeerIdentity, canonical_address
+from kvorum.tls.names import PeerIdentity
 from kvorum.tls.screen import Screen
 
 _BUFFER_BYTES: Final = 256 * 1024

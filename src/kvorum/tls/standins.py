@@ -21,9 +21,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric import ed25519
 from OpenSSL import crypto
 
+from kvorum.resolving import canonical_address
 from kvorum.tls import der
 from kvorum.tls.der import Cert, Element
-from kvorum.tls.names import canonical_address, is_domain, is_uri
+from kvorum.tls.names import is_domain, is_uri
 
 _KEY: Final = ed25519.Ed25519PrivateKey.generate()
 _EARLIEST: Final = datetime(1950, 1, 1, tzinfo=UTC)

@@ -8,9 +8,10 @@ from hashlib import sha256
 from threading import Lock
 from typing import Final, NamedTuple
 
+from kvorum.resolving import canonical_address
 from kvorum.tls.alerts import Alert, RejectedError
 from kvorum.tls.der import Outline
-from kvorum.tls.names import PeerIdentity, canonical_address
+from kvorum.tls.names import PeerIdentity
 from kvorum.tls.signatures import check_sent_keys
 from kvorum.tls.trust import Trust, decoded
 

@@ -15,10 +15,11 @@ from kvorum.embed.tls import Security
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.peer.http import PeerConnection
+from tests.dns import Zone
 from tests.unit.embed.clusters import member_of, new_url
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import Handler, answer_head, fake_peer
-from tests.waiting import in_time
+from tests.waiting import async_wait_until, in_time
 
 OWN_URL = "http://127.0.0.1:1"
 DEADLINE_S = 60.0
@@ -141,3 +142,31 @@ async def test_bootstrapping_member_answers_peers_with_503(
         finally:
             start.cancel()
             await asyncio.wait((start,))
+
+
+async def test_join_looks_up_only_the_urls_that_differ(tmp_path: Path, zone: Zone) -> None:
+    zone.add("b.test", "A", "127.0.0.1")
+    answers: dict[str, object] = {"/version": {"etcdserver": "3.6.0", "etcdcluster": "3.6.0"}}
+    async with fake_peer(answering(answers)) as url:
+        answers["/members"] = [
+            {"id": 1, "peerURLs": [url]},
+            {"id": 2, "peerURLs": ["http://b.test:1"]},
+            {"id": 3, "peerURLs": ["http://down.test:1"]},
+        ]
+        config = Config(
+            name="b",
+            data_dir=tmp_path,
+            initial_cluster=f"a={url},b={OWN_URL},c=http://down.test:1",
+            initial_cluster_state="existing",
+        )
+        _, own = (await resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))()
+    assert own.id == 2
+    assert zone.asked == ["b.test", "down.test"]  # the latter to ask that member for its version
+
+
+async def test_start_can_be_cancelled_while_urls_are_compared(tmp_path: Path, zone: Zone) -> None:
+    zone.silent.add("b.test")
+    config = Config(name="b", data_dir=tmp_path, initial_cluster="b=http://b.test:2380")
+    start = asyncio.create_task(resolve_initial_cluster(config, Security(config, NO_LOG), NO_LOG))
+    await async_wait_until(lambda: zone.asked)
+    assert start.cancel()

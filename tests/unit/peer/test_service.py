@@ -126,7 +126,8 @@ async def test_peer_status_logs_match_stock() -> None:
     dead, other = "http://127.0.0.1:1", "http://127.0.0.1:2"
     async with Endpoint(A) as a:
         a.transport.add_peer(B, [dead])
-        await async_wait_until(lambda: told_of(a, f"{dead}: connection refused"))
+        refused = f"{dead}: dial tcp 127.0.0.1:1: connect: connection refused"
+        await async_wait_until(lambda: told_of(a, refused))
         a.transport.update_peer(B, [other])
         a.transport.remove_peer(B)
         known = f"'remote_peer_id': 'b', 'remote_peer_urls': ['{dead}']"

@@ -12,6 +12,7 @@ from kvorum.logs.logger import Event, Logger
 from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
+from tests.dns import Zone, black_hole
 from tests.waiting import async_wait_until
 
 DEADLINE_S = 60.0
@@ -47,7 +48,7 @@ class Upstream:
 
 @contextlib.asynccontextmanager
 async def gateway_to(
-    upstreams: Sequence[Upstream], priorities: Sequence[int] = (0, 0, 0)
+    upstreams: Sequence[Upstream], priorities: Sequence[int] = (0, 0, 0), host: str = "127.0.0.1"
 ) -> AsyncIterator[tuple[int, list[Event]]]:
     """Its port, and what it logs."""
     events: list[Event] = []
@@ -55,7 +56,7 @@ async def gateway_to(
     listener = bind("127.0.0.1", 0)
     port = listener.getsockname()[1]
     remotes = [
-        Remote("127.0.0.1", place.port, priority)
+        Remote(host, place.port, priority)
         for place, priority in zip(upstreams, priorities, strict=False)
     ]
     gateway = Gateway(listener, remotes, RETRY_S, log, Acceptor(log))
@@ -163,3 +164,11 @@ async def test_abort_on_one_side_closes_the_other(who: str) -> None:
             with contextlib.suppress(ConnectionError):
                 assert await reader.read() == b""
             writer.close()
+
+
+async def test_member_with_a_silent_address_is_reached_at_its_other_one(zone: Zone) -> None:
+    (upstream,) = await started("a")
+    zone.add("a.test", "A", "127.0.0.2", "127.0.0.1")
+    with black_hole("127.0.0.2", upstream.port):
+        async with gateway_to([upstream], host="a.test") as (port, _):
+            assert await ask(port) == b"aover"

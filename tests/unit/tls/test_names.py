@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.tls.names import PeerIdentity, is_address_of, names_to_look_up
+from kvorum.tls.names import PeerIdentity, names_to_look_up
 
 HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1"))
 
@@ -38,9 +38,3 @@ def test_peer_address_must_match_certificate() -> None:
     assert names_to_look_up(PeerIdentity("m1"), "10.0.0.9") == ()
     with pytest.raises(PermissionError, match=r"valid for 10\.0\.0\.1, not 10\.0\.0\.9"):
         names_to_look_up(PeerIdentity("m1", (), ("10.0.0.1",)), "10.0.0.9")
-
-
-def test_dns_names_are_resolved_for_peer_check() -> None:
-    assert is_address_of("127.0.0.1", ["no.such.name.invalid", "localhost"])
-    assert is_address_of("127.0.0.1", ["a" * 64, "localhost"])  # the first can be nobody's
-    assert not is_address_of("127.0.0.9", ["no.such.name.invalid", "*.invalid"])

@@ -23,6 +23,7 @@ from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.tcp_proxy import Gateway, Remote
+from kvorum.resolving import look_up_host, socket_address
 from kvorum.rpc.acceptor import Acceptor
 
 DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]
@@ -109,8 +110,11 @@ def _listen(address: str, remotes: list[Remote]) -> socket.socket:
             make the gateway connect to itself until it runs out of connections.
     """
     listener = bind_to(address)
-    for remote in remotes:
-        if host := _own_address(remote, listener):
+    port = listener.getsockname()[1]
+    lookups = {remote: look_up_host(remote.host) for remote in remotes if remote.port == port}
+    for remote, lookup in lookups.items():
+        # An unknown name may resolve later.
+        if not lookup.exception() and (host := _own_address(lookup.result(), listener)):
             listener.close()
             raise ConfigError(
                 f"SRV or endpoint ({remote.host}:{remote.port}->{host}:{remote.port}) "
@@ -119,19 +123,15 @@ def _listen(address: str, remotes: list[Remote]) -> socket.socket:
     return listener
 
 
-def _own_address(remote: Remote, listener: socket.socket) -> str | None:
-    """Return the address of `remote` that reaches `listener`, if any."""
+def _own_address(addresses: list[str], listener: socket.socket) -> str | None:
+    """Return the one of `addresses` that reaches `listener`, if any."""
     own_host, own_port = listener.getsockname()[:2]
-    if remote.port != own_port:
-        return None
-    families = socket.AF_UNSPEC if own_host == "::" else listener.family  # "::" is dual-stack
-    try:
-        found = socket.getaddrinfo(remote.host, remote.port, families, socket.SOCK_DGRAM)
-    except (OSError, UnicodeError):
-        return None  # the name may resolve later
-    for family, kind, _, _, place in found:
-        with suppress(OSError), socket.socket(family, kind) as probe:
-            probe.connect(place)  # UDP: sends nothing, but resolves both ends of the route
+    for address in addresses:
+        family, target = socket_address(address, own_port)
+        if family != listener.family and own_host != "::":  # "::" is dual-stack
+            continue
+        with suppress(OSError), socket.socket(family, socket.SOCK_DGRAM) as probe:
+            probe.connect(target)  # UDP: sends nothing, but resolves both ends of the route
             host: str = probe.getpeername()[0]
             is_local = host == probe.getsockname()[0] or ip_address(host).is_loopback
             if host == own_host or (is_local and ip_address(own_host).is_unspecified):

@@ -28,6 +28,7 @@ from kvorum.logs.outputs import Log, early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.proxy import Proxy, ProxyOptions
+from kvorum.threads import start_call
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
@@ -147,18 +148,25 @@ def _tls_info(call: Context, host: str, log: Logger) -> TlsInfo | None:
     return info if info.files or info.crl_file else None
 
 
-def _client(call: Context, log: Logger) -> tuple[Client, TlsOptions | None]:
+def _endpoints(call: Context, log: Logger) -> list[str]:
+    """Return the members' endpoints. Blocks on SRV discovery.
+
+    Raises:
+        ConfigError: There are no SRV records, or the CA file is unusable.
+    """
+    if not (domain := call.get_str("discovery-srv")):
+        return call.get_strings("endpoints")
+    suffix, insecure = call.get_str("discovery-srv-name"), call.get_bool("insecure-discovery")
+    return list(discover(domain, suffix, call.get_str("cacert"), insecure=insecure, log=log))
+
+
+def _client(call: Context, endpoints: list[str], log: Logger) -> tuple[Client, TlsOptions | None]:
     """Create the upstream client, and return it with its TLS options.
 
     Raises:
         ConfigError: There are no endpoints, or a TLS file is unusable.
     """
-    endpoints = call.get_strings("endpoints")
-    ca_file, domain = call.get_str("cacert"), call.get_str("discovery-srv")
-    if domain:
-        insecure = call.get_bool("insecure-discovery")
-        suffix = call.get_str("discovery-srv-name")
-        endpoints = list(discover(domain, suffix, ca_file, insecure=insecure, log=log))
+    ca_file = call.get_str("cacert")
     files = (ca_file or None, call.get_str("cert") or None, call.get_str("key") or None)
     verify = not call.get_bool("insecure-skip-tls-verify")
     tls = None
@@ -234,7 +242,11 @@ async def _serve(call: Context, sockets: Sockets, log: Logger) -> signal.Signals
 
     for number in (signal.SIGTERM, signal.SIGINT):
         loop.add_signal_handler(number, on_signal, number)
-    client, tls = _client(call, log)
+    endpoints = asyncio.wrap_future(start_call(lambda: _endpoints(call, log)))
+    await asyncio.wait((endpoints, signalled), return_when=asyncio.FIRST_COMPLETED)
+    if endpoints.cancel():
+        return signalled.result()
+    client, tls = _client(call, endpoints.result(), log)
     proxy = Proxy(
         _options(call), client, tls, sockets.clients, sockets.metrics, sockets.secured, log
     )

@@ -48,6 +48,6 @@ def bind_to(address: str) -> socket.socket:
         raise ConfigError(f"failed to validate listen address: {address}") from None
     try:
         host, _ = split_host_port(resolve(host or "0.0.0.0", 0))
-    except (OSError, UnicodeError):
+    except OSError:
         raise ConfigError(f"listen tcp: lookup {host}: no such host") from None
     return bind(host, read_digits(port))

@@ -9,6 +9,7 @@ from typing import Any
 
 from kvorum.client.calls.endpoint import TlsUse, parse_endpoint
 from kvorum.client.calls.tls import ClientTls, TlsOptions
+from kvorum.dialing import dial_blocking
 from kvorum.tls.blocking import RECORD_BYTES_MAX, TlsSocket
 
 
@@ -27,10 +28,18 @@ def http_connection(
     if parsed.tls is TlsUse.ALWAYS or (parsed.tls is TlsUse.IF_CONFIGURED and tls is not None):
         contexts = ClientTls(tls or TlsOptions(), verify=verify, protocol="http/1.1")
         return SecureConnection(parsed.address, timeout_s, contexts)
-    return HTTPConnection(parsed.address, timeout=timeout_s)
+    return PlainConnection(parsed.address, timeout=timeout_s)
 
 
-class SecureConnection(HTTPConnection):
+class PlainConnection(HTTPConnection):
+    """An HTTP connection through Kvorum's dialer."""
+
+    def __init__(self, host: str, **options: Any) -> None:
+        super().__init__(host, **options)
+        self._create_connection = dial_blocking
+
+
+class SecureConnection(PlainConnection):
     """An HTTPS connection.
 
     Attributes:

@@ -13,16 +13,13 @@ Source: etcd client/pkg/srv; RFC 2782.
 from __future__ import annotations
 
 import os
-from typing import TYPE_CHECKING, NamedTuple
+from typing import Any, NamedTuple
 
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
-
-if TYPE_CHECKING:
-    from dns.resolver import Resolver
+from kvorum.resolving import canonical_address, dns_resolver
 
 SERVER_VARIABLE = "KVORUM_DNS_SERVER"
-LOOKUP_S_MAX = 10.0
 
 
 class LookupFailedError(ConfigError):
@@ -55,36 +52,35 @@ def lookup(service: str, domain: str) -> list[Target]:
     except ImportError:
         raise ConfigError("SRV discovery needs the extra `srv` of kvorum-client") from None
 
-    name = f"_{service}._tcp.{domain.rstrip('.')}."
-    resolver = _resolver()
+    name = f"_{service}._tcp.{domain.rstrip('.')}"
+    unknown = dns.resolver.NXDOMAIN, dns.resolver.NoAnswer
     try:
-        answer = resolver.resolve(name, "SRV", lifetime=LOOKUP_S_MAX)
-    except (dns.resolver.NXDOMAIN, dns.resolver.NoAnswer):
-        asked = f"{resolver.nameservers[0]}:{resolver.port}" if resolver.nameservers else "nobody"
-        raise LookupFailedError(f"lookup {name[:-1]} on {asked}: no such host") from None
+        resolver = dns_resolver(_given_server())
+        try:
+            answer = resolver.resolve(f"{name}.", "SRV")
+        except unknown:
+            if domain.endswith("."):
+                raise
+            answer = resolver.resolve(name, "SRV", search=True)  # as in `etcd.default.svc`
+    except unknown:
+        server: Any = resolver.nameservers[0]
+        asked = f"{server.address}:{server.port}"
+        raise LookupFailedError(f"lookup {name} on {asked}: no such host") from None
     except dns.exception.DNSException as error:
-        raise LookupFailedError(f"lookup {name[:-1]}: {error}") from None
+        raise LookupFailedError(f"lookup {name}: {error}") from None
     records = sorted(answer, key=lambda one: (one.priority, -one.weight, str(one.target)))
     return [Target(str(one.target).rstrip("."), one.port, one.priority) for one in records]
 
 
-def _resolver() -> Resolver:
-    import dns.exception  # noqa: PLC0415
-    import dns.resolver  # noqa: PLC0415
-
+def _given_server() -> tuple[str, int] | None:
     given = os.environ.get(SERVER_VARIABLE, "")
     if not given:
-        try:
-            return dns.resolver.Resolver()
-        except dns.exception.DNSException as error:
-            raise LookupFailedError(f"no DNS server is configured: {error}") from None
-    address, separator, port = given.rpartition(":")
-    if not (separator and port.isdecimal() and read_digits(port) < 65536):
+        return None
+    host, _, port = given.rpartition(":")
+    address = canonical_address(host.strip("[]"))
+    if not (address and port.isdecimal() and read_digits(port) < 65536):
         raise LookupFailedError(f"{SERVER_VARIABLE}={given}: must be address:port")
-    resolver = dns.resolver.Resolver(configure=False)
-    resolver.nameservers = [address.strip("[]")]
-    resolver.port = int(port)
-    return resolver
+    return address, int(port)
 
 
 def client_endpoints(domain: str, suffix: str = "") -> list[str]:

@@ -28,6 +28,7 @@ from kvorum.datadir.baseline import Baseline, Identity, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.member_id import replace_member_id
 from kvorum.datadir.ownership import chown_to_member
+from kvorum.dialing import dial_tcp
 from kvorum.durable import fsync_directory
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import NO_LOG
@@ -85,10 +86,10 @@ async def _is_listening(peer_url: str) -> bool:
     parts = urlsplit(peer_url)
     try:
         async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            _, writer = await asyncio.open_connection(parts.hostname, parts.port)
+            sock = await dial_tcp(parts.hostname or "", parts.port or 0)
     except (OSError, TimeoutError):
         return False
-    writer.close()
+    sock.close()
     return True
 
 

@@ -23,6 +23,7 @@ from kvorum.client.errors import ConnectionFailedError
 from kvorum.http2.frames import PING, frame
 from kvorum.ops.connection_errors import explain
 from tests.chains import Case, authority, member
+from tests.dns import Zone, black_hole
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
 from tests.unit.client.conftest import Clock
@@ -123,22 +124,14 @@ async def test_non_http2_server_fails_as_connect_deadline(
             await echo(client.transport, timeout_s=3600)
 
 
-async def test_every_address_of_a_name_is_tried(monkeypatch: pytest.MonkeyPatch) -> None:
-    def resolve(*arguments: Any, **__: Any) -> list[Any]:
-        if not ports or socket.AI_NUMERICHOST in arguments[5:]:
-            raise socket.gaierror
-        return [(socket.AF_INET, 0, 0, "", ("127.0.0.1", port)) for port in ports]
-
-    # A listener with a full backlog drops SYNs, like a host that is down.
-    with (
-        socket.create_server(("127.0.0.1", 0), backlog=0) as full,
-        socket.create_connection(full.getsockname()),
-    ):
-        async with EchoServer().serving() as server, Client("member.test:1") as client:
-            ports = [full.getsockname()[1], 1, int(server.endpoint.partition(":")[2])]
-            monkeypatch.setattr(socket, "getaddrinfo", resolve)
-            await echo(client.transport)
-    ports = []
+async def test_every_address_of_a_name_is_tried(zone: Zone) -> None:
+    async with EchoServer().serving() as server:
+        port = int(server.endpoint.partition(":")[2])
+        zone.add("member.test", "A", "127.0.0.2", "127.0.0.3", "127.0.0.1")
+        with black_hole("127.0.0.2", port):
+            async with Client(f"member.test:{port}") as client:
+                await echo(client.transport)
+    zone.records.clear()
     failure = await dial_failure("member.test:1")
     assert "dialing dial tcp: lookup member.test: no such host" in describe_connection(failure)
 

@@ -12,7 +12,7 @@ from kvorum.client.calls.srv import (
     lookup,
     service_name,
 )
-from tests.dns import name_server
+from tests.dns import Zone, name_server
 
 
 def test_srv_records_are_sorted_by_priority_then_weight(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -68,3 +68,11 @@ def test_invalid_name_server_is_rejected(monkeypatch: pytest.MonkeyPatch, given:
     monkeypatch.setenv(SERVER_VARIABLE, given)
     with pytest.raises(LookupFailedError, match="must be address:port"):
         lookup("etcd-client", "example.com")
+
+
+def test_relative_domain_is_tried_with_the_search_domains(zone: Zone) -> None:
+    zone.add("_etcd-client._tcp.etcd.ns.svc.test", "SRV", "0 0 2379 one.test.")
+    zone.resolv_conf.write_text("nameserver 127.0.0.1\nsearch other.test svc.test\n")
+    assert client_endpoints("etcd.ns") == ["http://one.test:2379"]
+    with pytest.raises(LookupFailedError, match="no such host"):
+        client_endpoints("etcd.ns.")
