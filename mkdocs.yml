@@ -97,6 +97,7 @@ nav:
           - internals/wal.md
           - internals/database.md
           - internals/replication.md
+          - internals/scheduling.md
           - internals/watches.md
           - internals/peer-protocol.md
           - internals/console.md

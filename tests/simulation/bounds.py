@@ -82,7 +82,7 @@ class MemberBounds:
     def _check_compaction(self) -> None:
         state, before = self._server.state, self._compaction
         store, self._compaction = state.store, ()
-        may_run = not (store.revisions_read or state.backend.is_behind)
+        may_run = not (store.pins or state.backend.is_behind)
         if store.compactions and may_run and len(self._applied) > 1:
             self._compaction = store.compactions[0], sum(store.counters.compaction_pauses_ms.counts)
             self._check(self._compaction != before, "a compaction makes no progress")

@@ -20,7 +20,8 @@ from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
 from kvorum.rpc.grpc.learners import LearnerGuard
 from kvorum.rpc.services import auth, cluster, kv, maintenance
 from kvorum.server.api.member import MemberApi
-from kvorum.server.interfaces.read_scheduler import LongRead
+from kvorum.server.scheduling.long_reads import LongRead
+from kvorum.server.scheduling.long_response import abandon
 from tests.simulation import backups, responses
 from tests.simulation.machine import Machine
 from tests.simulation.oracle import LeaseRecord
@@ -176,14 +177,17 @@ class Client:
         if not isinstance(response, LongRead):
             return bytes(response)
         reloads, pause_s, parts = store.reloads, self.rng.choice((0, 0, 0.02, 0.2)), []
+        started = response.start(self, streamed=True)
         try:
-            for part in await response.start(self, streamed=True):
+            for part in await started:
                 parts.append(part)
                 await asyncio.sleep(pause_s)
         except CorruptionError:
             if store.reloads == reloads:
                 raise
             return Unanswered("a snapshot has replaced the rows")
+        finally:
+            abandon(started)
         return b"".join(parts)
 
     async def api_of(self, server: Any, token: bytes | None) -> MemberApi:

@@ -122,6 +122,13 @@ def _check_convergence(sim: Simulation, workload: Workload) -> None:
     for member in sim.members():
         sim.oracle.check_state(member.name, member.server)
     sim.wait(_compare_hashes(sim), "all members report their hash")
+    sim.run_until(lambda: not any(map(_holds_reads, sim.members())), "reads release what they hold")
+
+
+def _holds_reads(member: Machine) -> bool:
+    """The garbage collector is off, so only an explicit release counts."""
+    server = member.server
+    return server is not None and bool(server.reads.long.held_bytes or server.state.store.pins)
 
 
 def _is_defragmenting(member: Machine) -> bool:

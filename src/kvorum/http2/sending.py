@@ -71,6 +71,8 @@ class Sender:
         """The client's dynamic table has the default size, so responses may use it."""
         self.flush_now = wake
         """Called instead of `wake` when no other response could join this write."""
+        self.awaits_turn = False
+        """The socket is writable, and the owner calls `refill` after its other work."""
         self.waiting: OrderedDict[object, Callable[[], None]] = OrderedDict()
         """Callbacks by waiter, run in order once the connection is no longer congested."""
         self._wake = wake

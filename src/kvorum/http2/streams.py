@@ -153,7 +153,8 @@ class Stream:
         """
         connection = self.connection
         size = len(data)
-        if self.pending is None and size <= FRAME_BYTES_MAX and connection.may_send(self, size):
+        # Never an empty DATA frame: Node.js and Envoy take a few for a flood (CVE-2019-9518).
+        if self.pending is None and 0 < size <= FRAME_BYTES_MAX and connection.may_send(self, size):
             connection.emit(FRAME_HEAD.pack(size >> 8, size & 0xFF, DATA, 0, self.id))
             connection.output.append(data)  # the owner joins the output, so this is not copied
             return True

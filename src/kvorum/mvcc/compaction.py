@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterable
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
+from kvorum.mvcc import pins
 from kvorum.mvcc.revision import row_key
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META
 
@@ -39,6 +40,7 @@ class Compaction:
     """
 
     __slots__ = (
+        "_blocked_s",
         "_dropped",
         "_hashing",
         "_started_s",
@@ -73,6 +75,8 @@ class Compaction:
         keeps = store.rules.keep_tombstone_at_compact
         self._sweep = store.index.sweep(revision, keeps_tombstone=keeps)
         self._started_s = monotonic()
+        self._blocked_s: float | None = None
+        """Since when pins have blocked it."""
         self._hashing = hashing
         self.revision = revision
         self.done = False
@@ -89,16 +93,19 @@ class Compaction:
     def step(self, rows_max: int | None = None) -> bool:
         """Delete a batch of rows. Returns False if there is nothing to do right now.
 
-        Compactions run in request order. They wait for large reads and hashes that pin an older
-        revision. Later reads need none of these rows, so they cannot starve a compaction.
+        Compactions run in request order. Their deletes wait for pins of older revisions. Later
+        reads need none of these rows, so they cannot starve a compaction.
         """
         store = self._store
-        if self.done or (store.revisions_read and min(store.revisions_read) < self.revision):
+        if self.done or (self._hashing is None and self._is_blocked()):
             return False
         assert store.compactions[0] is self
         step_s = monotonic()
         rows_max = rows_max or STEP_ROWS
-        is_last = self._hash_more() and self._drop_more(rows_max)
+        if not self._hash_more() or self._is_blocked():
+            store.counters.compaction_pauses_ms.observe((monotonic() - step_s) * 1000)
+            return self.is_hashing
+        is_last = self._drop_more(rows_max)
         has_deleted = self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
@@ -123,6 +130,17 @@ class Compaction:
         self.rows_removed += count
         self._store.counters.rows_compacted += count
         return count > 0
+
+    def _is_blocked(self) -> bool:
+        """Return whether to wait for pins. Revokes them once that has taken too long."""
+        if self._store.pins.has_before(self.revision):
+            if self._blocked_s is None:
+                self._blocked_s = monotonic()
+            if monotonic() - self._blocked_s < pins.WAIT_S_MAX:
+                return True
+            self._store.pins.revoke_before(self.revision)
+        self._blocked_s = None
+        return False
 
     def _hash_more(self) -> bool:
         """Hash the next rows. Returns whether the hash is done, so that rows may be deleted."""

@@ -72,7 +72,7 @@ class HashKV:
         self._keeps_any = store.index.count_at(b"", b"", self.revision) > 0
         self._crc = int(google_crc32c.extend(0, KEY.name))
         self._open = True
-        store.revisions_read.append(self.compact_revision)  # pins all history since then
+        self._pin = store.pins.add(self.compact_revision)
         self._chunks: Iterator[Rows] = iter(())
         if self.revision > 0:
             after = first_row(self.revision + 1)
@@ -103,8 +103,8 @@ class HashKV:
 
     @property
     def is_void(self) -> bool:
-        """Whether a leader's snapshot has replaced the store, which invalidates the hash."""
-        return self._reloads != self._store.reloads
+        """Whether a leader's snapshot or a compaction has taken its rows away."""
+        return self._reloads != self._store.reloads or self._pin.is_revoked
 
     def result(self) -> int:
         """Return the hash, after `step` has returned True."""
@@ -113,9 +113,8 @@ class HashKV:
 
     def close(self) -> None:
         """Unblock compactions. Idempotent."""
-        if self._open:
-            self._open = False
-            self._store.revisions_read.remove(self.compact_revision)
+        self._open = False
+        self._pin.release()
 
 
 def covered(

@@ -6,7 +6,7 @@
         ...                        # StopIteration.value is the response
 
 A read sees one revision, the requested one or the current one at its start, and pins it against
-compaction. If a leader's snapshot replaces the store (`Store.reloads`), restart the read.
+compaction (`mvcc.pins`). If a leader's snapshot replaces the store (`Store.reloads`), restart it.
 
 It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
 Their values are read again once the selection is known. So are those of a `streamed` range beyond
@@ -21,11 +21,12 @@ from heapq import merge
 from itertools import islice
 from math import inf
 from operator import itemgetter
-from typing import Any, Final, NamedTuple, TypeVar
+from typing import Any, Final, NamedTuple
 
-from kvorum.errors import StoppedError, WireError
+from kvorum.errors import CompactedError, StoppedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.pins import Pin
 from kvorum.mvcc.requests import (
     SORT_BY_KEY,
     SORT_DESCEND,
@@ -48,7 +49,7 @@ from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 
 class Unread:
-    """The end of a range's response, as row keys. Its `revision` must stay pinned."""
+    """The end of a range's response, as row keys. They are pinned from `open` to `close`."""
 
     def __init__(self, store: Store, revision: int) -> None:
         self._store = store
@@ -57,6 +58,14 @@ class Unread:
         self.size = 0
         """Its encoded size."""
         self.held_bytes = 0
+        self._pin: Pin | None = None
+
+    def open(self) -> None:
+        self._pin = self._store.pins.add(self.revision)
+
+    def close(self) -> None:
+        if self._pin is not None:
+            self._pin.release()
 
     def add(self, rows: Sequence[bytes], size: int) -> None:
         self._steps.append(b"".join(rows))
@@ -67,12 +76,15 @@ class Unread:
         """Read and encode it, a step at a time.
 
         Raises:
+            CompactedError: a compaction has revoked the pin.
             CorruptionError: a row is missing, as it may be after a leader's snapshot.
             StoppedError: the member has stopped.
         """
         for step in self._steps:
             if self._store.backend.is_closed:
                 raise StoppedError
+            if self._pin is not None and self._pin.is_revoked:
+                raise CompactedError
             rows = [step[at : at + PUT_ROW_BYTES] for at in range(0, len(step), PUT_ROW_BYTES)]
             yield b"".join(encoded_kvs(self._store.values(rows), keys_only=False))
 
@@ -101,8 +113,6 @@ RUN_KEYS: Final = 16 * STEP_KEYS
 SORTED_KEY_BYTES: Final = 150
 """The memory of a key that waits to be sorted."""
 
-_T = TypeVar("_T")
-
 
 def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -> Steps:
     """Return the steps of a range. Only if it is `streamed` may the result have `unread` rows.
@@ -112,7 +122,7 @@ def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -
     """
     revision = request.revision if request.revision > 0 else store.revision
     store.check_readable(revision, store.revision)
-    return pinned(store, revision, begin_range(store, request, revision, streamed=streamed))
+    return _pinned(store, revision, begin_range(store, request, revision, streamed=streamed))
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
@@ -155,7 +165,9 @@ def long_txn(store: Store, request: TxnRequest) -> Steps:
     # Start both branches now: a compaction may come before the compares are decided.
     success, failure = _begin_branch(store, request.success), _begin_branch(store, request.failure)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
-    return pinned(store, store.compact_revision, steps)  # a range may name the oldest revision
+    named = (operation.request_range.revision for operation in (*request.success, *request.failure))
+    readable = (revision for revision in named if revision >= max(store.compact_revision, 1))
+    return _pinned(store, min(store.revision, min(readable, default=store.revision)), steps)
 
 
 def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | WireError:
@@ -172,15 +184,19 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | Wi
     return ranges
 
 
-def pinned(
-    store: Store, revision: int, steps: Generator[int, None, _T]
-) -> Generator[int, None, _T]:
-    """Run `steps` while protecting `revision` and later ones from compaction."""
-    store.revisions_read.append(revision)
+def _pinned(store: Store, revision: int, steps: Steps) -> Steps:
+    """Run `steps` with a pin of `revision`. Raises CompactedError if that is revoked."""
+    pin = store.pins.add(revision)
     try:
-        return (yield from steps)
+        while not pin.is_revoked:
+            yield next(steps)
+    except StopIteration as end:
+        chunks: Chunks = end.value
+        return chunks
     finally:
-        store.revisions_read.remove(revision)
+        pin.release()
+        steps.close()
+    raise CompactedError
 
 
 def _txn_steps(
@@ -280,7 +296,9 @@ def _range_steps(
     for step_rows, values in scan_values(store, rows):
         keys += len(values)
         fields = encoded_kvs(values, keys_only=request.keys_only)
-        if room_bytes > 0:
+        if not values:
+            yield 0
+        elif room_bytes > 0:
             parts.append(b"".join(fields))
             room_bytes -= len(parts[-1])
             yield len(parts[-1])

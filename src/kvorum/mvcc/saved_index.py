@@ -100,13 +100,12 @@ class Saving:
         self._changes = store.index.key_counts.saved()
         self._crc = 0
         self._rows = 0
-        self._open = True
-        store.revisions_read.append(_ALL_COMPACTIONS)
+        self._pin = store.pins.add(_ALL_COMPACTIONS)
 
     @property
     def is_void(self) -> bool:
-        """Whether a leader's snapshot has replaced the store, which invalidates the file."""
-        return self._reloads != self._store.reloads
+        """Whether a leader's snapshot or a compaction has taken its rows away."""
+        return self._reloads != self._store.reloads or self._pin.is_revoked
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the file's content. Each chunk takes 1 to 2 ms."""
@@ -125,9 +124,7 @@ class Saving:
 
     def close(self) -> None:
         """Unblock compactions. Idempotent."""
-        if self._open:
-            self._open = False
-            self._store.revisions_read.remove(_ALL_COMPACTIONS)
+        self._pin.release()
 
     def _framed(self, chunk: IndexPiece) -> bytes:
         content = chunk.SerializeToString()

@@ -26,6 +26,7 @@ from kvorum.mvcc.compaction_hash import CompactionHashes, CompactionHashing
 from kvorum.mvcc.events import Event
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.history import HISTORY_CHUNK_ROWS, read_history
+from kvorum.mvcc.pins import Pins
 from kvorum.mvcc.restore import StoredIndex, build_index, compact_revisions
 from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
 from kvorum.mvcc.version_compat import V3_6, Rules
@@ -98,6 +99,7 @@ class Store:
         made_up_rows: the rows that startup added to or dropped from the saved index.
         reloads: how often the store was reloaded.
         writer: the open write transaction.
+        pins: the revisions that compactions wait for.
         work: the work of all reads so far; see `mvcc.work`.
         counters: metrics. The number of keys is `len(store.index.live)`.
     """
@@ -127,8 +129,7 @@ class Store:
         self.writer: WriteTxn | None = None
         self.counters = Counters()
         self.work = 0
-        self.revisions_read: list[int] = []
-        """The revision that each running large read or hash pins against compaction."""
+        self.pins = Pins()
         self.compaction_hashes = CompactionHashes(enabled=rules.hash_compactions)
         self.reload(backend, stored)
 

@@ -15,7 +15,7 @@ from typing import Final
 from kvorum.errors import TooManyKeysError
 from kvorum.mvcc.checks import Lookup
 from kvorum.mvcc.compares import BY_VALUE
-from kvorum.mvcc.long_reads import begin_range, pinned, scan_rows, scan_values
+from kvorum.mvcc.long_reads import begin_range, scan_rows, scan_values
 from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, value_work
@@ -44,7 +44,7 @@ class DryRun:
             TooManyKeysError: it has failed.
         """
         store = self._store
-        if self._reloads != store.reloads:  # a snapshot has replaced the store
+        if self._reloads != store.reloads or self._pin.is_revoked:  # its rows may be gone
             self.close()
             self._restart()
         started = store.work
@@ -56,20 +56,22 @@ class DryRun:
         else:
             passed = True
         self.work += store.work - started
-        if self.work > WRITE_KEYS_MAX:
+        if passed or self.work > WRITE_KEYS_MAX:
             self.close()
+        if self.work > WRITE_KEYS_MAX:
             raise TooManyKeysError
         return passed
 
     def close(self) -> None:
         """Abandon the dry run, which unblocks compactions."""
         self._steps.close()
+        self._pin.release()
 
     def _restart(self) -> None:
         store = self._store
         self._reloads = store.reloads
-        steps = _measure(store, self._request, self._lookups)
-        self._steps = pinned(store, store.compact_revision, steps)
+        self._steps = _measure(store, self._request, self._lookups)
+        self._pin = store.pins.add(store.compact_revision)
         self.work = 0
 
 

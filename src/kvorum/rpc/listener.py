@@ -36,7 +36,7 @@ from kvorum.rpc.http.on_http2 import Http2Exchange
 from kvorum.rpc.http.router import PathService, Router
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
-from kvorum.server.interfaces.time_budget import call_in_turn
+from kvorum.server.scheduling.time_budget import call_in_turn, current_client
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 from kvorum.tls.handshakes import Secured
 
@@ -223,7 +223,7 @@ class ClientConnection(asyncio.Protocol):
     """An accepted connection: detects the protocol, moves bytes and runs keepalive."""
 
     __slots__ = (
-        "_awaits_turn",
+        "_client",
         "_closing",
         "_flushing",
         "_http1",
@@ -248,7 +248,9 @@ class ClientConnection(asyncio.Protocol):
         self._http2: Connection | None = None
         self._pings = PingPolicy(listener.keep_alive, monotonic_s)
         self._start = b""
-        self._flushing = self._awaits_turn = False
+        self._client = object()
+        """Its `current_client`. Timers inherit that, and must not keep the connection alive."""
+        self._flushing = False
         self._closing = False
         """Close once all requests have been answered."""
         self._is_done = False
@@ -271,6 +273,7 @@ class ClientConnection(asyncio.Protocol):
         self._start_timer = self._loop.call_later(PREFACE_S_MAX, transport.abort)
 
     def data_received(self, data: bytes) -> None:
+        current_client.set(self._client)
         http2 = self._http2
         if http2 is None:
             self._first_data(data)
@@ -367,7 +370,12 @@ class ClientConnection(asyncio.Protocol):
     def _wake(self) -> None:
         if not self._flushing:
             self._flushing = True
-            self._loop.call_soon(self._flush)
+            self._loop.call_soon(self._flush_woken)
+
+    def _flush_woken(self) -> None:
+        if self._http2 is not None and self._http2.waiting:  # it may start requests
+            current_client.set(self._client)
+        self._flush()
 
     def _send_ping_ack(self, http2: Connection) -> None:
         self._ping_timer = None
@@ -385,18 +393,20 @@ class ClientConnection(asyncio.Protocol):
                 self._transport.write(b"".join(output))
             else:
                 self._transport.writelines(output)
-        if not (self._is_write_paused or self._awaits_turn):
+        if not (self._is_write_paused or http2.awaits_turn):
             if http2.needs_refill and (has_written or not is_turn):
-                self._awaits_turn = True  # the rest of a large response is long work
-                call_in_turn(self._send_more)
+                http2.awaits_turn = True  # the rest of a large response is long work
+                call_in_turn(self._send_more, self._client)
             else:
                 http2.refill()
         if http2.closing or (self._closing and not http2.streams and not http2.output):
             self._close()
 
     def _send_more(self) -> None:
-        self._awaits_turn = False
-        if self._http2 is not None and not (self._is_write_paused or self._is_done):
+        if self._http2 is None:
+            return
+        self._http2.awaits_turn = False
+        if not (self._is_write_paused or self._is_done):
             self._http2.refill()
             self._flush(is_turn=True)
 

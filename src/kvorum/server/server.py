@@ -34,12 +34,11 @@ from kvorum.server.api.metrics import MetricsCollector
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.peers import PeerApi
 from kvorum.server.api.raft import RaftApi
-from kvorum.server.api.range import RangeReader
+from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.loop import ApplyLoop
 from kvorum.server.apply.state import State
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import Network, NoPeers, RaftTransport
-from kvorum.server.interfaces.read_scheduler import ReadScheduler
 from kvorum.server.maintenance.lease_expiry import ROUND_S
 from kvorum.server.maintenance.maintenance import Maintenance
 from kvorum.server.membership.membership import ClusterMembership
@@ -53,6 +52,8 @@ from kvorum.server.replication.read_index import Reads
 from kvorum.server.replication.retention import LogRetention
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.replication.wal_thread import WalWriter
+from kvorum.server.scheduling.inline_reads import RangeReader
+from kvorum.server.scheduling.long_reads import LongReads
 from kvorum.server.snapshots.receiver import SnapshotInstaller
 from kvorum.server.snapshots.sender import SnapshotSources
 from kvorum.server.workers.pool import DatabaseWorkers
@@ -115,7 +116,7 @@ class EtcdServer:
             log=log,
         )
         self.node = self.proposals.node = self._make_node(opened)
-        long_reads = ReadScheduler(
+        long_reads = LongReads(
             self.state.store, self.slow.long_read, dropped=self.slow.dropped_response
         )
         self.reads = Reads(
@@ -218,13 +219,24 @@ class EtcdServer:
         """Create the client and peer APIs."""
         options, state, node, leases = self.options, self.state, self.node, self.maintenance.leases
         proposals, reads, counters = self.proposals, self.reads, self.counters
+        range_reader = RangeReader(
+            state.store,
+            state.auth,
+            reads.long,
+            header_at=state.headers.at,
+            read_txn=state.applier.read_txn,
+            slow=self.slow,
+            ranges_s=counters.ranges_s,
+            failed_s=counters.ranges_failed_s,
+        )
         parts = MemberParts(
             options=options,
             state=state,
             node=node,
             proposals=proposals,
             reads=reads,
-            range_reader=RangeReader(state, reads, self.slow, counters),
+            range_reader=range_reader,
+            txn_checker=TxnChecker(state.store, range_reader),
             credentials=Credentials(options, state, reads, self.log),
             membership=self.membership,
             maintenance=self.maintenance,

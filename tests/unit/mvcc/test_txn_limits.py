@@ -71,7 +71,7 @@ def test_write_visiting_too_many_keys_is_rejected(
     client.put(b"k")
     with pytest.raises(TooManyKeysError):
         finished(measure(client, request))
-    assert not client.store.revisions_read
+    assert not client.store.pins
 
 
 def test_many_value_compares_on_large_key_are_rejected_in_steps(client: Client) -> None:

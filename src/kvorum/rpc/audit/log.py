@@ -33,7 +33,7 @@ from kvorum.rpc.metrics.requests import (
     text_of,
     touched,
 )
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse
 
 KEYS: Final = "KV/"
 TXN: Final = "KV/Txn"

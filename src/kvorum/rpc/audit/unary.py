@@ -15,7 +15,7 @@ from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
 from kvorum.rpc.grpc.large_requests import is_large_txn
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse
 
 
 def audited_unary(

@@ -29,6 +29,8 @@ from kvorum.rpc.gateway.routes import routes
 from kvorum.rpc.grpc.frames import too_large
 from kvorum.rpc.grpc.large_requests import is_large_txn, parse_inline, parse_txn
 from kvorum.rpc.metrics.calls import Audit
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
+from kvorum.server.scheduling.time_budget import current_client
 
 MAX_INLINE_BYTES: Final = 32 * 1024
 MAX_INLINE_VALUES: Final = 2_000
@@ -90,8 +92,8 @@ class Decoder:
         self._version = version
         self._dialect = Dialect(version)
         self._size_max = size_max
-        self._turn = asyncio.Lock()
-        self._parse_lock = asyncio.Lock()
+        self._turn = FairSemaphore(1)
+        self._parse_lock = FairSemaphore(1)
         self._worker: _Worker | None = None
 
     def decode(self, kind: Any, body: bytes) -> bytes:
@@ -119,7 +121,7 @@ class Decoder:
 
     async def _decode_in_worker(self, kind: Any, body: bytes) -> bytes:
         arguments = kind.DESCRIPTOR.full_name, body, self._version, self._size_max
-        async with self._turn:
+        async with self._turn.acquire(current_client.get()):
             try:
                 if self._worker is None or not self._worker.is_usable:
                     self._worker = _Worker()

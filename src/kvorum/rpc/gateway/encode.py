@@ -11,7 +11,6 @@ Source: golang/protobuf's jsonpb, as stock etcd 3.4.23 and 3.5.1 behave.
 
 from __future__ import annotations
 
-import asyncio
 import json
 from binascii import b2a_base64
 from collections.abc import Callable, Iterable, Iterator
@@ -24,8 +23,7 @@ from google.protobuf.message_factory import GetMessageClass
 from kvorum.clock import monotonic_s
 from kvorum.proto.strict import BYTES
 from kvorum.proto.wire import read_varint
-from kvorum.rpc.http.exchange import TIME_SLICE_S
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import STEP_S, next_turn
 
 Writer = Callable[[Any], bytes]
 """Encodes a field's value as JSON."""
@@ -63,23 +61,20 @@ def to_json(message: Any) -> bytes:
     return b"{" + b",".join(parts) + b"}"
 
 
-async def to_json_in_steps(
-    kind: Any, parts: Iterable[bytes | memoryview], turn: asyncio.Lock
-) -> list[bytes]:
-    """Collect `json_chunks`. All who share `turn` get one time slice per turn of the budget."""
+async def to_json_in_steps(kind: Any, parts: Iterable[bytes | memoryview]) -> list[bytes]:
+    """Collect `json_chunks`, in the time budget."""
     chunks: list[bytes] = []
     steps = json_chunks(kind, parts)
     while True:
-        async with turn:
-            await next_turn()
-            until_s = monotonic_s() + TIME_SLICE_S
-            for chunk in steps:
-                if chunk:
-                    chunks.append(chunk)
-                if monotonic_s() > until_s:
-                    break
-            else:
-                return chunks
+        await next_turn()
+        until_s = monotonic_s() + STEP_S
+        for chunk in steps:
+            if chunk:
+                chunks.append(chunk)
+            if monotonic_s() > until_s:
+                break
+        else:
+            return chunks
 
 
 def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[bytes]:

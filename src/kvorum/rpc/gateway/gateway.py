@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import posixpath
 from typing import Final
 from urllib.parse import unquote
@@ -40,8 +39,6 @@ class Gateway:
         self.services = services
         self.dialect = Dialect(version)
         self.decoder = Decoder(version, services.size_max, services.metrics.audit)
-        self.encoding_turn = asyncio.Lock()
-        """See `encode.to_json_in_steps`."""
         self.budget = Budget(BODY_BYTES_PER_MESSAGE_BYTE * services.size_max)
         self._prefixes = prefixes(version)
         self._routes = routes(version)

@@ -2,7 +2,7 @@
 
 The HTTP response starts with its first line. While the client does not read, its messages are not
 read either (`_is_send_paused`), and the method is paused. Reading also pauses, with backpressure,
-after a time slice and while a large message is being decoded.
+while a large message is being decoded, and after one step until the next turn of the time budget.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
@@ -25,9 +25,10 @@ from kvorum.rpc.gateway.values import ValueReader
 from kvorum.rpc.grpc.calls import CallHandler
 from kvorum.rpc.grpc.frames import HEAD_BYTES, FrameReader
 from kvorum.rpc.grpc.metadata import Metadata
-from kvorum.rpc.http.exchange import TIME_SLICE_S, Exchange
+from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
+from kvorum.server.scheduling.time_budget import STEP_S, current_client, turn
 
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway
@@ -41,6 +42,7 @@ class StreamRequest:
 
     __slots__ = (
         "_broken",
+        "_client",
         "_decoding_bytes",
         "_encoder",
         "_ended",
@@ -71,14 +73,15 @@ class StreamRequest:
         self._route = route
         self._request = request
         self._exchange = exchange
+        self._client = current_client.get()
         self._values = ValueReader(gateway.budget.body_bytes_max)
         self._reservation = Reservation(gateway.budget, exchange)
         self._frames = FrameReader(_FRAME_BYTES_MAX)
         self._handler: CallHandler | None = None
         self._on_writable: Callable[[], None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._paused: asyncio.Handle | asyncio.Future[bytes] | None = None
-        """Reading waits for this: the next event loop iteration, or a message from the decoder."""
+        self._paused: asyncio.Future[Any] | None = None
+        """Reading waits for this: its next turn, or a message from the decoder."""
         self._decoding_bytes = 0
         self._unsent: deque[Sequence[bytes | memoryview]] = deque()
         """A large response that `_encoder` converts, and those that wait behind it."""
@@ -115,7 +118,7 @@ class StreamRequest:
 
     def _read(self) -> None:
         """Pass the buffered values to the method."""
-        until_s = monotonic_s() + TIME_SLICE_S
+        until_s = monotonic_s() + STEP_S
         while not (self._paused or self._is_send_paused or self._is_done or self._broken):
             body = self._next()
             if body is not None:
@@ -123,7 +126,8 @@ class StreamRequest:
             elif not self._values.is_behind:
                 break
             if not (self._paused or self._is_done) and monotonic_s() > until_s:
-                self._paused = asyncio.get_running_loop().call_soon(self._resume)
+                self._paused = turn(self._client)
+                self._paused.add_done_callback(self._resume)
         if self._is_done:
             return
         is_paused = self._paused is not None
@@ -136,13 +140,13 @@ class StreamRequest:
             self._half_closed = True
             self._open().half_closed()
 
-    def _resume(self, decoded: asyncio.Future[bytes] | None = None) -> None:
+    def _resume(self, awaited: asyncio.Future[Any]) -> None:
         self._paused, self._decoding_bytes = None, 0
-        if decoded is not None and decoded.cancelled():
+        if awaited.cancelled():
             return
         try:
-            if decoded is not None:
-                self._give(decoded.result)
+            if isinstance(awaited, asyncio.Task):  # the decoder's
+                self._give(awaited.result)
             self._read()
         except Exception as error:
             self._fail(error)
@@ -287,10 +291,11 @@ class StreamRequest:
             self._is_send_paused = True
 
     async def _send_unsent(self) -> None:
-        kind, turn, has_room = self._route.response, self._gateway.encoding_turn, False
+        current_client.set(self._client)  # it was started by whoever wrote the events
+        kind, has_room = self._route.response, False
         try:
             while self._unsent:
-                chunks = await to_json_in_steps(kind, self._unsent[0], turn)
+                chunks = await to_json_in_steps(kind, self._unsent[0])
                 self._start_response()
                 has_room = self._exchange.send_line([b'{"result":', *chunks, b"}"])
                 self._unsent.popleft()

@@ -17,7 +17,7 @@ from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse, abandon
 
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway
@@ -37,6 +37,7 @@ class UnaryRequest:
         "_gateway",
         "_is_done",
         "_request",
+        "_response",
         "_route",
         "_timer",
     )
@@ -52,6 +53,8 @@ class UnaryRequest:
         self._timer: asyncio.TimerHandle | None = None
         self._future: asyncio.Future[Any] | None = None
         """The pending response. Cancelled with the request, because some methods block for long."""
+        self._response: asyncio.Future[Any] | None = None
+        """The method's result. A long one counts in the memory budget until it is JSON."""
         self._is_done = False
         """The request has been answered or cancelled."""
 
@@ -113,6 +116,8 @@ class UnaryRequest:
         if isinstance(response, bytes) and len(response) <= INLINE_JSON_BYTES_MAX:
             self._respond(self._json(response))
             return
+        if not isinstance(response, bytes):
+            response = self._response = asyncio.ensure_future(response)
         self._future = future = asyncio.ensure_future(self._later(response))
         future.add_done_callback(self._resolved)
         if wait_s is not None:
@@ -145,7 +150,7 @@ class UnaryRequest:
             parts = encoded.parts
         else:  # a transaction's parts end within fields
             parts = [await asyncio.to_thread(bytes, encoded)]
-        chunks = await to_json_in_steps(kind, parts, self._gateway.encoding_turn)
+        chunks = await to_json_in_steps(kind, parts)
         return await asyncio.to_thread(b"".join, chunks)  # a large join releases the GIL
 
     def _json(self, response: bytes) -> bytes:
@@ -169,3 +174,6 @@ class UnaryRequest:
         future, self._future = self._future, None
         if future is not None:
             future.cancel()
+        response, self._response = self._response, None
+        if response is not None:
+            abandon(response)

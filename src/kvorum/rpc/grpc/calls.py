@@ -43,7 +43,8 @@ from kvorum.rpc.grpc.responses import ok_block, start_block, status_block, trail
 from kvorum.rpc.metrics.calls import CallMetrics, Client, MethodMetrics
 from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
+from kvorum.server.scheduling.long_response import LongResponse
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
 SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongResponse]"]
@@ -106,7 +107,7 @@ class CallServer:
         self.deadlines = Deadlines()
         self.open_calls: set[Call] = set()
         self.users: AuthState = _NoUsers()
-        self.parse_lock = asyncio.Lock()
+        self.parse_lock = FairSemaphore(1)
         """See `large_requests.parse_txn`."""
         self.plain: FastParsers = {}
         """Fast-path request parsers, for methods that do not need protobuf messages."""

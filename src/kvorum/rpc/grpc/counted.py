@@ -15,7 +15,8 @@ from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodMetrics
-from kvorum.server.interfaces.read_scheduler import LongResponse, await_response
+from kvorum.server.scheduling.long_reads import await_response
+from kvorum.server.scheduling.long_response import LongResponse
 
 AsWireError = Callable[[BaseException], WireError]
 
@@ -23,7 +24,7 @@ AsWireError = Callable[[BaseException], WireError]
 def counted_unary(
     method: UnaryMethod, metrics: MethodMetrics, as_wire_error: AsWireError
 ) -> SettledMethod:
-    """Wrap a unary method to record metrics. `ReadScheduler` treats its callers as one client."""
+    """Wrap a unary method to record metrics. The caller releases a long response."""
 
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         metrics.started += 1
@@ -38,7 +39,7 @@ def counted_unary(
             metrics.sent_bytes += len(response)
             _ended(metrics, start_s, Code.OK)
             return response
-        future = asyncio.ensure_future(await_response(response, counted_unary))
+        future = asyncio.ensure_future(await_response(response))
 
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()

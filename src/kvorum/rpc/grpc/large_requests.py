@@ -6,7 +6,6 @@ would not protect the event loop: the parser keeps the GIL.
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -15,11 +14,11 @@ from kvorum.errors import Code, StatusError
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberUpdateRequest, TxnRequest, WatchRequest
 from kvorum.rpc.metrics.calls import Audit
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
+from kvorum.server.scheduling.time_budget import STEP_S, current_client, next_turn
 
 INLINE_BYTES_MAX: Final = 256 * 1024
 """Parsing this much takes at most 15 ms."""
-TIME_SLICE_S: Final = 0.002
 _ALLOCATING: Final = (WatchRequest, MemberAddRequest, MemberUpdateRequest)
 """The other requests for which the library allocates at every field: a oneof, or a list."""
 
@@ -39,7 +38,7 @@ def parse_inline(kind: Any, raw: bytes) -> Any:
     return kind.FromString(raw)
 
 
-async def parse_txn(raw: bytes, lock: asyncio.Lock, audit: Audit | None = None) -> TxnRequest:
+async def parse_txn(raw: bytes, lock: FairSemaphore, audit: Audit | None = None) -> TxnRequest:
     """Parse as `TxnRequest.FromString` does, without blocking the event loop.
 
     Args:
@@ -50,7 +49,7 @@ async def parse_txn(raw: bytes, lock: asyncio.Lock, audit: Audit | None = None) 
     request = TxnRequest()
     steps = strict.merge_in_steps(request, raw)
     if (audit is not None and audit.delays(TxnRequest, raw)) or _run_slice(steps):
-        async with lock:
+        async with lock.acquire(current_client.get()):
             if audit is not None:
                 await audit.wait_room()
             while True:
@@ -62,5 +61,5 @@ async def parse_txn(raw: bytes, lock: asyncio.Lock, audit: Audit | None = None) 
 
 def _run_slice(steps: Iterator[None]) -> bool:
     """Run steps for one time slice. Return whether any are left."""
-    until_s = monotonic_s() + TIME_SLICE_S
+    until_s = monotonic_s() + STEP_S
     return any(monotonic_s() > until_s for _ in steps)

@@ -1,10 +1,10 @@
 """Large unary responses, sent part by part as the client reads.
 
 A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
-which counts toward the memory budget of `ReadScheduler`, so a slow client must not keep it forever.
+which counts toward the memory budget of long reads, so a slow client must not keep it forever.
 Progress is checked every `POLL_INTERVAL_S`. The stream is reset after two consecutive checks
 without progress or, while other reads or a compaction wait for it, after one with less than
-`PROGRESS_BYTES_MIN`.
+`PROGRESS_BYTES_MIN`. A client that waits for the member is not slow.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import KvorumError
+from kvorum.errors import CompactedError, KvorumError
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse
 
 UNSENT_BYTES_MAX: Final = 256 * 1024
 POLL_INTERVAL_S: Final = 30.0
@@ -25,7 +25,7 @@ PROGRESS_BYTES_MIN: Final = 32 * 1024 * 1024
 
 
 def send_long(response: LongResponse, stream: Stream, deadlines: Deadlines) -> None:
-    """Send a successful response on `stream`, from headers to trailers."""
+    """Send a successful response on `stream`, from headers to trailers, and release it."""
     stream.send_headers(start_block(stream))
     stream.send(b"\0" + len(response).to_bytes(4, "big"))
     sender = _Sender(response, stream, deadlines)
@@ -58,6 +58,9 @@ class _Sender:
                     break
                 stream.send(part)
                 self._given_bytes += len(part)
+        except CompactedError:
+            self._reset(ErrorCode.ENHANCE_YOUR_CALM, "it has delayed a compaction for too long")
+            return
         except (KvorumError, OSError):
             # gRPC maps the code to UNAVAILABLE.
             self._reset(ErrorCode.REFUSED_STREAM, "the database was replaced or closed")
@@ -77,9 +80,11 @@ class _Sender:
         taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
         code = ErrorCode.ENHANCE_YOUR_CALM  # gRPC maps it to RESOURCE_EXHAUSTED
-        if is_silent and taken_bytes == 0:
+        if self._stream.connection.awaits_turn and self._stream.window > 0:
+            self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
+        elif is_silent and taken_bytes == 0:
             self._reset(code, "the client stopped reading")
-        elif taken_bytes < PROGRESS_BYTES_MIN and response.is_short():
+        elif taken_bytes < PROGRESS_BYTES_MIN and response.delays_others():
             self._reset(code, "the client reads slowly while other reads or a compaction wait")
         else:
             self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
@@ -98,7 +103,9 @@ class _Sender:
 
     def cancelled(self) -> None:
         """Stop sending and release the response."""
-        self._response = None
+        response, self._response = self._response, None
+        if response is not None:
+            response.release()
         self._parts = iter(())
         self._stream.on_writable = None
         self._deadlines.discard(self, None)

@@ -17,7 +17,7 @@ from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.calls import CallServer, SettledMethod, StreamCall, UnaryMethod
 from kvorum.rpc.grpc.unary import UnaryCall
 from kvorum.rpc.metrics.calls import MethodMetrics
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse
 
 
 class Span(Protocol):

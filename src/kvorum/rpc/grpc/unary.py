@@ -29,7 +29,8 @@ from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse
+from kvorum.server.scheduling.long_reads import LongRead
+from kvorum.server.scheduling.long_response import LongResponse, abandon
 
 ALWAYS_SENT_BYTES: Final = 16 * 1024
 """Responses up to this size are never dropped."""
@@ -224,9 +225,8 @@ class UnaryCall:
         if isinstance(response, asyncio.Future):
             future = response
         elif isinstance(response, LongRead):
-            assert self._stream is not None
             try:
-                future = response.start(self._stream.connection, streamed=True)
+                future = response.start(streamed=True)
             except WireError as error:
                 self._reject(error)
                 return
@@ -254,9 +254,9 @@ class UnaryCall:
     def _resolved(self, future: asyncio.Future[Any]) -> None:
         deadline_s = self._server.deadlines.discard(self, None)
         error = None if future.cancelled() else future.exception()
-        if self._stream is None:
-            return  # cancelled or expired
-        if future.cancelled():
+        if self._stream is None:  # cancelled or expired
+            abandon(future)
+        elif future.cancelled():
             self._reject(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
             self._reject(self._server.as_wire_error(error))

@@ -20,8 +20,6 @@ BODY_BYTES_MAX: Final = 1024 * 1024
 """Limit for a request body that is discarded."""
 BODY_KEPT_BYTES_MAX: Final = 1024
 """Prefix of the body that an HTTP endpoint receives."""
-TIME_SLICE_S: Final = 0.002
-"""Time that one stream's messages may take before yielding to the event loop."""
 
 HeaderList = tuple[tuple[str, str], ...]
 

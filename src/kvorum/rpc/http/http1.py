@@ -22,6 +22,7 @@ from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
 from kvorum.rpc.http.router import Router
+from kvorum.server.scheduling.time_budget import call_in_turn
 from kvorum.tls.connection import COMMON_NAME, SSL_OBJECT, remote_address
 
 if TYPE_CHECKING:
@@ -260,7 +261,7 @@ class Http1Connection:
                         continue
                     self._pass_on(b"".join(body), ended=False)
                     self._set_behind(True)
-                    asyncio.get_running_loop().call_soon(self._catch_up)
+                    call_in_turn(self._catch_up)
                     return
                 if body and not isinstance(event, h11.EndOfMessage):
                     self._pass_on(b"".join(body), ended=False)

@@ -25,8 +25,9 @@ from wsproto.utilities import LocalProtocolError, RemoteProtocolError
 
 from kvorum.clock import monotonic_s
 from kvorum.http2.streams import Receiver
-from kvorum.rpc.http.exchange import TIME_SLICE_S, FixedReceiver, HeaderList
+from kvorum.rpc.http.exchange import FixedReceiver, HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
+from kvorum.server.scheduling.time_budget import STEP_S, call_in_turn, current_client
 
 if TYPE_CHECKING:
     from kvorum.rpc.http.http1 import Http1Connection
@@ -102,8 +103,9 @@ class WebSocket:
         self._line = b""
         self._is_held = False
         """The service has paused reading."""
-        self._scheduled_read: asyncio.Handle | None = None
-        """Scheduled callback that continues with the buffered frames."""
+        self._client = current_client.get()
+        self._awaits_turn = False
+        """The time budget continues with the buffered frames."""
         self._deadline: asyncio.TimerHandle | None = None
         self.common: HeaderList = ()
         self.on_writable: Callable[[], None] | None = None
@@ -124,14 +126,14 @@ class WebSocket:
 
     def receive(self, data: bytes) -> None:
         self._machine.receive_data(data)
-        if not (self._is_held or self._scheduled_read):
+        if not (self._is_held or self._awaits_turn):
             self._read_frames()
 
     def _read_frames(self) -> None:
-        self._scheduled_read = None
+        self._awaits_turn = False
         if self._is_held or self._transport.is_closing():
             return
-        until_s = monotonic_s() + TIME_SLICE_S
+        until_s = monotonic_s() + STEP_S
         try:
             for event in self._machine.events():
                 self._take(event)
@@ -140,15 +142,16 @@ class WebSocket:
                 if monotonic_s() > until_s:
                     self._read_frames_later()
                     return
-            self._connection.set_read_paused(self._scheduled_read is not None)
+            self._connection.set_read_paused(self._awaits_turn)
         except RemoteProtocolError as error:
             self._close(error.event_hint or CloseConnection(CloseReason.PROTOCOL_ERROR))
             self._transport.close()
 
     def _read_frames_later(self) -> None:
         self._connection.set_read_paused(True)
-        if self._scheduled_read is None:
-            self._scheduled_read = asyncio.get_running_loop().call_soon(self._read_frames)
+        if not self._awaits_turn:
+            self._awaits_turn = True
+            call_in_turn(self._read_frames, self._client)
 
     def lost(self) -> None:
         self._is_done = True

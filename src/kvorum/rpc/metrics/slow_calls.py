@@ -30,8 +30,8 @@ from kvorum.proto.rpc_pb2 import (
     TxnResponse,
 )
 from kvorum.rpc.metrics.calls import EndedCall
-from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.request_text import request_text
+from kvorum.server.scheduling.long_response import LongResponse
 
 MESSAGE = "request stats"
 _UNKNOWN = -1

@@ -23,7 +23,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.rpc.grpc.frames import frame
 from kvorum.rpc.grpc.routing import Call, StreamMethods, UnaryMethods
 from kvorum.server.interfaces.clients import LeaseServer, Response, StatusSource
-from kvorum.server.workers.steps import in_steps
+from kvorum.server.scheduling.steps import in_steps
 
 RUNNING_MAX: Final = 16
 """Renewals of one call that are awaited at once. On a follower, each takes a connection."""

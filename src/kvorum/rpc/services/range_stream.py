@@ -14,7 +14,7 @@ from kvorum.proto.wire import varint
 from kvorum.rpc.grpc.calls import Call, CallHandler
 from kvorum.rpc.services.streamed import ServerStreamingCall
 from kvorum.server.interfaces.clients import KvServer
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import next_turn
 
 PATH: Final = "/etcdserverpb.KV/RangeStream"
 UNSENT_BYTES_MAX: Final = 512 * 1024

@@ -33,9 +33,9 @@ from kvorum.server.api.rbac_policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import AuthGate, Caller, ReadResponse
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
-from kvorum.server.interfaces.read_scheduler import LongRead
 from kvorum.server.replication.proposals import Propose, canonical
-from kvorum.server.workers.steps import in_steps
+from kvorum.server.scheduling.long_reads import LongRead
+from kvorum.server.scheduling.steps import in_steps
 
 Respond = Callable[[Any], bytes | LongRead]
 Read = Callable[[bool, Respond, Any], ReadResponse]
@@ -271,7 +271,7 @@ class CallerAccess:
         )
 
     def _read(self, serializable: bool, respond: Respond, request: Any) -> ReadResponse:
-        """Read, and check again after each wait: for the read index, and for the scheduler."""
+        """Read, and check again after each wait: for the read index, and as a long read."""
         admitted_at = self.auth.revision if self.auth.enabled else 0
         is_waiting = False
 

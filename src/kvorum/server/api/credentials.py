@@ -36,10 +36,10 @@ from kvorum.proto.raft_auth_pb2 import (
 )
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
-from kvorum.server.api.fair_semaphore import FairSemaphore
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.read_index import Reads
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 
 HASHES_MAX: Final = 10_000
 """The bcrypt queue limit: this many clients may reconnect at once."""

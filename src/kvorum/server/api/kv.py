@@ -25,12 +25,11 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.api.authorization import Access
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.rbac_policy import RANGE_STREAM, TXN
-from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
-from kvorum.server.interfaces.time_budget import next_turn
 from kvorum.server.replication.proposals import canonical
+from kvorum.server.scheduling.time_budget import next_turn
 from kvorum.server.workers.pool import wait_committed
 
 _TxnEntry = tuple[bytes, ApplyMethod, TxnRequest, bytes]
@@ -58,7 +57,7 @@ class KvApi:
         self._propose_canonical = access.propose_canonical
         self._read = access.read
         self._range_reader = parts.range_reader
-        self._txn_checker = TxnChecker(state.store, parts.range_reader)
+        self._txn_checker = parts.txn_checker
         self._get_now = parts.range_reader.get
         self._put_fast = state.applier.put_fast
         self._is_stopping = parts.is_stopping

@@ -15,7 +15,7 @@ from kvorum.server.api.rbac_policy import LEASE_KEEP_ALIVE
 from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.interfaces.clients import LeaseTtl, Response
 from kvorum.server.interfaces.coroutines import Deferred
-from kvorum.server.workers.steps import in_steps, sorted_in_steps
+from kvorum.server.scheduling.steps import in_steps, sorted_in_steps
 
 
 class LeasesApi:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from kvorum.logs.logger import Logger
 from kvorum.server.api.credentials import Credentials
 from kvorum.server.api.metrics import MetricsCollector
-from kvorum.server.api.range import RangeReader
+from kvorum.server.api.txn_checker import TxnChecker
 from kvorum.server.apply.state import State
 from kvorum.server.maintenance.maintenance import Maintenance
 from kvorum.server.membership.membership import ClusterMembership
@@ -17,6 +17,7 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
+from kvorum.server.scheduling.inline_reads import RangeReader
 from kvorum.server.snapshots.sender import SnapshotSources
 
 
@@ -30,6 +31,7 @@ class MemberParts:
     proposals: Proposals
     reads: Reads
     range_reader: RangeReader
+    txn_checker: TxnChecker
     credentials: Credentials
     membership: ClusterMembership
     maintenance: Maintenance

@@ -27,7 +27,7 @@ from kvorum.proto.versions import Version
 from kvorum.server.api.cluster import check_url_count
 from kvorum.server.membership.reconfiguration import checked_urls
 from kvorum.server.options import ServerOptions
-from kvorum.server.workers.steps import in_steps
+from kvorum.server.scheduling.steps import in_steps
 
 RANGE: Final = "/etcdserverpb.KV/Range"
 RANGE_STREAM: Final = "/etcdserverpb.KV/RangeStream"

@@ -11,22 +11,25 @@ from kvorum.mvcc import checks
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn_limits import DryRun
 from kvorum.proto.rpc_pb2 import TxnRequest
-from kvorum.server.api.range import RangeReader
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
+from kvorum.server.scheduling.inline_reads import RangeReader
+from kvorum.server.scheduling.time_budget import current_client, next_turn
 
 _T = TypeVar("_T")
 
 
 class TxnChecker:
-    """Checks one transaction at a time, so that a burst of them costs the loop no more than one."""
+    """Clients take turns for its one thread, and for a long dry run, which may hold 128 MiB."""
 
     def __init__(self, store: Store, range_reader: RangeReader) -> None:
         self._store = store
         self._range_reader = range_reader
+        self._thread = FairSemaphore(1)
+        self._long_check = FairSemaphore(1)
 
     async def on_thread(self, check: Callable[[], _T]) -> _T:
         """Run a check that reads only the request."""
-        async with self._range_reader.txn_check_lock:
+        async with self._thread.acquire(current_client.get()):
             return await asyncio.to_thread(check)
 
     def passes_inline(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> bool:
@@ -52,9 +55,15 @@ class TxnChecker:
         Raises:
             TooManyKeysError
         """
-        async with self._range_reader.txn_check_lock:
+        if not lookups:
+            return
+        await next_turn()
+        with closing(DryRun(self._store, request, lookups)) as dry_run:
+            if dry_run.step():
+                return  # a short check does not wait for the end of a long one
+        async with self._long_check.acquire(current_client.get()):
             with closing(DryRun(self._store, request, lookups)) as dry_run:
-                passed = not lookups
+                passed = False
                 while not passed:
                     await next_turn()
                     passed = dry_run.step()

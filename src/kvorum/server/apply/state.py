@@ -42,11 +42,11 @@ from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
 from kvorum.server.bootstrap import OpenedMember
-from kvorum.server.interfaces.time_budget import call_in_turn
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
+from kvorum.server.scheduling.time_budget import Background, call_in_turn
 from kvorum.server.snapshots.receiver import use_database
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
@@ -54,7 +54,7 @@ STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """Since this version the database stores its storage version, and Status has more fields."""
 STRICT_SINCE: Final = Version(3, 6)
 """See `State.is_strict`."""
-COMPACTION_POLL_S: Final = 0.002
+COMPACTION_POLL_S: Final = 0.01
 """How often a compaction checks whether the read or the commit that it waits for has ended."""
 
 
@@ -91,6 +91,8 @@ class State:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
+        self._compacted_batch = 0
+        """The backend's `sealed_count` at the last compaction step."""
         self._is_caught_up = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
@@ -243,7 +245,7 @@ class State:
     def _wake_watches(self) -> None:
         if not self._watch_scheduled:
             self._watch_scheduled = True
-            call_in_turn(partial(self._guarded, self._sync_watches))
+            call_in_turn(partial(self._guarded, self._sync_watches), Background.WATCHES)
 
     def _sync_watches(self) -> None:
         self._watch_scheduled = False
@@ -258,18 +260,21 @@ class State:
             self._compaction_scheduled = True
             step = partial(self._guarded, self._compact_step)
             if pause_s > 0:
-                self._loop.call_later(pause_s, call_in_turn, step)
+                self._loop.call_later(pause_s, call_in_turn, step, Background.COMPACTION)
             else:
-                call_in_turn(step)
+                call_in_turn(step, Background.COMPACTION)
 
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
         store, options = self.store, self._options
         removed, started_s = store.counters.rows_compacted, monotonic_s()
-        # While the committer is behind, backpressure would block the event loop.
-        has_run = not self.backend.is_behind and store.step_compaction(
-            options.compaction_batch_limit
-        )
+        # While the committer is behind, backpressure would block the event loop. Steady writes can
+        # keep it behind, so each batch still gets one step.
+        batch = self.backend.sealed_count
+        has_run = False
+        if not self.backend.is_behind or batch != self._compacted_batch:
+            self._compacted_batch = batch
+            has_run = store.step_compaction(options.compaction_batch_limit)
         self.backend.maybe_commit_nowait()
         pause_s = 0.0 if has_run else COMPACTION_POLL_S
         if store.counters.rows_compacted > removed:  # the interval is between batches of deletes

@@ -16,7 +16,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.proto.wire import delimited
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchServer
-from kvorum.server.interfaces.read_scheduler import await_response
+from kvorum.server.scheduling.long_reads import await_response
 
 
 class ConcurrencyClient(WatchServer, Protocol):
@@ -43,7 +43,11 @@ class ConcurrencyClient(WatchServer, Protocol):
 
 async def settled(response: Response | ReadResponse) -> bytes:
     """Return a response's bytes, awaiting it if necessary."""
-    return bytes(await await_response(response, settled))
+    result = await await_response(response)
+    if isinstance(result, bytes):
+        return result
+    with result:
+        return bytes(result)
 
 
 def send_txn(server: ConcurrencyClient, request: TxnRequest) -> Response:

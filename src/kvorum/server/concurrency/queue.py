@@ -28,8 +28,8 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from kvorum.server.concurrency.interface import ConcurrencyClient, local_range, prefix_end
-from kvorum.server.interfaces.read_scheduler import await_response
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.long_reads import await_response
+from kvorum.server.scheduling.time_budget import next_turn
 
 if TYPE_CHECKING:
     from kvorum.server.interfaces.clients import ReadResponse, WatchHandle
@@ -180,10 +180,14 @@ class Queue:
         created: OrderedDict[bytes, int] = OrderedDict()
         revision = 0
         try:
-            result = await await_response(response, self)
-            for part in [result] if isinstance(result, bytes) else result.parts:
-                revision = max(revision, _add_keys(created, part))
-                await next_turn()
+            result = await await_response(response)
+            if isinstance(result, bytes):
+                revision = _add_keys(created, result)
+            else:
+                with result:
+                    for part in result.parts:
+                        revision = max(revision, _add_keys(created, part))
+                        await next_turn()
         except Exception as error:
             self._fail_for_good(error)
             return

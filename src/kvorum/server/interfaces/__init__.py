@@ -1,5 +1,5 @@
 """The interfaces through which `rpc` and `peer` use a member.
 
-`clients` and `peers` hold the Protocols. `proposal` and `read_scheduler` hold the pending responses
-that their methods return.
+`clients` and `peers` hold the Protocols. Their methods return pending responses: a `proposal`, or
+a `scheduling.long_reads.LongRead`.
 """

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, TypeVar
 
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.interfaces.read_scheduler import LongRead
+from kvorum.server.scheduling.long_reads import LongRead
 
 if TYPE_CHECKING:
     from kvorum.auth import AuthStore

@@ -30,7 +30,7 @@ from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, MARKS
 
@@ -42,7 +42,7 @@ CHANGES_MIN: Final = 100_000
 It is raised to half the key count, so that saving costs a few percent of the writes.
 """
 PAUSE_FACTOR: Final = 20
-"""The pause between saves, as a multiple of the last save's duration."""
+"""The pause between saves, as a multiple of the last one's own time."""
 PAUSE_S_MIN: Final = 10.0
 WRITE_BYTES: Final = 1 << 20
 COMMIT_POLL_S: Final = 0.02
@@ -75,6 +75,8 @@ class IndexSaver:
         self._log = log
         self._task: asyncio.Task[None] | None = None
         self._rests_until_s = 0.0
+        self._waited_s = 0.0
+        """How long this save has waited for other long work."""
         self._old_rows = store.backend.count(KEY) - store.made_up_rows
         """The backend's row count at the last save, lowered by compactions."""
 
@@ -119,21 +121,27 @@ class IndexSaver:
             await self._save(is_last=True)
 
     async def _run(self) -> None:
-        started_s = monotonic_s()
+        started_s, self._waited_s = monotonic_s(), 0.0
         try:
             await self._save()
         except Exception as error:
             self._failed(error)
         finally:
             now_s = monotonic_s()
-            self._rests_until_s = now_s + max((now_s - started_s) * PAUSE_FACTOR, PAUSE_S_MIN)
+            own_s = now_s - started_s - self._waited_s
+            self._rests_until_s = now_s + max(own_s * PAUSE_FACTOR, PAUSE_S_MIN)
             self._task = None
+
+    async def _next_turn(self) -> None:
+        started_s = monotonic_s()
+        await next_turn(Background.INDEX_SAVE)
+        self._waited_s += monotonic_s() - started_s
 
     async def _save(self, *, is_last: bool = False) -> None:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
         while settle_compaction(store):
-            await next_turn()
+            await self._next_turn()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()
@@ -180,7 +188,7 @@ class IndexSaver:
                     break
                 waiting += chunk
                 if len(waiting) < WRITE_BYTES:
-                    await next_turn()
+                    await self._next_turn()
                 else:
                     await asyncio.to_thread(file.write, waiting)
                     waiting = bytearray()

@@ -8,8 +8,9 @@ from typing import NamedTuple
 from kvorum.clock import monotonic_s
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.apply.state import COMPACTION_POLL_S
 from kvorum.server.metrics.counters import MemberCounters
+from kvorum.server.scheduling.time_budget import Background, next_turn
 
 
 class Hashed(NamedTuple):
@@ -57,9 +58,11 @@ class KeyHashes:
                 compaction.revision == revision and compaction.is_hashing
                 for compaction in store.compactions
             ):
-                store.step_compaction()
-                store.backend.maybe_commit_nowait()
-                await next_turn()
+                if store.step_compaction():
+                    store.backend.maybe_commit_nowait()
+                    await next_turn(Background.HASH)
+                else:  # an earlier compaction waits for a pin
+                    await asyncio.sleep(COMPACTION_POLL_S)
             cached = store.compaction_hashes.at(revision)
             if cached is not None:
                 return Hashed(cached.value, cached.compact_revision, cached.revision)
@@ -74,7 +77,7 @@ class KeyHashes:
             async with run.turn:
                 while not run.is_done and not job.is_void:
                     run.is_done = job.step()
-                    await next_turn()
+                    await next_turn(Background.HASH)
         finally:
             run.waiters -= 1
             if not run.waiters:

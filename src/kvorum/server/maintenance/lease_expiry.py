@@ -49,7 +49,7 @@ from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseR
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.coroutines import Deferred, shared_result
 from kvorum.server.options import ServerOptions
-from kvorum.server.workers.steps import sorted_in_steps
+from kvorum.server.scheduling.steps import sorted_in_steps
 
 ROUND_S: Final = 0.5
 REVOKES_PER_ROUND_MAX: Final = int(REVOKES_PER_S_MAX * ROUND_S)

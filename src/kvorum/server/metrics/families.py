@@ -281,7 +281,7 @@ LONG_READS: tuple[Family, ...] = (
         "kvorum_long_reads_rejected_total", "Large reads rejected, or cancelled while sending."
     ),
 )
-"""Kvorum only: see `server.interfaces.read_scheduler`."""
+"""Kvorum only: see `server.scheduling.long_reads`."""
 
 SPACE: tuple[Family, ...] = (
     gauge(

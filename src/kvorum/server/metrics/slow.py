@@ -19,9 +19,9 @@ from kvorum.proto import entries
 from kvorum.proto.fast_requests import FastGet
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
-from kvorum.server.interfaces.read_scheduler import LongResponse
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.request_text import compact, entry_text, txn_text
+from kvorum.server.scheduling.long_response import LongResponse
 
 MESSAGE = "apply request took too long"
 READ_RANGE, READ_TXN = "read-only range ", "read-only txn "

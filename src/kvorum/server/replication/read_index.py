@@ -16,10 +16,10 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import RequestTimeoutError, UserEmptyError, WireError
 from kvorum.server.interfaces.clients import ReadResponse
 from kvorum.server.interfaces.coroutines import completion_of
-from kvorum.server.interfaces.read_scheduler import LongRead, ReadScheduler
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.node import Node
+from kvorum.server.scheduling.long_reads import LongRead, LongReads
 
 
 class _Read:
@@ -65,7 +65,7 @@ class Reads:
         applied: the applied index.
         timeout_s: how long a read may wait.
         slow: logs slow and timed-out reads.
-        long: the scheduler of large reads.
+        long: runs the reads that are not answered inline.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Reads:
         applied: AppliedIndex,
         timeout_s: float,
         slow: SlowRequests,
-        long: ReadScheduler,
+        long: LongReads,
     ) -> None:
         self._node = node
         self._applied = applied

@@ -26,7 +26,7 @@ from kvorum.mvcc.restore import (
     free_incrementally,
 )
 from kvorum.mvcc.revision import NEVER_COMPACTED, is_row
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage.buckets import KEY
 from kvorum.storage.lmdb_file import LIST_BYTES, LmdbFile
 from kvorum.storage.lmdb_pages import META_PAGES, Pages
@@ -46,7 +46,7 @@ async def run_steps(steps: Generator[None, None, T]) -> T:
         except StopIteration as end:
             result: T = end.value
             return result
-        await next_turn()
+        await next_turn(Background.SNAPSHOT)
 
 
 def free_in_background(index: KeyIndex) -> None:
@@ -98,7 +98,7 @@ class DownloadIndexer:
                     seen_bytes = size_bytes
                     with closing(Pages(self._path)) as pages:
                         await run_steps(self._add_leaves(restorer, pages))
-                    await next_turn()
+                    await next_turn(Background.SNAPSHOT)
                 else:
                     await asyncio.sleep(POLL_S)
                 if is_last:

@@ -33,7 +33,7 @@ from kvorum.durable import fsync_directory, fsync_file
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, read_index
 from kvorum.proto.raftpb import Snapshot
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.server.snapshots.indexing import DownloadIndexer, free_in_background, run_steps
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
@@ -191,7 +191,7 @@ class SnapshotInstaller:
         with LmdbFile.open(path) as database:
             for name in sorted({*database.bucket_names(), MARKS.name} - {KEY.name}):
                 for _ in database.rows(name):
-                    await next_turn()
+                    await next_turn(Background.SNAPSHOT)
             indexer = self._downloads.get(path)
             stored = None if indexer is None else await indexer.result(database)
             return stored or await run_steps(read_index(database))

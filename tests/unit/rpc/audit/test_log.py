@@ -28,6 +28,7 @@ from kvorum.rpc.gateway.decoder import Decoder
 from kvorum.rpc.grpc.large_requests import parse_txn
 from kvorum.rpc.metrics import requests
 from kvorum.rpc.metrics.calls import Client, EndedCall
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 
 PUT, RANGE, TXN = "/etcdserverpb.KV/Put", "/etcdserverpb.KV/Range", "/etcdserverpb.KV/Txn"
 
@@ -180,7 +181,7 @@ async def test_only_long_txns_wait_for_a_full_backlog(route: str) -> None:
     assert not told.log.delays(PutRequest, raw)
     decoder = Decoder(Version(3, 6), len(raw), told.log)
     parsing = asyncio.ensure_future(
-        parse_txn(raw, asyncio.Lock(), told.log)
+        parse_txn(raw, FairSemaphore(1), told.log)
         if route == "grpc"
         else decoder.parse(TxnRequest, raw)
     )

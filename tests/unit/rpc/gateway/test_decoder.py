@@ -149,7 +149,7 @@ async def test_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.Monke
 async def test_stream_that_yields_after_every_message_answers_all(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(stream, "TIME_SLICE_S", -1)
+    monkeypatch.setattr(stream, "STEP_S", -1)
     async with serve() as server:
         socket = await opened(server, KEEP_ALIVE)
         for number in range(1, 50):

@@ -69,12 +69,10 @@ async def test_parts_become_one_line_and_keep_their_order(
 
 
 async def test_conversions_share_one_step_per_iteration(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(encode, "TIME_SLICE_S", -1.0)
-    runs, turn = Mock(wraps=encode._runs), asyncio.Lock()
+    monkeypatch.setattr(encode, "STEP_S", -1.0)
+    runs = Mock(wraps=encode._runs)
     monkeypatch.setattr(encode, "_runs", runs)
-    both = asyncio.gather(
-        *(encode.to_json_in_steps(WatchResponse, [PART] * 10, turn) for _ in range(2))
-    )
+    both = asyncio.gather(*(encode.to_json_in_steps(WatchResponse, [PART] * 10) for _ in range(2)))
     while not both.done():
         runs.reset_mock()
         await asyncio.sleep(0)

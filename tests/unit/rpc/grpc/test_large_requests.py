@@ -18,6 +18,7 @@ from kvorum.proto.wire import delimited
 from kvorum.rpc.gateway.decoder import Decoder
 from kvorum.rpc.gateway.jsonpb import TOO_DEEP
 from kvorum.rpc.grpc import large_requests
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from tests.seeds import seeds
 from tests.unit.rpc.peer import ECHO, LATER, H2Client, messages_in
 from tests.waiting import async_wait_until
@@ -134,8 +135,8 @@ def test_large_request_is_rejected_unparsed_only_for_many_fields(kind: type) -> 
 
 
 async def test_long_parses_take_turns(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(large_requests, "TIME_SLICE_S", -1.0)  # one step in each slice
-    raw, lock = EMPTY_COMPARE * 5 * strict.STEP_BYTES, asyncio.Lock()
+    monkeypatch.setattr(large_requests, "STEP_S", -1.0)  # one step in each slice
+    raw, lock = EMPTY_COMPARE * 5 * strict.STEP_BYTES, FairSemaphore(1)
     tasks = [asyncio.ensure_future(large_requests.parse_txn(raw, lock)) for _ in range(2)]
     iterations = 0
     while not tasks[1].done():

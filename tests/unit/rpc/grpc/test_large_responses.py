@@ -8,9 +8,10 @@ import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.http2.errors import ErrorCode
+from kvorum.http2.frames import DATA, frame
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
-from kvorum.server.interfaces.read_scheduler import LongResponse
+from kvorum.server.scheduling.long_response import LongResponse
 from tests.unit.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
 from tests.waiting import async_wait_until
 
@@ -41,12 +42,11 @@ class Asked:
                 parts, 1, self._freed, lambda: self.others_wait, unread, self.reasons.append
             )
         )
-        del future
         await asyncio.sleep(0)
         self.client.exchange()
 
-    def _freed(self, size: int) -> None:
-        self.held_bytes -= size
+    def _freed(self) -> None:
+        self.held_bytes = 0
 
 
 async def test_reading_client_gets_whole_response() -> None:
@@ -118,6 +118,42 @@ async def test_slow_client_is_reset_when_others_wait(monkeypatch: pytest.MonkeyP
     asked.others_wait = True
     await read_slowly(300)
     assert asked.held_bytes == 0
+
+
+async def test_client_that_waits_for_the_member_is_not_slow() -> None:
+    asked = Asked(reads=False)
+    await asked.answer()
+    asked.others_wait = True
+    connection = asked.client.server.connection
+    stream = connection.streams[asked.stream]
+    stream.window, connection.awaits_turn = 1, True
+    for _ in range(3):
+        stream.receiver.expired()
+    assert not asked.reasons
+    stream.window = 0
+    stream.receiver.expired()
+    assert asked.reasons
+
+
+async def test_response_of_a_call_that_was_just_cancelled_is_released() -> None:
+    asked = Asked(reads=True)
+    response = LongResponse(PARTS, 1, asked._freed, lambda: False)
+    asked.client.server.methods.futures.pop().set_result(response)
+    asked.client.server.connection.lost()
+    await asyncio.sleep(0)
+    assert asked.held_bytes == 0
+
+
+async def test_empty_parts_are_not_sent_as_data_frames() -> None:
+    """Node.js and Envoy close a connection that has runs of them."""
+    asked = Asked(reads=True)
+    connection = asked.client.server.connection
+    response = LongResponse([b"head", *[b""] * 20, b"tail", b""], 0, asked._freed, lambda: False)
+    asked.client.server.methods.futures.pop().set_result(response)
+    await asyncio.sleep(0)
+    assert frame(DATA, 0, asked.stream, b"") not in b"".join(connection.output)
+    asked.client.exchange()
+    assert asked.client.responses[asked.stream].body == grpc_frame(b"headtail")
 
 
 async def test_disconnect_releases_memory() -> None:

@@ -17,8 +17,8 @@ from kvorum.proto.fast_path import parse_fast_get
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest, TxnResponse
 from kvorum.proto.txns import txn_parts
 from kvorum.server.api import rbac_policy
-from kvorum.server.interfaces.read_scheduler import await_response
 from kvorum.server.metrics.request_text import request_text
+from kvorum.server.scheduling.long_reads import await_response
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.server.members import put, rows, running
 
@@ -39,9 +39,7 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, k
 
         responses = [read() for _ in range(60)]
         assert 0 < sum(isinstance(response, bytes) for response in responses) < 20
-        answers = await asyncio.gather(
-            *(await_response(response, "client") for response in responses)
-        )
+        answers = await asyncio.gather(*(await_response(response) for response in responses))
         assert all(bytes(answer) == responses[0] for answer in answers)
         assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
 
@@ -60,7 +58,7 @@ async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(tmp_path: Path)
             await asyncio.sleep(0)
         assert isinstance(response.exception(), TooManyKeysError)
         assert server.state.applied.index == index
-        assert not store.revisions_read
+        assert not store.pins
 
 
 @pytest.mark.pure

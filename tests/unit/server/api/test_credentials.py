@@ -24,7 +24,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.grpc import auth as grpc_auth
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import LeaseTtl
-from kvorum.server.interfaces.read_scheduler import await_response
+from kvorum.server.scheduling.long_reads import await_response
 from tests.seeds import seeds
 from tests.unit.server.api.test_authorization import enable_auth, services
 from tests.unit.server.members import DEADLINE_S, running
@@ -146,7 +146,7 @@ class Member:
         response = method(request, request.SerializeToString())
         if is_gateway:
             return await response if inspect.isawaitable(response) else response
-        return await await_response(response, token)
+        return await await_response(response)
 
     async def error_of(self, token, name, *, is_gateway=False):
         """Return the text of a call's error, or None if it succeeds."""
@@ -163,7 +163,7 @@ class Member:
 
     @contextlib.asynccontextmanager
     async def stalled(self):
-        """Make reads lag, and hold the read scheduler, the txn checker and the lock `held`."""
+        """Make reads lag, and hold the long reads, the txn checker and the lock `held`."""
         server, scheduler = self.server, self.server.reads.long
         await self.put(b"held/holder")
         index, resumed = server.state.applied.index + LAG_ENTRIES, asyncio.Event()
@@ -175,15 +175,15 @@ class Member:
 
         with self.monkeypatch.context() as patch:
             patch.setattr(server.node, "read_index_nowait", lambda: index)
-            patch.setattr(scheduler, "_schedule", lambda: None)
+            patch.setattr(scheduler, "_has_room", lambda *_: False)
             patch.setattr(server.maintenance.leases, "time_to_live", slow_time_to_live)
-            async with server.callers._parts.range_reader.txn_check_lock:
+            async with server.callers._parts.txn_checker._thread.acquire(self):
                 yield
                 assert server.state.applied.index < index
                 while server.state.applied.index < index:
                     await self.put(b"a")
         resumed.set()
-        scheduler._schedule()
+        scheduler._wake()
         await self.change("delete_range", rpc.DeleteRangeRequest(key=b"held/holder"))
 
     async def start(self, calls):

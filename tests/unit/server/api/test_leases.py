@@ -5,7 +5,7 @@ from random import Random
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.services import lease
-from kvorum.server.workers.steps import STEP_ITEMS
+from kvorum.server.scheduling.steps import STEP_ITEMS
 from tests.seeds import SEED
 from tests.unit.server.members import running
 

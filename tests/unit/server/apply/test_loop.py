@@ -35,7 +35,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.versions import Version
 from kvorum.server.bootstrap import open_member
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.interfaces.read_scheduler import LongRead, await_response
+from kvorum.server.scheduling.long_reads import LongRead, await_response
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend, CommitFailedError
 from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
@@ -196,7 +196,7 @@ async def test_txn_reading_large_values_runs_in_steps(tmp_path: Path) -> None:
         request = TxnRequest(success=[range_op(b"k", b"l")])
         response = server.api.txn(request, request.SerializeToString())
         assert isinstance(response, LongRead)
-        answer = TxnResponse.FromString(bytes(await await_response(response, server)))
+        answer = TxnResponse.FromString(bytes(await await_response(response)))
         assert len(answer.responses[0].response_range.kvs) == 5
 
 

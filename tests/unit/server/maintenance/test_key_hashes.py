@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
 from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
+from kvorum.server.maintenance import key_hashes
 from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, put, put_many, running
 from tests.waiting import async_wait_until, in_time
@@ -35,6 +37,48 @@ async def test_hash_at_compact_revision_equals_compaction_hash(tmp_path: Path) -
         assert await server.maintenance.key_hashes.at(revision) == early
 
 
+async def test_hash_of_a_compaction_does_not_wait_for_a_pin(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        await put_many(server, 10)
+        store = server.state.store
+        store.pins.add(store.revision)
+        revision = await put(server, b"k000000")
+        await compact(server, revision)
+        assert (await in_time(server.maintenance.key_hashes.at(revision), 30)).revision == revision
+        assert not store.counters.rows_compacted
+
+
+async def test_hash_behind_a_blocked_compaction_sleeps(tmp_path: Path, monkeypatch) -> None:
+    async with running(tmp_path) as server:
+        pin = server.state.store.pins.add(1)
+        for _ in range(2):
+            revision = await put(server, b"k")
+            await compact(server, revision)
+        turns = Mock(wraps=key_hashes.next_turn)
+        monkeypatch.setattr(key_hashes, "next_turn", turns)
+        hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(revision))
+        await put_many(server, 10)
+        for _ in range(100):
+            await asyncio.sleep(0)
+        assert turns.call_count <= 1
+        pin.release()
+        assert (await in_time(hashing, DEADLINE_S)).revision == revision
+
+
+async def test_hash_whose_pin_is_revoked_begins_again(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        for _ in range(2):
+            await put_many(server, 3000)
+        store = server.state.store
+        hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(0))
+        await asyncio.sleep(0)
+        store.compact(store.revision - 1)
+        store.pins.revoke_before(store.revision - 1)
+        while store.step_compaction():
+            pass
+        assert (await in_time(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
+
+
 async def test_hash_after_compaction_at_0_uses_newest_revision(tmp_path: Path) -> None:
     """0 asks for the newest revision; members that were restarted know no hash made at 0."""
     async with running(tmp_path) as server:
@@ -53,10 +97,10 @@ async def test_equal_hash_requests_share_one_scan(tmp_path: Path) -> None:
         wanted = store.hash_kv()[0]
         first, *others = [asyncio.ensure_future(hashes.at(0)) for _ in range(10)]
         await asyncio.sleep(0)  # all have begun
-        assert len(store.revisions_read) == 1
+        assert len(store.pins) == 1
         first.cancel()  # who takes the steps goes away; the others still get their answer
         async with asyncio.timeout(DEADLINE_S):
             assert {hashed.value for hashed in await asyncio.gather(*others)} == {wanted}
         with pytest.raises(asyncio.CancelledError):
             await first
-        assert not store.revisions_read
+        assert not store.pins

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 from kvorum.errors import TooManyRequestsError
-from kvorum.server.api.fair_semaphore import FairSemaphore
+from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from tests.unit.server.members import DEADLINE_S
 
 

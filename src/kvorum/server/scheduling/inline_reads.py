@@ -1,13 +1,18 @@
-"""Executes ranges and read-only transactions on the current store. `Reads` decides when."""
+"""Answers a range or a read-only transaction at once, or turns it into a `LongRead`.
+
+`replication.read_index.Reads` calls it once the member's state is recent enough.
+"""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Callable
+from typing import Any, Final, Protocol
 
+from kvorum.auth import AuthStore
 from kvorum.clock import monotonic_s
 from kvorum.errors import AnswerTooLargeError, UserEmptyError, WireError
+from kvorum.histogram import Histogram
 from kvorum.mvcc import requests
 from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, range_keys, txn_inline
@@ -18,12 +23,8 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     TxnRequest,
 )
-from kvorum.server.apply.state import State
-from kvorum.server.interfaces.read_scheduler import LongRead
-from kvorum.server.interfaces.time_budget import has_long_work
-from kvorum.server.metrics.counters import MemberCounters
-from kvorum.server.metrics.slow import SlowRequests
-from kvorum.server.replication.read_index import Reads
+from kvorum.server.scheduling.long_reads import LongRead, LongReads
+from kvorum.server.scheduling.time_budget import has_long_work
 
 TURN_WORK_MAX: Final = 4 * INLINE_WORK_MAX
 """The work (see `mvcc.work`) of inline reads in one event loop iteration."""
@@ -33,27 +34,47 @@ SMALL_GET_BYTES_MAX: Final = 4096
 """Gets up to this size cost no more than their request, and are not counted."""
 
 
+class SlowReadLog(Protocol):
+    """See `metrics.slow.SlowRequests`."""
+
+    limit_s: float
+
+    def read(self, took_s: float, request: Any, response: bytes) -> None: ...
+
+
 class RangeReader:
     """Each method returns the encoded response, or a `LongRead` that builds it in steps.
 
     One socket read or one read index can release thousands of reads. Those beyond `TURN_WORK_MAX`
     become long reads too, which bounds the time and memory of a burst.
+
+    Args:
+        header_at: returns the encoded response header at a revision.
+        read_txn: runs a read-only transaction of single keys.
+        ranges_s, failed_s: get the duration of each read.
     """
 
     def __init__(
-        self, state: State, reads: Reads, slow: SlowRequests, counters: MemberCounters
+        self,
+        store: Store,
+        auth: AuthStore,
+        long_reads: LongReads,
+        *,
+        header_at: Callable[[int], bytes],
+        read_txn: Callable[[TxnRequest], bytes],
+        slow: SlowReadLog,
+        ranges_s: Histogram,
+        failed_s: Histogram,
     ) -> None:
-        self._store = state.store
-        self._auth = state.auth
-        self._headers = state.headers
-        self._applier = state.applier
-        self._reads = reads
+        self._store = store
+        self._auth = auth
+        self._long_reads = long_reads
+        self._header_at = header_at
+        self._read_txn = read_txn
         self._slow = slow
-        self._ranges_s = counters.ranges_s
-        self._failed_s = counters.ranges_failed_s
+        self._ranges_s = ranges_s
+        self._failed_s = failed_s
         self._turn_work = 0
-        self.txn_check_lock = asyncio.Lock()
-        """Shared by the `TxnChecker` objects of all callers."""
 
     @property
     def is_busy(self) -> bool:
@@ -74,7 +95,7 @@ class RangeReader:
         if self._turn_work > TURN_WORK_MAX:
             return self.range(RangeRequest(key=request.key, serializable=request.serializable))
         store, started_s = self._store, monotonic_s()
-        response = requests.get_fast(store, request.key, self._headers.at(store.revision))
+        response = requests.get_fast(store, request.key, self._header_at(store.revision))
         if len(response) > SMALL_GET_BYTES_MAX:
             self.charge(len(response) // BYTES_PER_WORK)
         took_s = monotonic_s() - started_s
@@ -87,16 +108,16 @@ class RangeReader:
         store, started_s = self._store, monotonic_s()
         if self._turn_work > TURN_WORK_MAX or (has_long_work() and _is_list(store, request)):
             store.counters.ranges += 1
-            return self._long_read(request, (request,))
+            return self._long_read(request)
         work = store.work
         try:
-            response = requests.range_inline(store, request, self._headers.at(store.revision))
+            response = requests.range_inline(store, request, self._header_at(store.revision))
         except WireError:
             self._failed_s.observe(monotonic_s() - started_s)
             raise
         self.charge(store.work - work)
         if response is None:
-            return self._long_read(request, (request,))
+            return self._long_read(request)
         took_s = monotonic_s() - started_s
         self._ranges_s.observe(took_s)
         if took_s > self._slow.limit_s:
@@ -111,7 +132,7 @@ class RangeReader:
         finally:
             self.charge(self._store.work - work)
         if response is None:
-            return self._long_read(request, _ranges(request))
+            return self._long_read(request)
         took_s = monotonic_s() - started_s
         if took_s > self._slow.limit_s:
             self._slow.read(took_s, request, response)
@@ -121,20 +142,18 @@ class RangeReader:
         store = self._store
         if _reads_few_single_keys(request):
             try:
-                return self._applier.read_txn(request)
+                return self._read_txn(request)
             except AnswerTooLargeError:
                 return None
         body = txn_inline(store, request)
-        return None if body is None else self._headers.at(store.revision) + body
+        return None if body is None else self._header_at(store.revision) + body
 
-    def _long_read(self, request: Any, ranges: Iterable[RangeRequest]) -> LongRead:
-        """Defer the read to the scheduler. The client's connection starts it."""
+    def _long_read(self, request: Any) -> LongRead:
         store = self._store
         return LongRead(
-            self._reads.long,
+            self._long_reads,
             request,
-            sum(range_keys(store, request) for request in ranges),
-            lambda streamed: (self._headers.at(store.revision), _steps(store, request, streamed)),
+            lambda streamed: (self._header_at(store.revision), _steps(store, request, streamed)),
             None if self._auth.enabled else self._check_auth_is_disabled,
         )
 
@@ -155,11 +174,8 @@ def _is_list(store: Store, request: RangeRequest) -> bool:
 
 def _has_list(store: Store, request: TxnRequest) -> bool:
     compared = [RangeRequest(key=one.key, range_end=one.range_end) for one in request.compare]
-    return any(_is_list(store, one) for one in (*compared, *_ranges(request)))
-
-
-def _ranges(request: TxnRequest) -> list[RangeRequest]:
-    return [operation.request_range for operation in (*request.success, *request.failure)]
+    ranges = [operation.request_range for operation in (*request.success, *request.failure)]
+    return any(_is_list(store, one) for one in (*compared, *ranges))
 
 
 def _steps(store: Store, request: Any, streamed: bool) -> Steps:

@@ -4,11 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import random
+from collections import Counter
 
 import pytest
 
-from kvorum.server.interfaces import time_budget
-from kvorum.server.interfaces.time_budget import TIME_SLICE_S, call_in_turn, next_turn
+from kvorum.server.scheduling import time_budget
+from kvorum.server.scheduling.time_budget import (
+    TIME_SLICE_S,
+    Background,
+    call_in_turn,
+    current_client,
+    next_turn,
+)
 from tests.seeds import seeds
 
 STEP_S = 0.0004
@@ -73,6 +80,43 @@ async def test_long_work_gets_a_third_of_a_saturated_loop(monkeypatch):
     work = Work(monkeypatch, 3, 0)
     assert await work.request(5000) / work.now_s == pytest.approx(1 / 3, abs=0.05)
     await work.end()
+
+
+async def test_time_is_divided_by_share_and_then_by_owner(monkeypatch):
+    """However many jobs an owner has, and however long their steps are."""
+    for seed in seeds(12):
+        rng = random.Random(seed)
+        clients = [f"client {number}" for number in range(rng.choice((1, 2, 5)))]
+        chores = rng.sample([one for one in Background if one is not Background.WATCHES], 2)
+        shares = [clients, chores, [Background.WATCHES]][: rng.randint(1, 3)]
+        work, used_s = Work(monkeypatch, 0, 0), Counter()
+
+        def step(owner, step_s, work=work, used_s=used_s):
+            work.now_s += step_s
+            used_s[owner] += step_s
+
+        def as_callbacks(owner, step_s, work=work, step=step):
+            if not work.is_over:
+                call_in_turn(lambda: (step(owner, step_s), as_callbacks(owner, step_s)), owner)
+
+        async def as_task(owner, step_s, step=step):
+            current_client.set(owner)
+            while True:
+                await next_turn()
+                step(owner, step_s)
+
+        for owner in (owner for share in shares for owner in share):
+            for _ in range(rng.choice((1, 100))):
+                step_s = rng.choice((0.0003, 0.004))
+                if rng.random() < 0.5:
+                    as_callbacks(owner, step_s)
+                else:
+                    work._tasks.append(asyncio.create_task(as_task(owner, step_s)))
+        while work.now_s < 2:  # noqa: ASYNC110 - the clock is virtual
+            await asyncio.sleep(0)
+        expected = {one: work.now_s / len(shares) / len(share) for share in shares for one in share}
+        assert dict(used_s) == pytest.approx(expected, rel=0.1)
+        await work.end()
 
 
 async def test_failing_step_does_not_stop_the_others():

@@ -8,12 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.errors import StatusError
-from kvorum.mvcc import long_reads
+from kvorum.errors import CompactedError, StatusError
+from kvorum.mvcc import long_reads, pins
 from kvorum.mvcc.requests import apply_range
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
-from kvorum.server.interfaces import read_scheduler, time_budget
-from kvorum.server.interfaces.read_scheduler import LongRead
+from kvorum.server.scheduling import long_reads as scheduling
+from kvorum.server.scheduling import time_budget
+from kvorum.server.scheduling.long_reads import LongRead
 from tests.seeds import seeds
 from tests.unit.server.members import running
 from tests.waiting import async_wait_until
@@ -78,9 +79,9 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
                 if rng.random() < 0.2:
                     await compact(server)
             assert (b"".join(received), len(response)) == (expected, len(expected))
-            del response
+            response.release()
             await async_wait_until(lambda: not (store.compactions or server.reads.long.held_bytes))
-            assert not store.revisions_read
+            assert not store.pins
 
 
 async def test_waiting_compaction_makes_a_slow_client_droppable(tmp_path: Path):
@@ -88,10 +89,29 @@ async def test_waiting_compaction_makes_a_slow_client_droppable(tmp_path: Path):
         await fill(server)
         response = await read_all(server).start("client", streamed=True)
         await compact(server)
-        assert not response.is_short(), "it deletes no row of this revision"
+        assert not response.delays_others(), "it deletes no row of this revision"
         await put(server, 0, b"")
         await compact(server)
-        assert response.is_short()
+        assert response.delays_others()
+
+
+@pytest.mark.pure
+async def test_compaction_revokes_the_pin_of_a_response_that_is_never_released(
+    tmp_path: Path, monkeypatch
+):
+    async with running(tmp_path) as server:
+        await fill(server)
+        response = await read_all(server).start("client", streamed=True)
+        await fill(server)
+        await compact(server)
+        store = server.state.store
+        await async_wait_until(lambda: store.compactions[0]._blocked_s)
+        assert not store.counters.rows_compacted
+        monkeypatch.setattr(pins, "WAIT_S_MAX", 0.0)
+        await async_wait_until(lambda: not store.compactions)
+        assert (store.counters.rows_compacted, len(store.pins)) == (KEYS, 0)
+        with pytest.raises(CompactedError):
+            bytes(response)
 
 
 async def test_other_callers_get_all_parts_of_an_equal_read(tmp_path: Path):
@@ -103,10 +123,10 @@ async def test_other_callers_get_all_parts_of_an_equal_read(tmp_path: Path):
 
 
 async def test_unread_rows_count_toward_the_message_limit(tmp_path: Path, monkeypatch):
-    monkeypatch.setattr(read_scheduler, "MESSAGE_BYTES_MAX", 10 * HELD_BYTES)
+    monkeypatch.setattr(scheduling, "MESSAGE_BYTES_MAX", 10 * HELD_BYTES)
     async with running(tmp_path) as server:
         await fill(server)
         with pytest.raises(StatusError, match="larger than max"):
             await read_all(server).start("client", streamed=True)
-        await async_wait_until(lambda: not server.state.store.revisions_read)
+        await async_wait_until(lambda: not server.state.store.pins)
         assert server.reads.long.held_bytes == 0

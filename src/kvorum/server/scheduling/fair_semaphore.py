@@ -1,15 +1,16 @@
-"""A semaphore that serves its waiters round-robin by user.
+"""A semaphore that serves its waiters round-robin by user or by connection.
 
-A brute-force attack therefore delays only the logins of the attacked users. All unknown user names
-count as one user.
+Whoever floods it therefore delays only its own work. A brute-force attack, for example, delays only
+the logins of the attacked users.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Hashable
 from contextlib import asynccontextmanager
+from math import inf
 from typing import final
 
 from kvorum.errors import TooManyRequestsError
@@ -20,19 +21,19 @@ class FairSemaphore:
     """A fair semaphore with a bounded queue.
 
     Args:
-        places: the number of concurrent holders.
+        slots: the number of concurrent holders.
         waiting_max: the queue limit. Beyond it, a waiter of the user with the most is evicted.
     """
 
-    def __init__(self, slots: int, waiting_max: int) -> None:
+    def __init__(self, slots: int, waiting_max: float = inf) -> None:
         self._free = slots
         self._waiting_max = waiting_max
         self._count = 0
-        self._waiting: dict[bytes, deque[asyncio.Future[None]]] = {}
+        self._waiting: dict[Hashable, deque[asyncio.Future[None]]] = {}
         """By user, in round-robin order."""
 
     @asynccontextmanager
-    async def acquire(self, user: bytes) -> AsyncIterator[None]:
+    async def acquire(self, user: Hashable) -> AsyncIterator[None]:
         """Acquire a slot for the duration of the context.
 
         Raises:
@@ -47,7 +48,7 @@ class FairSemaphore:
         finally:
             self._release()
 
-    async def _wait(self, user: bytes) -> None:
+    async def _wait(self, user: Hashable) -> None:
         if self._count >= self._waiting_max:
             self._evict(user)
         waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
@@ -60,7 +61,7 @@ class FairSemaphore:
                 self._release()
             raise
 
-    def _evict(self, user: bytes) -> None:
+    def _evict(self, user: Hashable) -> None:
         longest = max(self._waiting, key=lambda name: len(self._waiting[name]), default=user)
         if len(self._waiting.get(longest, ())) <= len(self._waiting.get(user, ())) + 1:
             raise TooManyRequestsError

@@ -3,26 +3,42 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import random
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from kvorum.errors import LongReadRefusedError, StatusError, StoppedError
-from kvorum.mvcc.long_reads import Chunks, Steps
-from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest
-from kvorum.server.interfaces import read_scheduler, time_budget
-from kvorum.server.interfaces.read_scheduler import LongRead, LongResponse, ReadScheduler
+from kvorum.errors import (
+    CompactedError,
+    LongReadRefusedError,
+    PermissionDeniedError,
+    StatusError,
+    StoppedError,
+)
+from kvorum.mvcc.long_reads import Chunks, Steps, Unread
+from kvorum.mvcc.pins import Pins
+from kvorum.proto.rpc_pb2 import (
+    Compare,
+    DeleteRangeRequest,
+    PutRequest,
+    RangeRequest,
+    RangeResponse,
+    RequestOp,
+    TxnRequest,
+)
+from kvorum.server.scheduling import long_reads, time_budget
+from kvorum.server.scheduling.long_reads import LongRead, LongReads
+from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
 from tests.unit.server.members import DEADLINE_S, running
 from tests.waiting import async_wait_until, in_time
 
 KEYS = 3000
-FEW = 1500
 ALL = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -46,18 +62,27 @@ def read(server: EtcdServer, **fields: Any) -> LongRead:
 
 
 @pytest.fixture(autouse=True)
-def few_keys(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Reads of 1,500 keys are of few, those of all are not."""
-    monkeypatch.setattr(read_scheduler, "FEW_KEYS", FEW)
-    monkeypatch.setattr(
-        time_budget, "TIME_SLICE_S", 0
-    )  # one step a turn, however quick the machine is
+def one_step_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(time_budget, "TIME_SLICE_S", 0)
 
 
-def budget(server: EtcdServer, bytes_max: int) -> ReadScheduler:
+@pytest.fixture(autouse=True)
+def without_garbage_collector() -> Iterator[None]:
+    gc.disable()
+    yield
+    gc.enable()
+
+
+def budget(server: EtcdServer, bytes_max: int) -> LongReads:
     """Let the server's long reads have another budget."""
-    server.reads.long = ReadScheduler(server.state.store, lambda *_: None, bytes_max)
-    return server.reads.long
+    reads = server.reads.long
+    reads._bytes_max, reads._starting_bytes_max = bytes_max, bytes_max // 4
+    return reads
+
+
+async def taken(future: asyncio.Future[LongResponse]) -> bytes:
+    with await done(future) as response:
+        return bytes(response)
 
 
 async def test_response_is_complete_and_releases_memory(server: EtcdServer) -> None:
@@ -66,8 +91,8 @@ async def test_response_is_complete_and_releases_memory(server: EtcdServer) -> N
     assert [kv.key for kv in response.kvs] == [b"k%05d" % number for number in range(KEYS)]
     assert (response.count, response.header.revision) == (KEYS, server.state.store.revision)
     assert server.reads.long.held_bytes == len(answer)
-    del answer
-    await async_wait_until(lambda: server.reads.long.held_bytes == 0)
+    answer.release()
+    assert server.reads.long.held_bytes == 0
 
 
 @pytest.mark.parametrize("part", ["compare", "success", "failure"])
@@ -96,36 +121,81 @@ async def test_range_at_a_past_revision_joins_long_work(server: EtcdServer, fiel
     assert RangeResponse.FromString(bytes(response)).count == KEYS
 
 
-async def test_equal_reads_share_response(server: EtcdServer) -> None:
-    first, second = (read(server).start(client) for client in "ab")
-    assert await done(first) is await done(second)
-    assert await done(read(server).start("a")) is not first.result(), "it was read before"
+async def test_equal_reads_share_response_until_both_have_released_it(server: EtcdServer) -> None:
+    first, second = await done(asyncio.gather(*(read(server).start(client) for client in "ab")))
+    assert first.parts is second.parts
+    for _ in range(2):
+        first.release()
+        assert server.reads.long.held_bytes == len(second) == len(bytes(second))
+    later = await done(read(server).start("a"))
+    assert later.parts is not second.parts, "it was read before"
+
+
+async def test_denied_read_does_not_keep_the_response_of_an_equal_one(server: EtcdServer) -> None:
+    def deny() -> None:
+        raise PermissionDeniedError
+
+    denied = read(server)
+    denied.check = deny
+    futures = denied.start("a"), read(server).start("b")
+    with pytest.raises(PermissionDeniedError):
+        await done(futures[0])
+    assert len(RangeResponse.FromString(await taken(futures[1])).kvs) == KEYS
+    assert (server.reads.long.held_bytes, len(server.state.store.pins)) == (0, 0)
 
 
 async def test_shared_read_sees_earlier_puts(server: EtcdServer) -> None:
-    budget(server, bytes_max=100_000)
+    reads = budget(server, bytes_max=100_000)
     api, put = server.api, PutRequest(key=b"new")
     answer = await done(read(server).start("slow client"))
     early = read(server).start("a")
+    await until_idle(reads)
     await done(api.put(put, put.SerializeToString()))
     late = read(server).start("b")
-    del answer
+    answer.release()
     assert RangeResponse.FromString(bytes(await done(late))).kvs[-1].key == b"new"
-    assert await done(early) is late.result()
+    assert (await done(early)).parts is late.result().parts
 
 
-async def test_clients_are_served_round_robin(server: EtcdServer) -> None:
+@pytest.mark.parametrize("bytes_max", [10**9, 10**6], ids=["without places", "with places"])
+async def test_clients_are_served_round_robin(server: EtcdServer, bytes_max: int) -> None:
+    budget(server, bytes_max)
     ended: list[str] = []
 
-    def start(client: str, limit: int) -> asyncio.Future[LongResponse]:
-        future = read(server, limit=limit).start(client)
-        future.add_done_callback(lambda _: ended.append(client))
-        return future
+    async def take(client: str, limit: int) -> None:
+        await taken(read(server, limit=limit).start(client))
+        ended.append(client)
 
-    greedy = [start("greedy", 2000 + number) for number in range(20)]
-    modest = start("modest", 1999)
-    await done(asyncio.gather(modest, *greedy))
-    assert "modest" in ended[: 2 * read_scheduler.RUNNING_MAX], ended
+    await asyncio.gather(*(take("greedy", 2000 + n) for n in range(20)), take("modest", 1999))
+    assert "modest" in ended[: long_reads.PLACES], ended
+
+
+@pytest.mark.parametrize("client", ["same", "other"])
+@pytest.mark.parametrize("kind", ["compares", "deleted keys", "large"])
+async def test_short_read_does_not_wait_for_the_end_of_a_long_one(
+    server: EtcdServer, kind: str, client: str
+) -> None:
+    """The number of live keys says nothing of the work of the first two kinds."""
+    budget(server, bytes_max=10**6)
+    past = server.state.store.revision
+    if kind == "deleted keys":
+        delete = DeleteRangeRequest(key=b"k00100", range_end=b"l")
+        await done(server.api.delete_range(delete, delete.SerializeToString()))
+
+    def long_read(number: int) -> LongRead:
+        if kind != "compares":
+            return read(server, revision=past, limit=KEYS + number)
+        less = {"target": "MOD", "result": "LESS", **ALL}
+        request = TxnRequest(
+            compare=[Compare(mod_revision=99 + number + n, **less) for n in (0, 50)]
+        )
+        return server.api.txn(request, request.SerializeToString())
+
+    long = [long_read(number).start("same") for number in range(3 * long_reads.PLACES)]
+    short = await taken(read(server, limit=100).start(client))
+    assert len(RangeResponse.FromString(short).kvs) == 100
+    assert not any(future.done() for future in long)
+    await asyncio.gather(*map(taken, long))
 
 
 async def test_reads_wait_for_memory_budget(server: EtcdServer) -> None:
@@ -135,15 +205,14 @@ async def test_reads_wait_for_memory_budget(server: EtcdServer) -> None:
     async def take(limit: int) -> None:
         answer = await read(server, limit=limit).start(limit)
         held.append(reads.held_bytes)
-        del answer
+        answer.release()
 
     answer = await done(read(server).start("slow client"))
     size = len(answer)
     others = [asyncio.ensure_future(take(2000 + number)) for number in range(5)]
-    for _ in range(50):
-        await asyncio.sleep(0)
+    await until_idle(reads)
     assert not held
-    del answer
+    answer.release()
     await done(asyncio.gather(*others))
     assert len(held) == 5
     assert max(held) < size + 100_000
@@ -155,21 +224,22 @@ async def test_starved_read_is_rejected_after_timeout(
     reads = budget(server, bytes_max=100_000)
     answer = await done(read(server).start("slow client"))
     future = read(server, limit=2000).start("other")
-    now_s = read_scheduler.monotonic_s()
+    await until_idle(reads)
+    now_s = long_reads.monotonic_s()
     reads.expire(now_s)
     assert not future.done()
-    reads.expire(now_s + read_scheduler.WAIT_S_MAX + 0.001)
+    reads.expire(now_s + long_reads.WAIT_S_MAX + 0.001)
     with pytest.raises(LongReadRefusedError, match=r"read fewer keys at a time \(limit\)"):
         await done(future)
     assert reads.refused_total == 1
-    del answer
+    answer.release()
     await done(read(server, limit=2000).start("other"))  # the next one is served
 
 
 async def test_full_queue_evicts_client_with_most_reads(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read_scheduler, "WAITING_MAX", 3)
+    monkeypatch.setattr(long_reads, "READS_MAX", 3)
     greedy = [read(server, limit=2000 + number).start("greedy") for number in range(3)]
     with pytest.raises(LongReadRefusedError):
         read(server, limit=2500).start("greedy")
@@ -180,29 +250,27 @@ async def test_full_queue_evicts_client_with_most_reads(
 
 
 async def test_slow_client_does_not_block_small_reads(server: EtcdServer) -> None:
-    budget(server, bytes_max=100_000)
+    reads = budget(server, bytes_max=100_000)
     answer = await done(read(server).start("slow client"))
     many = read(server, limit=2000).start("a")
-    few = await done(read(server, limit=FEW).start("a client behind it"))
-    assert few.keys == FEW
+    time_budget.call_in_turn(lambda: None)
+    few = await done(read(server, limit=150).start("a"))
+    assert few.keys == 150
+    await until_idle(reads)
     assert not many.done()
-    del answer, few
+    answer.release()
     await done(many)
 
 
-async def test_cancelled_read_does_not_block_compaction(server: EtcdServer) -> None:
+async def test_read_that_waits_for_a_place_holds_no_memory_and_no_pin(server: EtcdServer) -> None:
     reads = budget(server, bytes_max=100_000)
-    first = read(server).start("a")
-    await async_wait_until(lambda: reads.held_bytes > 0)
+    answer = await done(read(server).start("a"))  # of four times the budget
     second = read(server, limit=2000).start("b")
-    answer = await done(first)  # of four times the budget: the second can not go on
-    for _ in range(20):
-        await asyncio.sleep(0)
+    await until_idle(reads)
+    assert (len(reads), reads.held_bytes, len(server.state.store.pins)) == (1, len(answer), 0)
     second.cancel()
-    reads.expire(read_scheduler.monotonic_s())
-    assert not server.state.store.revisions_read
+    await asyncio.sleep(0)
     assert len(reads) == 0
-    del answer
 
 
 async def test_read_without_waiters_ends(server: EtcdServer) -> None:
@@ -211,14 +279,14 @@ async def test_read_without_waiters_ends(server: EtcdServer) -> None:
     assert server.reads.long.held_bytes > 0
     assert future.cancel()
     await async_wait_until(
-        lambda: server.reads.long.held_bytes == 0 and not server.state.store.revisions_read
+        lambda: server.reads.long.held_bytes == 0 and not server.state.store.pins
     )
 
 
 async def test_response_over_grpc_limit_is_rejected(
     server: EtcdServer, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(read_scheduler, "MESSAGE_BYTES_MAX", 100_000)
+    monkeypatch.setattr(long_reads, "MESSAGE_BYTES_MAX", 100_000)
     with pytest.raises(StatusError, match="trying to send message larger than max"):
         await done(read(server).start("a"))
     assert server.reads.long.held_bytes == 0
@@ -241,45 +309,59 @@ async def test_snapshot_restore_restarts_read(
     assert len(response.kvs) == KEYS
 
 
-def sized_read(reads: ReadScheduler, name: int, keys: int, growth: list[int]) -> LongRead:
+def sized_read(reads: LongReads, name: int, growth: list[int], *, fails: bool = False) -> LongRead:
     """A read that takes `growth` bytes step by step, and whose answer has what is left."""
+    store = reads._store
 
     def steps() -> Steps:
-        yield from growth
-        return Chunks([bytes(sum(growth))], keys)
+        pin = store.pins.add(1)
+        try:
+            for size in growth:
+                store.work += long_reads.STEP_WORK
+                yield size
+        finally:
+            pin.release()
+        if fails:
+            raise CompactedError
+        return Chunks([bytes(sum(growth))], 1, Unread(store, 1))
 
-    return LongRead(reads, RangeRequest(limit=name), keys, lambda _: (b"", steps()))
+    return LongRead(reads, RangeRequest(limit=name), lambda _: (b"", steps()))
 
 
-def scheduler(bytes_max: int) -> ReadScheduler:
-    store: Any = SimpleNamespace(reloads=0)
-    return ReadScheduler(store, lambda *_: None, bytes_max)
+def scheduler(bytes_max: int) -> LongReads:
+    store: Any = SimpleNamespace(reloads=0, work=0, pins=Pins())
+    return LongReads(store, lambda *_: None, bytes_max)
 
 
-async def until_idle(reads: ReadScheduler) -> None:
-    """Return when no read can advance. Freed memory reaches the scheduler a turn later."""
+async def until_idle(reads: LongReads) -> None:
+    """Return when no read can advance."""
     await asyncio.sleep(0)
     while reads._scheduled:  # noqa: ASYNC110
         await asyncio.sleep(0)
 
 
+def set_reserve(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
+    monkeypatch.setattr(long_reads, "RESERVE_BYTES", size)
+    monkeypatch.setattr(long_reads, "STARTING_BYTES_MAX", size // 2)
+
+
 async def test_response_over_budget_leaves_reserve_to_small_reads(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(read_scheduler, "RESERVE_BYTES", 100)
+    set_reserve(monkeypatch, 100)
     reads = scheduler(1000)
-    huge = await done(sized_read(reads, 0, KEYS, [5000]).start("slow client"))
-    few = sized_read(reads, 1, 1, [10]).start("other")
+    await done(sized_read(reads, 0, [5000]).start("slow client"))
+    few = sized_read(reads, 1, [10]).start("other")
     await until_idle(reads)
     assert few.done()
-    del huge
 
 
-async def test_stalled_client_cannot_take_whole_budget() -> None:
+async def test_stalled_client_cannot_take_whole_budget(monkeypatch: pytest.MonkeyPatch) -> None:
+    set_reserve(monkeypatch, 20)
     reads = scheduler(1000)
-    unsent = [sized_read(reads, name, KEYS, [50]).start("slow client") for name in range(100)]
+    unsent = [sized_read(reads, name, [50]).start("slow client") for name in range(100)]
     await until_idle(reads)
-    shared = sized_read(reads, 99, KEYS, [50]).start("other")
+    shared = sized_read(reads, 99, [50]).start("other")
     await until_idle(reads)
     assert shared.done()
     assert not unsent[98].done()
@@ -287,21 +369,34 @@ async def test_stalled_client_cannot_take_whole_budget() -> None:
     await asyncio.gather(*unsent, return_exceptions=True)
 
 
-async def test_scheduler_makes_progress_with_random_sizes(
+async def test_equal_large_reads_that_began_apart_queue_as_one(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
+    set_reserve(monkeypatch, 100)
+    reads, futures = scheduler(10**6), []
+    for client in range(20):
+        futures.append(sized_read(reads, 0, [10] * 200).start(client))
+        await async_wait_until(lambda: len(reads._lanes[long_reads._Stage.STARTING]) < 2)
+    responses = await done(asyncio.gather(*futures))
+    assert len({id(response.parts) for response in responses}) < len(futures)
+
+
+async def test_random_reads_end_and_release_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     for seed in seeds(200):
         rng = random.Random(seed)
         reserve = rng.choice([1, 100, 1000])
-        monkeypatch.setattr(read_scheduler, "RESERVE_BYTES", reserve)
+        set_reserve(monkeypatch, reserve)
         await run_random_reads(rng, rng.choice([100, 1000, 5000]), reserve)
 
 
 async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> None:
-    """Start, cancel and send reads at random. Nothing expires, so a deadlock would last."""
+    """Start, deny, fail, cancel and send reads. Nothing expires, so a deadlock would last."""
     reads = scheduler(budget)
     futures: list[asyncio.Future[LongResponse]] = []
     step_max, steps_max = rng.choice([10, 100, 1000]), 20
+
+    def deny() -> None:
+        raise PermissionDeniedError
 
     def start(name: int) -> None:
         sizes = random.Random(name)  # equal requests have equal answers
@@ -309,11 +404,14 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
         growth = [sizes.randint(0, scale) for _ in range(sizes.randint(0, steps_max))]
         if sizes.random() < 0.3:
             growth.append(-sizes.randint(0, sum(growth)))  # as a sort frees its keys
-        read = sized_read(reads, name, sizes.choice([1, KEYS]), growth)
+        read = sized_read(reads, name, growth, fails=sizes.random() < 0.1)
+        read.check = deny if rng.random() < 0.1 else None
         futures.append(read.start(rng.randrange(5)))
 
     async def send_all() -> None:
-        futures[:] = [future for future in futures if not future.done()]
+        for future in [future for future in futures if future.done()]:
+            futures.remove(future)
+            abandon(future)
         await until_idle(reads)
         assert not futures or any(future.done() for future in futures), "deadlock"
 
@@ -323,14 +421,17 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
         if action < 0.5:
             start(rng.choice(names))
         elif action < 0.65 and futures:
-            futures.pop(rng.randrange(len(futures))).cancel()  # or sent, if it is done
+            abandon(futures.pop(rng.randrange(len(futures))))
         elif action < 0.7:
             await send_all()
+        elif action < 0.72:
+            reads._store.reloads += 1
         for _ in range(rng.randrange(8)):
             await asyncio.sleep(0)
-            # Beyond the limits go one read of each class, and one step of any other.
+            # Beyond the limits go the oldest placed read, and one step of any other.
             assert reads.held_bytes <= budget + reserve + (2 * steps_max + 2) * step_max
     while futures:
         await send_all()
     await until_idle(reads)
-    assert (len(reads), reads.held_bytes) == (0, 0)
+    assert (len(reads), reads.held_bytes, len(reads._store.pins)) == (0, 0, 0)
+    assert not any((reads._joinable, reads._lane_bytes, reads._slots, *reads._lanes.values()))

@@ -7,7 +7,7 @@ from heapq import merge
 from itertools import islice
 from typing import Any, Final, TypeVar
 
-from kvorum.server.interfaces.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import next_turn
 
 T = TypeVar("T", bound=Any)
 

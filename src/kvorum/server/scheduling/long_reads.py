@@ -1,0 +1,506 @@
+"""Long reads: they run in the steps of `time_budget`, within a budget of memory.
+
+Reading 400,000 keys takes a second of CPU time. Done at once, it would block all requests and cost
+the member its leadership. So a read that is not answered inline runs in steps (`mvcc.long_reads`),
+in its connection's share of the time. The reads of a connection take turns.
+
+**Places.** Nothing is estimated, because an estimate can be far below the work. Every read starts
+at once, so a short one never waits for the end of a long one. But a hundred large lists that all
+advance would fill the memory with halves. So reads without a *place* may hold `STARTING_BYTES_MAX`
+together. Beyond that, the largest of them needs one of the few places. If there is none, it drops
+what it has read, and queues holding nothing.
+
+    STARTING ──▶ done ──▶ response, held until its receiver releases it
+       │ largest     ▲
+       ▼             │
+    QUEUED ──────▶ PLACED
+
+**Memory.** All reads and their unreleased responses share `bytes_max`, and a connection gets half.
+Those without a place have `RESERVE_BYTES` more, so that no large response can starve them. When the
+memory runs out, only the oldest placed read continues. It waits only for memory that sending will
+free, never for an unfinished read, so reads cannot deadlock and one response may exceed the budget.
+
+**Coalescing.** A read shares the response of an equal one that has not begun. After a restart of
+many clients, or of a Kubernetes API server, most of them list the same ranges.
+
+**Rejection.** A read without progress for `WAIT_S_MAX` is rejected, with the advice to paginate.
+When there are too many, the connection with the most is rejected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter, OrderedDict
+from collections.abc import Callable, Hashable
+from enum import Enum, auto
+from functools import partial
+from itertools import islice, takewhile
+from typing import Any, Final
+
+from kvorum.clock import monotonic_s
+from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
+from kvorum.mvcc.long_reads import STEP_BYTES, Chunks, Steps, Unread
+from kvorum.mvcc.store import Store
+from kvorum.server.scheduling.long_response import LongResponse, abandon
+from kvorum.server.scheduling.time_budget import call_in_turn, current_client
+
+BYTES_MAX: Final = 512 * 1024 * 1024
+RESERVE_BYTES: Final = 64 * 1024 * 1024
+STARTING_BYTES_MAX: Final = RESERVE_BYTES // 2
+"""Below the reserve, so that unfinished reads alone never exhaust it."""
+PLACES: Final = 4
+PLACES_PER_CLIENT: Final = 2
+STEP_WORK: Final = 1024
+"""The work (`mvcc.work`) after which a step ends. A list of 200 keys takes one."""
+READS_MAX: Final = 100_000
+"""Unfinished reads of all clients. Each `SLOT_BYTES` of a request count as one more."""
+SLOT_BYTES: Final = 1024
+WAIT_S_MAX: Final = 60.0
+MESSAGE_BYTES_MAX: Final = 2**31 - 1
+"""The largest response, as in stock."""
+
+
+class LongRead:
+    """A read that is not answered inline. It holds nothing and does nothing until `start`.
+
+    Args:
+        reads: runs it.
+        request: the Range or Txn request.
+        begin: called with `streamed` at its first step; returns the response header and the steps.
+            An exception becomes the read's result.
+        check: called before `begin`; raises a WireError if the caller may not read any more. Equal
+            reads share one `begin`, but each has its own check.
+    """
+
+    __slots__ = ("begin", "check", "client", "reads", "request", "streamed")
+
+    def __init__(
+        self,
+        reads: LongReads,
+        request: Any,
+        begin: Callable[[bool], tuple[bytes, Steps]],
+        check: Callable[[], None] | None = None,
+    ) -> None:
+        self.reads = reads
+        self.request = request
+        self.begin = begin
+        self.check = check
+        self.client: Hashable = None
+        self.streamed = False
+
+    def start(
+        self, client: Hashable = None, *, streamed: bool = False
+    ) -> asyncio.Future[LongResponse]:
+        """Start the read. The caller releases the response, or calls `abandon` on the Future.
+
+        Args:
+            client: by default `time_budget.current_client`.
+            streamed: the caller iterates over the response in steps, instead of using its `parts`.
+
+        Raises:
+            LongReadRefusedError: there are too many reads.
+        """
+        self.client = current_client.get() if client is None else client
+        self.streamed = streamed
+        return self.reads.start(self)
+
+
+async def await_response(response: Any) -> bytes | LongResponse:
+    """Resolve a `ReadResponse`, or another awaitable of one. The caller releases the result."""
+    result = response if isinstance(response, bytes | LongRead) else await response
+    if not isinstance(result, LongRead):
+        return result
+    future = result.start()
+    try:
+        return await future
+    except asyncio.CancelledError:
+        abandon(future)  # it may have completed just before
+        raise
+
+
+class _Stage(Enum):
+    STARTING = auto()
+    QUEUED = auto()
+    PLACED = auto()
+
+
+_Lane = tuple[Hashable, _Stage]
+"""The reads of one client in one stage."""
+
+
+class _Job:
+    """One execution of a read, for one or more equal reads."""
+
+    __slots__ = (
+        "clients",
+        "head",
+        "held_bytes",
+        "moved_s",
+        "name",
+        "payer",
+        "read",
+        "reloads",
+        "requested_s",
+        "stage",
+        "steps",
+        "waiters",
+    )
+
+    def __init__(self, read: LongRead, name: bytes) -> None:
+        self.read = read
+        self.name = name
+        self.waiters: dict[asyncio.Future[LongResponse], LongRead] = {}
+        self.clients: dict[Hashable, None] = {}
+        """It is in a lane of each, so it advances in the turns of each."""
+        self.stage = _Stage.STARTING
+        self.payer: _Lane = (read.client, self.stage)
+        """The lane that its memory is charged to."""
+        self.requested_s = self.moved_s = monotonic_s()
+        self.head = b""
+        self.steps: Steps | None = None
+        self.held_bytes = 0
+        self.reloads = 0
+
+    def waiting(self) -> list[tuple[asyncio.Future[LongResponse], LongRead]]:
+        return [(future, read) for future, read in self.waiters.items() if not future.done()]
+
+
+class LongReads:
+    """Runs long reads within the memory budget.
+
+    Args:
+        store: the MVCC store.
+        ended: called with the duration, request and result of each finished read.
+        bytes_max: the memory budget.
+        dropped: called with the request and the reason of each response that is cancelled.
+    """
+
+    def __init__(
+        self,
+        store: Store,
+        ended: Callable[[float, Any, LongResponse | WireError], None],
+        bytes_max: int = BYTES_MAX,
+        dropped: Callable[[Any, str], None] = lambda *_: None,
+    ) -> None:
+        self._store = store
+        self._ended = ended
+        self._bytes_max = bytes_max
+        self._starting_bytes_max = min(STARTING_BYTES_MAX, bytes_max // 4)
+        self._dropped = dropped
+        self._jobs: OrderedDict[_Job, None] = OrderedDict()
+        """All of them, by the time of their last step."""
+        self._slots = 0
+        self._joinable: dict[bytes, _Job] = {}
+        """Those that have not begun, by name."""
+        self._lanes: dict[_Stage, dict[Hashable, OrderedDict[_Job, None]]] = {
+            stage: {} for stage in _Stage
+        }
+        self._scheduled: set[_Lane] = set()
+        """The lanes that have a step in the time budget."""
+        self._paused: dict[_Lane, None] = {}
+        """The lanes that wait for memory."""
+        self._placed: list[_Job] = []
+        """Oldest first."""
+        self._starting: dict[_Job, None] = {}
+        """The jobs without a place that hold memory."""
+        self._starting_bytes = 0
+        self._lane_bytes: Counter[_Lane] = Counter()
+        self._unplaced_bytes = 0
+        """The part of `held_bytes` that reads without a place, and their responses, hold."""
+        self.held_bytes = 0
+        self.refused_total = 0
+
+    def __len__(self) -> int:
+        """Return the number of unfinished reads."""
+        return len(self._jobs)
+
+    def start(self, read: LongRead) -> asyncio.Future[LongResponse]:
+        """See `LongRead.start`."""
+        kind = type(read.request).__name__.encode()
+        name = b"%d%b%b" % (read.streamed, kind, read.request.SerializeToString())
+        while name not in self._joinable and self._slots >= READS_MAX:
+            self._evict(read.client)
+        future: asyncio.Future[LongResponse] = asyncio.get_running_loop().create_future()
+        self._join(name, future, read)
+        self._grant_places()
+        return future
+
+    def expire(self, now_s: float) -> None:
+        """Reject the reads that have made no progress for too long."""
+        for job in tuple(takewhile(lambda job: now_s - job.moved_s >= WAIT_S_MAX, self._jobs)):
+            self._refuse(job)
+
+    def stop(self, error: WireError) -> None:
+        """Fail all reads."""
+        for job in tuple(self._jobs):
+            self._fail(job, error)
+
+    # Jobs and their lanes.
+
+    def _join(self, name: bytes, future: asyncio.Future[LongResponse], read: LongRead) -> _Job:
+        job = self._joinable.get(name)
+        if job is None:
+            job = self._joinable[name] = _Job(read, name)
+            self._jobs[job] = None
+            self._slots += 1 + len(name) // SLOT_BYTES
+        job.waiters[future] = read
+        future.add_done_callback(partial(self._left, job))
+        job.clients[read.client] = None
+        self._enter_lane(job, read.client)
+        return job
+
+    def _left(self, job: _Job, future: asyncio.Future[LongResponse]) -> None:
+        if job.waiters.pop(future, None) is not None and not job.waiters:
+            self._remove(job)
+            self._wake()
+
+    def _enter_lane(self, job: _Job, client: Hashable) -> None:
+        self._lanes[job.stage].setdefault(client, OrderedDict())[job] = None
+        if job.stage is not _Stage.QUEUED:
+            self._schedule((client, job.stage))
+
+    def _leave_lanes(self, job: _Job) -> None:
+        lanes = self._lanes[job.stage]
+        for client in job.clients:
+            del lanes[client][job]
+            if not lanes[client]:
+                del lanes[client]
+
+    def _move(self, job: _Job, stage: _Stage) -> None:
+        self._leave_lanes(job)
+        job.stage = stage
+        for client in job.clients:
+            self._enter_lane(job, client)
+
+    def _remove(self, job: _Job) -> list[tuple[asyncio.Future[LongResponse], LongRead]]:
+        """Release everything that a job holds. Returns its waiters."""
+        self._discard_progress(job)
+        self._leave_lanes(job)
+        del self._jobs[job]
+        self._slots -= 1 + len(job.name) // SLOT_BYTES
+        if self._joinable.get(job.name) is job:
+            del self._joinable[job.name]
+        if job.stage is _Stage.PLACED:
+            self._placed.remove(job)
+        waiting, job.waiters = job.waiting(), {}
+        return waiting
+
+    def _fail(self, job: _Job, error: Exception) -> None:
+        for future, _ in self._remove(job):
+            future.set_exception(error)
+        self._wake()
+
+    def _refuse(self, job: _Job) -> None:
+        self.refused_total += 1
+        self._fail(job, LongReadRefusedError())
+
+    def _evict(self, client: Hashable) -> None:
+        """Reject the last read of the longest lane.
+
+        Raises:
+            LongReadRefusedError: that would be a lane of `client`.
+        """
+        stages = self._lanes.values()
+        longest = max((lane for lanes in stages for lane in lanes.values()), key=len)
+        if any(len(lanes.get(client, ())) + 1 >= len(longest) for lanes in stages):
+            self.refused_total += 1
+            raise LongReadRefusedError
+        self._refuse(next(reversed(longest)))
+
+    # Memory and places.
+
+    def _hold(self, lane: _Lane, size: int) -> None:
+        """Charge `size` bytes to a lane; a negative size releases them."""
+        self.held_bytes += size
+        if lane[1] is not _Stage.PLACED:
+            self._unplaced_bytes += size
+        self._lane_bytes[lane] += size
+        if not self._lane_bytes[lane]:
+            del self._lane_bytes[lane]
+
+    def _grow(self, job: _Job, size: int) -> None:
+        job.held_bytes += size
+        self._hold(job.payer, size)
+        if job.payer[1] is not _Stage.PLACED:
+            self._starting_bytes += size
+            if job.held_bytes:
+                self._starting[job] = None
+            else:
+                self._starting.pop(job, None)
+
+    def _discard_progress(self, job: _Job) -> None:
+        if job.steps is not None:
+            job.steps.close()  # releases its pin
+            job.steps = None
+        self._grow(job, -job.held_bytes)
+
+    def _has_room(self, job: _Job, lane: _Lane) -> bool:
+        """Return whether a job may take a step in the turn of `lane`."""
+        is_full = self.held_bytes >= self._bytes_max
+        if job.stage is _Stage.STARTING:
+            has_reserve = self._unplaced_bytes < RESERVE_BYTES
+            return (has_reserve or not is_full) and self._lane_bytes[lane] < self._bytes_max / 2
+        if not is_full:
+            return True
+        # Unfinished reads free nothing while they wait, so only responses may block the oldest.
+        unfinished_bytes = self._starting_bytes + sum(placed.held_bytes for placed in self._placed)
+        return job is self._placed[0] and self.held_bytes - unfinished_bytes < self._bytes_max
+
+    def _grant_places(self) -> None:
+        """Give the free places to queued reads, round-robin by client."""
+        queued = self._lanes[_Stage.QUEUED]
+        while queued and len(self._placed) < PLACES and self.held_bytes < self._bytes_max:
+            for client in queued:
+                lane = (client, _Stage.PLACED)
+                places = sum(placed.payer == lane for placed in self._placed)
+                if places < PLACES_PER_CLIENT and self._lane_bytes[lane] < self._bytes_max / 2:
+                    break
+            else:
+                return
+            queued[client] = queued.pop(client)  # to the end
+            job = next(iter(queued[client]))
+            size = job.held_bytes
+            self._grow(job, -size)
+            job.payer = lane
+            self._grow(job, size)
+            self._placed.append(job)
+            self._move(job, _Stage.PLACED)
+
+    def _require_place(self, job: _Job) -> None:
+        """Give a job a place, or have it queue for one and begin again."""
+        self._move(job, _Stage.QUEUED)
+        self._grant_places()
+        if job.stage is _Stage.QUEUED:
+            for future, read in self._remove(job):
+                again = self._join(job.name, future, read)  # equal reads queue as one
+                again.requested_s = min(again.requested_s, job.requested_s)
+                if again.stage is _Stage.STARTING:
+                    self._move(again, _Stage.QUEUED)
+        self._wake()
+
+    def _wake(self) -> None:
+        """Continue whatever has waited for memory or a place."""
+        self._grant_places()
+        paused, self._paused = self._paused, {}
+        for lane in paused:
+            self._schedule(lane)
+
+    # Steps.
+
+    def _schedule(self, lane: _Lane) -> None:
+        if lane not in self._scheduled:
+            self._scheduled.add(lane)
+            call_in_turn(partial(self._turn, lane), lane[0])
+
+    def _turn(self, lane: _Lane) -> None:
+        self._scheduled.remove(lane)
+        jobs = self._lanes[lane[1]].get(lane[0])
+        if jobs is None:
+            return
+        # Starting jobs all have the same room, so it is enough to try as many as can be placed.
+        job = next((job for job in islice(jobs, PLACES) if self._has_room(job, lane)), None)
+        if job is None:
+            self._paused[lane] = None
+            return
+        jobs.move_to_end(job)
+        self._jobs.move_to_end(job)
+        job.moved_s = monotonic_s()
+        self._step(job, lane)
+        while self._starting_bytes > self._starting_bytes_max:
+            self._require_place(max(self._starting, key=lambda job: job.held_bytes))
+        if lane[0] in self._lanes[lane[1]]:
+            self._schedule(lane)
+
+    def _step(self, job: _Job, lane: _Lane) -> None:
+        store, before_bytes = self._store, job.held_bytes
+        try:
+            # If a leader's snapshot has replaced the store, begin again on the newer state.
+            if (job.steps is None or job.reloads != store.reloads) and not self._begin(job, lane):
+                return
+            assert job.steps is not None
+            work_max, bytes_max = store.work + STEP_WORK, job.held_bytes + STEP_BYTES
+            while store.work < work_max and job.held_bytes < bytes_max:
+                self._grow(job, next(job.steps))
+            _check_size(job.held_bytes)
+        except StopIteration as end:
+            self._respond(job, end.value)
+        except WireError as error:
+            self._fail(job, error.with_traceback(None))  # its frames hold what was read
+            self._ended(monotonic_s() - job.requested_s, job.read.request, error)
+        except Exception as error:
+            self._fail(job, error)
+        else:
+            if job.held_bytes < before_bytes:
+                self._wake()
+
+    def _begin(self, job: _Job, lane: _Lane) -> bool:
+        """Check each waiter's permission, and begin the read unless none is left."""
+        self._discard_progress(job)
+        if self._joinable.get(job.name) is job:
+            del self._joinable[job.name]
+        for future, read in job.waiting():
+            try:
+                if read.check is not None:
+                    read.check()
+            except WireError as error:
+                future.set_exception(error.with_traceback(None))
+        if not job.waiting():
+            self._fail(job, LongReadRefusedError())
+            return False
+        if job.stage is _Stage.STARTING:
+            job.payer = lane
+        job.reloads = self._store.reloads
+        job.head, job.steps = job.read.begin(job.read.streamed)
+        return True
+
+    def _respond(self, job: _Job, chunks: Chunks) -> None:
+        parts, unread, request = [job.head, *chunks.parts], chunks.unread, job.read.request
+        size = sum(map(len, parts))
+        try:
+            _check_size(size + (unread.size if unread else 0))
+        except StatusError as error:
+            self._fail(job, error.with_traceback(None))
+            return
+        waiting = self._remove(job)
+        payer, unreleased = job.payer, len(waiting)
+        held_bytes = size + (unread.held_bytes if unread else 0)
+
+        def released() -> None:
+            nonlocal unreleased
+            unreleased -= 1
+            if not unreleased:
+                if unread is not None:
+                    unread.close()
+                self._hold(payer, -held_bytes)
+                self._wake()
+
+        delays_others = partial(self._delays_others, unread)
+        dropped = partial(self._count_dropped, request)
+        for future, _ in waiting:
+            response = LongResponse(parts, chunks.keys, released, delays_others, unread, dropped)
+            future.set_result(response)
+        if waiting:
+            self._hold(payer, held_bytes)
+            if unread is not None:
+                unread.open()
+            self._ended(monotonic_s() - job.requested_s, request, response)
+        self._wake()
+
+    def _count_dropped(self, request: Any, reason: str) -> None:
+        self.refused_total += 1
+        self._dropped(request, reason)
+
+    def _delays_others(self, unread: Unread | None) -> bool:
+        """Return whether reads wait for memory, or a compaction for the pin of `unread`."""
+        if unread is not None and unread.revision < self._store.compact_revision:
+            return True
+        return self.held_bytes >= self._bytes_max and len(self) > 0
+
+
+def _check_size(size: int) -> None:
+    if size > MESSAGE_BYTES_MAX:
+        raise StatusError(
+            Code.RESOURCE_EXHAUSTED,
+            f"grpc: trying to send message larger than max ({size} vs. {MESSAGE_BYTES_MAX});"
+            " read fewer keys at a time (limit)",
+        )
