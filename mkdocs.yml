@@ -98,6 +98,7 @@ nav:
           - internals/database.md
           - internals/replication.md
           - internals/scheduling.md
+          - internals/scheduling.md
           - internals/watches.md
           - internals/peer-protocol.md
           - internals/console.md

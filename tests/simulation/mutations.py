@@ -95,7 +95,9 @@ MUTATIONS: dict[str, list[Edit]] = {
     "renewal-without-confirmation": [
         (_LEASES, "max(oldest_s, self._elected_s)", "self._elected_s")
     ],
-    "revoke-is-forwarded": [(_NODE, "        if self._leader_terms:\n", "        if False:\n")],
+    "revoke-is-forwarded": [
+        ("server/replication/proposal_queue.py", "if self._leader_terms:", "if False:")
+    ],
     "lagging-leader-renews": [(_LEASES, "if self._has_unapplied_change(lease_id)", "if False")],
     "unknown-lease-is-gone": [(_LEASES, "if self._caught_up_s < arrived_s", "if False")],
     "auth-skips-pending-writes": [

@@ -7,7 +7,7 @@ from functools import partial
 from random import Random
 from typing import Any
 
-from kvorum.server.replication.node import ProposalLimits
+from kvorum.server.replication.proposal_queue import ProposalLimits
 
 OPTIONS = {
     "snapshot_count": (1, 5, 20, 100, 1_000),
@@ -38,7 +38,7 @@ CONSTANTS = {
     "raft.leader.READS_MAX": (1,),
     "raft.readonly.READS_MAX": (2,),
     "server.replication.heartbeat_thread.STALL_S_MAX": (2.0,),
-    "server.replication.node.ProposalLimits": (partial(ProposalLimits, count_max=8),),
+    "server.replication.proposal_queue.ProposalLimits": (partial(ProposalLimits, count_max=8),),
     "server.replication.snapshot_trigger.TRIM_ENTRIES": (2, 10),
     "server.replication.snapshot_trigger.LAG_ENTRIES_MAX": (0, 20),
     "server.replication.retention.GROWTH_BYTES_MIN": (10_000,),

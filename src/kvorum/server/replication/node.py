@@ -9,9 +9,6 @@ than one write. The next write is submitted before the committed entries are app
 CPU overlap. A follower forwards its proposals in every loop iteration, because its own WAL does not
 delay them. Nothing waits for a timer.
 
-A proposal leaves the queue only if its caller still waits. Otherwise a write that timed out long
-ago could overwrite a later one.
-
 A HardState that only advances the commit index (each batch has one) is not worth waking the WAL
 thread. It is written with the next entries, or at the next tick. Losing it is harmless: the commit
 index is relearned after a restart.
@@ -25,10 +22,9 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass
 from typing import Final, Protocol
 
-from kvorum.errors import NotLeaderError, StoppedError, TooManyRequestsError
+from kvorum.errors import StoppedError
 from kvorum.proto.raftpb import (
     ConfChange,
     ConfState,
@@ -49,10 +45,12 @@ from kvorum.raft import (
     RawNode,
     StateRole,
 )
+from kvorum.raft.errors import DropReason
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.pending import PendingTable
+from kvorum.server.replication.proposal_queue import ProposalQueue
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
@@ -68,14 +66,6 @@ MAX_SIZE_PER_MESSAGE: Final = 1024 * 1024
 APPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Committed entries per Ready; bounds how long one apply pass blocks the loop."""
 assert MAX_SIZE_PER_MESSAGE <= APPLY_BYTES_MAX, "what comes in one message is applied in one pass"
-
-
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ProposalLimits:
-    """Limits of the proposal queue. Proposals beyond them are rejected."""
-
-    count_max: int = 50_000
-    size_bytes_max: int = 256 * 1024 * 1024
 
 
 class Transport(Protocol):
@@ -136,7 +126,6 @@ class Node:
         role_changed: Callable[[], None],
         failed: Callable[[BaseException], None],
         request_timeout_s: float,
-        limits: ProposalLimits | None = None,
     ) -> None:
         self.raw = raw
         self.read_index_nowait = raw.read_index_now
@@ -158,14 +147,10 @@ class Node:
         self._pending = pending
         self._request_timeout_s = request_timeout_s
         self._failed = failed
-        self._limits = limits or ProposalLimits()
         self._loop = asyncio.get_running_loop()
-        self._proposals: list[bytes] = []
-        self._proposals_bytes = 0
-        self._leader_terms: dict[bytes, int] = {}
-        """Queued proposals that only this member may append, and the term in which it may."""
-        self._forwarded: dict[bytes, tuple[int, float]] = {}
-        """Queued proposals of followers, with the term and the deadline of their callers."""
+        self._queue = ProposalQueue(pending)
+        self._held_change: Message | None = None
+        """A forwarded membership change that waits for `_has_committed_change`."""
         self._reads: list[IndexWaiter] = []
         self._read_round: _Round | None = None
         self.read_rounds = 0
@@ -208,14 +193,7 @@ class Node:
         """
         if self._stopped:
             raise StoppedError
-        limits = self._limits
-        if (
-            len(self._proposals) >= limits.count_max
-            or self._proposals_bytes + len(data) > limits.size_bytes_max
-        ):
-            raise TooManyRequestsError
-        self._proposals.append(data)
-        self._proposals_bytes += len(data)
+        self._queue.add(data)
         if not self._scheduled:
             self._scheduled = True
             self._loop.call_soon(self._pump)
@@ -226,7 +204,7 @@ class Node:
         It is never forwarded: its waiter fails with NotLeaderError instead.
         """
         self.propose(data)
-        self._leader_terms[data] = self.raw.raft.term
+        self._queue.bind_to_term(data, self.raw.raft.term)
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a membership change.
@@ -234,8 +212,19 @@ class Node:
         Raises:
             ProposalDroppedError: there is no leader, or another change is in progress.
         """
+        if self._has_committed_change():
+            raise ProposalDroppedError(DropReason.UNAPPLIED_CHANGE)
         self.raw.propose_conf_change(change)
         self._schedule()
+
+    def _has_committed_change(self) -> bool:
+        """Return whether this leader's last membership change only waits for the local disk.
+
+        A follower may have acknowledged it, and its client may send the next. The core would
+        silently replace that with an empty entry.
+        """
+        raft = self.raw.raft
+        return raft.log.applied < raft.pending_conf_index <= raft.log.committed
 
     def read_index(self, waiter: IndexWaiter) -> None:
         """Request a read index for `waiter`: it covers everything committed before the call.
@@ -290,8 +279,7 @@ class Node:
         """
         if self._stopped:
             return
-        if message.type == _PROP and self.is_leader() and _has_only_requests(message):
-            self._queue_forwarded(message.entries)
+        if message.type == _PROP and self.is_leader() and self._keep_forwarded(message):
             return
         try:
             self.raw.step(message)
@@ -303,16 +291,19 @@ class Node:
             self._end(error)
         self._schedule()
 
-    def _queue_forwarded(self, entries: list[Entry]) -> None:
-        """Queue a follower's proposals, which it fails after its timeout or a change of leader."""
-        awaited = (self.raw.raft.term, self._loop.time() + self._request_timeout_s)
+    def _keep_forwarded(self, message: Message) -> bool:
+        """Keep a follower's MsgProp for later. Returns False if the core gets it at once."""
+        entries = message.entries
+        if message.term or not all(entry.type == _NORMAL and entry.data for entry in entries):
+            if not self._has_committed_change():
+                return False
+            self._held_change = message
+            return True
+        deadline_s = self._loop.time() + self._request_timeout_s
         for entry in entries:
-            data = entry.data or b""
-            try:
-                self.propose(data)
-            except TooManyRequestsError:
-                return  # Raft has no response to a proposal, so the follower times out
-            self._forwarded[data] = awaited
+            self._queue.add_forwarded(entry.data or b"", self.raw.raft.term, deadline_s)
+        self._schedule()
+        return True
 
     def report_unreachable(self, member_id: int) -> None:
         """Report a lost message: the member is probed until it responds."""
@@ -395,40 +386,15 @@ class Node:
         A proposal that waits out a failover succeeds; one sent to a dead leader can only fail.
         """
         raft = self.raw.raft
-        return bool(self._proposals) and raft.lead != 0 and not raft.leader_lost
+        return bool(self._queue.batch) and raft.lead != 0 and not raft.leader_lost
 
     def _propose_queued(self) -> None:
-        batch = self._proposals
-        self._proposals = []
-        self._proposals_bytes = 0
-        if self._leader_terms:
-            batch = self._without_deposed(batch)
-        forwarded, self._forwarded = self._forwarded, {}
-        term, now_s = self.raw.raft.term, self._loop.time()
-        led_term = term if self.is_leader() else -1
-        awaited = []
-        for data in batch:
-            until = forwarded.get(data)
-            if until is None:
-                if self._pending.mark_sent(data, term):
-                    awaited.append(data)
-            elif until[0] == led_term and now_s < until[1]:
-                awaited.append(data)
-        if not awaited:
-            return
-        try:
-            self.raw.propose_batch(awaited)
-        except ProposalDroppedError:
-            self._pending.drop([data for data in awaited if data not in forwarded])
-
-    def _without_deposed(self, batch: list[bytes]) -> list[bytes]:
-        """Fail and remove the proposals of a leadership that has ended."""
-        terms, self._leader_terms = self._leader_terms, {}
-        led_term = self.raw.raft.term if self.is_leader() else -1
-        deposed = {data for data, term in terms.items() if term != led_term}
-        for data in deposed:
-            self._pending.fail(data, NotLeaderError())
-        return [data for data in batch if data not in deposed]
+        batch = self._queue.take(self.raw.raft.term, self.is_leader(), self._loop.time())
+        if batch:
+            try:
+                self.raw.propose_batch(batch)
+            except ProposalDroppedError:
+                self._pending.drop(batch)
 
     def _start_read_round(self) -> None:
         self._read_round = read_round = _Round(self._reads)
@@ -473,6 +439,7 @@ class Node:
                 ready = raw.ready()
                 if ready.soft_state is not None or raw.raft.term != self._term:
                     self._term = raw.raft.term
+                    self._held_change = None
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
                     if self._read_round is not None:
@@ -501,6 +468,10 @@ class Node:
                         raw.step(response)
         finally:
             self._draining = False
+        if self._held_change is not None and not self._has_committed_change():
+            held, self._held_change = self._held_change, None
+            with suppress(RaftError):  # as the transport does with a malformed message
+                self.step(held)
 
     def _append(self, message: Message, must_sync: bool) -> None:
         """Persist a MsgStorageAppend. `_stored` is called once it is durable."""
@@ -597,13 +568,6 @@ class Node:
             self.transport.send(outgoing)
 
 
-def _has_only_requests(message: Message) -> bool:
-    """Return False for a MsgProp that the core must see at once, such as a membership change."""
-    return not message.term and all(
-        entry.type == _NORMAL and bool(entry.data) for entry in message.entries
-    )
-
-
 def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
     """Create the Raft core, with the backend's consistent index as its applied index."""
     return RawNode(
@@ -626,4 +590,4 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
     )
 
 
-__all__ = ["IndexWaiter", "Node", "ProposalLimits", "Transport", "consensus_core"]
+__all__ = ["IndexWaiter", "Node", "Transport", "consensus_core"]

@@ -59,8 +59,8 @@ class PendingTable:
 
     def drop(self, batch: list[bytes]) -> None:
         """Fail the proposals that the Raft core dropped."""
-        self.failed += len(batch)
         for data in batch:
+            self.failed += data in self._by_data  # a forwarded one counts on its follower
             self.fail(data, NoLeaderError())
 
     def mark_sent(self, data: bytes, term: int) -> bool:

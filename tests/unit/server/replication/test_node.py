@@ -18,7 +18,7 @@ from kvorum.errors import (
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
-from kvorum.server.replication.node import ProposalLimits
+from kvorum.server.replication.proposal_queue import ProposalLimits
 from kvorum.wal import Wal, WalSnapshot
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -69,7 +69,7 @@ async def test_proposal_over_count_limit_is_rejected(
     tmp_path: Path,
 ) -> None:
     async with running(tmp_path) as server:
-        server.node._limits = ProposalLimits(count_max=3)
+        server.node._queue.limits = ProposalLimits(count_max=3)
         taken = [put_nowait(server, b"%d" % n) for n in range(3)]
         with pytest.raises(TooManyRequestsError):
             put_nowait(server, b"refused")
@@ -81,7 +81,7 @@ async def test_proposal_over_count_limit_is_rejected(
 
 async def test_proposal_over_queue_size_limit_is_rejected(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
-        server.node._limits = ProposalLimits(size_bytes_max=3000)
+        server.node._queue.limits = ProposalLimits(size_bytes_max=3000)
         taken = put_nowait(server, b"a", b"x" * 2000)
         with pytest.raises(TooManyRequestsError):
             put_nowait(server, b"b", b"x" * 2000)
@@ -119,7 +119,7 @@ async def test_unapplied_proposal_times_out(
 async def test_dropped_proposal_fails_with_no_leader(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         future = put_nowait(server, b"a")
-        (data,) = server.node._proposals
+        (data,) = server.node._queue.batch
         server.proposals.pending.drop([data])
         with pytest.raises(NoLeaderError):
             await future

@@ -208,7 +208,7 @@ async def test_proposal_that_nobody_awaits_does_not_leave_the_queue(
                 leader.node._request_timeout_s = 0.0
             proposer = leader if ending in {"cancelled", "timed out"} else follower
             proposal = put_nowait(proposer, b"k", b"stale")
-            await async_wait_until(lambda: leader.node._proposals)
+            await async_wait_until(lambda: leader.node._queue.batch)
             if ending == "cancelled":
                 proposal.cancel()
             elif ending == "timed out":
@@ -225,9 +225,25 @@ async def test_proposals_queued_before_a_transfer_succeed(tmp_path: Path) -> Non
         with stalled_disk(leader):
             await put(follower, b"keeps later proposals in the queue")
             proposal = put_nowait(follower, b"k")
-            await async_wait_until(lambda: leader.node._proposals)
+            await async_wait_until(lambda: leader.node._queue.batch)
             leader.node.transfer_leader(follower.member_id)
             await in_time(proposal, DEADLINE_S)
+
+
+@pytest.mark.parametrize("second_at", ["follower", "leader"])
+async def test_membership_change_right_after_another_succeeds_on_a_lagging_leader(
+    tmp_path: Path, second_at: str
+) -> None:
+    async with memory_cluster(tmp_path) as (_, (leader, follower, other)):
+
+        def move(server: EtcdServer, port: int) -> Awaitable[None]:
+            return server.membership.reconfiguration.update(other.member_id, [f"http://m3:{port}"])
+
+        with stalled_disk(leader):
+            await move(follower, 1)
+            second = asyncio.ensure_future(move(follower if second_at == "follower" else leader, 2))
+            await leader.reads.wait_read_index()  # a round trip, so the proposal has arrived
+        await in_time(second, DEADLINE_S)
 
 
 async def test_snapshot_is_followed_by_an_entry_in_an_idle_cluster(tmp_path: Path) -> None:

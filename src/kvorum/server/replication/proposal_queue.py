@@ -1,0 +1,85 @@
+"""The proposals that wait to enter the Raft core: a member's own, and those forwarded to it.
+
+A proposal leaves the queue only if its caller still waits. Otherwise a write that timed out long
+ago could overwrite a later one.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from kvorum.errors import NotLeaderError, TooManyRequestsError
+from kvorum.server.replication.pending import PendingTable
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ProposalLimits:
+    """Limits of the proposal queue. Proposals beyond them are rejected."""
+
+    count_max: int = 50_000
+    size_bytes_max: int = 256 * 1024 * 1024
+
+
+class ProposalQueue:
+    """The data of entries, in order of arrival.
+
+    Args:
+        pending: the waiters of this member's own proposals.
+    """
+
+    def __init__(self, pending: PendingTable) -> None:
+        self.limits = ProposalLimits()
+        self.batch: list[bytes] = []
+        self._pending = pending
+        self._size_bytes = 0
+        self._leader_terms: dict[bytes, int] = {}
+        """Proposals that only this member may append, and the term in which it may."""
+        self._forwarded: dict[bytes, tuple[int, float]] = {}
+        """Proposals of followers, with the term and the time until which those wait."""
+
+    def add(self, data: bytes) -> None:
+        """Queue a proposal of this member.
+
+        Raises:
+            TooManyRequestsError: the queue is full.
+        """
+        limits = self.limits
+        if (
+            len(self.batch) >= limits.count_max
+            or self._size_bytes + len(data) > limits.size_bytes_max
+        ):
+            raise TooManyRequestsError
+        self.batch.append(data)
+        self._size_bytes += len(data)
+
+    def bind_to_term(self, data: bytes, term: int) -> None:
+        """Have a queued proposal fail unless this member leads `term` when it is taken."""
+        self._leader_terms[data] = term
+
+    def add_forwarded(self, data: bytes, term: int, deadline_s: float) -> None:
+        """Queue a follower's proposal. The follower fails it at `deadline_s`, or after `term`."""
+        try:
+            self.add(data)
+        except TooManyRequestsError:
+            return  # Raft has no response to a proposal, so the follower times out
+        self._forwarded[data] = (term, deadline_s)
+
+    def take(self, term: int, is_leader: bool, now_s: float) -> list[bytes]:
+        """Empty the queue. Returns the proposals that are still awaited, for the core."""
+        batch, self.batch, self._size_bytes = self.batch, [], 0
+        led_term = term if is_leader else -1
+        if self._leader_terms:
+            terms, self._leader_terms = self._leader_terms, {}
+            for data, bound_term in terms.items():
+                if bound_term != led_term:
+                    self._pending.fail(data, NotLeaderError())
+        forwarded, self._forwarded = self._forwarded, {}
+        awaited = []
+        for data in batch:
+            until = forwarded.get(data)
+            if until is None:
+                if self._pending.mark_sent(data, term):
+                    awaited.append(data)
+            elif until[0] == led_term and now_s < until[1]:
+                awaited.append(data)
+        return awaited
