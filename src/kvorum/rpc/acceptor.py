@@ -162,22 +162,10 @@ class Acceptor:
             handshake.client.close()  # aborted by either side
         elif handshake.error is not None:
             self._reject(handshake, handshake.error)
-        elif handshake.secured.checks_address:
-            self._open_with(self._connect_checked(handshake, known[0]))
         else:
             self._open_with(self._connect(handshake.client, _with_tls(handshake, known[0])))
         if self._is_paused:
             self._resume()
-
-    async def _connect_checked(
-        self, handshake: Handshake, make_protocol: Callable[[], asyncio.Protocol]
-    ) -> None:
-        try:
-            await handshake.check_address()
-        except (PermissionError, TimeoutError) as error:
-            self._reject(handshake, error)
-        else:
-            await self._connect(handshake.client, _with_tls(handshake, make_protocol))
 
     def _reject(self, handshake: Handshake, error: Exception) -> None:
         handshake.client.close()

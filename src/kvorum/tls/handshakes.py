@@ -62,7 +62,6 @@ class Handshake:
 
     __slots__ = (
         "_early",
-        "_is_checked",
         "address",
         "check",
         "client",
@@ -91,7 +90,6 @@ class Handshake:
         self.error: Exception | None = None
         self.check: asyncio.Task[None] | None = None
         self._early = b""
-        self._is_checked = False
 
     def give_up(self) -> None:
         """Abort the handshake from the event loop, by shutting the socket down."""
@@ -145,7 +143,7 @@ class Handshake:
 
     async def check_address(self) -> None:
         """Raise PermissionError unless the client's address matches its certificate."""
-        if self._is_checked or self.tls is None or not isinstance(self.address, tuple):
+        if self.tls is None or not isinstance(self.address, tuple):
             return  # a Unix socket has no address to check
         address = self.address[0]
         names = names_to_look_up(self.tls.holder, address)
@@ -153,7 +151,6 @@ class Handshake:
             if names and not await is_address_of(address, names):
                 known = " ".join(f'"{name}"' for name in names)
                 raise PermissionError(f'tls: "{address}" does not match any of DNSNames [{known}]')
-        self._is_checked = True
 
 
 class Handshakes:
