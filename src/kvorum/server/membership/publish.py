@@ -104,8 +104,10 @@ class Publisher:
             cluster_id=hex_id(self._cluster.id),
             publish_timeout=f"{options.request_timeout_s:g}s",
         )
-        if self._agreeing is not None:
-            # Otherwise the first clients would see the cluster version as not decided.
+        # The first clients should see the cluster version decided. But a member that has one does
+        # not wait for its peers' versions: a dead peer may take many seconds to time out.
+        is_alone = len(self._cluster.members()) == 1
+        if self._agreeing is not None and (self._cluster.version is None or is_alone):
             await asyncio.wait((self._agreeing,))
 
     def restored(self) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -25,7 +26,7 @@ from kvorum.server.server import EtcdServer
 from tests.unit.server.clusters import open_cluster, url_of, voter
 from tests.unit.server.fakes import Events, FakePeerApi, recording_log
 from tests.unit.server.members import running
-from tests.waiting import async_wait_until
+from tests.waiting import async_wait_until, in_time
 
 V3_4, V3_5, V3_6 = Version(3, 4), Version(3, 5), Version(3, 6)
 
@@ -57,6 +58,21 @@ async def test_version_of_unreachable_peer_is_unknown(
             announcer, events = told(server, others, cluster)
             assert await announcer.member_versions() == [Version(3, 6, 16), Version(3, 5, 1), None]
             assert "failed to get version" in events.messages
+
+
+async def test_restarted_leader_is_ready_before_a_silent_peer_times_out(tmp_path: Path) -> None:
+    others = FakePeerApi()
+    others.versions = lambda _: asyncio.Event().wait()
+    async with running(tmp_path) as server:
+        with open_cluster(voter(1), voter(2), voter(3)) as cluster:
+            cluster.version = V3_6
+            announcer, _ = told(server, others, cluster)
+            announcer._member_id = server.member_id
+            announcer.start_version_monitor()
+            try:
+                await in_time(announcer.publish(server.stopping), 30)
+            finally:
+                announcer.stop()
 
 
 async def test_higher_peer_version_is_logged(tmp_path: Path) -> None:
