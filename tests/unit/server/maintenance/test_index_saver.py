@@ -15,7 +15,7 @@ from kvorum.server.maintenance import index_saver
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import MARKS
 from tests.unit.mvcc.stores import put_op
-from tests.unit.server.members import crashed_copy, put, put_many, rows, running
+from tests.unit.server.members import Clock, crashed_copy, put, put_many, rows, running
 from tests.waiting import async_wait_until
 
 
@@ -36,6 +36,24 @@ def is_equal_to_its_rows(server: EtcdServer) -> bool:
     server.state.backend.commit()
     store, built = server.state.store, build_index(server.state.backend)
     return dict(store.index.items()) == built.index.records and store.leases == built.leases
+
+
+async def test_pause_after_a_save_ignores_its_waits_for_other_work(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    clock = Clock()
+
+    async def slow_turn(_: object) -> None:
+        clock.now_s += 10
+
+    monkeypatch.setattr(index_saver, "PAUSE_FACTOR", 20)
+    monkeypatch.setattr(index_saver, "monotonic_s", clock)
+    monkeypatch.setattr(index_saver, "next_turn", slow_turn)
+    async with running(tmp_path) as server:
+        for _ in range(2):
+            await put_many(server, 600)
+            store = server.state.store
+            await async_wait_until(lambda store=store: store.saved_revision == store.revision)
 
 
 async def test_index_saved_at_stop_is_used_at_start(tmp_path: Path) -> None:
