@@ -15,7 +15,7 @@ import math
 import sys
 
 from tests.cluster import start_cluster
-from tests.realistic.slow_disks import Outcome, run_turn
+from tests.realistic.slow_disks import Outcome, run_turns
 
 SERVERS = ("stock3.6", "kvorum")
 LATE_S = 3.0
@@ -35,48 +35,42 @@ COLUMNS = (
 )
 
 
-def run_turns(server: str, fsync_ms: int, slow: str, options: argparse.Namespace) -> list[Outcome]:
+def measure(server: str, fsync_ms: int, slow: str, options: argparse.Namespace) -> Outcome:
     with start_cluster([server] * 3, realistic=True) as cluster:
         leader = cluster.wait_leader()
         for index, disk in enumerate(cluster.disks):
             disk.set_fsync_time(fsync_ms / 1000 if slow == "all" or index == leader else 0)
-        outcomes = []
-        for busy in range(3):
-            cluster.move_leader(leader)  # in case of an election during the last turn
-            outcome = run_turn(
-                cluster,
-                busy,
-                puts_per_s=options.puts_per_s,
-                leases_at_leader=options.leases_at_leader,
-                leases_at_follower=options.leases_at_follower,
-                patience_s=PATIENCE_S,
-            )
-            outcomes.append(outcome)
-        return outcomes
+        return run_turns(
+            cluster,
+            busy=range(3),
+            puts_per_s=options.puts_per_s,
+            leases_at_leader=options.leases_at_leader,
+            leases_at_follower=options.leases_at_follower,
+            patience_s=PATIENCE_S,
+        )
 
 
-def summarize(outcomes: list[Outcome]) -> tuple[list[object], set[str]]:
-    """Return the figures of a row, and its kinds of failure."""
-    failed = sum(turn.put_errors.total() for turn in outcomes)
-    lost_at_leader = sum(turn.lost_at_leader for turn in outcomes)
-    lost_at_follower = sum(turn.lost_at_follower for turn in outcomes)
-    delay_s = max(turn.expiry_delay_s for turn in outcomes)
-    figures = [
-        sum(turn.puts for turn in outcomes),
-        failed,
-        f"{max(turn.longest_put_s for turn in outcomes):.2f} s",
-        lost_at_leader,
-        lost_at_follower,
+def figures_of(outcome: Outcome) -> list[object]:
+    delay_s = outcome.expiry_delay_s
+    return [
+        outcome.puts,
+        outcome.put_errors.total(),
+        f"{outcome.longest_put_s:.2f} s",
+        outcome.lost_at_leader,
+        outcome.lost_at_follower,
         f"{delay_s:.1f} s" if delay_s < math.inf else f"over {PATIENCE_S:.0f} s",
-        sum(turn.elections for turn in outcomes),
+        outcome.elections,
     ]
+
+
+def failures_of(outcome: Outcome) -> set[str]:
     failures = {
-        "failed puts": failed,
-        "leases lost at the leader": lost_at_leader,
-        "leases lost at a follower": lost_at_follower,
-        "late expiry": delay_s > LATE_S,
+        "failed puts": outcome.put_errors,
+        "leases lost at the leader": outcome.lost_at_leader,
+        "leases lost at a follower": outcome.lost_at_follower,
+        "late expiry": outcome.expiry_delay_s > LATE_S,
     }
-    return figures, {name for name, count in failures.items() if count}
+    return {name for name, has_failed in failures.items() if has_failed}
 
 
 def print_row(*cells: object) -> None:
@@ -100,8 +94,9 @@ def main() -> int:
     for fsync_ms, slow in itertools.product(options.fsync_ms, options.slow):
         failures = {server: set[str]() for server in SERVERS}
         for server in options.servers:
-            figures, failures[server] = summarize(run_turns(server, fsync_ms, slow, options))
-            print_row(f"{fsync_ms} ms", slow, server, *figures)
+            outcome = measure(server, fsync_ms, slow, options)
+            failures[server] = failures_of(outcome)
+            print_row(f"{fsync_ms} ms", slow, server, *figures_of(outcome))
         for name in sorted(failures["kvorum"] - failures["stock3.6"]):
             regressions.append(f"{fsync_ms} ms, {slow}: only Kvorum has {name}")
     print(*regressions, sep="\n")

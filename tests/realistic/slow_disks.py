@@ -9,6 +9,7 @@ import asyncio
 import math
 import time
 from collections import Counter
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kvorum.client import Client
@@ -34,7 +35,7 @@ class Outcome:
     """Leases that ended although they were renewed through the leader."""
     lost_at_follower: int
     expiry_delay_s: float
-    """How long a lease without renewals outlived its TTL; infinite if it did not end."""
+    """The longest that a lease without renewals outlived its TTL; infinite if one did not end."""
     elections: int
 
 
@@ -97,22 +98,23 @@ async def time_expiry(client: Client, patience_s: float) -> float:
             async with client.watch(key, start_revision=revision + 1) as watcher:
                 await anext(watcher)
             return time.monotonic() - expires_s
-    except TimeoutError:
+    except (TimeoutError, WireError):
         return math.inf
 
 
-def run_turn(
+def run_turns(
     cluster: Cluster,
-    busy: int,
+    busy: Sequence[int],
     *,
     puts_per_s: float,
     leases_at_leader: int,
     leases_at_follower: int,
     patience_s: float,
 ) -> Outcome:
-    """Write through member `busy`, and renew leases, until a lease without renewals has expired.
+    """Renew leases, and write at `puts_per_s` through each member of `busy` in turn.
 
-    That lease is the youngest, so by then the others are left only if their renewals took effect.
+    A turn ends when a new lease without renewals has expired. By then the others are left only if
+    their renewals took effect.
     """
     leader = cluster.wait_leader()
     term = cluster.status(leader).raftTerm
@@ -122,18 +124,21 @@ def run_turn(
         renewing = [load.spawn(renewals.run()) for renewals in (at_leader, at_follower)]
         load.call(at_leader.grant(leases_at_leader))
         load.call(at_follower.grant(leases_at_follower))
-        for index in cluster.running():
-            load.write(index, per_s=puts_per_s if index == busy else QUIET_PUTS_PER_S)
-        expiry_delay_s = load.call(time_expiry(load.client(busy), patience_s))
-        load.check()
+        writers = [load.write(index, per_s=QUIET_PUTS_PER_S) for index in cluster.running()]
+        delays_s = []
+        for index in busy:
+            writers[index].per_s = puts_per_s
+            delays_s.append(load.call(time_expiry(load.client(index), patience_s)))
+            writers[index].per_s = QUIET_PUTS_PER_S
+        load.stop_writers()
         left = {lease.ID for lease in load.call(load.client(leader).leases.list()).leases}
         assert not any(task.done() for task in renewing), renewing
     return Outcome(
-        puts=sum(len(writer.acknowledged) for writer in load.writers),
-        put_errors=sum((writer.errors for writer in load.writers), Counter()),
-        longest_put_s=max(writer.longest_s for writer in load.writers),
+        puts=sum(len(writer.acknowledged) for writer in writers),
+        put_errors=sum((writer.errors for writer in writers), Counter()),
+        longest_put_s=max(writer.longest_s for writer in writers),
         lost_at_leader=len(set(at_leader.lease_ids) - left),
         lost_at_follower=len(set(at_follower.lease_ids) - left),
-        expiry_delay_s=expiry_delay_s,
+        expiry_delay_s=max(delays_s),
         elections=cluster.status(leader).raftTerm - term,
     )

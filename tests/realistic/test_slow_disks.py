@@ -5,16 +5,16 @@ from __future__ import annotations
 import math
 
 from tests.cluster import Cluster
-from tests.realistic.slow_disks import run_turn
+from tests.realistic.slow_disks import run_turns
 from tests.waiting import TIMEOUT_S
 
 
 def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases(cluster: Cluster) -> None:
     leader = cluster.wait_leader()
     cluster.disks[leader].set_fsync_time(0.2)
-    outcome = run_turn(
+    outcome = run_turns(
         cluster,
-        busy=(leader + 2) % 3,
+        busy=[(leader + 2) % 3],
         puts_per_s=50,
         leases_at_leader=1000,
         leases_at_follower=200,
