@@ -115,6 +115,10 @@ class Maintenance:
         )
         self._keys_round = CheckRound(self.corruption.check_now, node.is_leader, log)
         self._compactions_round = CheckRound(self.corruption.check_compactions, node.is_leader, log)
+        self._hashing = asyncio.Lock()
+        self._hashes_begun = 0
+        self._last_hash = (0, 0)
+        """Its number among those begun, and its value."""
         self._compactor: asyncio.Task[None] | None = None
         self._compaction_rule: Rule | None = None
 
@@ -173,12 +177,21 @@ class Maintenance:
         self.index_saver.stop()
 
     async def hash_database(self) -> int:
-        """Hash all buckets, except rows that may differ between consistent members."""
-        started_s = monotonic_s()
-        ignored = sorted(name.decode() for name in self._state.store.rules.hash_ignored_meta)
-        value = int(await self._workers.run(HASH_WORKER, *ignored))
-        self._counters.hash_s.observe(monotonic_s() - started_s)
-        return value
+        """Hash all buckets, except rows that may differ between consistent members.
+
+        A hash takes a process, so one runs at a time. Callers that arrive meanwhile share the next.
+        """
+        wanted = self._hashes_begun + 1
+        async with self._hashing:
+            if self._last_hash[0] < wanted:
+                self._hashes_begun += 1
+                started_s = monotonic_s()
+                rules = self._state.store.rules
+                ignored = sorted(name.decode() for name in rules.hash_ignored_meta)
+                value = int(await self._workers.run(HASH_WORKER, *ignored))
+                self._last_hash = (self._hashes_begun, value)
+                self._counters.hash_s.observe(monotonic_s() - started_s)
+            return self._last_hash[1]
 
     async def _compact(self, rule: Rule) -> None:
         """Run auto-compaction until cancelled. An error is fatal."""
