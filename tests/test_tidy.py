@@ -175,7 +175,7 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
     assert violations(own_calls) == {
         "resolving.py": {"getaddrinfo"},
         "dialing.py": {"sock_connect"},
-        "cli/etcdctl/unary.py": {"getaddrinfo"},  # one call without an event loop, then it exits
+        "cli/etcdctl/unary.py": {"getaddrinfo"},  # on a thread of its own, without asyncio
         "rpc/listener.py": {"getaddrinfo"},  # of an IP address
         "testing/network.py": {"open_connection"},  # to loopback
         "embed/discovery_v2.py": {"build_opener"},  # with handlers that use the dialer

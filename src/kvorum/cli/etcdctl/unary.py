@@ -7,6 +7,7 @@ module does not cover, and continues after a failed attempt as if it had made it
 from __future__ import annotations
 
 import _socket as socket  # see `blocking`
+import _thread
 import os
 import re
 from collections.abc import Callable, Mapping
@@ -122,20 +123,44 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
             context = None if scheme == "http" else tls.context
         elif scheme == "https":
             return None
-        # A str host would import the IDNA codec.
-        addresses = socket.getaddrinfo(host.encode(), int(port), 0, socket.SOCK_STREAM)
     except (OSError, ConfigError):
         return None
     keepalive_s = settings.keepalive_time_s, settings.keepalive_timeout_s
     end_s = monotonic() + optional_step_timeout_s(
         min(settings.command_timeout_s, settings.dial_timeout_s)
     )
-    for family, *_, address in addresses:
+    for family, *_, address in _look_up(host, int(port), end_s):
         connection = BlockingConnection(endpoint, authority, RECEIVE_BYTES_MAX, keepalive_s)
         left_s = end_s - monotonic()
         if left_s > 0 and connection.dial(family, address, context, host.rstrip("."), left_s):
             return connection
     return None
+
+
+def _look_up(host: str, port: int, end_s: float) -> list[Any]:
+    """Return the host's addresses, or none by `end_s`. Only a thread can wait for DNS with a limit.
+
+    The library's resolver does the same, but its imports would take longer than the command.
+    """
+    addresses: list[Any] = []
+    is_running = _thread.allocate_lock()
+
+    def look_up() -> None:
+        try:
+            # A str host would import the IDNA codec.
+            addresses.extend(socket.getaddrinfo(host.encode(), port, 0, socket.SOCK_STREAM))
+        except OSError:
+            return  # the library looks it up again, and reports it
+        finally:
+            is_running.release()
+
+    is_running.acquire()
+    try:
+        _thread.start_new_thread(look_up, ())
+    except RuntimeError:  # the limit of threads is reached
+        look_up()
+    is_running.acquire(timeout=max(0.0, end_s - monotonic()))
+    return addresses
 
 
 def _needs_library(settings: Settings) -> bool:

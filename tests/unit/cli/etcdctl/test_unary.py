@@ -142,6 +142,15 @@ def test_write_with_unknown_outcome_is_not_retried(server: Server) -> None:
     assert done.stderr.endswith("Error: connection closed\n")
 
 
+def test_unanswered_lookup_delays_neither_the_command_nor_its_exit(server: Server) -> None:
+    silent_once = (
+        "import _socket, time; real = _socket.getaddrinfo; _socket.getaddrinfo = "
+        "lambda *_: (setattr(_socket, 'getaddrinfo', real), time.sleep(3600))"
+    )
+    words = f"--endpoints={server.target}", "get", "a"
+    assert "asyncio" in imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=silent_once)
+
+
 @pytest.mark.parametrize("line", ["get a", "put z 1", "member list", "endpoint health"])
 def test_successful_call_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
