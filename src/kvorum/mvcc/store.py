@@ -254,12 +254,10 @@ class Store:
         row = self.index.row_at(key, revision)
         return None if row is None else self.value(row)
 
-    def events_between(
+    def rows_between(
         self, start: int, end: int, chunk_rows: int = HISTORY_CHUNK_ROWS
-    ) -> Iterator[tuple[int, list[Event]]]:
-        """Yield the events of each revision in `[start, end]`, in order.
-
-        A large revision comes as an empty list, followed by its events in chunks.
+    ) -> Iterator[list[tuple[bytes, bytes]]]:
+        """Yield the row keys and stored values of the revisions `[start, end]`, in chunks.
 
         Args:
             start: not below the compact revision.

@@ -4,12 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from itertools import chain, groupby, starmap
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from kvorum.mvcc import requests
 from kvorum.mvcc.events import Event
+from kvorum.mvcc.history import event_of
 from kvorum.mvcc.restore import StoredIndex
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn import apply_txn
@@ -43,6 +45,12 @@ class Client:
     def _on_events(self, revision: int, events: list[Event]) -> None:
         assert revision == self.store.revision
         self.events.append((revision, events))
+
+    def history(self, start: int, end: int, chunk_rows: int = 100) -> list[tuple[int, list[Event]]]:
+        """Return the events of each revision in `[start, end]`, as a watcher reads them."""
+        rows = chain.from_iterable(self.store.rows_between(start, end, chunk_rows))
+        grouped = groupby(starmap(event_of, rows), lambda event: event.mod_revision)
+        return [(revision, list(events)) for revision, events in grouped]
 
     def restart(self, stored: StoredIndex | None = None) -> None:
         """Reopen the store from its rows, or from an index that was already built."""

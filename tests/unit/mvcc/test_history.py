@@ -3,13 +3,14 @@ from __future__ import annotations
 import pytest
 
 from kvorum.errors import CompactedError
+from kvorum.mvcc.revision import row_key
 from tests.unit.mvcc.stores import Client, put_op
 
 
 def told(client: Client, start: int, end: int, chunk_rows: int = 1000) -> list[tuple]:
     return [
         (revision, [(event.is_delete, event.key, event.frame()) for event in events])
-        for revision, events in client.store.events_between(start, end, chunk_rows)
+        for revision, events in client.history(start, end, chunk_rows)
     ]
 
 
@@ -38,7 +39,7 @@ def test_history_equals_live_events(client: Client, chunk_rows: int) -> None:
 def test_events_carry_revisions_and_version(client: Client) -> None:
     client.put(b"a")
     client.put(b"a")
-    ((_, (event,)),) = client.store.events_between(3, 3)
+    ((_, (event,)),) = client.history(3, 3)
     assert (event.create_revision, event.mod_revision, event.version) == (2, 3, 2)
 
 
@@ -46,15 +47,15 @@ def test_history_rejects_compacted_revision(client: Client) -> None:
     fill(client)
     client.store.compact(4)
     with pytest.raises(CompactedError):
-        client.store.events_between(3, 5)
+        client.store.rows_between(3, 5)
     assert [revision for revision, _ in told(client, 5, 5)] == [5]
 
 
 def test_compaction_during_history_read_fails_reader(client: Client) -> None:
     fill(client)
     client.backend.commit()  # rows of a batch come in one piece
-    reader = client.store.events_between(2, 5, 1)
-    assert next(reader)[0] == 2
+    reader = client.store.rows_between(2, 5, 1)
+    assert [row for row, _ in next(reader)] == [row_key(2)]
     client.compact(5)
     with pytest.raises(CompactedError):
         list(reader)

@@ -80,7 +80,7 @@ def test_bumped_revision_row_is_not_indexed(client: Client) -> None:
     assert client.store.revision == 1_000_000_000
     assert client.range(*ALL).count == 1
     assert client.keys(*ALL) == [b"a"]
-    assert [revision for revision, _ in client.store.events_between(1, 1 << 40)] == [2]
+    assert [revision for revision, _ in client.history(1, 1 << 40)] == [2]
     client.compact(1_000_000_000)
     client.put(b"b")
     client.restart()

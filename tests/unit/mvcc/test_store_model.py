@@ -191,7 +191,7 @@ def _compare_history(client: Client, model: Model) -> None:
     start = max(model.compact_revision, 1)
     found = [
         (revision, event.is_delete, event.key, event.kv)
-        for revision, events in client.store.events_between(start, model.revision, chunk_rows=2)
+        for revision, events in client.history(start, model.revision, chunk_rows=2)
         for event in events
         if revision > start
     ]

@@ -1,38 +1,37 @@
-"""A window of history, read once and filtered for each unsynced watcher.
+"""A window of history, read once for a cohort of unsynced watchers.
 
-Each sync round of `hub` builds one `HistoryWindow` for all its watchers. A single-key watcher finds
-its events by lookup, and a range watcher by bisection over the window's keys. So 512 watchers and
-1,000 revisions do not cost 512,000 comparisons, and a group shares its encoded responses.
+Most rows concern none of them. Of such a row only the key is read, and looked up once in the index
+of all watchers. The others are framed once, and a group shares its responses. Only `prev_kv` takes
+decoding a row.
 
-A window ends before a revision that is too large for one round. `LargeRevision` reads that.
+A window ends with the revision in which a round's limits are reached. Revisions are never split, so
+reading that last one, and building its responses, may take many rounds.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from typing import TYPE_CHECKING, Final, NamedTuple, final
+from array import array
+from bisect import bisect_left, bisect_right
+from typing import TYPE_CHECKING, Final, final
 
 from kvorum.errors import CompactedError
-from kvorum.mvcc.watch.index import FRAGMENT, ONE_KEY, PREV_KV, TO_LAST_KEY
+from kvorum.mvcc.history import event_of, frame_of
+from kvorum.mvcc.keyvalue import key_of
+from kvorum.mvcc.revision import first_row, is_tombstone, main_of
+from kvorum.mvcc.watch.index import FRAGMENT, NO_DELETE, NO_PUT, PREV_KV
 from kvorum.mvcc.watch.response import EventResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator, Sequence
+    from collections.abc import Iterator, Sequence
 
     from kvorum.mvcc.events import Event
+    from kvorum.mvcc.watch.cohorts import Cohort, CohortQueue
     from kvorum.mvcc.watch.index import WatchGroup, WatchIndex
     from kvorum.mvcc.watch.interfaces import History, WatchLimits
     from kvorum.mvcc.watch.stream import Watcher
 
-PREV_KV_WORK: Final = 30
+PREV_KV_WORK: Final = 10
 """The cost of reading a `prev_kv`, in the unit of `WatchLimits.work_per_round_max`."""
-
-
-class Part(NamedTuple):
-    """One response of a group's history, and the last revision in it."""
-
-    last_revision: int
-    response: EventResponse
 
 
 def frame_with_prev(history: History, event: Event) -> bytes:
@@ -55,190 +54,162 @@ def new_response(group: WatchGroup, frames: Sequence[bytes], limits: WatchLimits
 
 
 @final
-class HistoryWindow:
-    """The events of the revisions `[first_revision, last_revision]`, which may be empty.
+class GroupEvents:
+    """The encoded events of one group, in order."""
 
-    Args:
-        wants_prev: returns whether any group will ask for a key's `prev_kv`; None for no key.
-    """
+    __slots__ = ("frames", "offsets", "revisions")
+
+    def __init__(self) -> None:
+        self.frames: list[bytes] = []
+        self.revisions: list[int] = []
+        self.offsets = array("q", [0])  # the bytes before each frame, and after the last
+
+    def add(self, revision: int, frame: bytes) -> None:
+        self.frames.append(frame)
+        self.revisions.append(revision)
+        self.offsets.append(self.offsets[-1] + len(frame))
+
+    def end_of_bytes(self, start: int, size_max: int) -> int:
+        """Return the end of the frames from `start` that fit into `size_max`; at least one does."""
+        return max(start + 1, bisect_right(self.offsets, self.offsets[start] + size_max) - 1)
+
+    def end_of_response(self, start: int, size_max: int) -> int:
+        """Return the end of the revisions from `start` that fit; at least one does."""
+        revisions, end = self.revisions, self.end_of_bytes(start, size_max)
+        if end < len(revisions):
+            end = bisect_left(revisions, revisions[end])
+        return max(end, bisect_right(revisions, revisions[start]))
+
+
+@final
+class Part:
+    """One response of a group's history: its frames up to `end`, once it is complete."""
+
+    __slots__ = ("end", "is_complete", "last_revision", "response")
+
+    def __init__(self, end: int, last_revision: int, response: EventResponse) -> None:
+        self.end = end
+        self.last_revision = last_revision
+        self.response = response
+        self.is_complete = False
+
+
+@final
+class HistoryWindow:
+    """A cohort's events in the revisions from its own to `last_revision`, which may be none."""
 
     __slots__ = (
-        "_by_key",
-        "_events",
-        "_frames_with_prev",
+        "_cohort",
         "_history",
-        "_keys",
         "_limits",
         "_parts",
-        "first_revision",
+        "_parts_group",
+        "_size",
+        "events",
+        "is_large",
         "last_revision",
         "work",
     )
 
-    def __init__(
-        self,
-        history: History,
-        first_revision: int,
-        limits: WatchLimits,
-        wants_prev: Callable[[bytes], bool] | None,
-    ) -> None:
+    def __init__(self, history: History, cohort: Cohort, limits: WatchLimits) -> None:
         self._history = history
+        self._cohort = cohort
         self._limits = limits
-        self.first_revision = first_revision
-        self.work = 0  # see `WatchLimits.work_per_round_max`
-        self._events: list[Event] = []
-        self._frames_with_prev: dict[int, bytes] = {}
-        self.last_revision = self._read(wants_prev)
-        self._by_key: dict[bytes, list[int]] = {}
-        for position, event in enumerate(self._events):
-            self._by_key.setdefault(event.key, []).append(position)
-        self._keys: list[bytes] | None = None
-        self._parts: dict[tuple[WatchGroup, int], list[Part]] = {}
+        self.events: dict[WatchGroup, GroupEvents] = {}
+        self.last_revision = history.revision
+        self.is_large = False  # it has taken more than one round
+        self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
+        self._size = 0  # the bytes of this round's events
+        self._parts: dict[int, Part] = {}  # by first frame; of one group, to bound the memory
+        self._parts_group: WatchGroup | None = None
 
-    def _read(self, wants_prev: Callable[[bytes], bool] | None) -> int:
-        """Read the events, and the `prev_kv` that groups need. Returns the last revision read."""
-        first, newest, limits = self.first_revision, self._history.revision, self._limits
-        last = min(newest, first + limits.revisions_per_round_max - 1)
-        assert first <= last, (first, last)
-        size = 0
-        for revision, events in self._history.events_between(first, last):
-            if not events:
-                return revision - 1
-            for position, event in enumerate(events if wants_prev else (), len(self._events)):
-                if wants_prev and wants_prev(event.key):
-                    frame = self._frames_with_prev[position] = frame_with_prev(self._history, event)
-                    size += len(frame) - len(event.kv)
-                    if size > limits.window_bytes_max:  # deletes are small, their values not
-                        return revision - 1
-            self._events += events
-            size += sum(len(event.kv) for event in events)
-            if size >= limits.window_bytes_max or len(self._events) >= limits.events_per_round_max:
-                return revision
-        return last
+    def is_round_over(self) -> bool:
+        return self.work >= self._limits.work_per_round_max
 
-    def parts(self, group: WatchGroup, from_revision: int) -> list[Part]:
-        """Return the responses for a watcher of `group` that resumes at `from_revision`."""
-        assert self.first_revision <= from_revision <= self.last_revision
-        identity = (group, from_revision)
-        parts = self._parts.get(identity)
-        if parts is None:
-            parts = self._parts[identity] = self._cut(group, self._select(group, from_revision))
-        return parts
+    def begin_round(self) -> None:
+        """Reset the limits, and drop the responses that one round can build again."""
+        self.is_large, self.work, self._size = True, 0, 0
+        self._parts = {
+            start: part
+            for start, part in self._parts.items()
+            if not part.is_complete or part.response.size_bytes > self._limits.response_bytes_max
+        }
 
-    def _select(self, group: WatchGroup, from_revision: int) -> list[int]:
-        """Return the positions of the group's events, in revision order."""
-        events, candidates = self._events, self._candidates(group)
-        self.work += len(candidates)
-        return [
-            position
-            for position in candidates
-            if events[position].mod_revision >= from_revision and group.wants(events[position])
-        ]
-
-    def _candidates(self, group: WatchGroup) -> Sequence[int]:
-        key, end = group.key, group.end
-        if end == ONE_KEY:
-            return self._by_key.get(key, ())
-        if self._keys is None:
-            self._keys = sorted(self._by_key)
-        keys = self._keys
-        first = bisect_left(keys, key)
-        last = len(keys) if end == TO_LAST_KEY else bisect_left(keys, end)
-        if first == 0 and last == len(keys):
-            return range(len(self._events))
-        positions = [position for key in keys[first:last] for position in self._by_key[key]]
-        positions.sort()
-        return positions
-
-    def _cut(self, group: WatchGroup, positions: list[int]) -> list[Part]:
-        """Batch events into responses, split only between revisions."""
-        frame_of = self._frame_with_prev if group.flags & PREV_KV else self._frame
-        parts: list[Part] = []
-        frames: list[bytes] = []
-        size = revision = 0
-        for position in positions:
-            event_revision = self._events[position].mod_revision
-            if size >= self._limits.response_bytes_max and event_revision != revision:
-                parts.append(Part(revision, new_response(group, frames, self._limits)))
-                frames, size = [], 0
-            revision = event_revision
-            frame = frame_of(position)
-            frames.append(frame)
-            size += len(frame)
-        if frames:
-            parts.append(Part(revision, new_response(group, frames, self._limits)))
-        return parts
-
-    def _frame(self, position: int) -> bytes:
-        return self._events[position].frame()
-
-    def _frame_with_prev(self, position: int) -> bytes:
-        return self._frames_with_prev[position]
-
-
-@final
-class LargeRevision:
-    """One revision, read and encoded in steps for the watchers that are waiting for it."""
-
-    def __init__(
-        self, history: History, watchers: list[Watcher], index: WatchIndex, limits: WatchLimits
-    ) -> None:
-        self.revision = watchers[0].min_revision
-        by_group: dict[WatchGroup, list[Watcher]] = {}
-        for watcher in watchers:
-            by_group.setdefault(watcher.group, []).append(watcher)
-        self.watchers = [watcher for members in by_group.values() for watcher in members]
-        self._history = history
-        self._limits = limits
-        self._compact_revision = history.compact_revision
-        self._frames: dict[WatchGroup, list[bytes]] = {group: [] for group in by_group}
-        self._reading = self._read(index)
-        # Groups share frames but not responses, so only one response exists at a time.
-        self._group = watchers[0].group
-        self._response = new_response(self._group, (), limits)
-
-    def is_overtaken(self) -> bool:
-        """Return whether a compaction has reached the revision since the first step."""
-        compact_revision = self._history.compact_revision
-        return compact_revision >= self.revision and compact_revision != self._compact_revision
-
-    def step(self, group: WatchGroup) -> list[Part] | None:
-        """Take one step. After the last, return the response for `group`, if it has one."""
-        if next(self._reading, False):
-            return None
-        if group is not self._group:
-            self._group, self._response = group, new_response(group, (), self._limits)
-        frames, response = self._frames[group], self._response
-        start = stop = response.events_count
-        work_left = self._limits.work_per_round_max
-        while stop < len(frames) and work_left > 0:
-            work_left -= 1 + (len(frames[stop]) >> 10)
-            stop += 1
-        if stop > start:
-            response.add(frames[start:stop])
-        if stop < len(frames):
-            return None
-        return [Part(self.revision, response)] if frames else []
-
-    def _read(self, index: WatchIndex) -> Iterator[bool]:
-        """Collect each group's frames. Yields True after each step."""
-        for _, events in self._history.events_between(self.revision, self.revision):
-            work = 0
-            for event in events:
-                if work >= self._limits.work_per_round_max:
+    def read(self, index: WatchIndex, queue: CohortQueue) -> Iterator[bool]:
+        """Collect the events, absorbing the cohorts on the way. Yields between rounds."""
+        cohort, limits = self._cohort, self._limits
+        rows_left, bytes_left = limits.rows_per_round_max, limits.read_bytes_max
+        last, is_full = 0, False  # the last revision is known once a round has been full
+        ahead = first_row(queue.first_from(cohort.revision))
+        for chunk in self._history.rows_between(cohort.revision, self.last_revision):
+            for row, stored in chunk:
+                if last and main_of(row) != last:
+                    self.last_revision = main_of(row) - 1
+                    return
+                if row >= ahead:
+                    queue.absorb_until(cohort, main_of(row))
+                    ahead = first_row(queue.first_from(cohort.revision))
+                if is_full:
                     yield True
-                    work = 0
-                with_prev = b""
-                for group in index.matching(event.key):
-                    work += 1
-                    frames = self._frames.get(group)
-                    if frames is None or not group.wants(event):
-                        continue
-                    if group.flags & PREV_KV:
-                        with_prev = with_prev or frame_with_prev(self._history, event)
-                        frames.append(with_prev)
-                    else:
-                        frames.append(event.frame())
-                if with_prev:
-                    work += PREV_KV_WORK + 3 * (len(with_prev) >> 10)  # copied three times
-            yield True
+                    self.begin_round()
+                    rows_left, bytes_left = limits.rows_per_round_max, limits.read_bytes_max
+                    is_full = False
+                rows_left -= 1
+                bytes_left -= len(stored)
+                groups = index.matching(key_of(stored))
+                if (
+                    (groups and self._collect(groups, row, stored))
+                    or rows_left <= 0
+                    or bytes_left <= 0
+                ):
+                    last, is_full = main_of(row), True
+
+    def _collect(self, groups: Sequence[WatchGroup], row: bytes, stored: bytes) -> bool:
+        """Add a row to the groups that want it. Returns whether the round has had enough."""
+        self.work += len(groups)
+        unwanted, main = NO_DELETE if is_tombstone(row) else NO_PUT, main_of(row)
+        plain = with_prev = b""
+        for group in groups:
+            if group.flags & unwanted or group not in self._cohort.groups:
+                continue
+            if group.flags & PREV_KV:
+                if not with_prev:
+                    with_prev = frame_with_prev(self._history, event_of(row, stored))
+                    self.work += PREV_KV_WORK
+                frame = with_prev
+            else:
+                frame = plain = plain or frame_of(row, main, stored)
+            events = self.events.get(group)
+            if events is None:
+                events = self.events[group] = GroupEvents()
+            events.add(main, frame)
+        self._size += len(with_prev or plain)
+        return self._size >= self._limits.window_bytes_max or self.is_round_over()
+
+    def has_events(self, watcher: Watcher) -> bool:
+        """Return whether there are events that the watcher has not been sent."""
+        events = self.events.get(watcher.group)
+        return events is not None and events.revisions[-1] >= watcher.min_revision
+
+    def next_part(self, watcher: Watcher) -> Part:
+        """Return the next response of a watcher that `has_events`.
+
+        A large one is not complete yet: each call copies a round's worth of frames into it.
+        """
+        group, limits = watcher.group, self._limits
+        events = self.events[group]
+        if group is not self._parts_group:
+            self._parts_group, self._parts = group, {}
+        first = bisect_left(events.revisions, watcher.min_revision)
+        part = self._parts.get(first)
+        if part is None:
+            end = events.end_of_response(first, limits.response_bytes_max)
+            response = new_response(group, (), limits)
+            part = self._parts[first] = Part(end, events.revisions[end - 1], response)
+        if not part.is_complete:
+            start, work_max = first + part.response.events_count, limits.work_per_round_max
+            end = min(part.end, start + work_max, events.end_of_bytes(start, work_max << 10))
+            part.response.add(events.frames[start:end])
+            part.is_complete = end == part.end
+            self.work += end - start + (events.offsets[end] - events.offsets[start] >> 10)
+        return part

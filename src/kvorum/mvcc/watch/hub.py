@@ -7,45 +7,45 @@ Each watcher gets its events once and in order. It is only sent revisions from `
 which never decreases. While it is synced, `notify` sends it each revision. If it starts in the past
 or its stream's sink is full, it is unsynced: `notify` skips it, and sync rounds read history from
 `min_revision` until they reach the current revision. It becomes synced in that same call, and
-nothing can intervene on a single thread.
+nothing can intervene on a single thread. `cohorts` decides whose history a round reads.
 
 A full sink only marks the stream; each watcher becomes unsynced at the first event that it misses.
-A slow client costs one number, `min_revision`, while its events stay in the store. If compaction
-overtakes it, the watcher is cancelled.
+Beyond what its sink holds, a slow client costs one number, `min_revision`, while its events stay in
+the store. If compaction overtakes it, the watcher is cancelled.
 
 Invariants
     I1  a watcher in group.synced has been sent all events up to the hub's current revision,
         or has a `min_revision` above it
-    I2  stream.behind_count = its watchers in hub.unsynced + stream.stalled
+    I2  a watcher is in stream.unsynced exactly if it is in a cohort, which is queued or held by a
+        sweep
 
 Source: docs/facts/client.md, "Watches".
 """
 
 from __future__ import annotations
 
-from collections import OrderedDict
 from dataclasses import dataclass
-from itertools import chain, islice
-from typing import TYPE_CHECKING, final
+from itertools import chain
+from typing import TYPE_CHECKING, Final, final
 
 from kvorum.mvcc.watch import response
-from kvorum.mvcc.watch.history import (
-    HistoryWindow,
-    LargeRevision,
-    Part,
-    frame_with_prev,
-    new_response,
-)
+from kvorum.mvcc.watch.cohorts import Cohort, CohortQueue, Sweep
+from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev, new_response
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Sequence
+    from collections.abc import Callable, Iterator, Sequence
 
     from kvorum.mvcc.events import Event
     from kvorum.mvcc.watch.index import WatchGroup
     from kvorum.mvcc.watch.interfaces import History, StreamSink
+
+ROUNDS_PER_NEAR_ROUND: Final = 4
+"""One round in this many is for nearly synced watchers, which adds at most a third to a pass."""
+WATCHER_WORK: Final = 10
+"""The cost of a response to a watcher, or of moving it; see `WatchLimits.work_per_round_max`."""
 
 
 def _ignore() -> None:
@@ -94,7 +94,6 @@ class WatchHub:
         self.limits = limits or WatchLimits()
         self.refuses_negative_start = refuses_negative_start
         self.index = WatchIndex()
-        self.unsynced: OrderedDict[Watcher, None] = OrderedDict()  # longest wait first
         self._history = history
         self._header = header
         self._wake = wake
@@ -106,7 +105,10 @@ class WatchHub:
         self._progress_revision = history.revision  # at the last progress round
         self._quiet_since = history.revision  # at the round before that
         self._events_total = 0
-        self._large: LargeRevision | None = None  # while set, the rounds work on it alone
+        self._queue = CohortQueue()
+        self._sweep = Sweep(self._queue, is_near=False)
+        self._near_sweep = Sweep(self._queue, is_near=True)
+        self._rounds = 0
 
     # Called by the owner.
 
@@ -159,14 +161,20 @@ class WatchHub:
 
         Call it after each `wake`, and again while it returns True.
         """
-        if self._large is not None:
-            self._step_large(self._large)
-        else:
-            self._sync_window()
+        self._rounds += 1
+        sweep, near = self._sweep, self._near_sweep
+        if near.has_work() and (
+            self._rounds % ROUNDS_PER_NEAR_ROUND == 2
+            or not sweep.has_work()
+            or sweep.would_skip(near.cohort)
+        ):
+            self._step(near)
+        elif sweep.has_work():
+            self._step(sweep)
         for stream in tuple(self._progress_requests):
             self._send_requested_progress(stream)
         self._send_due_progress()
-        return bool(self.unsynced or self._progress_due) or self._large is not None
+        return bool(self._progress_due) or sweep.has_work() or near.has_work()
 
     def progress_round(self) -> None:
         """Schedule progress notifications for watchers without an event since the last round.
@@ -181,8 +189,9 @@ class WatchHub:
     def resync(self, history: History) -> None:
         """Switch to a store that a leader's snapshot has replaced."""
         self._history = history
-        self._large = None
         newest = history.revision
+        self._sweep.release(newest)
+        self._near_sweep.release(newest)
         for stream in self._streams:
             for watcher in stream.watchers.values():
                 if watcher.home is watcher.group.synced:
@@ -192,13 +201,12 @@ class WatchHub:
 
     def statistics(self) -> WatchStatistics:
         """Return the statistics, in O(streams)."""
-        behind = sum(stream.behind_count for stream in self._streams)
         return WatchStatistics(
             streams=len(self._streams),
             watchers=sum(len(stream.watchers) for stream in self._streams),
             groups=len(self.index.groups),
-            unsynced=len(self.unsynced),
-            stalled=behind - len(self.unsynced),
+            unsynced=sum(len(stream.unsynced) for stream in self._streams),
+            stalled=sum(len(stream.stalled) for stream in self._streams),
             events_total=self._events_total,
         )
 
@@ -208,8 +216,11 @@ class WatchHub:
         Cost: O(unsynced watchers).
         """
         after = self._history.revision + 1
-        behind = chain(self.unsynced, *(stream.stalled for stream in self._streams))
-        return sum(after - watcher.min_revision for watcher in behind)
+        return sum(
+            after - watcher.next_revision()
+            for stream in self._streams
+            for watcher in chain(stream.unsynced, stream.stalled)
+        )
 
     # Called by streams.
 
@@ -247,8 +258,8 @@ class WatchHub:
     def resume(self, stream: WatchStream) -> None:
         """Resume syncing the watchers of a stream whose sink is writable again."""
         for watcher in tuple(stream.stalled):
-            watcher.move(self.unsynced)
-        if self.unsynced or stream in self._progress_requests:
+            self._fall_behind(watcher, watcher.min_revision)
+        if stream in self._progress_requests:
             self._wake()
 
     def request_progress(self, stream: WatchStream) -> None:
@@ -314,81 +325,82 @@ class WatchHub:
 
     def _fall_behind(self, watcher: Watcher, next_revision: int) -> None:
         stream = watcher.stream
+        self._queue.discard(watcher)
         watcher.min_revision = next_revision
-        stream.behind_count += 1
         if stream.is_blocked:
             watcher.move(stream.stalled)
         else:
-            watcher.move(self.unsynced)
+            watcher.move(stream.unsynced)
+            self._queue.add(watcher)
             self._wake()
 
-    def _pick_batch(self) -> list[Watcher]:
-        """Choose the watchers for one window, starting at the one that has waited longest.
+    def _step(self, sweep: Sweep) -> None:
+        """Begin a sweep's next window, or continue one that takes several rounds."""
+        cohort, compact_revision = sweep.cohort, self._history.compact_revision
+        if cohort is None:
+            cohort = sweep.take(self._history.revision)
+            sweep.steps, sweep.compact_revision = self._sync_window(cohort), compact_revision
+        # A compaction since then may have deleted rows that the window has yet to read.
+        is_overtaken = compact_revision >= max(cohort.revision, sweep.compact_revision + 1)
+        if is_overtaken or not cohort.groups or not next(sweep.steps, False):
+            sweep.release(self._history.revision)
 
-        Watchers before or beyond that window keep their place in the queue.
+    def _sync_window(self, cohort: Cohort) -> Iterator[bool]:
+        """Advance a cohort by one window. Yields between rounds.
+
+        A watcher becomes synced only in the round that has read the current revision: the next
+        round may come after a write. So if such a window has more watchers than a round can serve,
+        the rest stay where they are, and read it again. Any other window is sent to its end.
         """
-        compact_revision = self._history.compact_revision
-        batch: list[Watcher] = []
-        for watcher in list(islice(self.unsynced, self.limits.unsynced_per_round_max)):
-            revision = watcher.min_revision
-            if watcher.stream.is_blocked:
-                watcher.move(watcher.stream.stalled)
-            elif revision < compact_revision:
-                self._end_compacted(watcher)
-            elif not batch or revision >= batch[0].min_revision:
-                batch.append(watcher)
-        return batch
-
-    def _sync_window(self) -> None:
-        batch = self._pick_batch()
-        if not batch:
+        if cohort.revision < self._history.compact_revision:
+            self._drop_compacted(cohort)
             return
-        first = batch[0].min_revision
-        with_prev = {watcher.group for watcher in batch if watcher.group.flags & PREV_KV}
+        window = HistoryWindow(self._history, cohort, self.limits)
+        yield from window.read(self.index, self._queue)
+        is_last = window.last_revision == self._history.revision and not window.is_large
+        groups = list(cohort.groups) if is_last else list(window.events)
+        for watcher in cohort.watchers_of(groups):
+            while watcher.cohort is cohort and window.has_events(watcher):
+                self._send_part(window, watcher)
+                if window.is_round_over() and not is_last:
+                    yield True
+                    window.begin_round()
+            if is_last and watcher.cohort is cohort:
+                self._queue.discard(watcher)
+                watcher.min_revision = window.last_revision + 1
+                watcher.move(watcher.group.synced)
+                window.work += WATCHER_WORK
+                if window.is_round_over() and cohort.groups:
+                    return
+        cohort.revision = window.last_revision + 1
 
-        def wants_prev(key: bytes) -> bool:
-            return not with_prev.isdisjoint(self.index.matching(key))
-
-        window = HistoryWindow(self._history, first, self.limits, wants_prev if with_prev else None)
-        if window.last_revision < first:
-            waiting = [watcher for watcher in batch if watcher.min_revision == first]
-            self._large = LargeRevision(self._history, waiting, self.index, self.limits)
-        for watcher in batch:
-            if window.work >= self.limits.work_per_round_max:
-                break  # the others keep their place in the queue
-            if watcher.min_revision <= window.last_revision:
-                parts = window.parts(watcher.group, watcher.min_revision)
-                window.work += self._catch_up(watcher, parts, window.last_revision) >> 10
-
-    def _step_large(self, large: LargeRevision) -> None:
-        """Take one step through the revision and, after the last, send it to one watcher."""
-        watchers = large.watchers
-        while watchers and watchers[0].home is not self.unsynced:  # cancelled meanwhile
-            del watchers[0]
-        if not watchers or large.is_overtaken():
-            self._large = None
-        elif (parts := large.step(watchers[0].group)) is not None:
-            self._catch_up(watchers.pop(0), parts, large.revision)
-
-    def _catch_up(self, watcher: Watcher, parts: list[Part], last_revision: int) -> int:
-        """Send history up to `last_revision`, until the sink is full. Returns the bytes sent."""
-        stream, sent_bytes = watcher.stream, 0
-        for part in parts:
-            if stream.is_blocked:
-                watcher.move(stream.stalled)
-                return sent_bytes
+    def _send_part(self, window: HistoryWindow, watcher: Watcher) -> None:
+        """Send a watcher its next response, or continue to build that."""
+        stream = watcher.stream
+        if stream.is_blocked:
+            # All stall together. Otherwise each would run ahead to its next event, and they would
+            # resume from as many positions after every pause.
+            for other in tuple(stream.unsynced):
+                self._fall_behind(other, other.next_revision())
+            return
+        part = window.next_part(watcher)
+        if part.is_complete:
+            watcher.min_revision, watcher.is_quiet = part.last_revision + 1, False
             stream.send_events(part.response, self.header(), watcher.id_part)
-            sent_bytes += part.response.size_bytes
-            watcher.min_revision = part.last_revision + 1
-            watcher.is_quiet = False
             self._events_total += part.response.events_count
-        watcher.min_revision = last_revision + 1
-        if watcher.min_revision > self._history.revision:
-            stream.behind_count -= 1
-            watcher.move(watcher.group.synced)
-        else:
-            self.unsynced.move_to_end(watcher)  # round-robin
-        return sent_bytes
+            window.work += WATCHER_WORK + (part.response.size_bytes >> 10)
+
+    def _drop_compacted(self, cohort: Cohort) -> None:
+        """Dissolve a round's worth of a cohort that a compaction has overtaken."""
+        work_left = self.limits.work_per_round_max
+        for watcher in cohort.watchers_of(list(cohort.groups)):
+            if watcher.min_revision < self._history.compact_revision:
+                self._end_compacted(watcher)
+            else:
+                self._fall_behind(watcher, watcher.min_revision)
+            work_left -= WATCHER_WORK
+            if work_left <= 0:
+                break
 
     def _end_compacted(self, watcher: Watcher) -> None:
         """Cancel a watcher as compacted. Its ID stays in use until the client cancels."""
@@ -399,17 +411,15 @@ class WatchHub:
         )
 
     def _retire(self, watcher: Watcher) -> None:
-        stream = watcher.stream
-        if watcher.home is not None and watcher.home is not watcher.group.synced:
-            stream.behind_count -= 1
+        self._queue.discard(watcher)
         watcher.move(None)
-        stream.future.pop(watcher, None)
+        watcher.stream.future.pop(watcher, None)
         self._progress_watchers.pop(watcher, None)
 
     # Progress notifications.
 
     def _send_requested_progress(self, stream: WatchStream) -> None:
-        if stream.is_blocked or stream.behind_count:
+        if stream.is_blocked or stream.unsynced or stream.stalled:
             return
         newest = self._history.revision
         if stream.future:

@@ -11,8 +11,6 @@ from typing import TYPE_CHECKING, Protocol
 if TYPE_CHECKING:
     from collections.abc import Iterable, Sequence
 
-    from kvorum.mvcc.events import Event
-
 MIB = 1 << 20
 
 
@@ -27,11 +25,8 @@ class History(Protocol):
     def compact_revision(self) -> int:
         """The oldest readable revision."""
 
-    def events_between(self, start: int, end: int) -> Iterable[tuple[int, Sequence[Event]]]:
-        """Yield the events of each revision in `[start, end]`, in order and lazily.
-
-        A large revision comes as an empty list, followed by its events in chunks.
-        """
+    def rows_between(self, start: int, end: int) -> Iterable[list[tuple[bytes, bytes]]]:
+        """Yield the row keys and stored values of the revisions `[start, end]`, in chunks."""
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return the encoded KeyValue of `key` at `revision`, or None."""
@@ -75,19 +70,14 @@ class WatchLimits:
     """
 
     window_bytes_max: int = MIB // 4
-    """A sync round stops reading at this size, which bounds its time and memory."""
+    """A sync round stops reading once its events have this size, which bounds time and memory."""
 
-    revisions_per_round_max: int = 1_000
-    """Revisions read per sync round."""
-
-    events_per_round_max: int = 1_000
-    """A sync round reads no further revision once it has this many events."""
+    read_bytes_max: int = MIB
+    rows_per_round_max: int = 1_000
+    """It also stops at these bytes or rows, including those that no watcher wants."""
 
     work_per_round_max: int = 10_000
     """A sync round ends at this work: one for each event matched to a group, and per KiB copied."""
-
-    unsynced_per_round_max: int = 512
-    """Watchers per sync round."""
 
     progress_per_round_max: int = 1_000
     """Periodic progress notifications per sync round."""

@@ -6,7 +6,7 @@ client's requests to `handle`.
 A watcher is always in one of four places (`Watcher.home`):
 
     group.synced      gets live events
-    hub.unsynced      behind; the next sync rounds read history for it
+    stream.unsynced   behind, and in a cohort, for which the next sync rounds read history
     stream.stalled    behind, and the stream's sink is full; waits for `writable()`
     None              compacted; as in stock, its ID stays in use until the client cancels
 
@@ -33,6 +33,7 @@ from kvorum.proto.rpc_pb2 import WatchCreateRequest
 if TYPE_CHECKING:
     from collections.abc import MutableMapping
 
+    from kvorum.mvcc.watch.cohorts import Cohort
     from kvorum.mvcc.watch.hub import WatchHub
     from kvorum.mvcc.watch.index import WatchGroup
     from kvorum.mvcc.watch.interfaces import StreamSink
@@ -55,9 +56,18 @@ def permit(_: WatchCreateRequest) -> None:
 
 @final
 class Watcher:
-    """One watch. `min_revision` is the first revision that it has not been sent."""
+    """One watch. It is sent no revision before `min_revision`."""
 
-    __slots__ = ("group", "home", "id_part", "is_quiet", "min_revision", "stream", "watch_id")
+    __slots__ = (
+        "cohort",
+        "group",
+        "home",
+        "id_part",
+        "is_quiet",
+        "min_revision",
+        "stream",
+        "watch_id",
+    )
 
     def __init__(
         self, stream: WatchStream, watch_id: int, group: WatchGroup, min_revision: int
@@ -68,7 +78,13 @@ class Watcher:
         self.group = group
         self.min_revision = min_revision
         self.home: MutableMapping[Watcher, None] | None = None
+        self.cohort: Cohort | None = None
         self.is_quiet = True  # no event from history since the last progress notification
+
+    def next_revision(self) -> int:
+        """Return the first revision that a watcher that is behind still needs."""
+        cohort = self.cohort
+        return self.min_revision if cohort is None else max(self.min_revision, cohort.revision)
 
     def move(self, home: MutableMapping[Watcher, None] | None) -> None:
         if self.home is not None:
@@ -87,12 +103,12 @@ class WatchStream:
         "_hub",
         "_next_id",
         "_send_parts",
-        "behind_count",
         "future",
         "is_blocked",
         "is_closed",
         "send",
         "stalled",
+        "unsynced",
         "watchers",
     )
 
@@ -104,9 +120,9 @@ class WatchStream:
         self.send = sink.send
         self._send_parts = sink.send_parts
         self.watchers: dict[int, Watcher] = {}
+        self.unsynced: dict[Watcher, None] = {}
         self.stalled: dict[Watcher, None] = {}
         self.future: dict[Watcher, None] = {}  # watchers that start at a future revision
-        self.behind_count = 0  # watchers in hub.unsynced or stalled
         self.is_blocked = False
         self.is_closed = False
         self._next_id = 0

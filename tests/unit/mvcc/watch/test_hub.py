@@ -323,7 +323,7 @@ def test_negative_start_is_compacted_in_35() -> None:
 
 def test_round_is_bounded_and_nobody_starves() -> None:
     """One watcher has far to go; one that comes later and has little to do is not kept waiting."""
-    with member(WatchLimits(revisions_per_round_max=10, unsynced_per_round_max=4)) as m:
+    with member(WatchLimits(rows_per_round_max=10)) as m:
         for _ in range(100):
             m.put(b"k")
         far, near = m.client(), m.client()
@@ -668,7 +668,7 @@ def test_statistics_after_compaction_cancel_and_close_count_a_watcher_once() -> 
         m.catch_up()
         client.cancel(0)
         client.cancel(0)
-        assert client.stream.behind_count == 0
+        assert not client.stream.unsynced | client.stream.stalled
         client.stream.close()
         statistics = m.hub.statistics()
         assert (statistics.watchers, statistics.unsynced, statistics.stalled) == (1, 0, 0)

@@ -8,7 +8,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from kvorum.mvcc import history
+from kvorum.mvcc.watch import history
+from kvorum.mvcc.watch.hub import ROUNDS_PER_NEAR_ROUND, WATCHER_WORK
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.write import LARGE_CHANGES
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
@@ -19,9 +20,9 @@ CHUNK, KEYS, LARGE = 10, 95, 3
 
 
 @pytest.fixture
-def m(monkeypatch: pytest.MonkeyPatch) -> Iterator[Member]:
-    monkeypatch.setattr(history, "CHUNK_EVENTS", CHUNK)
-    with member(WatchLimits(fragment_bytes_max=500)) as started:
+def m() -> Iterator[Member]:
+    limits = WatchLimits(fragment_bytes_max=500, response_bytes_max=500, rows_per_round_max=CHUNK)
+    with member(limits) as started:
         started.put(b"k07", b"old")
         yield started
 
@@ -59,13 +60,14 @@ def test_large_revision_arrives_as_it_does_live(
         assert client.messages[1:] == live.messages[1:]
 
 
+@pytest.mark.pure
 def test_large_revision_takes_a_round_for_each_chunk(
     m: Member, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     write_large(m)
     m.put(b"k07")
-    read = Mock(wraps=history.summary_of)
-    monkeypatch.setattr(history, "summary_of", read)
+    read = Mock(wraps=history.key_of)
+    monkeypatch.setattr(history, "key_of", read)
     client = m.client()
     client.create(b"k", b"l", start_revision=2)
     is_busy = True
@@ -121,7 +123,6 @@ SMALL_STEPS = WatchLimits(
 def test_rounds_read_and_copy_bounded_bytes(
     deletes: bool, keys_per_revision: int, fragment: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(history, "CHUNK_BYTES", 30 * 1024)
     keys, fields = [b"k%02d" % number for number in range(60)], {"fragment": fragment}
     with member(SMALL_STEPS) as m:
         start = m.txn([(key, VALUE) for key in keys]) + 1
@@ -130,8 +131,8 @@ def test_rounds_read_and_copy_bounded_bytes(
         for at in range(0, len(keys), keys_per_revision):
             changed = keys[at : at + keys_per_revision]
             m.txn([(key, None, "delete") if deletes else (key, VALUE) for key in changed])
-        reads = Mock(wraps=m.store.kv_at if deletes else history.summary_of)
-        monkeypatch.setattr(*((m.store, "kv_at") if deletes else (history, "summary_of")), reads)
+        reads = Mock(wraps=m.store.kv_at if deletes else history.key_of)
+        monkeypatch.setattr(*((m.store, "kv_at") if deletes else (history, "key_of")), reads)
         late.create(b"k", b"l", start_revision=start, prev_kv=deletes, **fields)
         is_busy = True
         while is_busy:
@@ -145,17 +146,26 @@ def test_rounds_read_and_copy_bounded_bytes(
 
 
 def test_round_serves_watchers_up_to_its_work_limit() -> None:
-    with member(SMALL_STEPS) as m:
-        m.txn([(b"k%02d" % number, b"v") for number in range(20)])
+    with member(WatchLimits(work_per_round_max=4 * WATCHER_WORK)) as m:
+        m.put(b"k")
         client = m.client()
-        for number in range(10):
-            client.create(b"k", b"l%d" % number, start_revision=2)
+        for _ in range(10):
+            client.create(b"k", start_revision=2)
         client.take()
         served = []
-        while m.hub.unsynced:
+        while m.hub.statistics().unsynced:
             m.hub.sync_round()
             served.append([one.watch_id for one in client.take()])
+            m.put(b"other")  # no round finds the revision that the last has left
     assert served == [[0, 1], [2, 3], [4, 5], [6, 7], [8, 9]]
+
+
+def test_large_revision_does_not_delay_a_nearly_synced_watcher(m: Member) -> None:
+    client, near = half_way(m), m.client()
+    near.create(b"x", start_revision=m.put(b"x"))
+    for _ in range(ROUNDS_PER_NEAR_ROUND):
+        m.hub.sync_round()
+    assert (client.take(), near.take_texts()[1:]) == ([], ["0: +x@4 at 4"])
 
 
 def test_large_write_leaves_a_watcher_no_rows_to_sort(m: Member) -> None:

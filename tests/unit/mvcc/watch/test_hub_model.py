@@ -2,9 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any
-from unittest.mock import patch
 
 from hypothesis import given, settings
 from hypothesis import strategies as st
@@ -21,10 +20,6 @@ LIMITS = WatchLimits(
     fragment_bytes_max=120,
     response_bytes_max=80,
     window_bytes_max=200,
-    events_per_round_max=5,
-    revisions_per_round_max=4,
-    work_per_round_max=4,
-    unsynced_per_round_max=3,
     progress_per_round_max=2,
 )
 
@@ -252,11 +247,13 @@ class Run:
 
 
 @settings(max_examples=300)
-@given(steps=st.lists(steps, max_size=60), chunk_events=st.sampled_from([2, 1000]))
+@given(
+    steps=st.lists(steps, max_size=60), rows=st.sampled_from([2, 5]), work=st.sampled_from([4, 40])
+)
 def test_every_watcher_sees_its_part_of_history_once_and_in_order(
-    steps: list[tuple[Any, ...]], chunk_events: int
+    steps: list[tuple[Any, ...]], rows: int, work: int
 ) -> None:
-    with patch("kvorum.mvcc.history.CHUNK_EVENTS", chunk_events), member(LIMITS) as m:
+    with member(replace(LIMITS, rows_per_round_max=rows, work_per_round_max=work)) as m:
         run = Run(m)
         for step in steps:
             run.step(*step)

@@ -1,0 +1,178 @@
+"""What catch-up costs, in rows read and in rounds, while writes go on."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from random import Random
+from typing import Any
+
+import pytest
+
+from kvorum.mvcc.watch.interfaces import WatchLimits
+from kvorum.proto.ranges import prefix_range
+from tests.seeds import SEED
+from tests.unit.mvcc.watch.hubs import Client, Member, member
+
+pytestmark = pytest.mark.pure
+
+PREFIXES = 50
+LIMITS = WatchLimits(rows_per_round_max=200, read_bytes_max=256 * 1024)
+SHAPES = {"small values": (12_000, 1, 10), "large values": (100, 12, 8_000)}
+"""Revisions, their rows, and the bytes of a value. A pass takes at most `PASS_ROUNDS`."""
+PASS_ROUNDS = 70
+
+
+class Run:
+    """A member with history, a list of its changes, and the count of the rows read from it."""
+
+    def __init__(self, m: Member, shape: tuple[int, int, int]) -> None:
+        self.m, self.random = m, Random(SEED)
+        revisions, rows, value_bytes = shape
+        self._value = bytes(value_bytes)
+        self.changes: list[tuple[int, bytes]] = []
+        self.watches: dict[Client, list[tuple[bytes, int]]] = {}
+        self.rows_read = 0
+        for _ in range(revisions):
+            self.write(rows)
+        m.store.backend.commit()
+        self.scan = m.store.backend.scan
+
+    def counting_scan(self, *args: Any, **options: Any) -> Iterator[list[Any]]:
+        for chunk in self.scan(*args, **options):
+            self.rows_read += len(chunk)
+            yield chunk
+
+    def any_key(self) -> bytes:
+        return b"%02d/%d" % (self.random.randrange(PREFIXES), self.random.randrange(10))
+
+    def write(self, rows: int) -> None:
+        keys = list(dict.fromkeys(self.any_key() for _ in range(rows)))
+        revision = self.m.txn([(key, self._value) for key in keys])
+        self.changes += ((revision, key) for key in keys)
+
+    def watch(self, start: int, name: bytes, client: Client | None = None) -> Client:
+        """Watch a key, or a prefix that ends with a slash."""
+        client = client or self.m.client()
+        client.create(
+            *(prefix_range(name) if name.endswith(b"/") else [name]), start_revision=start
+        )
+        self.watches.setdefault(client, []).append((name, start))
+        return client
+
+    def anywhere(self) -> int:
+        return self.random.randint(2, self.m.store.revision)
+
+    def until(
+        self, is_done: Callable[[], object], rounds_max: int, each: Callable[[], object] = int
+    ) -> None:
+        """Alternate `each`, a write and a round."""
+        for _ in range(rounds_max):
+            each()
+            self.write(1)
+            self.m.hub.sync_round()
+            if is_done():
+                return
+        pytest.fail(f"not done after {rounds_max} rounds and {self.passes():.1f} passes")
+
+    def is_synced(self) -> bool:
+        statistics = self.m.hub.statistics()
+        return not statistics.unsynced + statistics.stalled
+
+    def passes(self) -> float:
+        return self.rows_read / len(self.changes)
+
+    def check_events(self) -> None:
+        changes_of: dict[bytes, list[tuple[int, bytes]]] = {}
+        for revision, key in self.changes:
+            for name in (key, key[:3]):
+                changes_of.setdefault(name, []).append((revision, key))
+        for client, watches in self.watches.items():
+            got: list[list[tuple[int, bytes]]] = [[] for _ in watches]
+            for response in client.responses:
+                got[response.watch_id] += ((e.kv.mod_revision, e.kv.key) for e in response.events)
+            assert got == [
+                [change for change in changes_of.get(name, ()) if change[0] >= start]
+                for name, start in watches
+            ]
+
+
+def has_caught_up(client: Client) -> Callable[[], bool]:
+    """Return a condition: a progress request is answered once all watchers are synced."""
+    client.request_progress()
+    return lambda: any(response.watch_id == -1 for response in client.responses)
+
+
+@pytest.fixture(params=SHAPES.values(), ids=SHAPES)
+def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
+    with member(LIMITS) as m:
+        run = Run(m, request.param)
+        monkeypatch.setattr(type(m.store.backend), "scan", run.counting_scan)
+        yield run
+
+
+def test_catch_up_from_many_positions_reads_history_about_once(run: Run) -> None:
+    for number in range(1_500):
+        name = (run.any_key(), run.any_key()[:3])[number % 2] if number < 200 else b"q%d" % number
+        run.watch(run.anywhere(), name)
+    run.until(run.is_synced, 3 * PASS_ROUNDS)
+    assert run.passes() < 2
+    run.check_events()
+
+
+def test_catch_up_of_nearly_synced_watchers_does_not_wait_for_the_oldest(run: Run) -> None:
+    for _ in range(50):
+        run.watch(run.anywhere() // 2, run.any_key())
+    for _ in range(40):
+        run.write(1)
+    near = run.m.client()
+    for behind in range(40):
+        run.watch(run.m.store.revision - behind, run.any_key()[:3], near)
+    run.until(has_caught_up(near), 20)
+    assert not run.is_synced()
+
+
+@pytest.mark.parametrize("arrivals", ["oldest", "nearly synced", "anywhere"])
+def test_catch_up_is_not_starved_by_watchers_that_keep_arriving(run: Run, arrivals: str) -> None:
+    def arrive() -> None:
+        starts = {"oldest": 2, "nearly synced": run.m.store.revision, "anywhere": run.anywhere()}
+        run.watch(starts[arrivals], b"quiet")
+
+    first = run.m.client()
+    for _ in range(50):
+        run.watch(run.anywhere(), run.any_key(), first)
+    run.until(has_caught_up(first), 3 * PASS_ROUNDS, arrive)
+    run.until(run.is_synced, 3 * PASS_ROUNDS)
+    assert run.passes() < 4
+    run.check_events()
+
+
+def test_catch_up_of_a_slow_client_keeps_its_watchers_together(run: Run) -> None:
+    slow = run.m.client()
+    for _ in range(100):
+        run.watch(run.anywhere(), run.any_key(), slow)
+    slow.capacity = 1
+
+    def read_sometimes() -> None:
+        if slow.stream.is_blocked and run.random.random() < 0.3:
+            slow.drain(100)
+
+    run.until(run.is_synced, 10 * PASS_ROUNDS, read_sometimes)
+    assert run.passes() < 3
+    slow.drain()
+    run.m.catch_up()
+    run.check_events()
+
+
+def test_catch_up_neither_waits_nor_reads_for_paused_clients(run: Run) -> None:
+    paused = [run.watch(run.anywhere() // 2, run.any_key()[:3]) for _ in range(50)]
+    for client in paused:
+        client.capacity = 1
+    run.until(has_caught_up(run.watch(2, run.any_key())), 3 * PASS_ROUNDS)
+    assert run.passes() < 2
+    run.rows_read = 0
+    assert (run.m.hub.sync_round(), run.rows_read) == (False, 0)
+    for client in paused:
+        client.drain()
+    run.until(run.is_synced, 3 * PASS_ROUNDS)
+    assert run.passes() < 2
+    run.check_events()
