@@ -10,6 +10,7 @@ import pytest
 import yaml
 
 from kvorum.ops.command_line import flags_of, is_kvorum
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
 from tests.cluster import command_of
@@ -17,6 +18,7 @@ from tests.interop.params import stock_versions
 from tests.interop.test_v2_data import v2
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
+from tests.runbook.kubelet import MIRROR_POD_S, Kubelet
 from tests.runbook.machine import start_machine
 from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
@@ -234,28 +236,49 @@ def test_migrate_waits_for_manual_restart(tmp_path):
 
 
 def test_migrate_round_trip_restores_static_pod_manifest(tmp_path):
-    """The test plays the kubelet, and an image is a kind of member."""
-    manifest = tmp_path / "etcd.yaml"
-    with (
-        local_cluster(["stock3.5"]) as cluster,
-        background_runs(tmp_path) as begin,
-        pytest.MonkeyPatch.context() as patch,
-    ):
-        patch.setenv("PYTHONFAULTHANDLER", "1")
-        (member,) = cluster.members
-        first = {"image": "stock3.5", "command": ["etcd", *member.flags()]}
-        manifest.write_text(yaml.safe_dump({"spec": {"containers": [first]}}))
+    with local_cluster(["stock3.5"]) as cluster, background_runs(tmp_path) as begin:
+        kubelet = Kubelet(cluster, "stock3.5", tmp_path)
+        first = kubelet.container
         for to, image in (("kvorum", "kvorum"), ("etcd", "stock3.5")):
-            old = manifest.read_text()
-            flags = [f"--to={to}", "--local", f"--manifest={manifest}", f"--image={image}"]
-            run = begin(*migrate(cluster, *flags), env={"PATH": str(tmp_path)})  # without crictl
-            wait_until(lambda old=old: manifest.read_text() != old, "a new manifest")
-            cluster.stop(0)
-            (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
-            member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
-            cluster.restart(0)
+            flags = [f"--to={to}", *kubelet.flags, f"--image={image}"]
+            kubelet.replace_pod(run := begin(*migrate(cluster, *flags), env=kubelet.env))
             run.wait_done()
-        assert now == first
+        assert kubelet.container == first
+
+
+@pytest.mark.extended
+def test_migrate_resumed_while_the_kubelet_is_slow_keeps_the_new_pod(tmp_path):
+    with local_cluster(["stock3.5"]) as cluster, background_runs(tmp_path) as begin:
+        kubelet = Kubelet(cluster, "stock3.5", tmp_path)
+        words = migrate(cluster, *kubelet.flags, "--image=kvorum")
+        kubelet.stop_pod(run := begin(*words, env=kubelet.env))
+        run.kill()
+        kubelet.delete_mirror_pod(run := begin(*words, env=kubelet.env), KUBEADM_WAIT_S)
+        kubelet.start_pod()
+        run.wait_done()
+        assert (kubelet.container["image"], "as before" in run.text) == ("kvorum", False)
+
+
+@pytest.mark.extended
+def test_migrate_with_short_wait_warns_and_still_completes_the_rollback(tmp_path):
+    """The kubelet starts the new Pod after the rollback, so the directory has to be exported."""
+    with local_cluster(["stock3.5"]) as cluster, background_runs(tmp_path) as begin:
+        kubelet, database = Kubelet(cluster, "stock3.5", tmp_path), database_of(cluster.members[0])
+        words = migrate(cluster, *kubelet.flags, "--image=kvorum", "--wait=30s")
+        kubelet.stop_pod(run := begin(*words, env=kubelet.env))
+        new = kubelet.container
+        kubelet.delete_mirror_pod(run)
+        assert run.wait_for_output("to run the old Pod again"), run.text
+        kubelet.start_pod(new)
+        assert not is_bolt(database)
+        kubelet.delete_mirror_pod(run, 2 * MIRROR_POD_S)
+        assert run.process.poll() is None, run.text
+        kubelet.stop_pod(run)
+        wait_until(lambda: is_bolt(database), lambda: run.text)
+        kubelet.start_pod()
+        assert run.process.wait(60) == FAILED
+        for text in ("may roll back a good Pod", "in 30 s (it was waiting for", "was rolled back"):
+            assert text in run.text
 
 
 @pytest.mark.parametrize(("old", "command"), [("stock3.4", "upgrade run"), ("stock3.5", "migrate")])

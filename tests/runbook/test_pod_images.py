@@ -9,10 +9,12 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from tests.cluster import Cluster
 from tests.crictl import Crictl, container, image
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
+from tests.runbook.kubelet import Kubelet
 from tests.runbook.ops_cli import DONE, FAILED, REFUSED, kvorum
 from tests.runbook.test_upgrade_command import at
 from tests.runbook.test_upgrade_local import local_cluster
@@ -74,10 +76,9 @@ def test_dry_run_passes_only_a_checked_image(
     [
         "exits",
         pytest.param("exits while the run is interrupted", marks=pytest.mark.extended),
-        pytest.param("is never created", marks=pytest.mark.extended),
     ],
 )
-def test_pod_that_cannot_start_is_rolled_back_long_before_the_timeout(
+def test_pod_that_exits_is_rolled_back_long_before_the_timeout(
     case: str, cluster: Cluster, tmp_path: Path
 ) -> None:
     """The test's own deadlines are far below the default --wait."""
@@ -89,25 +90,44 @@ def test_pod_that_cannot_start_is_rolled_back_long_before_the_timeout(
     flags = [*pod_flags(cluster, manifest := tmp_path / "etcd.yaml"), f"--image={KVORUM_IMAGE}"]
     old, (member,) = manifest.read_text(), cluster.members
     with background_runs(tmp_path) as begin:
-        env = {"PATH": str(tmp_path)} if "never" in case else crictl.env
-        run = begin("migrate", *flags, env=env)
+        run = begin("migrate", *flags, env=crictl.env)
         wait_until(lambda: manifest.read_text() != old, lambda: run.text)
-        assert crictl.images == ([] if "never" in case else [KVORUM_IMAGE])
+        assert crictl.images == [KVORUM_IMAGE]
         assert yaml.safe_load(manifest.read_text())["spec"]["containers"][0]["command"][0] == "etcd"
         if "interrupted" in case:
             run.kill()
         cluster.stop(0)
         crictl.update(containers=[container("second", "EXITED", "new")])
         if "interrupted" in case:
-            run = begin("migrate", *flags, env=env)
+            run = begin("migrate", *flags, env=crictl.env)
         wait_until(lambda: manifest.read_text() == old, lambda: run.text)
         if "interrupted" in case:  # or it would try again
             run.kill()
         cluster.restart(0)
         if "interrupted" not in case:
             assert run.process.wait(60) == FAILED
-            assert ("does not run 30 s" if "never" in case else "exec format error") in run.text
+            assert "exec format error" in run.text
             assert "It was rolled back" in run.text
+    assert is_well(member.host, member.client_port)
+
+
+@pytest.mark.extended
+def test_pod_that_is_never_created_is_rolled_back_at_the_timeout(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    kubelet, (member,) = Kubelet(cluster, "stock3.5", tmp_path), cluster.members
+    flags = [at(cluster), *kubelet.flags, f"--backup={tmp_path}/backup.db", "--image=kvorum"]
+    with background_runs(tmp_path) as begin:
+        kubelet.stop_pod(run := begin("migrate", *flags, env=kubelet.env))
+        kubelet.delete_mirror_pod(run, KUBEADM_WAIT_S)
+        assert kubelet.container["image"] == "kvorum"
+        kubelet.delete_mirror_pod(run, KUBEADM_WAIT_S)
+        assert run.wait_for_output("to run the old Pod again"), run.text
+        kubelet.delete_mirror_pod(run)
+        kubelet.start_pod()
+        assert run.process.wait(60) == FAILED
+        assert "in 600 s (it was waiting for the kubelet to start the new Pod" in run.text
+        assert "It was rolled back" in run.text
     assert is_well(member.host, member.client_port)
 
 

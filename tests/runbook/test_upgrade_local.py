@@ -9,13 +9,13 @@ from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
-import yaml
 
 from kvorum.ops.upgrade.process_lookup import find_process
 from tests.cluster import Cluster, command_of, start_cluster
 from tests.crictl import Crictl, image
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
+from tests.runbook.kubelet import Kubelet
 from tests.runbook.machine import start_machine
 from tests.runbook.ops_cli import FAILED, STATE, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_interrupted_commands import UPGRADES
@@ -161,23 +161,15 @@ def test_local_upgrade_kill_leaves_no_member_stopped(kinds: list[str], tmp_path:
 def test_local_upgrade_rewrites_static_pod_manifest(
     kind: str, starts: bool, tmp_path: Path
 ) -> None:
-    """The test plays the kubelet, and an image is a kind of member."""
-    manifest = tmp_path / "etcd.yaml"
     with local_cluster([kind]) as cluster, background_runs(tmp_path) as begin:
-        (member,) = cluster.members
-        container = {"image": kind, "command": ["etcd", *member.flags()]}
-        manifest.write_text(old := yaml.safe_dump({"spec": {"containers": [container]}}))
-        flags = ["--local", f"--manifest={manifest}", "--image=stock3.5"]
-        flags.append("--wait=60s" if starts else "--wait=10s")
+        kubelet = Kubelet(cluster, kind, tmp_path)
         crictl = Crictl(tmp_path / "bin", registry={"stock3.5": image(tags=("etcd:3.5.1",))})
-        run = begin(*upgrade(cluster), *flags, env=crictl.env)
-        wait_until(lambda: manifest.read_text() != old, "a new manifest")
-        cluster.stop(0)
+        flags = [*kubelet.flags, "--image=stock3.5", "--wait=100s" if starts else "--wait=10s"]
+        kubelet.stop_pod(run := begin(*upgrade(cluster), *flags, env=kubelet.env | crictl.env))
+        kubelet.delete_mirror_pod(run)
         if not starts:
-            wait_until(lambda: manifest.read_text() == old, "the old manifest")
-        (now,) = yaml.safe_load(manifest.read_text())["spec"]["containers"]
-        member.command, member.extra_flags = command_of(now["image"])[0], now["command"][1:]
-        cluster.restart(0)
+            wait_until(lambda: kubelet.container["image"] == kind, "the old manifest")
+        kubelet.start_pod()
         assert run.wait_for_output("m1 runs 3.5" if starts else "It was rolled back"), run.text
 
 

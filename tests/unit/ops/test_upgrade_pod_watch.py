@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.errors import OperationError
-from kvorum.ops.upgrade.pod_watch import PodWatch, describe_pod
+from kvorum.ops.upgrade.pod_watch import RUNNING, STARTING, STOPPING, PodWatch, describe_pod
 from tests.crictl import Crictl, container
 
 BEFORE = [container("crashed", "EXITED", "older"), container("serving", "RUNNING", "old")]
@@ -21,7 +21,7 @@ class Node:
     """It has a running Pod, whose successor has the same flags."""
 
     def __init__(self, directory: Path, stack: ExitStack) -> None:
-        self._stack, self._flags, self.now = stack, [f"--data-dir={directory}"], 0.0
+        self._stack, self._flags = stack, [f"--data-dir={directory}"]
         self.old = self.start()
 
     def start(self) -> subprocess.Popen[bytes]:
@@ -30,9 +30,9 @@ class Node:
         assert self._stack.enter_context(process).stdout.readline()
         return process
 
-    def watch(self, wait_s: float = 600) -> PodWatch:
+    def watch(self) -> PodWatch:
         record = json.dumps(describe_pod(self.old.pid, "etcd", "etcd", self._flags))
-        return PodWatch(json.loads(record), wait_s, lambda: self.now)
+        return PodWatch(json.loads(record))
 
 
 @pytest.fixture
@@ -42,28 +42,13 @@ def node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
         yield Node(tmp_path, stack)
 
 
-@pytest.mark.parametrize(("wait_s", "limit_s"), [(60, 30), (600, 30), (3600, 180)])
-def test_missing_pod_fails_soon_after_the_old_has_ended(
-    node: Node, wait_s: float, limit_s: float
-) -> None:
-    watch = node.watch(wait_s)
-    for node.now in (0, 1000):
-        watch.check()
-    node.old.communicate()
-    for node.now in (1000, 1000 + limit_s):
-        watch.check()
-    node.now += 1
-    with pytest.raises(OperationError, match=f"does not run {limit_s} s after"):
-        watch.check()
-
-
 def test_new_process_may_take_long_but_not_exit(node: Node) -> None:
     watch = node.watch()
+    assert watch.check() == STOPPING
     node.old.communicate()
-    watch.check()
+    assert watch.check() == STARTING
     new = node.start()
-    for node.now in (1, 1000):
-        watch.check()
+    assert watch.check() == RUNNING
     new.communicate()
     with pytest.raises(OperationError, match="its process has exited"):
         watch.check()
@@ -78,10 +63,9 @@ def test_only_a_container_of_the_new_pod_counts(node: Node, tmp_path: Path) -> N
         container("restarted", "EXITED", "old"),
         container("foreign", "EXITED", "other", pod="shop-0"),
     ]
-    for state in ("CREATED", "RUNNING"):
+    for state, awaited in (("CREATED", STARTING), ("RUNNING", RUNNING)):
         crictl.update(containers=[*others, container("next", state, "new")])
-        watch.check()
-        node.now += 1000
+        assert watch.check() == awaited
     crictl.update(containers=[*others, container("next", "EXITED", "new")])
     with pytest.raises(OperationError, match="container next exited with 128: exec format error"):
         watch.check()
@@ -92,7 +76,4 @@ def test_old_containers_are_not_blamed_if_the_runtime_was_down(node: Node, tmp_p
     watch = node.watch()
     node.old.communicate()
     crictl.update(is_down=False)
-    watch.check()
-    node.now += 31
-    with pytest.raises(OperationError, match="does not run"):
-        watch.check()
+    assert watch.check() == STARTING

@@ -1,24 +1,31 @@
-"""Notices that the kubelet cannot start a static Pod whose manifest was rewritten.
+"""Follows the kubelet while it replaces a static Pod whose manifest was rewritten.
 
-The API server cannot tell: it may depend on this member. The runtime knows a container that has
-exited. One that is never created (no image, a missing volume, an invalid manifest) shows only as
-the absence of a process, and so does every failure on a node without crictl.
+The API server cannot tell how that goes: it may depend on this member. Only an exit shows that the
+new Pod has failed: of its container, which the runtime reports, or of its process.
+
+The absence of a Pod shows nothing. Between the old Pod and the new one, the kubelet deletes the
+mirror Pod, and an API server whose etcd has just stopped takes 34 s to refuse that. It may also
+pull the image. So a Pod that is never created, for a missing volume say, is left to --wait.
+
+Source: the log of kubelet 1.34; kubeadm's `timeouts.upgradeManifests`.
 """
 
 from __future__ import annotations
 
-import time
-from collections.abc import Callable
 from typing import Any, Final
 
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.process_lookup import identities_with, identity_of, is_alive
 
-START_S_MIN: Final = 30.0
-"""From the old process's exit to the new one's start, while the kubelet replaces the sandbox."""
-START_SHARE_OF_WAIT: Final = 1 / 20
-"""A slow node gets more time with a longer --wait."""
+KUBEADM_WAIT_S: Final = 300.0
+"""How long `kubeadm upgrade` waits for a static Pod to be replaced."""
+
+STOPPING: Final = "the kubelet to stop the old Pod"
+STARTING: Final = (
+    "the kubelet to start the new Pod, which takes at least 34 s if its API server uses this member"
+)
+RUNNING: Final = "the member in the new Pod to be healthy"
 
 
 def describe_pod(pid: int, pod_name: str, container: str, flags: list[str]) -> dict[str, Any]:
@@ -37,21 +44,21 @@ def describe_pod(pid: int, pod_name: str, container: str, flags: list[str]) -> d
 class PodWatch:
     """Follows one replacement of a Pod."""
 
-    def __init__(
-        self, pod: dict[str, Any], wait_s: float, now: Callable[[], float] = time.monotonic
-    ) -> None:
-        self._pod, self._now = pod, now
-        self._start_s_max = max(START_S_MIN, wait_s * START_SHARE_OF_WAIT)
+    def __init__(self, pod: dict[str, Any]) -> None:
+        self._pod = pod
         self._processes: list[str] = []
-        self._down_since: float | None = None
 
-    def check(self) -> None:
-        """Raise OperationError if the new Pod has failed. Call it repeatedly."""
+    def check(self) -> str:
+        """Return what to wait for. Call it repeatedly.
+
+        Raises:
+            OperationError: the new Pod has failed.
+        """
         if is_alive(self._pod["process"]):  # it may be exporting its data directory
-            return
+            return STOPPING
         containers = self._new_containers()
         if any(found.state == runtime.RUNNING for found in containers):
-            return
+            return RUNNING
         for container in containers:
             if container.state == runtime.EXITED:
                 ending = runtime.describe_exit(container)
@@ -59,15 +66,7 @@ class PodWatch:
         if self._processes and not any(map(is_alive, self._processes)):
             raise OperationError("its process has exited")
         self._processes = self._processes or identities_with(self._pod["flags"])
-        if self._processes:
-            return
-        if self._down_since is None:
-            self._down_since = self._now()
-        if self._now() - self._down_since > self._start_s_max:
-            raise OperationError(
-                f"its Pod does not run {self._start_s_max:g} s after the old one has stopped; the"
-                " kubelet's log has the reason"
-            )
+        return RUNNING if self._processes else STARTING
 
     def _new_containers(self) -> list[runtime.Container]:
         pod = self._pod

@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
 
 from kvorum.client import Client
 from kvorum.errors import WireError
@@ -26,6 +26,7 @@ from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
 from kvorum.ops.implementation import implementation_of
 from kvorum.ops.members.execute import transfer_leadership
 from kvorum.ops.upgrade.journal import Entry, Journal
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.preflight import minor_version
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.ops.upgrade.target import Target, pending_members
@@ -74,8 +75,7 @@ class RollingRestart:
                 continue
             self.journal.lock()
             log = self.journal.path.with_name(f"member-{entry.id:x}.log")
-            swap = resume_swap(entry.swap, self._ids(entry), log, local=local)
-            swap = swap.with_pod_watch(self.wait_s)
+            swap = resume_swap(entry.swap, self._ids(entry), log, local=local).with_pod_watch()
             self.report_progress(
                 f"{entry.label} {'is up' if is_up else 'is down'} after an interrupted run"
                 f" (journal {self.journal.path})"
@@ -96,8 +96,13 @@ class RollingRestart:
         if entry.is_restarting and (is_up or is_wanted):
             if not (is_up and await self._runs(entry, entry.new)):
                 swap.apply()
-            with suppress(OperationError):
-                await self._wait_healthy("", entry, entry.new, swap.check)
+            try:
+                await self._wait_healthy(
+                    f"  it does not run {entry.new}", entry, entry.new, swap.check
+                )
+            except OperationError as error:
+                self.report_progress(str(error))
+            else:
                 return
             if await self._runs(entry, entry.old):  # the restart had not begun
                 return
@@ -145,7 +150,7 @@ class RollingRestart:
             old = Target(minor_version(member) or target.version)
             if target.implementation:
                 old = Target(old.version, await implementation_of(self.client, member.endpoint))
-            swap = (await prepare(member)).with_pod_watch(self.wait_s)
+            swap = (await prepare(member)).with_pod_watch()
             entry = self.journal.entries[member.id] = Entry(
                 id=member.id,
                 label=member.label,
@@ -180,7 +185,7 @@ class RollingRestart:
                 else:
                     state = f"{entry.label} may be down. Check its server log; {advice}"
                 raise OperationError(f"{error}. {state}. Then run the same command again") from None
-            self.report_progress(f"{failure}: rolling it back")
+            self.report_progress(f"{error}: rolling it back")
             await self._roll_back(entry, swap, f"{failure}, nor after the rollback")
             raise OperationError(f"{error}. It was rolled back. Check its server log") from None
 
@@ -190,7 +195,14 @@ class RollingRestart:
         self.journal.save()
         swap.roll_back()
         self.journal.save()
-        view = await self._wait_healthy(failure, entry, entry.old, swap.repair)
+        # A short --wait only hastens the rollback. To leave before the kubelet has acted would
+        # omit the repair, without which stock etcd does not start.
+        patient = replace(self, wait_s=max(self.wait_s, KUBEADM_WAIT_S)) if swap.is_pod else self
+        if swap.is_pod:
+            self.report_progress(
+                f"  waiting up to {patient.wait_s:g} s for the kubelet to run the old Pod again"
+            )
+        view = await patient._wait_healthy(failure, entry, entry.old, swap.repair)
         await self._verify(view, f"after the rollback of {entry.label}")
         del self.journal.entries[entry.id]
         self.journal.save()
@@ -284,12 +296,26 @@ class RollingRestart:
         failure: str,
         entry: Entry | None = None,
         target: Target | None = None,
-        on_poll: Callable[[], None] | None = None,
+        on_poll: Callable[[], str | None] | None = None,
     ) -> ClusterView:
         """Return the cluster once it is healthy, and the member of `entry` runs `target`.
 
         It also returns a healthy cluster without that member, for the verification to report.
+        Meanwhile `on_poll` may raise OperationError, or return what is being waited for.
         """
+        awaited = ""
+
+        async def poll_until_error(on_poll: Callable[[], str | None]) -> OperationError:
+            nonlocal awaited
+            while True:
+                try:
+                    if (now := on_poll()) and now != awaited:
+                        awaited = now
+                        self.report_progress(f"  waiting for {now}")
+                except OperationError as error:
+                    return error
+                await asyncio.sleep(POLL_INTERVAL_S)
+
         deadline = asyncio.get_running_loop().time() + self.wait_s
         poller: asyncio.Task[OperationError] | None = None
         look = asyncio.create_task(self._look(entry, target))
@@ -303,9 +329,10 @@ class RollingRestart:
                 if isinstance(seen := look.result(), ClusterView):
                     return seen
                 if asyncio.get_running_loop().time() > deadline:
-                    raise OperationError(f"{failure} in {self.wait_s:g} s ({seen})")
+                    reason = f"it was waiting for {awaited}; {seen}" if awaited else seen
+                    raise OperationError(f"{failure} in {self.wait_s:g} s ({reason})")
                 if on_poll and not poller:
-                    poller = asyncio.create_task(_poll_until_error(on_poll))
+                    poller = asyncio.create_task(poll_until_error(on_poll))
                 look = asyncio.create_task(self._look(entry, target, after_s=POLL_INTERVAL_S))
         finally:
             for task in filter(None, (look, poller)):
@@ -326,15 +353,6 @@ class RollingRestart:
         if now and target and not await target.is_run_by(self.client, now):
             return "it still runs another binary"
         return view
-
-
-async def _poll_until_error(on_poll: Callable[[], None]) -> OperationError:
-    while True:
-        try:
-            on_poll()
-        except OperationError as error:
-            return error
-        await asyncio.sleep(POLL_INTERVAL_S)
 
 
 def _advice(entry: Entry) -> str:

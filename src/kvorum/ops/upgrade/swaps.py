@@ -43,8 +43,11 @@ class BinarySwap:
     text: str
     apply: Callable[[], None]
     roll_back: Callable[[], None] | None = None
-    check: Callable[[], None] | None = None
-    """Polled after `apply`: raises OperationError once the new binary is known to have failed."""
+    check: Callable[[], str | None] | None = None
+    """Polled after `apply`: raises OperationError once the new binary is known to have failed.
+
+    It may return what the restart is waiting for.
+    """
     repair: Callable[[], None] | None = None
     """Polled after `roll_back`: does what the old binary needs in order to start."""
     is_running: Callable[[], bool] = lambda: False
@@ -53,11 +56,15 @@ class BinarySwap:
     image: NewImage | None = None
     """For the preflight, if a Pod gets another image."""
 
-    def with_pod_watch(self, wait_s: float) -> BinarySwap:
-        """Return a swap that notices a failure of the Pod in its record, if it has one."""
-        if self.check or "pod" not in self.record:
+    @property
+    def is_pod(self) -> bool:
+        return "pod" in self.record
+
+    def with_pod_watch(self) -> BinarySwap:
+        """Return a swap that follows the Pod in its record, if it has one."""
+        if self.check or not self.is_pod:
             return self
-        return replace(self, check=PodWatch(self.record["pod"], wait_s).check)
+        return replace(self, check=PodWatch(self.record["pod"]).check)
 
     def with_export(self, directories: Directories) -> BinarySwap:
         """Return a swap whose rollback exports the data directory, if Kvorum has imported it."""

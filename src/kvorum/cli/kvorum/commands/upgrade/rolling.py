@@ -22,6 +22,7 @@ from kvorum.ops.command_line import command_line_of
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.upgrade.image import Unchecked, check_image
 from kvorum.ops.upgrade.journal import Journal, open_journal
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.preflight import Finding
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.replace_binary import MANIFEST, TargetBinary, prepare
@@ -32,7 +33,8 @@ from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version, parse_version
 
 NS = 1_000_000_000
-WAIT_NS = 600 * NS
+WAIT_NS = 2 * int(KUBEADM_WAIT_S) * NS
+"""As long as kubeadm waits for a static Pod, and as much again to convert its database."""
 NOT_CHECKED = 4
 """The exit code of a dry run that has found no blocker, but could not make every check."""
 
@@ -188,7 +190,13 @@ def plan_local(
             f"--local found no process of {', '.join(one.label for one in pending)}; run the "
             f"command on the machine of {pending[0].label}, as root or as the member's user"
         )
-    pull_s_max = None if operation.dry_run else call.get_int("wait") / NS
+    wait_s = call.get_int("wait") / NS
+    if wait_s < KUBEADM_WAIT_S and any(swap.is_pod for swap in swaps.values()):
+        operation.report_progress(
+            f"note: a --wait of {wait_s:g} s may roll back a good Pod; kubeadm gives the kubelet"
+            f" {KUBEADM_WAIT_S:g} s"
+        )
+    pull_s_max = None if operation.dry_run else wait_s
     findings = [
         finding
         for label, swap in swaps.items()
