@@ -75,8 +75,8 @@ class Compaction:
         keeps = store.rules.keep_tombstone_at_compact
         self._sweep = store.index.sweep(revision, keeps_tombstone=keeps)
         self._started_s = monotonic()
-        self._blocked_s: float | None = None
-        """Since when pins have blocked it."""
+        self._blocked_s = self._started_s if store.pins.has_before(revision) else None
+        """Since when pins have blocked it, also while an earlier compaction ran."""
         self._hashing = hashing
         self.revision = revision
         self.done = False

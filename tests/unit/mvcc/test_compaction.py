@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.hashing import HashKV
+from kvorum.mvcc.pins import WAIT_S_MAX
 from kvorum.mvcc.restore import build_index
 from kvorum.mvcc.revision import is_tombstone, main_of
 from kvorum.mvcc.version_compat import V3_5, V3_6
@@ -19,6 +20,7 @@ from tests.rows import tombstone_key
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_index import check_invariants
+from tests.unit.server.members import Clock
 
 
 def stored(client: Client) -> tuple[bytes | None, bytes | None]:
@@ -167,6 +169,24 @@ def test_running_hash_blocks_row_removal(client: Client) -> None:
     assert len(client.rows()) == 5
     job.close()
     assert client.store.step_compaction()
+
+
+@pytest.mark.pure
+def test_wait_for_pins_counts_from_the_request_of_each_compaction(client: Client, monkeypatch):
+    store, clock = client.store, Clock()
+    monkeypatch.setattr("kvorum.mvcc.compaction.monotonic", clock)
+    held = []
+    for _ in range(2):
+        held.append(store.pins.add(store.revision))
+        client.put(b"a")
+        store.compact(store.revision)
+        clock.now_s += WAIT_S_MAX / 2
+    for revoked in ([True, False], [True, True]):
+        while store.step_compaction():
+            pass
+        assert [pin.is_revoked for pin in held] == revoked
+        clock.now_s += WAIT_S_MAX / 2
+    assert not store.compactions
 
 
 def test_later_hash_does_not_block_compaction(client: Client) -> None:

@@ -105,7 +105,7 @@ async def test_compaction_revokes_the_pin_of_a_response_that_is_never_released(
         await fill(server)
         await compact(server)
         store = server.state.store
-        await async_wait_until(lambda: store.compactions[0]._blocked_s)
+        assert not store.step_compaction()
         assert not store.counters.rows_compacted
         monkeypatch.setattr(pins, "WAIT_S_MAX", 0.0)
         await async_wait_until(lambda: not store.compactions)
