@@ -10,11 +10,12 @@ import math
 import time
 from collections import Counter
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.client.calls.methods import LEASE_KEEP_ALIVE
-from kvorum.errors import WireError
+from kvorum.errors import RequestTimeoutError, WireError
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest
 from tests.cluster import Cluster
 from tests.realistic.load import start_load
@@ -47,15 +48,16 @@ class Renewals:
 
     def __init__(self, client: Client) -> None:
         self.client = client
-        self.lease_ids: list[int] = []
-        self._due_s: dict[int, float] = {}
+        self.due_s: dict[int, float] = {}
+        """The time of the next renewal, by lease."""
 
     async def grant(self, count: int) -> None:
         async def grant_some(count: int) -> None:
-            for _ in range(count):
-                lease_id = (await self.client.leases.grant(TTL_S)).ID
-                self.lease_ids.append(lease_id)
-                self._due_s[lease_id] = time.monotonic() + TTL_S / 3
+            while count:
+                with suppress(RequestTimeoutError):  # stock, at 200 ms
+                    lease_id = (await self.client.leases.grant(TTL_S)).ID
+                    self.due_s[lease_id] = time.monotonic() + TTL_S / 3
+                    count -= 1
 
         shares = (len(range(first, count, GRANTS_IN_FLIGHT)) for first in range(GRANTS_IN_FLIGHT))
         await asyncio.gather(*map(grant_some, shares))
@@ -80,8 +82,8 @@ class Renewals:
                 while True:
                     await asyncio.sleep(SEND_INTERVAL_S)
                     now_s = time.monotonic()
-                    for lease_id in [one for one, due_s in self._due_s.items() if due_s <= now_s]:
-                        self._due_s[lease_id] = now_s + TTL_S / 3
+                    for lease_id in [one for one, due_s in self.due_s.items() if due_s <= now_s]:
+                        self.due_s[lease_id] = now_s + TTL_S / 3
                         await stream.send(LeaseKeepAliveRequest(ID=lease_id))
         finally:
             stream.cancel()
@@ -137,8 +139,8 @@ def run_turns(
         puts=sum(len(writer.acknowledged) for writer in writers),
         put_errors=sum((writer.errors for writer in writers), Counter()),
         longest_put_s=max(writer.longest_s for writer in writers),
-        lost_at_leader=len(set(at_leader.lease_ids) - left),
-        lost_at_follower=len(set(at_follower.lease_ids) - left),
+        lost_at_leader=len(at_leader.due_s.keys() - left),
+        lost_at_follower=len(at_follower.due_s.keys() - left),
         expiry_delay_s=max(delays_s),
         elections=cluster.status(leader).raftTerm - term,
     )
