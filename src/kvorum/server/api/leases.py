@@ -16,6 +16,7 @@ from kvorum.server.apply.quota import LEASE_BYTES
 from kvorum.server.interfaces.clients import LeaseTtl, Response
 from kvorum.server.interfaces.coroutines import Deferred
 from kvorum.server.scheduling.steps import in_steps, sorted_in_steps
+from kvorum.server.scheduling.time_budget import next_turn
 
 
 class LeasesApi:
@@ -90,6 +91,7 @@ class LeasesApi:
 
     async def lease_ids(self) -> list[int]:
         """Return the lease IDs, by expiry on the leader and in arbitrary order on a follower."""
+        await next_turn()  # even the first step copies all leases
         leases = self._state.lessor.leases()
         ordered = await sorted_in_steps((lease.expiry, lease.id) for lease in leases)
         lease_ids = [lease_id async for batch in in_steps(ordered) for _, lease_id in batch]

@@ -50,6 +50,7 @@ from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.coroutines import Deferred, shared_result
 from kvorum.server.options import ServerOptions
 from kvorum.server.scheduling.steps import sorted_in_steps
+from kvorum.server.scheduling.time_budget import next_turn
 
 ROUND_S: Final = 0.5
 REVOKES_PER_ROUND_MAX: Final = int(REVOKES_PER_S_MAX * ROUND_S)
@@ -192,6 +193,8 @@ class LeaseManager:
     async def time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Return a lease's granted and remaining TTL. Raises the errors of `renew`."""
         await self._wait_linearizable()
+        if with_keys:
+            await next_turn()  # one read index may release hundreds, and each copies all keys
         lessor = self._lessor
         granted_s, remaining_s = lessor.time_to_live(lease_id)
         keys = await sorted_in_steps(lessor.keys(lease_id)) if with_keys else ()

@@ -1,7 +1,11 @@
 """Long lists of leases and of a lease's keys are sorted and encoded in steps."""
 
 import asyncio
+from functools import partial
 from random import Random
+from unittest.mock import Mock
+
+import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.services import lease
@@ -42,3 +46,19 @@ async def test_lease_keys_are_sorted_and_encoded_in_steps(tmp_path):
         response, turns = await call(server, "LeaseTimeToLive", request)
     assert (response.ID, response.grantedTTL, response.keys) == (1, 600, sorted(keys))
     assert turns > 15
+
+
+@pytest.mark.parametrize("method", ["keys", "leases"])
+async def test_burst_of_lease_lists_copies_one_per_iteration(tmp_path, monkeypatch, method) -> None:
+    async with running(tmp_path) as server:
+        await server.api.lease_grant(rpc.LeaseGrantRequest(ID=1, TTL=1000))
+        copy = Mock(wraps=getattr(server.state.lessor, method))
+        monkeypatch.setattr(server.state.lessor, method, copy)
+        time_to_live = partial(server.api.lease_time_to_live, 1, with_keys=True)
+        call = time_to_live if method == "keys" else server.api.lease_ids
+        burst, most = asyncio.gather(*(call() for _ in range(20))), 0
+        while not burst.done():
+            copy.reset_mock()
+            await asyncio.sleep(0)
+            most = max(most, copy.call_count)
+        assert most == 1
