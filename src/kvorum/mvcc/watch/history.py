@@ -107,6 +107,7 @@ class HistoryWindow:
         "_size",
         "events",
         "is_large",
+        "is_short",
         "last_revision",
         "work",
     )
@@ -118,6 +119,7 @@ class HistoryWindow:
         self.events: dict[WatchGroup, GroupEvents] = {}
         self.last_revision = history.revision
         self.is_large = False  # it has taken more than one round
+        self.is_short = False  # it has read at most a quarter of what a round may
         self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
         self._size = 0  # the bytes of this round's events
         self._parts: dict[int, Part] = {}  # by first frame; of one group, to bound the memory
@@ -163,6 +165,10 @@ class HistoryWindow:
                     or bytes_left <= 0
                 ):
                     last, is_full = main_of(row), True
+        self.is_short = (
+            4 * rows_left >= 3 * limits.rows_per_round_max
+            and 4 * bytes_left >= 3 * limits.read_bytes_max
+        )
 
     def _collect(self, groups: Sequence[WatchGroup], row: bytes, stored: bytes) -> bool:
         """Add a row to the groups that want it. Returns whether the round has had enough."""

@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from kvorum.mvcc.watch.interfaces import History, StreamSink
 
 ROUNDS_PER_NEAR_ROUND: Final = 4
-"""One round in this many is for nearly synced watchers, which adds at most a third to a pass."""
+"""One round in this many is for nearly synced watchers, which adds at most half to a pass."""
 WATCHER_WORK: Final = 10
 """The cost of a response to a watcher, or of moving it; see `WatchLimits.work_per_round_max`."""
 
@@ -109,6 +109,7 @@ class WatchHub:
         self._sweep = Sweep(self._queue, is_near=False)
         self._near_sweep = Sweep(self._queue, is_near=True)
         self._rounds = 0
+        self._has_spare_round = False  # the last step has synced a cohort, with few rows
 
     # Called by the owner.
 
@@ -169,6 +170,11 @@ class WatchHub:
             or sweep.would_skip(near.cohort)
         ):
             self._step(near)
+            # Watchers that keep arriving at the current revision are always the nearest, and need
+            # hardly any rows. None can arrive within a round, so its rest is for those that wait.
+            # Each such step at least doubles the distance, so there are few.
+            while self._has_spare_round and near.has_work():
+                self._step(near)
         elif sweep.has_work():
             self._step(sweep)
         for stream in tuple(self._progress_requests):
@@ -336,6 +342,7 @@ class WatchHub:
 
     def _step(self, sweep: Sweep) -> None:
         """Begin a sweep's next window, or continue one that takes several rounds."""
+        self._has_spare_round = False
         cohort, compact_revision = sweep.cohort, self._history.compact_revision
         if cohort is None:
             cohort = sweep.take(self._history.revision)
@@ -373,6 +380,7 @@ class WatchHub:
                 if window.is_round_over() and cohort.groups:
                     return
         cohort.revision = window.last_revision + 1
+        self._has_spare_round = is_last and window.is_short and not window.is_round_over()
 
     def _send_part(self, window: HistoryWindow, watcher: Watcher) -> None:
         """Send a watcher its next response, or continue to build that."""

@@ -119,7 +119,14 @@ def test_catch_up_from_many_positions_reads_history_about_once(run: Run) -> None
     run.check_events()
 
 
-def test_catch_up_of_nearly_synced_watchers_does_not_wait_for_the_oldest(run: Run) -> None:
+@pytest.mark.parametrize("arrivals", [0, 1])
+def test_catch_up_of_nearly_synced_watchers_does_not_wait_for_the_oldest(
+    run: Run, arrivals: int
+) -> None:
+    def arrive() -> None:
+        for _ in range(arrivals):
+            run.watch(run.m.store.revision, b"quiet")
+
     for _ in range(50):
         run.watch(run.anywhere() // 2, run.any_key())
     for _ in range(40):
@@ -127,7 +134,7 @@ def test_catch_up_of_nearly_synced_watchers_does_not_wait_for_the_oldest(run: Ru
     near = run.m.client()
     for behind in range(40):
         run.watch(run.m.store.revision - behind, run.any_key()[:3], near)
-    run.until(has_caught_up(near), 20)
+    run.until(has_caught_up(near), 20, arrive)
     assert not run.is_synced()
 
 
@@ -142,7 +149,7 @@ def test_catch_up_is_not_starved_by_watchers_that_keep_arriving(run: Run, arriva
         run.watch(run.anywhere(), run.any_key(), first)
     run.until(has_caught_up(first), 3 * PASS_ROUNDS, arrive)
     run.until(run.is_synced, 3 * PASS_ROUNDS)
-    assert run.passes() < 4
+    assert run.passes() < 4.5, "three sweeps, and near rounds of up to one and a half windows"
     run.check_events()
 
 
