@@ -31,7 +31,7 @@ class Node:
         return process
 
     def watch(self) -> PodWatch:
-        record = json.dumps(describe_pod(self.old.pid, "etcd", "etcd", self._flags))
+        record = json.dumps(describe_pod(self.old.pid, "etcd", "etcd", self._flags, "kube-system"))
         return PodWatch(json.loads(record))
 
 
@@ -58,10 +58,14 @@ def test_only_a_container_of_the_new_pod_counts(node: Node, tmp_path: Path) -> N
     crictl = Crictl(tmp_path / "bin", containers=BEFORE)
     watch = node.watch()
     node.old.communicate()
+    namesake = container("namesake", "EXITED", "elsewhere")
+    namesake["labels"]["io.kubernetes.pod.namespace"] = "apps"
     others = [
         *({**one, "state": "CONTAINER_EXITED"} for one in BEFORE),
         container("restarted", "EXITED", "old"),
         container("foreign", "EXITED", "other", pod="shop-0"),
+        container("similar", "EXITED", "another", pod="etcd-0"),
+        namesake,
     ]
     for state, awaited in (("CREATED", STARTING), ("RUNNING", RUNNING)):
         crictl.update(containers=[*others, container("next", state, "new")])
@@ -69,6 +73,18 @@ def test_only_a_container_of_the_new_pod_counts(node: Node, tmp_path: Path) -> N
     crictl.update(containers=[*others, container("next", "EXITED", "new")])
     with pytest.raises(OperationError, match="container next exited with 128: exec format error"):
         watch.check()
+
+
+def test_restart_of_the_old_container_is_not_the_new_pod(node: Node, tmp_path: Path) -> None:
+    crictl = Crictl(tmp_path / "bin", containers=BEFORE)
+    watch = node.watch()
+    node.old.communicate()
+    restarted = node.start()
+    crictl.update(containers=[container("restarted", "RUNNING", "old")])
+    assert watch.check() == STARTING
+    restarted.communicate()
+    crictl.update(containers=[container("restarted", "EXITED", "old")])
+    assert watch.check() == STARTING
 
 
 def test_old_containers_are_not_blamed_if_the_runtime_was_down(node: Node, tmp_path: Path) -> None:

@@ -1,7 +1,7 @@
 """Follows the kubelet while it replaces a static Pod whose manifest was rewritten.
 
 The API server cannot tell how that goes: it may depend on this member. Only an exit shows that the
-new Pod has failed: of its container, which the runtime reports, or of its process.
+new Pod has failed: of its container or, where no runtime reports that, of its process.
 
 The absence of a Pod shows nothing. Between the old Pod and the new one, the kubelet deletes the
 mirror Pod, and an API server whose etcd has just stopped takes 34 s to refuse that. It may also
@@ -28,16 +28,27 @@ STARTING: Final = (
 RUNNING: Final = "the member in the new Pod to be healthy"
 
 
-def describe_pod(pid: int, pod_name: str, container: str, flags: list[str]) -> dict[str, Any]:
+def describe_pod(
+    pid: int, pod_name: str, container: str, flags: list[str], namespace: str
+) -> dict[str, Any]:
     """Return the JSON that a `PodWatch` starts from, while the old Pod still runs as `pid`."""
     containers = runtime.list_containers(container)
+    # The kubelet appends the node's name. Other Pods may have a container of this name.
+    own = [
+        found
+        for found in containers or ()
+        if found.state == runtime.RUNNING
+        and found.pod_namespace in {"", namespace}
+        and (not found.pod_name or found.pod_name.startswith(pod_name))
+    ]
     return {
         "process": identity_of(pid),
         "name": pod_name,
+        "full_names": [[found.pod_namespace, found.pod_name] for found in own],
         "container": container,
         "flags": flags,
         "containers": containers and [found.id for found in containers],
-        "uids": [found.pod_uid for found in containers or () if found.state == runtime.RUNNING],
+        "uids": [found.pod_uid for found in own],
     }
 
 
@@ -63,6 +74,8 @@ class PodWatch:
             if container.state == runtime.EXITED:
                 ending = runtime.describe_exit(container)
                 raise OperationError(f"its container {container.id[:13]} {ending}")
+        if self._pod["uids"]:  # the runtime can tell the new Pod from a restart of the old one
+            return STARTING
         if self._processes and not any(map(is_alive, self._processes)):
             raise OperationError("its process has exited")
         self._processes = self._processes or identities_with(self._pod["flags"])
@@ -77,6 +90,11 @@ class PodWatch:
             for found in runtime.list_containers(pod["container"]) or ()
             if found.id not in pod["containers"]
             and found.pod_uid not in filter(None, pod["uids"])
-            # The kubelet appends the node's name. Other Pods may have a container of this name.
-            and (not found.pod_name or found.pod_name.startswith(pod["name"]))
+            and self._is_own(found)
         ]
+
+    def _is_own(self, found: runtime.Container) -> bool:
+        full_names = self._pod.get("full_names")  # a journal of 0.3.0 has none
+        if full_names:
+            return [found.pod_namespace, found.pod_name] in full_names
+        return not found.pod_name or found.pod_name.startswith(self._pod["name"])

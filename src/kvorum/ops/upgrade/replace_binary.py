@@ -119,6 +119,7 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
         container = pod["spec"]["containers"][0]
         flags = _flags_in(container)
         pod_name = str((pod.get("metadata") or {}).get("name", ""))
+        namespace = str((pod.get("metadata") or {}).get("namespace") or "default")
     except (yaml.YAMLError, LookupError, TypeError, AttributeError):
         raise ConfigError(f"{path} is not the manifest of a Pod") from None
     if args[-len(flags) :] != flags:
@@ -143,7 +144,7 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
             container["command"][0] = "etcd"
     swap = replace(file_swap(path, as_yaml(pod)), image=image)
     name = str(container.get("name", "etcd"))
-    swap.record["pod"] = describe_pod(process.pid, pod_name, name, _flags_in(container))
+    swap.record["pod"] = describe_pod(process.pid, pod_name, name, _flags_in(container), namespace)
     return swap
 
 

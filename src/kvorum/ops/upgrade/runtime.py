@@ -42,6 +42,7 @@ class Container:
     pod_name: str
     pod_uid: str
     """For a static Pod, a hash of its manifest."""
+    pod_namespace: str
 
 
 def has_crictl() -> bool:
@@ -85,6 +86,7 @@ def list_containers(name: str) -> list[Container] | None:
                 found.get("state", ""),
                 found.get("labels", {}).get("io.kubernetes.pod.name", ""),
                 found.get("labels", {}).get("io.kubernetes.pod.uid", ""),
+                found.get("labels", {}).get("io.kubernetes.pod.namespace", ""),
             )
             for found in json.loads(listing).get("containers") or ()
         ]
