@@ -33,7 +33,7 @@ from kvorum.cli.shared.connection import (
     with_discovered,
 )
 from kvorum.cli.shared.exits import CommandError
-from kvorum.cli.shared.pflag import BOOL, STRING, FlagError
+from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS, FlagError
 from kvorum.cli.shared.settings import Settings, tls_options, variable_of
 from kvorum.cli.shared.stdio import escape, write_error, write_text
 from kvorum.client import Client, ConnectDeadlineError, DeadlineExceededError, describe
@@ -46,6 +46,7 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.golang.quote import to_bytes
+from kvorum.ops.checks import Checks
 from kvorum.ops.connection_errors import explain
 from kvorum.ops.errors import RefusedError
 
@@ -84,6 +85,8 @@ class Outcome(IntEnum):
     WRONG_USE = 2
     REFUSED = 3
     """A safety check failed; nothing was changed."""
+    NOT_CHECKED = 4
+    """No check failed, but one could not be made."""
 
 
 def connection_flags(owner: OwnerT) -> OwnerT:
@@ -94,7 +97,17 @@ def connection_flags(owner: OwnerT) -> OwnerT:
     return flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS)(owner)
 
 
-dry_run_flag = flag("dry-run", BOOL, False, "print what would be done, and change nothing")
+dry_run_flag = flag("dry-run", BOOL, False, "run the checks, print the plan, and change nothing")
+
+
+def skip_check_flag(*names: str) -> Callable[[OwnerT], OwnerT]:
+    """Return the flag --skip-check for a command with these checks."""
+    text = f"go on although this check fails; repeatable: {', '.join(names)}"
+    return flag("skip-check", STRINGS, [], text, choices=names)
+
+
+def checks_of(call: Context) -> Checks:
+    return Checks(report_progress, frozenset(call.flag_set.values.get("skip-check") or ()))
 
 
 class Operation:
@@ -103,6 +116,7 @@ class Operation:
     def __init__(self, call: Context, client: Client, settings: Settings) -> None:
         self.call, self.client, self._settings = call, client, settings
         self.dry_run = bool(call.flag_set.values.get("dry-run"))
+        self.checks = checks_of(call)
         self.tls, self.user = tls_options(settings), settings.user
 
     def report_progress(self, text: str) -> None:
