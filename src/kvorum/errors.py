@@ -15,40 +15,8 @@ Source: etcd api/v3rpc/rpctypes/error.go; docs/facts/client.md, "Errors".
 
 from __future__ import annotations
 
-from enum import IntEnum
-
+from kvorum.codes import Code as Code  # noqa: PLC0414 - a public name of this module
 from kvorum.static import ClassVar
-
-
-class Code(IntEnum):
-    """gRPC status codes."""
-
-    OK = 0
-    CANCELLED = 1
-    UNKNOWN = 2
-    INVALID_ARGUMENT = 3
-    DEADLINE_EXCEEDED = 4
-    NOT_FOUND = 5
-    ALREADY_EXISTS = 6
-    PERMISSION_DENIED = 7
-    RESOURCE_EXHAUSTED = 8
-    FAILED_PRECONDITION = 9
-    ABORTED = 10
-    OUT_OF_RANGE = 11
-    UNIMPLEMENTED = 12
-    INTERNAL = 13
-    UNAVAILABLE = 14
-    DATA_LOSS = 15
-    UNAUTHENTICATED = 16
-
-    @property
-    def go_name(self) -> str:
-        """The name as Go's grpc prints it (`InvalidArgument`)."""
-        if self is Code.OK:
-            return "OK"
-        if self is Code.CANCELLED:
-            return "Canceled"
-        return "".join(part.capitalize() for part in self.name.split("_"))
 
 
 class KvorumError(Exception):
@@ -117,464 +85,495 @@ def malformed(reason: str) -> StatusError:
     return StatusError(Code.INTERNAL, f"grpc: error unmarshalling request: {reason}")
 
 
-_BY_STATUS: dict[tuple[Code, str], type[WireError]] = {}
-
-
-def _request(name: str, code: Code, text: str, doc: str) -> type[RequestError]:
-    cls = type(name, (RequestError,), {"code": code, "text": text, "__doc__": doc})
-    _BY_STATUS[code, text] = cls
-    return cls
-
-
-def _unavailable(
-    name: str, text: str, doc: str, *, maybe_done: bool = False, code: Code = Code.UNAVAILABLE
-) -> type[UnavailableError]:
-    cls = type(
-        name,
-        (UnavailableError,),
-        {"code": code, "text": text, "__doc__": doc, "maybe_done": maybe_done},
-    )
-    _BY_STATUS[code, text] = cls
-    return cls
-
-
 def status_of(error: WireError) -> Code:
     """Return the gRPC code to send for `error`."""
     return error.status if isinstance(error, StatusError) else error.code
 
 
 def from_wire(code: int, text: str) -> WireError:
-    """Return the exception for a server's gRPC status."""
-    cls = _BY_STATUS.get((Code(code), text))
+    """Return the exception for a server's gRPC status.
+
+    Stock's gRPC proxy and lock service replace an error's code with UNKNOWN. Then the text decides.
+    """
+    cls = _BY_TEXT.get(text) if code == Code.UNKNOWN else _BY_STATUS.get((Code(code), text))
     return StatusError(code, text) if cls is None else cls()
 
 
-EmptyKeyError = _request(
-    "EmptyKeyError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: key is not provided",
-    "A key is empty where one is needed.",
-)
-KeyNotFoundError = _request(
-    "KeyNotFoundError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: key not found",
-    "The key is missing for ignore_value or ignore_lease, or a txn operation is empty.",
-)
-ValueProvidedError = _request(
-    "ValueProvidedError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: value is provided",
-    "ignore_value was set together with a value.",
-)
-LeaseProvidedError = _request(
-    "LeaseProvidedError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: lease is provided",
-    "ignore_lease was set together with a lease.",
-)
-TooManyOpsError = _request(
-    "TooManyOpsError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: too many operations in txn request",
-    "A txn has more operations than --max-txn-ops.",
-)
-TooManyKeysError = _request(
-    "TooManyKeysError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: txn request that writes looks at too many keys; "
-    "name fewer in its compares and ranges, or read them by themselves",
-    "Kvorum only: the txn would block apply. Stock reads all keys, however long that takes.",
-)
-DuplicateKeyError = _request(
-    "DuplicateKeyError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: duplicate key given in txn request",
-    "A txn would change one key twice.",
-)
-InvalidClientApiVersionError = _request(
-    "InvalidClientApiVersionError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: invalid client api version",
-    "The client-api-version metadata is not UTF-8.",
-)
-InvalidSortOptionError = _request(
-    "InvalidSortOptionError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: invalid sort option",
-    "Sort order or target is not in its enum.",
-)
-CompactedError = _request(
-    "CompactedError",
-    Code.OUT_OF_RANGE,
-    "etcdserver: mvcc: required revision has been compacted",
-    "The requested revision has been compacted.",
-)
-FutureRevisionError = _request(
-    "FutureRevisionError",
-    Code.OUT_OF_RANGE,
-    "etcdserver: mvcc: required revision is a future revision",
-    "The requested revision is above the current one.",
-)
-NoSpaceError = _request(
-    "NoSpaceError",
-    Code.RESOURCE_EXHAUSTED,
-    "etcdserver: mvcc: database space exceeded",
-    "The space quota is exceeded (NOSPACE).",
-)
-LeaseNotFoundError = _request(
-    "LeaseNotFoundError",
-    Code.NOT_FOUND,
-    "etcdserver: requested lease not found",
-    "The lease does not exist or has expired.",
-)
-LeaseExistsError = _request(
-    "LeaseExistsError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: lease already exists",
-    "The lease ID is in use.",
-)
-LeaseTtlTooLargeError = _request(
-    "LeaseTtlTooLargeError",
-    Code.OUT_OF_RANGE,
-    "etcdserver: too large lease TTL",
-    "The TTL is above 9,000,000,000 seconds.",
-)
-MemberExistsError = _request(
-    "MemberExistsError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: member ID already exist",
-    "The member ID is in use.",
-)
-PeerUrlExistsError = _request(
-    "PeerUrlExistsError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: Peer URLs already exists",
-    "A member has one of these peer URLs.",
-)
-MemberNotEnoughStartedError = _request(
-    "MemberNotEnoughStartedError",
-    Code.UNKNOWN,
-    "etcdserver: re-configuration failed due to not enough started members",
-    "The change would leave too few started members.",
-)
-MemberBadUrlsError = _request(
-    "MemberBadUrlsError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: given member URLs are invalid",
-    "A peer URL is invalid.",
-)
-MemberNotFoundError = _request(
-    "MemberNotFoundError",
-    Code.NOT_FOUND,
-    "etcdserver: member not found",
-    "The member does not exist.",
-)
-MemberNotLearnerError = _request(
-    "MemberNotLearnerError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: can only promote a learner member",
-    "The member is already a voter.",
-)
-LearnerNotReadyError = _request(
-    "LearnerNotReadyError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: can only promote a learner member which is in sync with leader",
-    "The learner is too far behind.",
-)
-TooManyLearnersError = _request(
-    "TooManyLearnersError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: too many learner members in cluster",
-    "The cluster has --max-learners learners.",
-)
-ClusterIdMismatchError = _request(
-    "ClusterIdMismatchError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: cluster ID mismatch",
-    "The request was meant for another cluster.",
-)
-RequestTooLargeError = _request(
-    "RequestTooLargeError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: request is too large",
-    "The request is above --max-request-bytes.",
-)
-TooManyRequestsError = _request(
-    "TooManyRequestsError",
-    Code.UNKNOWN,
-    "etcdserver: too many requests",
-    "The proposal queue is full. Nothing was done, so a retry is safe.",
-)
-LongReadRefusedError = _request(
-    "LongReadRefusedError",
-    Code.RESOURCE_EXHAUSTED,
-    "etcdserver: too many large reads under way; read fewer keys at a time (limit), or retry later",
-    "Kvorum only: the large-read queue is full. Stock keeps reading until it runs out of memory.",
-)
-RootUserNotExistError = _request(
-    "RootUserNotExistError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: root user does not exist",
-    "Authentication needs a root user.",
-)
-RootRoleNotGrantedError = _request(
-    "RootRoleNotGrantedError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: root user does not have root role",
-    "Authentication needs the root role on root.",
-)
-UserExistsError = _request(
-    "UserExistsError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: user name already exists",
-    "The user exists.",
-)
-UserEmptyError = _request(
-    "UserEmptyError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: user name is empty",
-    "The user name is empty, or the request is anonymous while auth is enabled.",
-)
-UserNotFoundError = _request(
-    "UserNotFoundError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: user name not found",
-    "The user does not exist.",
-)
-RoleExistsError = _request(
-    "RoleExistsError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: role name already exists",
-    "The role exists.",
-)
-RoleNotFoundError = _request(
-    "RoleNotFoundError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: role name not found",
-    "The role does not exist.",
-)
-RoleEmptyError = _request(
-    "RoleEmptyError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: role name is empty",
-    "The role name is empty.",
-)
-AuthFailedError = _request(
-    "AuthFailedError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: authentication failed, invalid user ID or password",
-    "Wrong user or password.",
-)
-PermissionNotGivenError = _request(
-    "PermissionNotGivenError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: permission not given",
-    "A grant names no permission.",
-)
-PermissionDeniedError = _request(
-    "PermissionDeniedError",
-    Code.PERMISSION_DENIED,
-    "etcdserver: permission denied",
-    "The user's roles do not permit the request.",
-)
-RoleNotGrantedError = _request(
-    "RoleNotGrantedError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: role is not granted to the user",
-    "The user does not have this role.",
-)
-PermissionNotGrantedError = _request(
-    "PermissionNotGrantedError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: permission is not granted to the role",
-    "The role does not have this permission.",
-)
-AuthNotEnabledError = _request(
-    "AuthNotEnabledError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: authentication is not enabled",
-    "Authentication is off.",
-)
-InvalidAuthTokenError = _request(
-    "InvalidAuthTokenError",
-    Code.UNAUTHENTICATED,
-    "etcdserver: invalid auth token",
-    "The token is unknown or has expired.",
-)
-InvalidAuthMgmtError = _request(
-    "InvalidAuthMgmtError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: invalid auth management",
-    "The change would lock root out.",
-)
-AuthOldRevisionError = _request(
-    "AuthOldRevisionError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: revision of auth store is old",
-    "Users or roles changed since the request was checked.",
-)
-NotLeaderError = _request(
-    "NotLeaderError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: not leader",
-    "Only the leader serves this request.",
-)
-BadLeaderTransfereeError = _request(
-    "BadLeaderTransfereeError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: bad leader transferee",
-    "The target of the leadership transfer is not a voter.",
-)
-WrongDowngradeVersionError = _request(
-    "WrongDowngradeVersionError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: wrong downgrade target version format",
-    "The target version is not X.Y.",
-)
-InvalidDowngradeTargetError = _request(
-    "InvalidDowngradeTargetError",
-    Code.INVALID_ARGUMENT,
-    "etcdserver: invalid downgrade target version",
-    "The target is not one minor version lower.",
-)
-DowngradeInProgressError = _request(
-    "DowngradeInProgressError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: cluster has a downgrade job in progress",
-    "A downgrade is already enabled.",
-)
-NoInflightDowngradeError = _request(
-    "NoInflightDowngradeError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: no inflight downgrade job",
-    "No downgrade is enabled.",
-)
-NotCapableError = _request(
-    "NotCapableError",
-    Code.FAILED_PRECONDITION,
-    "etcdserver: not capable",
-    "The cluster version does not support this request.",
-)
-CorruptClusterError = _request(
-    "CorruptClusterError",
-    Code.DATA_LOSS,
-    "etcdserver: corrupt cluster",
-    "The CORRUPT alarm is active: members' hashes differ.",
-)
-WatchCanceledError = _request(
-    "WatchCanceledError",
-    Code.CANCELLED,
-    "etcdserver: watch canceled",
-    "The server ended the watch stream.",
-)
-RequestCanceledError = _request(
-    "RequestCanceledError",
-    Code.CANCELLED,
-    "etcdserver: request canceled",
-    "The client cancelled the request.",
-)
-NoLeaderError = _unavailable(
-    "NoLeaderError",
-    "etcdserver: no leader",
-    "The member knows no leader.",
-)
-LeaderChangedError = _unavailable(
-    "LeaderChangedError",
-    "etcdserver: leader changed",
-    "The leader changed while the request waited.",
-    maybe_done=True,
-)
-StoppedError = _unavailable(
-    "StoppedError",
-    "etcdserver: server stopped",
-    "The member is stopping.",
-    maybe_done=True,
-)
-RequestTimeoutError = _unavailable(
-    "RequestTimeoutError",
-    "etcdserver: request timed out",
-    "The request took too long.",
-    maybe_done=True,
-)
-AnswerDroppedError = _unavailable(
-    "AnswerDroppedError",
-    "etcdserver: the request was carried out, but its response was dropped; "
-    "too many bytes of responses wait on this connection",
-    "Kvorum only: the client reads too slowly. Stock buffers responses without limit.",
-    maybe_done=True,
-)
-AnswerTooLargeError = _unavailable(
-    "AnswerTooLargeError",
-    "etcdserver: the write was done, but its answer is too large to be sent; "
-    "read the keys by themselves, those it deleted at an older revision",
-    "Kvorum only: the response exceeds 128 MiB. Stock builds responses without limit.",
-    maybe_done=True,
-    code=Code.RESOURCE_EXHAUSTED,
-)
-TimeoutLeaderFailError = _unavailable(
-    "TimeoutLeaderFailError",
-    "etcdserver: request timed out, possibly due to previous leader failure",
-    "The leader was lost while the request waited.",
-    maybe_done=True,
-)
-TimeoutConnectionLostError = _unavailable(
-    "TimeoutConnectionLostError",
-    "etcdserver: request timed out, possibly due to connection lost",
-    "The member has lost its connection to the quorum.",
-    maybe_done=True,
-)
-TimeoutApplyError = _unavailable(
-    "TimeoutApplyError",
-    "etcdserver: request timed out, waiting for the applied index took too long",
-    "The applied index lags behind the commit index.",
-)
-UnhealthyClusterError = _unavailable(
-    "UnhealthyClusterError",
-    "etcdserver: unhealthy cluster",
-    "Too few members are connected.",
-)
-DeadlineError = _unavailable(
-    "DeadlineError",
-    "etcdserver: context deadline exceeded",
-    "The client's deadline passed.",
-    maybe_done=True,
-    code=Code.DEADLINE_EXCEEDED,
-)
-NotSupportedForLearnerError = _unavailable(
-    "NotSupportedForLearnerError",
-    "etcdserver: rpc not supported for learner",
-    "A learner does not serve this request; use a voter.",
-    code=Code.FAILED_PRECONDITION,
-)
-OldLearnerError = _unavailable(
-    "OldLearnerError",
-    "etcdserver: rpc not supported for learner",
-    "NotSupportedForLearnerError, with the code of members before 3.6.",
-)
+class _InvalidArgumentError(RequestError):
+    code = Code.INVALID_ARGUMENT
+
+
+class _FailedPreconditionError(RequestError):
+    code = Code.FAILED_PRECONDITION
+
+
+class EmptyKeyError(_InvalidArgumentError):
+    """A key is empty where one is needed."""
+
+    text = "etcdserver: key is not provided"
+
+
+class KeyNotFoundError(_InvalidArgumentError):
+    """The key is missing for ignore_value or ignore_lease, or a txn operation is empty."""
+
+    text = "etcdserver: key not found"
+
+
+class ValueProvidedError(_InvalidArgumentError):
+    """ignore_value was set together with a value."""
+
+    text = "etcdserver: value is provided"
+
+
+class LeaseProvidedError(_InvalidArgumentError):
+    """ignore_lease was set together with a lease."""
+
+    text = "etcdserver: lease is provided"
+
+
+class TooManyOpsError(_InvalidArgumentError):
+    """A txn has more operations than --max-txn-ops."""
+
+    text = "etcdserver: too many operations in txn request"
+
+
+class TooManyKeysError(_InvalidArgumentError):
+    """Kvorum only: the txn would block apply. Stock reads all keys, however long it takes."""
+
+    text = (
+        "etcdserver: txn request that writes looks at too many keys; "
+        "name fewer in its compares and ranges, or read them by themselves"
+    )
+
+
+class DuplicateKeyError(_InvalidArgumentError):
+    """A txn would change one key twice."""
+
+    text = "etcdserver: duplicate key given in txn request"
+
+
+class InvalidClientApiVersionError(_InvalidArgumentError):
+    """The client-api-version metadata is not UTF-8."""
+
+    text = "etcdserver: invalid client api version"
+
+
+class InvalidSortOptionError(_InvalidArgumentError):
+    """Sort order or target is not in its enum."""
+
+    text = "etcdserver: invalid sort option"
+
+
+class CompactedError(RequestError):
+    """The requested revision has been compacted."""
+
+    code = Code.OUT_OF_RANGE
+    text = "etcdserver: mvcc: required revision has been compacted"
+
+
+class FutureRevisionError(RequestError):
+    """The requested revision is above the current one."""
+
+    code = Code.OUT_OF_RANGE
+    text = "etcdserver: mvcc: required revision is a future revision"
+
+
+class NoSpaceError(RequestError):
+    """The space quota is exceeded (NOSPACE)."""
+
+    code = Code.RESOURCE_EXHAUSTED
+    text = "etcdserver: mvcc: database space exceeded"
+
+
+class LeaseNotFoundError(RequestError):
+    """The lease does not exist or has expired."""
+
+    code = Code.NOT_FOUND
+    text = "etcdserver: requested lease not found"
+
+
+class LeaseExistsError(_FailedPreconditionError):
+    """The lease ID is in use."""
+
+    text = "etcdserver: lease already exists"
+
+
+class LeaseTtlTooLargeError(RequestError):
+    """The TTL is above 9,000,000,000 seconds."""
+
+    code = Code.OUT_OF_RANGE
+    text = "etcdserver: too large lease TTL"
+
+
+class MemberExistsError(_FailedPreconditionError):
+    """The member ID is in use."""
+
+    text = "etcdserver: member ID already exist"
+
+
+class PeerUrlExistsError(_FailedPreconditionError):
+    """A member has one of these peer URLs."""
+
+    text = "etcdserver: Peer URLs already exists"
+
+
+class MemberNotEnoughStartedError(RequestError):
+    """The change would leave too few started members."""
+
+    text = "etcdserver: re-configuration failed due to not enough started members"
+
+
+class MemberBadUrlsError(_InvalidArgumentError):
+    """A peer URL is invalid."""
+
+    text = "etcdserver: given member URLs are invalid"
+
+
+class MemberNotFoundError(RequestError):
+    """The member does not exist."""
+
+    code = Code.NOT_FOUND
+    text = "etcdserver: member not found"
+
+
+class MemberNotLearnerError(_FailedPreconditionError):
+    """The member is already a voter."""
+
+    text = "etcdserver: can only promote a learner member"
+
+
+class LearnerNotReadyError(_FailedPreconditionError):
+    """The learner is too far behind."""
+
+    text = "etcdserver: can only promote a learner member which is in sync with leader"
+
+
+class TooManyLearnersError(_FailedPreconditionError):
+    """The cluster has --max-learners learners."""
+
+    text = "etcdserver: too many learner members in cluster"
+
+
+class ClusterIdMismatchError(_FailedPreconditionError):
+    """The request was meant for another cluster."""
+
+    text = "etcdserver: cluster ID mismatch"
+
+
+class RequestTooLargeError(_InvalidArgumentError):
+    """The request is above --max-request-bytes."""
+
+    text = "etcdserver: request is too large"
+
+
+class TooManyRequestsError(RequestError):
+    """The proposal queue is full. Nothing was done, so a retry is safe."""
+
+    text = "etcdserver: too many requests"
+
+
+class LongReadRefusedError(RequestError):
+    """Kvorum only: the large-read queue is full. Stock reads until it runs out of memory."""
+
+    code = Code.RESOURCE_EXHAUSTED
+    text = (
+        "etcdserver: too many large reads under way; "
+        "read fewer keys at a time (limit), or retry later"
+    )
+
+
+class RootUserNotExistError(_FailedPreconditionError):
+    """Authentication needs a root user."""
+
+    text = "etcdserver: root user does not exist"
+
+
+class RootRoleNotGrantedError(_FailedPreconditionError):
+    """Authentication needs the root role on root."""
+
+    text = "etcdserver: root user does not have root role"
+
+
+class UserExistsError(_FailedPreconditionError):
+    """The user exists."""
+
+    text = "etcdserver: user name already exists"
+
+
+class UserEmptyError(_InvalidArgumentError):
+    """The user name is empty, or the request is anonymous while auth is enabled."""
+
+    text = "etcdserver: user name is empty"
+
+
+class UserNotFoundError(_FailedPreconditionError):
+    """The user does not exist."""
+
+    text = "etcdserver: user name not found"
+
+
+class RoleExistsError(_FailedPreconditionError):
+    """The role exists."""
+
+    text = "etcdserver: role name already exists"
+
+
+class RoleNotFoundError(_FailedPreconditionError):
+    """The role does not exist."""
+
+    text = "etcdserver: role name not found"
+
+
+class RoleEmptyError(_InvalidArgumentError):
+    """The role name is empty."""
+
+    text = "etcdserver: role name is empty"
+
+
+class AuthFailedError(_InvalidArgumentError):
+    """Wrong user or password."""
+
+    text = "etcdserver: authentication failed, invalid user ID or password"
+
+
+class PermissionNotGivenError(_InvalidArgumentError):
+    """A grant names no permission."""
+
+    text = "etcdserver: permission not given"
+
+
+class PermissionDeniedError(RequestError):
+    """The user's roles do not permit the request."""
+
+    code = Code.PERMISSION_DENIED
+    text = "etcdserver: permission denied"
+
+
+class RoleNotGrantedError(_FailedPreconditionError):
+    """The user does not have this role."""
+
+    text = "etcdserver: role is not granted to the user"
+
+
+class PermissionNotGrantedError(_FailedPreconditionError):
+    """The role does not have this permission."""
+
+    text = "etcdserver: permission is not granted to the role"
+
+
+class AuthNotEnabledError(_FailedPreconditionError):
+    """Authentication is off."""
+
+    text = "etcdserver: authentication is not enabled"
+
+
+class InvalidAuthTokenError(RequestError):
+    """The token is unknown or has expired."""
+
+    code = Code.UNAUTHENTICATED
+    text = "etcdserver: invalid auth token"
+
+
+class InvalidAuthMgmtError(_InvalidArgumentError):
+    """The change would lock root out."""
+
+    text = "etcdserver: invalid auth management"
+
+
+class AuthOldRevisionError(_InvalidArgumentError):
+    """Users or roles changed since the request was checked."""
+
+    text = "etcdserver: revision of auth store is old"
+
+
+class NotLeaderError(_FailedPreconditionError):
+    """Only the leader serves this request."""
+
+    text = "etcdserver: not leader"
+
+
+class BadLeaderTransfereeError(_FailedPreconditionError):
+    """The target of the leadership transfer is not a voter."""
+
+    text = "etcdserver: bad leader transferee"
+
+
+class WrongDowngradeVersionError(_InvalidArgumentError):
+    """The target version is not X.Y."""
+
+    text = "etcdserver: wrong downgrade target version format"
+
+
+class InvalidDowngradeTargetError(_InvalidArgumentError):
+    """The target is not one minor version lower."""
+
+    text = "etcdserver: invalid downgrade target version"
+
+
+class DowngradeInProgressError(_FailedPreconditionError):
+    """A downgrade is already enabled."""
+
+    text = "etcdserver: cluster has a downgrade job in progress"
+
+
+class NoInflightDowngradeError(_FailedPreconditionError):
+    """No downgrade is enabled."""
+
+    text = "etcdserver: no inflight downgrade job"
+
+
+class NotCapableError(_FailedPreconditionError):
+    """The cluster version does not support this request."""
+
+    text = "etcdserver: not capable"
+
+
+class CorruptClusterError(RequestError):
+    """The CORRUPT alarm is active: members' hashes differ."""
+
+    code = Code.DATA_LOSS
+    text = "etcdserver: corrupt cluster"
+
+
+class WatchCanceledError(RequestError):
+    """The server ended the watch stream."""
+
+    code = Code.CANCELLED
+    text = "etcdserver: watch canceled"
+
+
+class RequestCanceledError(RequestError):
+    """The client cancelled the request."""
+
+    code = Code.CANCELLED
+    text = "etcdserver: request canceled"
+
+
+class NoLeaderError(UnavailableError):
+    """The member knows no leader."""
+
+    text = "etcdserver: no leader"
+
+
+class LeaderChangedError(UnavailableError):
+    """The leader changed while the request waited."""
+
+    text = "etcdserver: leader changed"
+    maybe_done = True
+
+
+class StoppedError(UnavailableError):
+    """The member is stopping."""
+
+    text = "etcdserver: server stopped"
+    maybe_done = True
+
+
+class RequestTimeoutError(UnavailableError):
+    """The request took too long."""
+
+    text = "etcdserver: request timed out"
+    maybe_done = True
+
+
+class AnswerDroppedError(UnavailableError):
+    """Kvorum only: the client reads too slowly. Stock buffers responses without limit."""
+
+    text = (
+        "etcdserver: the request was carried out, but its response was dropped; "
+        "too many bytes of responses wait on this connection"
+    )
+    maybe_done = True
+
+
+class AnswerTooLargeError(UnavailableError):
+    """Kvorum only: the response exceeds 128 MiB. Stock builds responses without limit."""
+
+    code = Code.RESOURCE_EXHAUSTED
+    text = (
+        "etcdserver: the write was done, but its answer is too large to be sent; "
+        "read the keys by themselves, those it deleted at an older revision"
+    )
+    maybe_done = True
+
+
+class TimeoutLeaderFailError(UnavailableError):
+    """The leader was lost while the request waited."""
+
+    text = "etcdserver: request timed out, possibly due to previous leader failure"
+    maybe_done = True
+
+
+class TimeoutConnectionLostError(UnavailableError):
+    """The member has lost its connection to the quorum."""
+
+    text = "etcdserver: request timed out, possibly due to connection lost"
+    maybe_done = True
+
+
+class TimeoutApplyError(UnavailableError):
+    """The applied index lags behind the commit index."""
+
+    text = "etcdserver: request timed out, waiting for the applied index took too long"
+
+
+class UnhealthyClusterError(UnavailableError):
+    """Too few members are connected."""
+
+    text = "etcdserver: unhealthy cluster"
+
+
+class DeadlineError(UnavailableError):
+    """The client's deadline passed."""
+
+    code = Code.DEADLINE_EXCEEDED
+    text = "etcdserver: context deadline exceeded"
+    maybe_done = True
+
+
+class NotSupportedForLearnerError(UnavailableError):
+    """A learner does not serve this request; use a voter."""
+
+    code = Code.FAILED_PRECONDITION
+    text = "etcdserver: rpc not supported for learner"
+
+
+class OldLearnerError(UnavailableError):
+    """NotSupportedForLearnerError, with the code of members before 3.6."""
+
+    text = "etcdserver: rpc not supported for learner"
+
 
 # Errors of the lock and election services. Source: 3.5.1, through a gRPC client.
-SessionExpiredError = _request(
-    "SessionExpiredError",
-    Code.UNKNOWN,
-    "mutex: session is expired",
-    "The lease expired before the lock was acquired.",
-)
-NoElectionLeaderError = _request(
-    "NoElectionLeaderError",
-    Code.UNKNOWN,
-    "election: no leader",
-    "The election has no candidate.",
-)
-NotElectionLeaderError = _request(
-    "NotElectionLeaderError",
-    Code.UNKNOWN,
-    "election: not leader",
-    "The caller's leader key was deleted or replaced.",
-)
-LeaderMissingError = _request(
-    "LeaderMissingError",
-    Code.UNKNOWN,
-    '"leader" field must be provided',
-    "The request has no leader key.",
-)
+
+
+class SessionExpiredError(RequestError):
+    """The lease expired before the lock was acquired."""
+
+    text = "mutex: session is expired"
+
+
+class NoElectionLeaderError(RequestError):
+    """The election has no candidate."""
+
+    text = "election: no leader"
+
+
+class NotElectionLeaderError(RequestError):
+    """The caller's leader key was deleted or replaced."""
+
+    text = "election: not leader"
+
+
+class LeaderMissingError(RequestError):
+    """The request has no leader key."""
+
+    text = '"leader" field must be provided'
+
+
+_BY_STATUS: dict[tuple[Code, str], type[WireError]] = {
+    (cls.code, cls.text): cls
+    for cls in tuple(globals().values())
+    if isinstance(cls, type) and issubclass(cls, WireError) and cls.text
+}
+_BY_TEXT = {cls.text: cls for cls in reversed(_BY_STATUS.values())}  # the first definition wins

@@ -22,6 +22,12 @@ def test_error_round_trips_through_status(kind: type[WireError]) -> None:
     assert str(back) == kind.text
 
 
+@pytest.mark.parametrize("kind", LEAVES, ids=lambda kind: kind.__name__)
+def test_text_decides_the_class_if_the_code_is_unknown(kind: type[WireError]) -> None:
+    expected = errors.NotSupportedForLearnerError if kind is errors.OldLearnerError else kind
+    assert type(from_wire(Code.UNKNOWN, kind.text)) is expected
+
+
 def test_no_two_errors_have_the_same_status() -> None:
     statuses = [(kind.code, kind.text) for kind in LEAVES]
     assert len(statuses) == len(set(statuses))

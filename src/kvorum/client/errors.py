@@ -98,7 +98,7 @@ class LockLostError(RequestError):
     text: ClassVar[str] = "the lock was lost before its release"
 
 
-class ClusterRestoredError(CompactedError):  # type: ignore[valid-type, misc]
+class ClusterRestoredError(CompactedError):
     """The cluster was restored from a backup or replaced, so a watch cannot resume.
 
     It is a `CompactedError` because the remedy is the same: list again, and start a new watch.

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import TYPE_CHECKING
 
 from kvorum.aliases import Alias, accept_aliases
 from kvorum.client.calls import limits
@@ -20,7 +21,7 @@ class ClientOptions:
     timeout_s: float | None = 5.0
     """Default request timeout, or None for no timeout. (Go's client leaves this to the context.)"""
     dial_timeout_s: float = 2.0
-    """Timeout of one connection attempt, after which the next endpoint is tried."""
+    """Timeout of one connection attempt. A request waits for it only if no endpoint is ready."""
     keepalive_time_s: float = 10.0
     """Idle time before a keepalive ping.
 
@@ -37,8 +38,11 @@ class ClientOptions:
     receive_bytes_max: int = RECEIVE_BYTES_MAX
     """Maximum response size. The default is gRPC's maximum."""
     round_robin: bool = True
-    """Balance requests over the endpoints. If false, use one endpoint until it fails."""
-    spread = Alias("round_robin")
+    """Balance requests over the ready endpoints. If false, use one endpoint until it fails."""
+    if TYPE_CHECKING:  # a type checker takes only a field for a keyword
+        spread: bool = True
+    else:
+        spread = Alias("round_robin")
     read_attempt_s: float = limits.READ_ATTEMPT_S
     """Silence after which a read is also sent to another endpoint, so that a hung member cannot use
     up the timeout. The first attempt keeps running, and the first response counts.

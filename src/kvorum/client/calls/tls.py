@@ -33,9 +33,9 @@ _GATED_CRYPTO_OIDS = (
 """Netscape's and Microsoft's Server Gated Cryptography, which OpenSSL takes for serverAuth."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
+@dataclass(frozen=True, slots=True, kw_only=True, init=False)
 class TlsOptions:
-    """Paths of the PEM files for TLS.
+    """Paths of the PEM files for TLS, each given as a `str` or a `Path`.
 
     Attributes:
         ca_file: CA bundle for verifying members. Defaults to the system's CAs.
@@ -46,6 +46,16 @@ class TlsOptions:
     ca_file: str | None = None
     cert_file: str | None = None
     key_file: str | None = None
+
+    def __init__(
+        self,
+        *,
+        ca_file: str | os.PathLike[str] | None = None,
+        cert_file: str | os.PathLike[str] | None = None,
+        key_file: str | os.PathLike[str] | None = None,
+    ) -> None:
+        for name, path in (("ca_file", ca_file), ("cert_file", cert_file), ("key_file", key_file)):
+            object.__setattr__(self, name, None if path is None else os.fspath(path))
 
 
 class ClientTls:
