@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import random
+import socket
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -41,7 +42,6 @@ READ = Method(ECHO.path, PutRequest, PutRequest, is_read=True)
 def always_direct(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(direct, "CALLS_BEFORE_DIAL", 0)
     monkeypatch.setattr(direct, "IDLE_S", 60)
-    monkeypatch.setattr(direct, "optional_step_timeout_s", lambda _: 30)
 
 
 async def echo(
@@ -56,13 +56,21 @@ async def echo(
     await asyncio.to_thread(call)
 
 
+async def go_direct(etcd: Etcd) -> None:
+    """Make calls until they have completed the dial of a direct connection."""
+    connections = etcd._start().direct._connections
+    async with asyncio.timeout(30):
+        while not any(own.http2.can_open() for own in tuple(connections.values())):
+            await echo(etcd)
+    await echo(etcd)
+
+
 @asynccontextmanager
 async def busy(server: EchoServer, ssl: Any = None, **settings: Any) -> AsyncIterator[Etcd]:
     """Yield a client whose direct connection is `server.peers[1]`."""
     async with server.serving(ssl=ssl):
         with Etcd(server.endpoint, **settings) as etcd:
-            await echo(etcd)
-            await echo(etcd)
+            await go_direct(etcd)
             assert len(server.peers) == 2
             server.requests.clear()
             yield etcd
@@ -110,6 +118,17 @@ async def test_direct_call_is_retried_only_if_safe(how: str, method: Any) -> Non
         await echo(etcd)
 
 
+async def test_call_does_not_wait_for_the_direct_dial() -> None:
+    async with EchoServer().serving() as server:
+        with socket.create_server(("127.0.0.1", 0)) as hung, Etcd(server.endpoint) as etcd:
+            route = socket.AF_INET, hung.getsockname(), None, ""
+            etcd._twin.client.transport.channels.route_of = lambda _: route
+            for _ in range(5):
+                await echo(etcd)
+            (dialing,) = etcd._start().direct._connections.values()
+            assert dialing.is_dialing
+
+
 async def test_write_avoids_a_connection_that_has_ended() -> None:
     server = EchoServer()
     async with busy(server) as etcd:
@@ -138,6 +157,9 @@ async def test_waiting_call_ends_by_deadline_keepalive_or_close(
         silenced._ping_timeout_s = 0.01
         with pytest.raises(ConnectionLostError, match="keepalive ping failed"):
             await echo(etcd, timeout_s=None)
+        server.intercept = lambda *_: False
+        await go_direct(etcd)
+        server.intercept = lambda *_: True
         call = asyncio.create_task(echo(etcd, timeout_s=None))
         await async_wait_until(lambda: len(server.peers) == 3 and server.peers[2].pings > 0)
         etcd.close()
@@ -176,7 +198,7 @@ async def test_too_many_pings_doubles_the_interval_of_both_kinds_of_connection()
                 peer.transport.close()
                 await peer.closed
             await echo(etcd)
-            await echo(etcd)
+            await go_direct(etcd)
             assert pings.interval_s == interval_s
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
@@ -87,7 +88,8 @@ def run_with(settings: Settings, body: Body) -> None:
 async def _run(settings: Settings, display: Display, body: Body) -> None:
     client = make_client(settings, settings.endpoints)
     async with client:
-        await client.transport.prefer_first_ready()
+        ring = client.transport.ring
+        ring.prefer(ring.endpoints[os.urandom(1)[0] % len(ring)])  # spreads runs over the members
         await log_in(client)
         try:
             session = Session(settings, display, client)

@@ -68,7 +68,7 @@ class BlockingConnection:
         keepalive_s: tuple[float, float],
     ) -> None:
         self.endpoint, self.receive_bytes_max = endpoint, receive_bytes_max
-        self.is_closed = self.is_closed_by_client = False
+        self.is_closed = self.is_closed_by_client = self._is_connected = False
         self.http2 = ClientConnection(lambda: None, LIMITS)
         self.received_s = self._acknowledged_s = monotonic()
         self._authority = authority
@@ -83,23 +83,40 @@ class BlockingConnection:
         self, family: int, address: Any, context: SSLContext | None, host: str, timeout_s: float
     ) -> bool:
         """Connect, and return whether a call can be made. If not, the connection is closed."""
-        end_s = monotonic() + timeout_s
-        try:
-            self._sock = socket.socket(family)
-        except OSError:
+        end_s, is_open = monotonic() + timeout_s, False
+        if not self.start_dial(family, address, context, host):
             return False
-        is_open = False
         try:
-            self._connect(address, context, host)
-            if not self.http2.closing:
-                self._select(end_s, is_writing=True)
-            while not self.http2.has_preface and not self.http2.closing and monotonic() < end_s:
-                self._exchange(end_s)
+            while self.is_dialing and monotonic() < end_s:
+                self.continue_dial(end_s)
             is_open = self.http2.can_open()
         finally:
             if not is_open:
                 self.close()
         return is_open
+
+    def start_dial(self, family: int, address: Any, context: SSLContext | None, host: str) -> bool:
+        """Begin to connect, without waiting. If this returns True, `close` must be called."""
+        try:
+            self._sock = socket.socket(family)
+        except OSError:
+            return False
+        try:
+            self._connect(address, context, host)
+        except BaseException:
+            self.close()
+            raise
+        return True
+
+    @property
+    def is_dialing(self) -> bool:
+        return not (self.http2.has_preface or self.http2.closing)
+
+    def continue_dial(self, end_s: float) -> None:
+        """Take the dial one step further, waiting for the server until `end_s` at most."""
+        self._is_connected = self._is_connected or self._select(end_s, is_writing=True)
+        if self._is_connected:
+            self._exchange(end_s)
 
     def _connect(self, address: Any, context: SSLContext | None, host: str) -> None:
         try:
@@ -185,17 +202,18 @@ class BlockingConnection:
         self._select(end_s, is_writing=bool(self._unsent))
         self._read()
 
-    def _select(self, end_s: float, *, is_writing: bool) -> None:
+    def _select(self, end_s: float, *, is_writing: bool) -> bool:
         sock, wait_s = self._sock, max(0.0, min(end_s - monotonic(), _WAIT_S_MAX))
         # Not epoll or kqueue, whose state a forked child would share.
         if sys.platform != "win32" and hasattr(select, "poll"):  # eventlet removes it
             poll = select.poll()
             poll.register(sock, select.POLLIN | (select.POLLOUT if is_writing else 0))
-            poll.poll(wait_s * 1000)
+            has_event = bool(poll.poll(wait_s * 1000))
         else:  # on Windows, a failed connect is an exceptional condition
-            select.select([sock], [sock] if is_writing else [], [sock], wait_s)
+            has_event = any(select.select([sock], [sock] if is_writing else [], [sock], wait_s))
         if process_key() != self._process:
             leave_inherited_wait()
+        return has_event
 
     def _write(self) -> None:
         http2, tls, unsent = self.http2, self._tls, self._unsent

@@ -59,10 +59,10 @@ class Channels:
             ConnectionFailedError: The dial failed, or the dial timeout or the deadline passed.
             ClientClosedError
         """
-        connection = self._get(endpoint)
+        connection = self.get(endpoint)
         if connection.may_be_stale:
             await connection.catch_up()
-            connection = self._get(endpoint)
+            connection = self.get(endpoint)
         while not (http2 := connection.http2).can_open():
             limit_s, reason = deadline.left_s(), DeadlineExceededError.text
             is_dialing, dial_s = not http2.has_preface, self._options.dial_timeout_s
@@ -75,7 +75,7 @@ class Channels:
                 raise ConnectionFailedError(reason, endpoint.text) from None
             if is_dialing and http2.is_draining and not self.closed:
                 raise ConnectionFailedError(http2.problem, endpoint.text) from connection.cause
-            connection = self._get(endpoint)
+            connection = self.get(endpoint)
         return connection
 
     async def start(
@@ -100,16 +100,19 @@ class Channels:
             connection.drain()
 
     def established(self, loop: asyncio.AbstractEventLoop, endpoint: Endpoint) -> Connection | None:
-        """Return a loop's connection to an endpoint if it works. Any thread may ask."""
+        """Return a loop's connection to an endpoint if it is open. Any thread may ask."""
         connection = self._current.get((loop, endpoint.text))
-        return connection if connection is not None and connection.http2.can_open() else None
+        if connection is None or connection.http2.is_draining or not connection.http2.has_preface:
+            return None
+        return connection
 
     def route_of(self, connection: Connection) -> Route | None:
         """Return how a blocking connection can reach the same server, if it can."""
         raw = connection.raw
         return None if raw is None else self._dialer.route_of(connection.endpoint, raw)
 
-    def _get(self, endpoint: Endpoint) -> Connection:
+    def get(self, endpoint: Endpoint) -> Connection:
+        """Return the connection for new calls to an endpoint. If there is none, start a dial."""
         if self.closed:
             raise ClientClosedError
         key = (asyncio.get_running_loop(), endpoint.text)

@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from math import inf
 from time import monotonic
 from typing import Final, cast
 
@@ -65,6 +66,8 @@ class Connection(asyncio.Protocol):
         self._is_paused = self._is_flush_scheduled = self._awaits_reply = False
         self._received_s = monotonic()  # uvloop's clock stands still while the loop is blocked
         self._dialed_s = self._caught_up_s = self._received_s
+        self.greeted_s = inf
+        """When the server's preface arrived."""
         self.raw: socket.socket | None = None
         self._preface_received = asyncio.Event()
         self._waiters: dict[asyncio.Future[None], None] = {}
@@ -215,7 +218,8 @@ class Connection(asyncio.Protocol):
         self.http2.receive(data)
         if self.http2.pending_ping_ack and not was_ack_pending:
             self.loop.call_later(PING_ACK_DELAY_S, self.http2.send_ping_ack)
-        if self.http2.has_preface:
+        if self.greeted_s == inf and self.http2.has_preface:
+            self.greeted_s = self._received_s
             self._preface_received.set()
         self._flush()
 

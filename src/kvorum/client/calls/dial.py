@@ -114,6 +114,12 @@ async def _open(
     tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
     try:
         await create(lambda: pending, sock=sock, **tls)
+    except asyncio.CancelledError:
+        if type(loop).__module__.startswith("uvloop"):
+            # libuv closes the descriptor. uvloop 0.21 leaves its number in `sock`, which would
+            # later close whichever file has that number then.
+            sock.detach()
+        raise
     except OSError as error:
         if hasattr(error, "verify_code") or context is None:
             raise

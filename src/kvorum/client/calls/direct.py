@@ -2,7 +2,8 @@
 
 Handing a call to the loop's thread costs as much CPU as the call. So a busy caller gets a second
 connection to the endpoint, and drives it itself. One thread at a time does that; the others, every
-login and every retry use the loop.
+login and every retry use the loop. So do the calls during the dial, each of which takes it a step
+further without waiting.
 
 The connection is closed when idle, because nothing would answer a member that is shutting down.
 """
@@ -16,7 +17,7 @@ from collections.abc import Awaitable, Callable
 from time import monotonic
 from typing import Any, Final
 
-from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
+from kvorum.client.calls.blocking import BlockingConnection
 from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint
@@ -31,6 +32,7 @@ CALLS_BEFORE_DIAL: Final = 20
 """So many calls without a pause of `IDLE_S` suggest that a dial will pay off."""
 BATCHED_CALLS: Final = 4
 """With so many calls on the loop, one more shares their system calls, and costs less there."""
+_NO_WAIT: Final = 0.0
 
 
 class DirectCalls:
@@ -103,11 +105,12 @@ class DirectCalls:
         self, method: Method[RequestT, ResponseT], request: bytes, deadline: Deadline
     ) -> ResponseT | FirstAttempt:
         transport, options = self._transport, self.options
-        endpoint, token = transport.ring.next(), transport.cached_token
+        endpoint = transport.balancer.choose(self._loop, transport.ring.next())
+        token = transport.cached_token
         if token is None or len(request) > options.send_bytes_max:
             return FirstAttempt(endpoint)
         try:
-            connection = self._connection_to(endpoint, deadline)
+            connection = self._connection_to(endpoint)
             if connection is None or transport.closed:
                 return FirstAttempt(endpoint)
             metadata = (*token, *transport.unary_metadata)
@@ -125,32 +128,49 @@ class DirectCalls:
                 self._drop(interrupted)
             raise
 
-    def _connection_to(self, endpoint: Endpoint, deadline: Deadline) -> BlockingConnection | None:
+    def _connection_to(self, endpoint: Endpoint) -> BlockingConnection | None:
         used_s, self._used_s = self._used_s, monotonic()
         if (connection := self._connections.get(endpoint.text)) is not None:
+            if not connection.http2.has_preface:
+                return self._continue_dial(endpoint, connection)
             if connection.can_call():
                 return connection
             self._drop(connection)
         self._calls_count = self._calls_count + 1 if self._used_s - used_s < IDLE_S else 1
-        if self._calls_count <= CALLS_BEFORE_DIAL:
-            return None
+        if self._calls_count > CALLS_BEFORE_DIAL:
+            self._start_dial(endpoint)
+        return None
+
+    def _start_dial(self, endpoint: Endpoint) -> None:
         # Only the address of a working connection: the loop resolves, proxies and verifies.
         channels, options = self._transport.channels, self.options
         working = channels.established(self._loop, endpoint)
         if working is None or working in self._undialable:
-            return None
+            return
         self._calls_count = 0
         keepalive_s = channels.pings.interval_s, options.keepalive_timeout_s
         connection = BlockingConnection(
             endpoint.text, endpoint.authority, options.receive_bytes_max, keepalive_s
         )
         route = channels.route_of(working)
-        if route is None or not connection.dial(*route, optional_step_timeout_s(deadline.left_s())):
+        if route is None or not connection.start_dial(*route):
             self._undialable.add(working)
-            return None
-        self._loop.call_soon_threadsafe(self._close_if_idle, connection)
+            return
         self._connections[endpoint.text] = connection
-        return connection
+        self._loop.call_soon_threadsafe(self._close_if_idle, connection)
+        connection.continue_dial(_NO_WAIT)
+
+    def _continue_dial(
+        self, endpoint: Endpoint, connection: BlockingConnection
+    ) -> BlockingConnection | None:
+        connection.continue_dial(_NO_WAIT)
+        if connection.can_call():
+            return connection
+        if not connection.is_dialing:
+            self._drop(connection)
+            if working := self._transport.channels.established(self._loop, endpoint):
+                self._undialable.add(working)
+        return None
 
     def _close_if_idle(self, connection: BlockingConnection) -> None:
         if monotonic() - connection.received_s >= IDLE_S and self._lock.acquire(False):

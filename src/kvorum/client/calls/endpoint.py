@@ -170,31 +170,26 @@ def _endpoints(texts: Sequence[str]) -> tuple[Endpoint, ...]:
     return endpoints
 
 
-FAILED_S = 3.0
-"""How long round-robin skips a failed endpoint while others work."""
-
-
 class EndpointRing:
-    """A client's endpoints, with round-robin selection and failover.
+    """A client's endpoints, whose turn it is, and which have failed. `Balancer` acts on that.
 
     Streams use the current endpoint until it fails, then the next one. Only a failure of the
     current endpoint advances it, so many requests that fail together cause one failover.
 
     Unary requests rotate over the endpoints, or use the current one if `round_robin` is off.
-    Rotation skips a failed endpoint for `FAILED_S`, unless all others have failed too.
 
-    Another thread may call `next` while the event loop uses the ring.
+    Another thread may take turns while the event loop uses the ring.
     """
 
-    __slots__ = ("_failed_s", "_index", "_last_index", "_round_robin", "endpoints")
+    __slots__ = ("_index", "_last_index", "_round_robin", "endpoints", "failed_s")
 
     def __init__(self, texts: Sequence[str], *, round_robin: bool = False) -> None:
         self.endpoints = _endpoints(texts)
         self._round_robin = round_robin
         self._index = 0
         self._last_index = -1
-        self._failed_s: dict[Endpoint, float] = {}
-        """The time of each endpoint's last failure (time.monotonic)."""
+        self.failed_s: dict[str, float] = {}
+        """The time of the last failure (time.monotonic) of each endpoint that has not recovered."""
 
     def __len__(self) -> int:
         return len(self.endpoints)
@@ -206,25 +201,33 @@ class EndpointRing:
         return endpoints[self._index % len(endpoints)]
 
     def next(self) -> Endpoint:
-        """Return the endpoint for the next unary request."""
+        """Return the endpoint whose turn it is to get a unary request."""
         endpoints = self.endpoints
         if not self._round_robin:
             return self.current
-        for _ in endpoints:
-            self._last_index = index = (self._last_index + 1) % len(endpoints)
-            endpoint = endpoints[index]
-            if not self._failed_s or not self._has_failed(endpoint):
-                return endpoint
-        return self.current
+        self._last_index = index = (self._last_index + 1) % len(endpoints)
+        return endpoints[index]
+
+    def starting_at(self, first: Endpoint) -> tuple[Endpoint, ...]:
+        """Return the endpoints in their order from `first`, which may have been removed."""
+        endpoints = self.endpoints
+        index = _index_of(first, endpoints)
+        return endpoints[index:] + endpoints[:index]
 
     def prefer(self, endpoint: Endpoint) -> None:
         """Make `endpoint` the current one, and the next for a unary request."""
-        self._index = self.endpoints.index(endpoint)
+        self._index = _index_of(endpoint, self.endpoints)
         self._last_index = self._index - 1
+
+    def pass_turn(self, skipped: Endpoint, taker: Endpoint) -> None:
+        """Take note that `taker` serves instead of `skipped`, so that it does not get two turns."""
+        self._last_index = _index_of(taker, self.endpoints)
+        if self.current.text == skipped.text:
+            self._index = self._last_index
 
     def failed(self, endpoint: Endpoint) -> None:
         """Mark `endpoint` as failed, and fail over if it is the current one."""
-        self._failed_s[endpoint] = monotonic()
+        self.failed_s[endpoint.text] = monotonic()
         if self.current == endpoint:
             self._index = (self._index + 1) % len(self.endpoints)
 
@@ -232,9 +235,10 @@ class EndpointRing:
         """Replace the endpoints, keeping the current one if it is among them."""
         current = self.current
         self.endpoints = _endpoints(texts)
-        self._index = self.endpoints.index(current) if current in self.endpoints else 0
-        self._failed_s = {e: at for e, at in self._failed_s.items() if e in self.endpoints}
+        self._index = _index_of(current, self.endpoints)
+        kept = {endpoint.text for endpoint in self.endpoints}
+        self.failed_s = {text: at for text, at in self.failed_s.copy().items() if text in kept}
 
-    def _has_failed(self, endpoint: Endpoint) -> bool:
-        failed_s = self._failed_s.get(endpoint)
-        return failed_s is not None and monotonic() - failed_s < FAILED_S
+
+def _index_of(endpoint: Endpoint, endpoints: Sequence[Endpoint]) -> int:
+    return next((index for index, other in enumerate(endpoints) if other.text == endpoint.text), 0)

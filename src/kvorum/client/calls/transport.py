@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
 from kvorum.client.background import race
+from kvorum.client.calls.balancer import Balancer
 from kvorum.client.calls.call_state import CallState, SilenceError
 from kvorum.client.calls.channels import Channels
 from kvorum.client.calls.classify import Kind, is_transient, kind_of
@@ -76,7 +76,15 @@ class FirstAttempt(NamedTuple):
 class Transport:
     """Executes the RPCs of all of a client's services."""
 
-    __slots__ = ("_channels", "_on_failure", "_token", "options", "ring", "unary_metadata")
+    __slots__ = (
+        "_channels",
+        "_on_failure",
+        "_token",
+        "balancer",
+        "options",
+        "ring",
+        "unary_metadata",
+    )
 
     def __init__(
         self,
@@ -92,6 +100,7 @@ class Transport:
         self.ring = ring
         self.options = options
         self._channels = Channels(options, tls)
+        self.balancer = Balancer(ring, self._channels)
         self._token = TokenSource(user, password, self._authenticate, token)
         self._on_failure = on_failure
         self.unary_metadata = REQUIRE_LEADER if options.require_leader else ()
@@ -120,6 +129,10 @@ class Transport:
         other._token = TokenSource(None, None, self._authenticate, token)
         other.unary_metadata = REQUIRE_LEADER if require_leader else ()
         return other
+
+    def next_endpoint(self) -> Endpoint:
+        """Return the endpoint for the next unary request."""
+        return self.balancer.choose(asyncio.get_running_loop(), self.ring.next())
 
     async def unary(
         self,
@@ -157,12 +170,18 @@ class Transport:
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
         while True:
-            target = ring.next() if first is None else first.endpoint
+            is_balanced = len(ring.endpoints) > 1
+            if first is not None:
+                target = first.endpoint
+            else:
+                target = self.next_endpoint() if is_balanced else ring.endpoints[0]
             try:
                 if first is not None and first.error is not None:
                     if isinstance(first.error, WireError):
                         self._token.on_error(first.token, first.error)
                     raise first.error
+                if is_balanced:
+                    target = await self.balancer.connect(target, deadline)
                 patience_s = self.patience_s(method, ring, timeout_s, silent_count)
                 return await self._attempt(target, method, message, deadline, patience_s)
             except SilenceError as silence:
@@ -243,7 +262,7 @@ class Transport:
             raise
 
     async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
-        """Return the token. Connect before a login, so that an unreachable member is skipped."""
+        """Return the token. Connect before a login, so that a failed dial is reported as such."""
         if self._token.has_user:
             await self._channels.connect(endpoint, deadline)
         if (cached := self._token.cached) is not None:
@@ -301,8 +320,10 @@ class Transport:
         Raises:
             WireError: Could not connect (the client fails over) or could not get a token.
         """
-        endpoint, no_deadline = self.ring.current, Deadline(None)
+        endpoint, no_deadline = self._stream_endpoint(self.ring), Deadline(None)
         try:
+            if len(self.ring) > 1:
+                endpoint = await self.balancer.connect(endpoint, no_deadline)
             token = await self._metadata_for(endpoint, no_deadline)
             call = await self._channels.start(
                 endpoint, method.path, None, (*token, *metadata), no_deadline
@@ -312,6 +333,11 @@ class Transport:
             raise
         return self._stream(endpoint, method, call, token)
 
+    def _stream_endpoint(self, ring: EndpointRing) -> Endpoint:
+        if ring is not self.ring:
+            return ring.current
+        return self.balancer.choose(asyncio.get_running_loop(), ring.current)
+
     def _stream(
         self,
         endpoint: Endpoint,
@@ -320,30 +346,6 @@ class Transport:
         token: Metadata,
     ) -> Stream[RequestT, ResponseT]:
         return Stream(endpoint, method, call, token, partial(self._token.on_error, token))
-
-    async def prefer_first_ready(self) -> None:
-        """Dial all endpoints, and use the one that responds first, as etcd's client does.
-
-        This spreads short-lived programs over the members, and keeps a hung one from delaying them.
-        Failures are left for the first call to report.
-        """
-        endpoints = self.ring.endpoints
-        if len(endpoints) == 1:
-            return
-        deadline = Deadline(self.options.timeout_s)
-        dials = [
-            asyncio.create_task(self._channels.connect(endpoint, deadline))
-            for endpoint in sorted(endpoints, key=lambda _: os.urandom(4))
-        ]
-        try:
-            for done in asyncio.as_completed(dials):
-                with suppress(WireError):
-                    self.ring.prefer((await done).endpoint)
-                    return
-        finally:
-            for dial in dials:
-                dial.cancel()
-            await asyncio.gather(*dials, return_exceptions=True)
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
         """Replace the endpoints. Calls and streams in flight are not moved.
@@ -377,8 +379,10 @@ class Transport:
         connect_deadline = deadline if timeout_s is not None else Deadline(self.options.timeout_s)
         retry = self.retry(ring, connect_deadline, is_read=True)
         while True:
-            target = ring.current
+            target = self._stream_endpoint(ring)
             try:
+                if len(ring) > 1:
+                    target = await self.balancer.connect(target, deadline)
                 return await self._start_stream_at(target, method, request, deadline)
             except WireError as error:
                 raised = await retry.after(target, error)

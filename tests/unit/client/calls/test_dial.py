@@ -15,6 +15,7 @@ import uvloop
 
 from kvorum.cli.etcdctl.connection_errors import describe_connection
 from kvorum.client import Client, ClientOptions, ConnectDeadlineError, TlsOptions
+from kvorum.client.calls import dial
 from kvorum.client.calls.dial import Dialer
 from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http_proxy import Proxy, proxy_for
@@ -158,17 +159,20 @@ async def test_write_avoids_a_connection_that_ended_while_the_loop_was_stopped(
     loop.close()
 
 
-async def test_first_ready_endpoint_is_preferred() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as hung:
-        async with EchoServer().serving() as one, EchoServer().serving() as two:
-            endpoints = [f"127.0.0.1:{hung.getsockname()[1]}", "127.0.0.1:1"]
-            endpoints += [one.endpoint, two.endpoint]
-            for _ in range(40):
-                async with Client(endpoints, options=ClientOptions(dial_timeout_s=60)) as client:
-                    await client.transport.prefer_first_ready()
-                    await echo(client.transport)
-            assert one.requests
-            assert two.requests
+async def test_cancelled_dial_on_uvloop_leaves_no_closed_descriptor_in_its_socket() -> None:
+    """uvloop 0.21 would close the descriptor twice."""
+
+    async def cancel_dial() -> int:
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            sock = socket.create_connection(listener.getsockname())
+            opening = asyncio.create_task(dial._open(sock, parse_endpoint("127.0.0.1:1"), None))
+            await asyncio.sleep(0)
+            opening.cancel()
+            await asyncio.wait([opening])
+            assert opening.cancelled()
+            return sock.fileno()
+
+    assert await asyncio.to_thread(uvloop.run, cancel_dial()) == -1
 
 
 async def test_https_proxy_tunnels_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -113,6 +113,10 @@ async def test_round_robin_alternates_endpoints() -> None:
         serving(answering()) as other,
         Client([one.endpoint, other.endpoint]) as client,
     ):
+        while not other.calls:  # until its connection is ready
+            await client.kv.get(b"k")
+        one.calls.clear()
+        other.calls.clear()
         for _ in range(6):
             await client.kv.get(b"k")
         assert (len(one.calls), len(other.calls)) == (3, 3)
