@@ -154,7 +154,7 @@ async def end_lease(transport: Transport, lease_id: int, ttl_s: int) -> None:
     round_s = len(ring) * max(options.dial_timeout_s, options.read_attempt_s)
     deadline = Deadline(min(ttl_s, max(REVOKE_TIMEOUT_S, round_s)))
     endpoints, request, rejections_count = ring.endpoints, LeaseRevokeRequest(ID=lease_id), 0
-    for index in count(endpoints.index(transport.next_endpoint())):
+    for index in count(endpoints.index(transport.next_endpoint(ring))):
         first = FirstAttempt(endpoints[index % len(endpoints)])
         try:
             await transport.unary(LEASE_REVOKE, request, timeout_s=deadline.left_s(), first=first)

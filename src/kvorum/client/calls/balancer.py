@@ -76,7 +76,7 @@ class Balancer:
                 loop.call_soon_threadsafe(self._dial, endpoint)
 
     def _dial(self, endpoint: Endpoint) -> None:
-        """Start a dial, unless one is under way or the endpoint is ready."""
+        """Start a dial, unless one is in progress or the endpoint is ready."""
         if not self.ready(asyncio.get_running_loop(), endpoint):
             self._channels.redial(endpoint)
             with suppress(WireError):  # the address is invalid, or the client is closed

@@ -130,9 +130,11 @@ class Transport:
         other.unary_metadata = REQUIRE_LEADER if require_leader else ()
         return other
 
-    def next_endpoint(self) -> Endpoint:
-        """Return the endpoint for the next unary request."""
-        return self.balancer.choose(asyncio.get_running_loop(), self.ring.next())
+    def next_endpoint(self, ring: EndpointRing) -> Endpoint:
+        """Return the endpoint for a unary request. `ring` is ours, or has a single endpoint."""
+        if len(ring.endpoints) == 1:
+            return ring.endpoints[0]
+        return self.balancer.choose(asyncio.get_running_loop(), ring.next())
 
     async def unary(
         self,
@@ -170,17 +172,13 @@ class Transport:
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
         while True:
-            is_balanced = len(ring.endpoints) > 1
-            if first is not None:
-                target = first.endpoint
-            else:
-                target = self.next_endpoint() if is_balanced else ring.endpoints[0]
+            target = self.next_endpoint(ring) if first is None else first.endpoint
             try:
                 if first is not None and first.error is not None:
                     if isinstance(first.error, WireError):
                         self._token.on_error(first.token, first.error)
                     raise first.error
-                if is_balanced:
+                if len(ring.endpoints) > 1:
                     target = await self.balancer.connect(target, deadline)
                 patience_s = self.patience_s(method, ring, timeout_s, silent_count)
                 return await self._attempt(target, method, message, deadline, patience_s)
