@@ -2,7 +2,7 @@
 
 The wheels are built from the sdists by pip, as a user would. Each file is installed into an empty
 environment, away from the checkout. Those of `kvorum` run a cluster, and those of `kvorum-client`
-use the archive's.
+use the archive's. `kvorum-testing` has only a wheel, whose fixtures run a test.
 """
 
 from __future__ import annotations
@@ -116,6 +116,20 @@ def check_client(file: Path, endpoints: list[str]) -> None:
             sys.exit(f"{file.name} did not read back its write")
 
 
+def check_fixtures(directory: Path) -> None:
+    """Build the wheel of `kvorum-testing`, and run a test with it and the client's wheel."""
+    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "-w", directory, ROOT / "testing")
+    client, testing = (
+        directory / f"kvorum_{name}-{VERSION}-py3-none-any.whl" for name in ("client", "testing")
+    )
+    with tempfile.TemporaryDirectory() as folder:
+        programs, test = install(client, Path(folder)), Path(folder, "test_put.py")
+        run(programs / "pip", "install", "--quiet", client, testing, "pytest")
+        test.write_text("def test_put(etcd):\n    assert etcd.put('key', 'value') == 2\n")
+        run(programs / "pytest", test)
+    print(f"{testing.name}: a test with its fixtures passed", flush=True)
+
+
 def main() -> None:
     directory = Path(sys.argv[1]).absolute()
     (archive,) = directory.glob(f"kvorum-{VERSION}-linux-*.tar.gz")
@@ -124,6 +138,7 @@ def main() -> None:
         for file in build(ROOT / "client", "kvorum_client", directory):
             check_client(file, endpoints)
             print(f"{file.name}: a write under a lock was read back", flush=True)
+    check_fixtures(directory)
     for file in build(ROOT, "kvorum", directory, is_compiled=True):
         with cluster_of(file):
             print(f"{file.name}: three members replicated a write", flush=True)

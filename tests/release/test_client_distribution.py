@@ -1,4 +1,4 @@
-"""`kvorum-client`, the distribution in `client/`."""
+"""`kvorum-client` and `kvorum-testing`, the distributions in `client/` and `testing/`."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ from tests.stock import require_stock_36
 ROOT = Path(__file__).parents[2]
 SOURCE = ROOT / "src"
 CLIENT = tomllib.loads((ROOT / "client/pyproject.toml").read_text())
+TESTING = tomllib.loads((ROOT / "testing/pyproject.toml").read_text())
 FULL = tomllib.loads((ROOT / "pyproject.toml").read_text())
 
 
@@ -29,6 +30,13 @@ def test_version_and_requirements_are_those_of_kvorum():
     assert client["requires-python"] == full["requires-python"]
     optional = [line for extra in client["optional-dependencies"].values() for line in extra]
     assert {*client["dependencies"], *optional} <= {*full["dependencies"]}
+
+
+def test_fixtures_need_the_client_of_their_version_and_what_kvorum_needs():
+    testing, full = TESTING["project"], FULL["project"]
+    assert testing["dependencies"] == [f"kvorum-client=={__version__}", *full["dependencies"]]
+    for field in ("version", "requires-python", "entry-points"):
+        assert testing[field] == full[field]
 
 
 def imports(node):
@@ -122,3 +130,26 @@ for call in (lambda: Etcd.from_env(timeout_s=2).get("key"), lambda: client_endpo
         tls, srv = run(python, "-c", program, **env).splitlines()
     assert re.search(r"x509: .* the extra `x509` of kvorum-client", tls)
     assert srv == "SRV discovery needs the extra `srv` of kvorum-client"
+
+
+@pytest.mark.extended
+def test_documented_project_keeps_its_client_when_uv_removes_the_dev_group(tmp_path):
+    (layout,) = re.findall(r"```toml\n(.*?)```", (ROOT / "docs/install.md").read_text(), re.S)
+    project = tmp_path / "app"
+    project.mkdir()
+    (tmp_path / "kvorum").symlink_to(ROOT)
+    (project / "pyproject.toml").write_text(layout)
+    (project / "test_app.py").write_text("def test_put(etcd): assert etcd.put('a', '1') == 2")
+    uv = install(tmp_path / "uv", "uv").with_name("uv")
+    # uv does not read pip's configuration.
+    index = re.search(r"index-url='(.*)'", run(sys.executable, "-m", "pip", "config", "list"))
+    env = {"UV_CACHE_DIR": str(tmp_path / "cache"), "UV_PYTHON": sys.executable}
+    env |= {"UV_DEFAULT_INDEX": index[1]} if index else {}
+    python = project / ".venv/bin/python"
+    for _ in range(2):
+        run(uv, "sync", f"--project={project}", **env)
+        run(python, "-m", "pytest", project)
+        run(uv, "sync", "--no-dev", f"--project={project}", **env)
+        packages = sorted(path.name.split("-")[0] for path in project.rglob("*.dist-info"))
+        assert packages == ["kvorum_client", "protobuf"]
+        assert run(python, "-c", "from kvorum import Etcd; print(Etcd.__name__)") == "Etcd\n"

@@ -1,0 +1,28 @@
+"""Shutdowns that complete although their caller is cancelled."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+
+async def run_to_completion(work: Awaitable[T]) -> T:
+    """Wait for `work` although the caller is cancelled, and only then raise the cancellation.
+
+    This is for a shutdown of several steps, which must end by itself. `asyncio.shield` is not
+    enough: the caller would go on at once, and its event loop may end before the work has. Nor is
+    one `except CancelledError`, because anyio cancels a task again at every await.
+    """
+    task = asyncio.ensure_future(work)
+    cancellation: asyncio.CancelledError | None = None
+    while not task.done():
+        try:
+            await asyncio.wait([task])
+        except asyncio.CancelledError as error:
+            cancellation = cancellation or error
+    if cancellation is not None:
+        raise cancellation from (None if task.cancelled() else task.exception())
+    return task.result()
