@@ -125,7 +125,7 @@ def test_tests_are_isolated(pytester: pytest.Pytester, monkeypatch: pytest.Monke
 
 def test_documented_examples_and_faults_pass_on_stock(pytester: pytest.Pytester) -> None:
     binary = f"--etcd-binary={require_stock('3.6').etcd}"
-    run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=6)
+    run(pytester, PAGE + FAULTS, binary).assert_outcomes(passed=7)
     assert '"go-version":"go1' in (pytester.path / "runpytest-0/etcd0/m1.log").read_text()
 
 
@@ -155,7 +155,7 @@ def test_missing_binary_is_a_usage_error(pytester: pytest.Pytester) -> None:
 @pytest.mark.parametrize("version", ["kvorum", "3.4", "3.5", "3.6", "3.7"])
 def test_plugin_works_on_each_server(pytester: pytest.Pytester, version: str) -> None:
     options = [] if version == "kvorum" else [f"--etcd-binary={require_stock(version).etcd}"]
-    run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=7)
+    run(pytester, PAGE + FAULTS + RESTARTS, *options).assert_outcomes(passed=8)
 
 
 OWN_OPTION = """
@@ -218,6 +218,38 @@ def test_released_option_works_while_its_name_is_free(
     )
     loading = () if is_loaded_by_conftest else QUICK
     project.runpytest(*loading, "--mine", *options).assert_outcomes(passed=1)
+
+
+@pytest.mark.parametrize("option", ["", "--etcd-binary", "--kvorum-etcd-binary"])
+def test_hooks_read_the_released_option_from_configure_on(
+    project: pytest.Pytester, option: str
+) -> None:
+    conftest = f"""
+        def pytest_configure(config):
+            values = {{config.getoption(name) for name in ("--etcd-binary", "etcd_binary")}}
+            assert values == {{config.option.etcd_binary}} == {{{"/bin/sh" if option else None!r}}}
+        pytest_report_header = pytest_collection_modifyitems = pytest_configure
+    """
+    project.makepyfile(
+        **{"conftest": conftest, "deep/er/conftest": conftest, "deep/er/test_a": "def test(): ..."}
+    )
+    options = [f"{option}=/bin/sh"] if option else []
+    project.runpytest(*QUICK, *options).assert_outcomes(passed=1)
+
+
+def test_session_server_keeps_its_keys_while_the_shared_member_is_reset(
+    project: pytest.Pytester,
+) -> None:
+    project.makepyfile("""
+        import pytest
+
+        def test_write(etcd_session_server, etcd): etcd.put("a", "1")
+        def test_other_member(etcd): assert etcd.get("a") is None
+        def test_read(etcd_session_server, etcd): assert etcd.get("a") == "1"
+        @pytest.mark.etcd(auth=True)
+        def test_marker_is_not_ignored(etcd_session_server, etcd): ...
+    """)
+    project.runpytest_subprocess(*QUICK).assert_outcomes(passed=3, errors=1)
 
 
 OWN_FIXTURES = "import pytest\n" + "".join(

@@ -1,4 +1,4 @@
-"""The fixtures `etcd`, `async_etcd`, `etcd_server` and `etcd_cluster`.
+"""The fixtures `etcd`, `async_etcd`, `etcd_server`, `etcd_session_server` and `etcd_cluster`.
 
 pytest loads this module in every run, so it imports the rest of Kvorum only in the fixtures. For
 the same reason, every name that lacks `kvorum` yields to a project's or another plugin's.
@@ -27,6 +27,7 @@ _MARKER_LINE = "etcd({}): configure the etcd fixtures".format(
     ", ".join(f"{name}={value}" for name, value in MARKER_DEFAULTS.items())
 )
 _OPTION, _ALIAS, _DEST = "--kvorum-etcd-binary", "--etcd-binary", "kvorum_etcd_binary"
+_ALIAS_DEST = "etcd_binary"
 _HOLDER = "kvorum-fixtures"
 """The plugin that holds the public fixtures, and what one run of pytest must remember."""
 
@@ -42,7 +43,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
     # of earlier plugins.
     holder = ModuleType(_HOLDER)
     taken = {name for plugin in earlier.values() for name in _fixture_names(plugin)}
-    vars(holder).update(parser=parser, taken=taken)
+    vars(holder).update(parser=parser, taken=taken, pytest_configure=_publish_binary)
     pluginmanager.register(holder)
 
 
@@ -64,29 +65,41 @@ def pytest_load_initial_conftests(
 def pytest_configure(config: pytest.Config) -> None:
     if not _has_own_marker(config):
         config.addinivalue_line("markers", _MARKER_LINE)
-    if binary := config.getoption(_DEST):
-        if (found := shutil.which(binary)) is None:
-            raise pytest.UsageError(f"the etcd binary {binary} is not an executable")
-        # Absolute, because a test may change the directory.
-        setattr(config.option, _DEST, str(config.invocation_params.dir / found))
     holder = vars(config.pluginmanager.get_plugin(_HOLDER))
     # In its strict mode, pytest-asyncio runs only the fixtures that it has declared.
     declare_async = getattr(sys.modules.get("pytest_asyncio"), "fixture", pytest.fixture)
-    for function in (etcd, async_etcd, etcd_server, etcd_cluster):
+    declarations: dict[object, Any] = {
+        async_etcd: declare_async,
+        etcd_session_server: pytest.fixture(scope="session"),
+    }
+    for function in (etcd, async_etcd, etcd_server, etcd_session_server, etcd_cluster):
         if function.__name__ not in holder["taken"]:
-            declare = declare_async if function is async_etcd else pytest.fixture
-            holder[function.__name__] = declare(function)
+            holder[function.__name__] = declarations.get(function, pytest.fixture)(function)
 
 
 @pytest.hookimpl(tryfirst=True)
-def pytest_collection_finish(session: pytest.Session) -> None:
-    """Let tests read the alias. Every conftest.py that could declare it is loaded by now."""
-    config = session.config
-    try:
-        config.getoption(_ALIAS)
-    except ValueError:
-        _add_alias(vars(config.pluginmanager.get_plugin(_HOLDER))["parser"])
-    vars(config.option).setdefault("etcd_binary", config.getoption(_DEST))
+def _publish_binary(config: pytest.Config) -> None:
+    """Let a project's hooks read the option by its alias, from their `pytest_configure` on.
+
+    The alias is not declared for that, because a conftest.py that is loaded during collection may
+    still declare it. `getoption` takes an undeclared name for an attribute of `config.option`.
+    """
+    if binary := config.getoption(_DEST):
+        if (found := shutil.which(binary)) is None:
+            raise pytest.UsageError(f"the etcd binary {binary} is not an executable")
+        binary = str(config.invocation_params.dir / found)  # a test may change the directory
+    values = vars(config.option)
+    values[_DEST] = values[_ALIAS] = binary
+    values.setdefault(_ALIAS_DEST, binary)
+    parser = vars(config.pluginmanager.get_plugin(_HOLDER))["parser"]
+    process_option = parser.processoption
+
+    def yield_to_late_option(option: Any) -> None:
+        if option.dest == _ALIAS_DEST and values.get(_ALIAS_DEST) == binary:
+            values.pop(_ALIAS_DEST, None)  # or pytest would not set that option's default
+        process_option(option)
+
+    parser.processoption = yield_to_late_option
 
 
 def _has_alias(args: list[str]) -> bool:
@@ -184,6 +197,12 @@ def etcd_server(request: pytest.FixtureRequest, _kvorum_servers: _Servers) -> It
         yield server
 
 
+def etcd_session_server(_kvorum_servers: _Servers) -> Iterator[EtcdCluster]:
+    """Provide one member for the whole session. Its keys stay from one test to the next."""
+    with _kvorum_servers.new() as server:
+        yield server
+
+
 def etcd_cluster(
     request: pytest.FixtureRequest, _kvorum_servers: _Servers
 ) -> Iterator[EtcdCluster]:
@@ -194,8 +213,11 @@ def etcd_cluster(
 
 @pytest.fixture
 def _kvorum_target(request: pytest.FixtureRequest, _kvorum_servers: _Servers) -> Iterator[Any]:
-    has_cluster = "etcd_cluster" in request.fixturenames
-    for name in ("etcd_cluster", "etcd_server") if has_cluster else ("etcd_server",):
+    servers = ("etcd_cluster", "etcd_server", "etcd_session_server")
+    used = [name for name in servers if name in request.fixturenames]
+    if used == ["etcd_session_server"] and any(_read_markers(request).values()):
+        raise TypeError("the etcd marker does not apply to the fixture etcd_session_server")
+    for name in (*used, "etcd_server"):
         # A project's fixture of this name may provide an `EtcdCluster`, or something else.
         if hasattr(target := request.getfixturevalue(name), "async_client"):
             yield target
@@ -205,7 +227,7 @@ def _kvorum_target(request: pytest.FixtureRequest, _kvorum_servers: _Servers) ->
 
 
 def etcd(_kvorum_target: EtcdCluster) -> Iterator[Etcd[str]]:
-    """Provide an `Etcd` for `etcd_cluster` if the test uses it, and otherwise for `etcd_server`."""
+    """Provide an `Etcd` for the server or cluster that the test uses, or for `etcd_server`."""
     with _kvorum_target.client() as client:
         yield client
 
