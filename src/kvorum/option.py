@@ -21,6 +21,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import Field, dataclass, field, fields
 from enum import Enum
+from os import PathLike, fspath
 from typing import Any, Final, NamedTuple, TypeVar, dataclass_transform
 
 T = TypeVar("T")
@@ -249,6 +250,8 @@ class Options:
             known: Option | None = one.metadata.get(OPTION)
             if known is None:
                 continue
+            if one.type == "str" and isinstance(path := getattr(self, one.name), PathLike):
+                self._set(one.name, fspath(path))
             if known.zero is not None and getattr(self, one.name) in (0, ""):
                 self._set(one.name, known.zero)
             if known.raised_to is not None and getattr(self, one.name) < known.raised_to:

@@ -10,6 +10,7 @@ from typing import Any, Generic, Literal, TypeVar
 from kvorum.client.calls.classify import Kind, kind_of
 from kvorum.client.errors import CRASHED, ClientClosedError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
+from kvorum.shutdown import run_to_completion as run_to_completion  # noqa: PLC0414
 
 T = TypeVar("T")
 
@@ -44,25 +45,6 @@ async def stop(*tasks: asyncio.Future[Any] | None) -> None:
             with suppress(RuntimeError):  # its loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
     await asyncio.gather(*own, return_exceptions=True)
-
-
-async def run_to_completion(work: Awaitable[T]) -> T:
-    """Wait for `work` although the caller is cancelled, and only then raise the cancellation.
-
-    This is for a shutdown of several steps, which must end by itself. `asyncio.shield` is not
-    enough: the caller would go on at once, and its event loop may end before the work has. Nor is
-    one `except CancelledError`, because anyio cancels a task again at every await.
-    """
-    task = asyncio.ensure_future(work)
-    cancellation: asyncio.CancelledError | None = None
-    while not task.done():
-        try:
-            await asyncio.wait([task])
-        except asyncio.CancelledError as error:
-            cancellation = cancellation or error
-    if cancellation is not None:
-        raise cancellation from (None if task.cancelled() else task.exception())
-    return task.result()
 
 
 async def race(slow: Awaitable[T], others: Awaitable[T]) -> T:

@@ -31,6 +31,7 @@ from kvorum.rpc.listener import Listener
 from kvorum.server.apply.quota import log_quota
 from kvorum.server.bootstrap import DIRECTORY_MODE, InitialState, open_member
 from kvorum.server.server import EtcdServer
+from kvorum.shutdown import run_to_completion
 
 
 class Member:
@@ -61,6 +62,7 @@ class Member:
         self._serving: ClientServices | None = None
         self._security: Security | None = None
         self._tuning = ExitStack()
+        self._stopping = asyncio.Lock()
 
     async def __aenter__(self) -> Member:
         await self.start()
@@ -87,10 +89,15 @@ class Member:
     async def start(self) -> None:
         """Start the member, and return once it serves clients.
 
+        A start that fails or is cancelled releases everything, and can be tried again.
+
         Raises:
+            RuntimeError: The member has been started, and not stopped.
             ConfigError: A port or the data directory cannot be used.
             CorruptionError: The data directory is corrupt.
         """
+        if self._peer is not None:
+            raise RuntimeError("the member is already running: stop it first")
         with ExitStack() as tuning:
             tuning.enter_context(TUNING.applied(mlock=self.config.memory_mlock))
             await self._start()
@@ -106,11 +113,18 @@ class Member:
             await self._start_server(sockets, security)
         except BaseException as error:
             # Cancellation while waiting for peers still counts as a graceful stop.
-            await self._stop(graceful=isinstance(error, asyncio.CancelledError))
+            is_graceful = isinstance(error, asyncio.CancelledError)
+            await run_to_completion(self._undo_start(sockets, graceful=is_graceful))
+            raise
+
+    async def _undo_start(self, sockets: Sockets, *, graceful: bool) -> None:
+        try:
+            await self._stop(graceful=graceful)
             if self._peer is not None:  # it starts before the server
                 await self._peer.stop()
+        finally:
+            self._peer = None
             sockets.close()
-            raise
 
     async def _start_server(self, sockets: Sockets, security: Security) -> None:
         config, log = self.config, self.log
@@ -146,14 +160,23 @@ class Member:
 
         With `format_on_stop="etcd"`, during a downgrade, or on request of `kvorum migrate`, this
         also converts the data directory to stock etcd's format, which takes about 10 s per GiB.
+
+        If the caller is cancelled, the stop completes, and the cancellation is raised after it.
         """
-        with self._tuning.pop_all():
-            await self._stop(graceful=True)
+        await run_to_completion(self._stop(graceful=True))
 
     async def _stop(self, *, graceful: bool) -> None:
-        server, self._server = self._server, None
-        if server is None:
-            return
+        async with self._stopping:  # a second caller returns only when the files are closed
+            server, self._server = self._server, None
+            if server is None:
+                return
+            try:
+                with self._tuning.pop_all():
+                    await self._stop_server(server, graceful=graceful)
+            finally:
+                self._peer = self._serving = None
+
+    async def _stop_server(self, server: EtcdServer, *, graceful: bool) -> None:
         self.log.info("closing etcd server", name=self.config.name)
         if self._security is not None:
             self._security.stop()

@@ -17,6 +17,7 @@ from kvorum.rpc.listener import Listener
 from kvorum.rpc.metrics.calls import NEVER_S, CallMetrics
 from kvorum.rpc.metrics.slow_calls import SlowCalls
 from kvorum.rpc.options import RpcConfig
+from kvorum.shutdown import run_to_completion
 from kvorum.tls.handshakes import Secured
 
 
@@ -118,6 +119,9 @@ class Proxy:
 
     async def stop(self) -> None:
         """Stop serving, after a short grace period for calls in flight."""
+        await run_to_completion(self._stop())
+
+    async def _stop(self) -> None:
         await self._members.stop()
         for listener in self._listeners:
             await listener.stop()

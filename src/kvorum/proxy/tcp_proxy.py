@@ -18,6 +18,7 @@ from kvorum.dialing import dial_tcp, open_transport
 from kvorum.logs.logger import Logger
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import SOCKET_OPTIONS
+from kvorum.shutdown import run_to_completion
 
 DIAL_S_MAX: Final = 5.0
 """The dial timeout."""
@@ -83,6 +84,9 @@ class Gateway:
         """Stop accepting, and abort all connections."""
         if self._retrying is not None:
             self._retrying.cancel()
+        await run_to_completion(self._stop_serving())
+
+    async def _stop_serving(self) -> None:
         await self.acceptor.stop(self._listener)
         for end in tuple(self.ends):
             end.transport.abort()

@@ -42,15 +42,15 @@ class EtcdCluster:
 
     def __init__(
         self,
-        directory: Path,
+        directory: str | os.PathLike[str],
         *,
         size: int = 1,
         tls: bool = False,
         auth: bool = False,
         flags: Sequence[str] = (),
-        binary: str | None = None,
+        binary: str | os.PathLike[str] | None = None,
     ) -> None:
-        self.directory = directory
+        self.directory = Path(directory)
         self._size, self._tls, self._flags, self._binary = size, tls, flags, binary
         self._password = secrets.token_hex(8) if auth else None
         self._processes: dict[int, Starting] = {}
@@ -231,7 +231,7 @@ class EtcdCluster:
             self._local.certificates.make()
         self._stack.callback(run, self._network.close)
         for member in self._local.members:
-            member.program = (self._binary,) if self._binary else KVORUM
+            member.program = (os.fspath(self._binary),) if self._binary else KVORUM
             member.extra_flags = (*flags, *self._flags)
             if size > 1:
                 member.listen_peer_port = self._reserve_port()

@@ -11,10 +11,11 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, ClientOptions
+from kvorum.client import Client, ClientOptions, TlsOptions
 from kvorum.embed import Config, Member
 from kvorum.errors import ConfigError, CorruptionError, DeadlineError, KvorumError, WireError
 from kvorum.wal import lock_newest
+from tests.cancelling import cancel_repeatedly
 from tests.servers import free_port, start_server
 from tests.waiting import in_time
 
@@ -324,3 +325,51 @@ def test_removed_frontend_workers_flag_warns(flag: str) -> None:
     with start_server(extra_flags=[flag]) as server:
         assert "--frontend-workers has no effect" in server.log_text()
         assert server.pids() == [server.pid]
+
+
+@pytest.mark.parametrize("steps", [1, 2, 5, 12])
+async def test_cancelled_stop_completes(tmp_path: Path, steps: int) -> None:
+    member = Member(config_of(tmp_path / "data"))
+    await member.start()
+    stopping = asyncio.create_task(member.stop())
+    for _ in range(steps):
+        await asyncio.sleep(0)
+    cancel_repeatedly(stopping)
+    await asyncio.wait([stopping])
+    assert stopping.cancelled()
+    assert open_files_below(tmp_path) == []
+
+
+async def test_second_stop_waits_for_the_first(tmp_path: Path) -> None:
+    async with Member(config_of(tmp_path / "data")) as member:
+        first = asyncio.create_task(member.stop())
+        await asyncio.sleep(0)
+    assert open_files_below(tmp_path) == []
+    await first
+
+
+async def test_start_can_be_tried_again_after_a_failure_or_cancellations(tmp_path: Path) -> None:
+    port = free_port()
+    member = Member(config_of(tmp_path / "data", listen_client_urls=(f"http://127.0.0.1:{port}",)))
+    with socket.create_server(("127.0.0.1", port)), pytest.raises(ConfigError):
+        await member.start()
+    for steps in (1, 2, 4, 8):
+        starting = asyncio.create_task(member.start())
+        for _ in range(steps):
+            await asyncio.sleep(0)
+        cancel_repeatedly(starting)
+        await asyncio.wait([starting])
+        assert starting.cancelled()
+        assert is_free(port)
+        assert open_files_below(tmp_path) == []
+    async with member:
+        with pytest.raises(RuntimeError, match="already running"):
+            await member.start()
+        assert await put_and_get(member) == b"1"
+
+
+def test_file_options_of_member_and_client_accept_paths() -> None:
+    paths = {"cert_file": Path("a.crt"), "key_file": Path("a.key")}
+    texts = {name: str(path) for name, path in paths.items()}
+    assert Config(**paths) == Config(**texts)
+    assert TlsOptions(**paths) == TlsOptions(**texts)
