@@ -26,6 +26,8 @@ SERVER_PACKAGES = {
 """The module of each package that is installed on Linux alone."""
 CLIENT_PARTS = {
     "aliases",
+    "codes",
+    "shutdown",
     "client",
     "dialing",
     "errors",
