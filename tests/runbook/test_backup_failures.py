@@ -35,6 +35,7 @@ from kvorum.ops.backup.sources import matches_hash, member_hash
 from kvorum.ops.backup.store import DirectoryStore
 from kvorum.ops.backup.timeline import Timestamp
 from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.errors import OperationError
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
 from tests.interop.params import extended
@@ -244,7 +245,7 @@ async def test_verify_restore_needs_startable_copy_with_same_keys(tmp_path: Path
         await full.verify_restore(right, data_dir, backups[right])
     await full.verify_restore(wrong, data_dir, replace(backups[wrong], hash_kv=0))  # by a rescan
     (data_dir / "member" / "snap" / "db").unlink()
-    with pytest.raises(VerificationError, match=r"no member starts .*snap/db"):
+    with pytest.raises(OperationError, match=r"does not start on the data.*snap/db"):
         await full.verify_restore(wrong, data_dir, backups[wrong])
 
 

@@ -54,7 +54,7 @@ def test_recovery_page_keeps_data_after_quorum_loss(tmp_path: Path) -> None:
         cluster.kill(2)
         run = begin(*ask, env=variables_of(cluster))
         run.wait_done()
-        assert "m1 has the newest data" in run.text
+        assert "m1 has the highest commit index" in run.text
         cluster.kill(0)
         here = [word.replace("/var/lib/etcd", str(cluster.members[0].data_dir)) for word in recover]
         begin(*here, env=variables_of(cluster)).wait_done()

@@ -6,7 +6,8 @@ running: a remaining quorum would carry on with the same cluster ID.
 
 The whole WAL counts as committed. Stock drops the entries after the last stored commit index, but
 after a crash those can include an acknowledged write, because the commit index is only written with
-the next entry. A single-member cluster would commit them anyway.
+the next entry. A single-member cluster would commit them anyway. The exception is an uncommitted
+removal of this member, which would leave no cluster: it is replaced with an empty entry.
 
 Source: etcd server (restartAsStandaloneNode); seen on 3.5.1.
 """
@@ -55,7 +56,8 @@ def force_new_cluster(
             commit_index_from_wal=commit,
             number_of_kept_entries=last - commit,
         )
-    voters, learners = _members(known, contents.entries, applied)
+    rewritten = _cancel_removal(contents.entries, member_id, commit)
+    voters, learners = members_after(known, contents.entries, applied)
     changes = [remove_change(0, other) for other in sorted(voters | learners) if other != member_id]
     if member_id in learners:
         changes.insert(0, promote_change(0, member_id))
@@ -74,7 +76,7 @@ def force_new_cluster(
         for number, change in enumerate(changes, start=1)
     ]
     forced = HardState(term=state.term, vote=state.vote, commit=last + len(entries))
-    wal.save(forced, entries, must_sync=True)
+    wal.save(forced, rewritten + entries, must_sync=True)
     contents.entries.extend(entries)
     log.info(
         "forcing restart member",
@@ -85,7 +87,19 @@ def force_new_cluster(
     return forced
 
 
-def _members(
+def _cancel_removal(entries: list[Entry], member_id: int, commit: int) -> list[Entry]:
+    """Empty the uncommitted removals of a member. Return the entries to write again."""
+    first = len(entries)
+    for place, entry in enumerate(entries):
+        if entry.index > commit and entry.type == EntryType.CONF_CHANGE and entry.data:
+            change = ConfChange.decode(entry.data)
+            if (change.type, change.node_id) == (ConfChangeType.REMOVE_NODE, member_id):
+                entries[place] = Entry(term=entry.term, index=entry.index)
+                first = min(first, place)
+    return entries[first:]
+
+
+def members_after(
     known: ConfState | None, entries: Iterable[Entry], applied: int
 ) -> tuple[set[int], set[int]]:
     """Return the voters and learners after the last entry."""

@@ -99,7 +99,7 @@ def restore(
     check_readable(options.snapshot, act="read")
     with open_input(options.snapshot) as source:
         _check_integrity(source, options)
-        _check_disk_space(source, staging)
+        check_disk_space(source, staging)
         with staging:
             snap_dir, wal_dir = staging.make()
             _build(source, options, cluster, snap_dir, wal_dir, log, progress)
@@ -145,7 +145,7 @@ def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
         )
 
 
-def _check_disk_space(source: DatabaseFile, staging: Staging) -> None:
+def check_disk_space(source: DatabaseFile, staging: Staging) -> None:
     """Check for enough disk space first, rather than fill a disk that others use."""
     wanted = {staging.data_place(): int(source.size_bytes * DISK_SPACE_FACTOR) + SPARE_BYTES}
     log_place = staging.wal_place()
@@ -162,8 +162,8 @@ def _check_disk_space(source: DatabaseFile, staging: Staging) -> None:
         if free < size:
             raise ConfigError(
                 f"not enough disk space at {place}: restoring {source.path} needs {size // _MIB} "
-                f"MiB there and {free // _MIB} MiB are free; free some space, or choose another "
-                "--data-dir"
+                f"MiB there and {free // _MIB} MiB are free; free some space, or choose a "
+                "directory on another disk"
             )
 
 

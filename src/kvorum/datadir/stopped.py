@@ -23,8 +23,8 @@ class StoppedMember:
         database: The path of the database.
     """
 
-    def __init__(self, data_dir: Path) -> None:
-        """Acquire the lock without waiting.
+    def __init__(self, data_dir: Path, *, read_only: bool = False) -> None:
+        """Acquire the lock without waiting. With `read_only`, the disk need not be writable.
 
         Raises:
             ConfigError: The database is missing, cannot be opened, or is in use.
@@ -32,7 +32,7 @@ class StoppedMember:
         self.snap_dir = data_dir / "member" / "snap"
         self.database = self.snap_dir / "db"
         try:
-            self._lock = FileLock(self.database, wait_s=0, create=False)
+            self._lock = FileLock(self.database, wait_s=0, create=False, shared=read_only)
         except FileNotFoundError:
             raise ConfigError(
                 f"open {self.database}: no such file or directory; is {data_dir} the data directory"

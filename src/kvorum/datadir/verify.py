@@ -51,7 +51,7 @@ def verify_data_dir(data_dir: Path, wal_dir: Path | None = None) -> list[str]:
     def report(path: Path, reason: str) -> None:
         problems.append(f"{path}: {reason}")
 
-    with StoppedMember(data_dir) as member:
+    with StoppedMember(data_dir, read_only=True) as member:
         wal_dir = wal_dir or data_dir / "member" / "wal"
         _attempt(lambda: _require_idle_wal(wal_dir), wal_dir, report)
         wal = _attempt(lambda: summarize_wal(wal_dir), wal_dir, report)

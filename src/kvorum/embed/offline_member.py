@@ -1,7 +1,7 @@
 """The temporary member of backups, restores and recoveries: a subprocess that opens no socket.
 
-    python -m kvorum.embed.offline_member REVISION
-        Start on the working directory, and print the KV hash. The directory is discarded.
+    python -m kvorum.embed.offline_member hash DATA_DIR REVISION
+        Start on the directory, and print the KV hash. The directory is discarded.
 
     python -m kvorum.embed.offline_member force-new-cluster DATA_DIR WAL_DIR VERSION
         Remove the other members, apply the whole WAL, and stop.
@@ -38,9 +38,9 @@ def _open(**options: Any) -> EtcdServer:
         return EtcdServer(config, open_member(config, refuse_bootstrap, NO_LOG), NO_LOG)
 
 
-async def _print_hash(revision: str) -> None:
+async def _print_hash(data_dir: str, revision: str) -> None:
     # The newest version can read the data of every older one.
-    server = _open(data_dir=".", emulated_version=EMULATED_MINORS[-1], unsafe_no_fsync=True)
+    server = _open(data_dir=data_dir, emulated_version=EMULATED_MINORS[-1], unsafe_no_fsync=True)
     await server.start()
     crc, _, _ = server.state.store.hash_kv(int(revision))
     os.write(sys.stdout.fileno(), b"%d\n" % crc)
@@ -68,8 +68,8 @@ def _end_with_parent() -> None:
 
 if __name__ == "__main__":
     threading.Thread(target=_end_with_parent, daemon=True).start()
-    task, *rest = sys.argv[1:]
+    task = {"hash": _print_hash, "force-new-cluster": _force_new_cluster}[sys.argv[1]]
     try:
-        asyncio.run(_force_new_cluster(*rest) if task == "force-new-cluster" else _print_hash(task))
+        asyncio.run(task(*sys.argv[2:]))  # type: ignore[operator]
     except (KvorumError, OSError) as error:
         sys.exit(str(error))

@@ -13,7 +13,7 @@ POLL_S = 0.05
 
 
 class FileLock:
-    """An exclusive flock on the database file itself.
+    """A flock, by default exclusive, on the database file itself.
 
     Stock etcd locks the same path, so neither starts in a directory that the other has open. The
     kernel releases it when the process exits.
@@ -22,15 +22,19 @@ class FileLock:
     to be on the file that has the name now.
     """
 
-    __slots__ = ("_fd", "path")
+    __slots__ = ("_fd", "_mode", "path")
 
-    def __init__(self, path: Path, *, wait_s: float, create: bool = True) -> None:
+    def __init__(
+        self, path: Path, *, wait_s: float, create: bool = True, shared: bool = False
+    ) -> None:
         """Lock `path`.
 
         Args:
             path: the file.
             wait_s: how long to wait for another holder, such as one that is shutting down.
             create: create the file if it is missing.
+            shared: exclude only exclusive holders. This needs no write access, so it also works on
+                a read-only file system.
 
         Raises:
             ConfigError: another process still holds the lock after `wait_s` seconds.
@@ -38,9 +42,10 @@ class FileLock:
         """
         self.path = path
         deadline_s = time.monotonic() + wait_s
-        flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
+        self._mode = fcntl.LOCK_SH if shared else fcntl.LOCK_EX
+        flags = (os.O_RDONLY if shared else os.O_RDWR) | (os.O_CREAT if create else 0)
         while True:
-            self._fd = os.open(path, flags, 0o600)
+            self._fd = os.open(path, flags | os.O_CLOEXEC, 0o600)
             try:
                 self._acquire(deadline_s, wait_s)
                 if self.has_name():
@@ -53,7 +58,7 @@ class FileLock:
     def _acquire(self, deadline_s: float, wait_s: float) -> None:
         while True:
             try:
-                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                fcntl.flock(self._fd, self._mode | fcntl.LOCK_NB)
             except BlockingIOError:
                 left_s = deadline_s - time.monotonic()
                 if left_s <= 0:

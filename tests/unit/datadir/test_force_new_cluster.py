@@ -110,6 +110,17 @@ def test_force_promotes_own_learner_and_removes_other_learners(tmp_path: Path) -
     ]
 
 
+def test_force_cancels_only_an_uncommitted_removal_of_its_member(tmp_path: Path) -> None:
+    removal, later = change(3, remove_change(0, OWN)), Entry(term=1, index=4, data=b"kept")
+    entries = [add(1, OWN), add(2, OTHER), removal, later]
+    _, added, read = forced(tmp_path, entries, commit=2)
+    assert added == [(5, ConfChangeType.REMOVE_NODE, OTHER)]
+    assert [entry.data for entry in read.entries[2:4]] == [None, b"kept"]
+    (tmp_path / "committed").mkdir()
+    with pytest.raises(ConfigError, match="not in the membership"):
+        forced(tmp_path / "committed", entries, commit=3)
+
+
 def test_force_rejects_member_missing_from_its_wal(tmp_path: Path) -> None:
     with pytest.raises(ConfigError, match="not in the membership recorded in its own WAL"):
         forced(tmp_path, [add(1, OTHER)], commit=1)

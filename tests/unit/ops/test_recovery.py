@@ -22,10 +22,11 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError
 from kvorum.mvcc.revision import row_key
+from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import OperationError
-from kvorum.ops.recovery.quorum import force_new_cluster
-from kvorum.ops.recovery.snapshot import snapshot_of
+from kvorum.ops.recovery.quorum import Recovered, force_new_cluster
+from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.ops.recovery.survivor import Survivor, read_survivors
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry
@@ -39,6 +40,16 @@ from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import answer_of
 from tests.unit.embed.clusters import NAMES, member_of, new_url
 from tests.waiting import async_wait_until
+
+CHECKS = Checks(print)
+
+
+def read(data_dir: Path) -> Survivor:
+    return Survivor.read(data_dir, None, CHECKS)
+
+
+def recover(data_dir: Path) -> Recovered:
+    return force_new_cluster(read(data_dir), data_dir.parent, CHECKS)
 
 
 @pytest.mark.integration
@@ -57,13 +68,13 @@ async def test_abandoned_recovery_copy_is_not_reused(
         finally:
             await asyncio.gather(*(member.stop() for member in members))
     reported: list[str] = []
-    survivor = Survivor.read(tmp_path / "m1")
-    kept = force_new_cluster(survivor, reported.append).copy
+    survivor = read(tmp_path / "m1")
+    kept = force_new_cluster(survivor, tmp_path, Checks(reported.append)).copy
     assert kept.name == "m1.before-recovery-2"
     assert "left from an abandoned recovery" in reported[0]
-    copies = [Survivor.read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
+    copies = [read(tmp_path / f"m1.before-recovery-{number}") for number in (1, 2)]
     assert copies[0].last_term < copies[1].last_term == survivor.last_term
-    assert Survivor.read(tmp_path / "m1").others == ()
+    assert read(tmp_path / "m1").others == ()
 
 
 def files_of(directory: Path) -> dict[str, bytes]:
@@ -86,12 +97,12 @@ def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path:
         member.terminate()
         before = files_of(wal_dir)
         with pytest.raises(ConfigError, match="if its member has --wal-dir"):
-            read_survivors([member.data_dir])
+            read(member.data_dir)
         with pytest.raises(ConfigError, match="one WAL directory for each"):
-            read_survivors([member.data_dir] * 2, [wal_dir])
+            read_survivors([member.data_dir] * 2, [wal_dir], CHECKS)
 
-        snapshot = snapshot_of(Survivor.read(member.data_dir, wal_dir), tmp_path)
-        assert file_hash_kv(snapshot).hash_revision == 2
+        snapshot = DataDirSource([member.data_dir], [wal_dir], None, CHECKS).snapshot(tmp_path)
+        assert file_hash_kv(snapshot.path).hash_revision == 2
         assert files_of(wal_dir) == before
 
         reported = answer_of(
@@ -110,7 +121,7 @@ async def test_safety_copy_follows_links_and_is_flushed_first(
         async with member_of(tmp_path, name, {name: new_url()}, unsafe_no_fsync=True):
             pass
     with pytest.raises(ConfigError, match="belong to different clusters"):
-        read_survivors([tmp_path / "m1", tmp_path / "other"])
+        read_survivors([tmp_path / "m1", tmp_path / "other"], [], CHECKS)
     for name in ("wal", "snap"):
         (tmp_path / "m1" / "member" / name).rename(tmp_path / name)
         (tmp_path / "m1" / "member" / name).symlink_to(tmp_path / name)
@@ -123,7 +134,7 @@ async def test_safety_copy_follows_links_and_is_flushed_first(
         fsync(fd)
 
     monkeypatch.setattr(os, "fsync", record)
-    copy = force_new_cluster(Survivor.read(tmp_path / "m1"), print).copy
+    copy = recover(tmp_path / "m1").copy
     assert files_of(copy / "member" / "wal") == before != files_of(tmp_path / "wal")
     assert {path.lstat().st_ino for path in copy.rglob("*")} <= flushed
 
@@ -161,7 +172,7 @@ async def test_recovery_with_unapplied_writes_and_compaction_applies_them(tmp_pa
         InternalRaftRequest(delete_range=DeleteRangeRequest(key=b"a")),
         InternalRaftRequest(compaction=CompactionRequest(revision=4)),
     )
-    baseline = force_new_cluster(Survivor.read(data_dir), print).baseline
+    baseline = recover(data_dir).baseline
     assert (baseline.revision, baseline.compact_revision) == (4, 4)
     async with member_of(tmp_path, "m1", {"m1": new_url()}) as member:
         assert member.server.state.store.revision == 4
@@ -176,7 +187,7 @@ async def test_recovery_with_data_that_differs_from_copy_fails(tmp_path: Path) -
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
         backend.delete(KEY, row_key(2))
     with pytest.raises(OperationError, match=r"(?s)key hash: expected.*original is in"):
-        force_new_cluster(Survivor.read(data_dir), print)
+        recover(data_dir)
     assert (tmp_path / "m1.recovering").exists()
 
 
@@ -192,7 +203,7 @@ async def test_recovery_of_database_over_default_quota_raises_no_alarm(tmp_path:
             backend.delete(ALARM, b"%d" % number)
     try:
         assert database.stat().st_size > 2 << 30
-        assert force_new_cluster(Survivor.read(data_dir), print).baseline.revision == 2
+        assert recover(data_dir).baseline.revision == 2
         with open_input(database) as recovered:
             assert recovered.last(ALARM.name) is None
     finally:
@@ -202,13 +213,15 @@ async def test_recovery_of_database_over_default_quota_raises_no_alarm(tmp_path:
 KILLED_RECOVERY = """\
 import os, sys
 from pathlib import Path
+from kvorum.ops.checks import Checks
 from kvorum.ops.recovery.quorum import Survivor, force_new_cluster
 allowed = iter(range(int(sys.argv[2])))
 def die(event, _):
     if event in ("os.rename", "os.remove") and next(allowed, None) is None:
         os._exit(9)
 sys.addaudithook(die)
-force_new_cluster(Survivor.read(Path(sys.argv[1])), print)
+data_dir, checks = Path(sys.argv[1]), Checks(print)
+force_new_cluster(Survivor.read(data_dir, None, checks), data_dir.parent, checks)
 """
 
 
@@ -226,7 +239,7 @@ async def test_recovery_killed_at_any_rename_or_unlink_starts_and_resumes(tmp_pa
         async with member_of(tmp_path / "trial", "started", {"started": new_url()}) as member:
             assert member.server.state.store.revision == 3
         assert verify_data_dir(tmp_path / "trial" / "started") == []
-        assert force_new_cluster(Survivor.read(data_dir), print).baseline.revision == 3
+        assert recover(data_dir).baseline.revision == 3
         shutil.rmtree(tmp_path / "trial")
     assert allowed > 6
 

@@ -2,24 +2,20 @@
 
 import shutil
 from random import Random
-from types import SimpleNamespace
 
 import pytest
 
+from kvorum.cluster.member import Member
+from kvorum.cluster.members import add_change
+from kvorum.ops.checks import Checks
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.recovery.divergence import find_conflict
-from kvorum.ops.recovery.snapshot import snapshot_of
-from kvorum.ops.recovery.survivor import (
-    Survivor,
-    most_recent,
-    read_survivors,
-    run_temporary_member,
-)
+from kvorum.ops.recovery.replay import apply_wal
+from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
-from kvorum.proto.raftpb import Entry, HardState
-from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest
+from kvorum.proto.raftpb import Entry, EntryType, HardState
+from kvorum.wal import Wal, WalSnapshot, valid_snapshot_entries
 from tests.runbook.ops_cli import kvorum
-from tests.unit.ops.test_recovery import append_to_wal, put, stopped_member
+from tests.unit.ops.test_recovery import append_to_wal, put, read, stopped_member
 
 pytestmark = pytest.mark.integration
 
@@ -27,22 +23,35 @@ KEYS = (b"a", b"b", b"c", b"d")
 
 
 def delete(key):
-    return InternalRaftRequest(delete_range=DeleteRangeRequest(key=key))
+    return InternalRaftRequest(delete_range={"key": key})
 
 
 def compact(revision):
-    return InternalRaftRequest(compaction=CompactionRequest(revision=revision))
+    return InternalRaftRequest(compaction={"revision": revision})
+
+
+def grant(lease_id):
+    return InternalRaftRequest(lease_grant={"ID": lease_id, "TTL": 60})
+
+
+def add_role(name):
+    return InternalRaftRequest(auth_role_add={"name": name})
+
+
+def add_user(name, hashed=b"YQ=="):
+    return InternalRaftRequest(auth_user_add={"name": name, "hashedPassword": hashed})
 
 
 def draw_request(random):
-    compaction = compact(random.randint(1, 6))
-    key = random.choice(KEYS)
-    return random.choices((put(key, random.randbytes(2)), delete(key), compaction), (4, 4, 1))[0]
+    key, number = random.choice(KEYS), random.randint(1, 3)
+    revoke = InternalRaftRequest(lease_revoke={"ID": number})
+    requests = put(key, random.randbytes(2)), delete(key), compact(random.randint(1, 6))
+    return random.choices((*requests, grant(number), revoke, add_role(key)), (4, 4, 1, 1, 1, 1))[0]
 
 
 def history_of(requests):
-    """Return the keys at each revision, and the compact revision."""
-    states, compacted = {1: {}}, 0
+    """Return the keys at each revision, the compact revision, and the leases and roles."""
+    states, compacted, others = {1: {}}, 0, set()
     for request in requests:
         revision = len(states)
         keys = dict(states[revision])
@@ -51,87 +60,130 @@ def history_of(requests):
                 compacted = max(compacted, request.compaction.revision)
         elif request.HasField("put"):
             states[revision + 1] = keys | {request.put.key: (request.put.value, revision + 1)}
+        elif request.HasField("lease_revoke"):
+            others.discard(request.lease_revoke.ID)
+        elif not request.HasField("delete_range"):
+            others.add(request.lease_grant.ID or request.auth_role_add.name)
         elif keys.pop(request.delete_range.key, None):
             states[revision + 1] = keys
-    return states, compacted
+    return states, compacted, others
 
 
 def survivor_with(base, name, log, applied):
     """Return a directory whose WAL has `log`, and whose database has applied `applied` instead."""
     data_dir = shutil.copytree(base, base.with_name(name))
     append_to_wal(data_dir, applied)
-    run_temporary_member(Survivor.read(data_dir))
+    apply_wal(read(data_dir), data_dir, data_dir / "member" / "wal")
     shutil.rmtree(data_dir / "member" / "wal")
     shutil.copytree(base / "member" / "wal", data_dir / "member" / "wal")
     append_to_wal(data_dir, log)
     return data_dir
 
 
+def rescue(*data_dirs):
+    """Return the restored revision, and what was reported."""
+    (work_dir := data_dirs[0].with_name("work")).mkdir()
+    lines = []
+    source = DataDirSource(data_dirs, [], None, Checks(lines.append))
+    return source.snapshot(work_dir).baseline.revision, "\n".join(lines)
+
+
 @pytest.mark.parametrize(
-    "seed", [*range(6), *(pytest.param(n, marks=pytest.mark.extended) for n in range(6, 30))]
+    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.extended) for n in range(4, 30))]
 )
 async def test_result_has_every_survivors_data_or_is_refused(seed, tmp_path):
     random, base = Random(seed), await stopped_member(tmp_path)
     shared = [draw_request(random) for _ in range(12)]
-    logs, histories, applied = {}, {}, {}
-    for name in ("one", "two"):
-        log = shared[: random.randint(4, 12)]
-        count = random.randint(4, len(log))
+    histories = {}
+    for name, length in (("chosen", 12), ("peer", random.randint(4, 11))):
+        log, count = shared[:length], random.randint(4, length)
         history = list(log)
-        if name == "two" and seed % 3:
-            changed = random.randrange(len(log))
+        if name == "peer" and seed % 2:
+            changed = random.randrange(length)
             history[changed] = draw_request(random)
             if changed >= count:
                 log = history
-        data_dir = survivor_with(base, name, log, history[:count])
-        logs[data_dir], histories[data_dir], applied[data_dir] = log, history, history[:count]
+        histories[survivor_with(base, name, log, history[:count])] = history + shared[length:]
+    (states, compacted, others), (peer_states, peer_compacted, peer_others) = map(
+        history_of, histories.values()
+    )
+    first = max(compacted, peer_compacted, 1)
+    is_same = others == peer_others and all(
+        states.get(revision) == peer_states.get(revision)
+        for revision in range(min(first, len(states)), max(len(states), len(peer_states)) + 1)
+    )
     try:
-        survivors = read_survivors(list(logs))
-        chosen = most_recent(survivors)
-        snapshot_of(chosen, tmp_path, [one for one in survivors if one != chosen])
+        revision, reported = rescue(*histories)
     except RefusedError:
-        assert seed % 3, "one history was refused"
+        assert states != peer_states or not is_same, "one history was refused"
         return
-    assert all(one == other for one, other in zip(*logs.values(), strict=False))
-    result, compacted = history_of(histories[chosen.data_dir])
-    for requests in applied.values():
-        states, own_compacted = history_of(requests)
-        assert len(states) <= len(result)
-        if len(states) >= max(compacted, own_compacted):
-            assert states[len(states)] == result[len(states)]
-
-
-@pytest.mark.parametrize("is_compacted", [False, True])
-async def test_divergence_before_the_last_write_is_refused(is_compacted, tmp_path):
-    base = await stopped_member(tmp_path)
-    log = [put(b"a"), put(b"b"), put(b"c"), *([compact(4)] if is_compacted else [])]
-    one = survivor_with(base, "one", log[:2], [put(b"a", b"other"), put(b"b")])
-    with pytest.raises(RefusedError, match="their keys differ at revision 3"):
-        read_survivors([one, survivor_with(base, "two", log, log)])
-
-
-async def test_split_brain_that_only_the_wals_show_is_refused(tmp_path):
-    base = await stopped_member(tmp_path)
-    directories = [survivor_with(base, name, [put(name.encode())], []) for name in ("one", "two")]
-    with pytest.raises(RefusedError, match=r"the WALs of .* differ at Raft index"):
-        read_survivors(directories)
+    assert (is_same, revision, "not checked" in reported) == (True, len(states), False)
 
 
 @pytest.mark.parametrize(
-    ("terms", "commit", "conflict"),
-    [((1, 1), 2, 0), ((1, 1, 2, 2), 2, 0), ((1, 1, 2), 3, 3), ((1, 1, 3, 3), 4, 4)],
+    ("own", "other", "difference"),
+    [
+        (put(b"k"), put(b"k", b"other"), "the key 'k' differs between .* at revision 2"),
+        (grant(1), grant(255), "peer lacks the lease '0000000000000001'"),
+        (add_role(b"reader"), delete(b"absent"), "peer lacks the role 'reader'"),
+        (delete(b"absent"), add_user(b"app"), "chosen lacks the user 'app'"),
+    ],
 )
-def test_only_uncommitted_entries_may_be_lost(terms, commit, conflict):
-    def log_of(terms, commit):
-        entries = [Entry(term=term, index=index) for index, term in enumerate(terms, 1)]
-        return SimpleNamespace(
-            entries=entries, hard_state=HardState(commit=commit), last_index=len(entries)
-        )
-
-    assert find_conflict(log_of(terms, commit), log_of((1, 1, 3), 2)) == conflict
+async def test_split_brain_only_in_a_wal_is_refused_by_name(own, other, difference, tmp_path):
+    base = await stopped_member(tmp_path)
+    log = [own, put(b"later")]
+    with pytest.raises(RefusedError, match=difference):
+        rescue(survivor_with(base, "peer", [other], []), survivor_with(base, "chosen", log, log))
 
 
-@pytest.mark.parametrize("command", ["recover-quorum", "restore"])
+async def test_password_with_other_salt_is_neither_passed_nor_refused(tmp_path):
+    base = await stopped_member(tmp_path)
+    one, two = (
+        survivor_with(base, name, [add_user(b"u", name.encode())], []) for name in ("AAAA", "BBBB")
+    )
+    assert "not checked: the password of 'u' differs" in rescue(one, two)[1]
+
+
+async def test_uncommitted_entry_of_a_deposed_leader_is_no_divergence(tmp_path):
+    base = await stopped_member(tmp_path)
+    joins = add_change(0, Member(id=7, peer_urls=("http://127.0.0.1:1",))).encode()
+    for name, raised in (("deposed", 0), ("elected", 1)):
+        wal_dir = shutil.copytree(base, tmp_path / name) / "member" / "wal"
+        wal, log = Wal.open(wal_dir, valid_snapshot_entries(wal_dir)[-1])
+        term, commit = log.hard_state.term, log.last_index + 1
+        entries = [
+            Entry(type=EntryType.CONF_CHANGE, term=term, index=commit, data=joins),
+            Entry(
+                term=term + raised, index=commit + 1, data=put(name.encode()).SerializeToString()
+            ),
+        ]
+        with wal:
+            wal.save(HardState(term + raised, 0, commit), entries, must_sync=True)
+    revision, reported = rescue(tmp_path / "deposed", tmp_path / "elected")
+    assert revision == 2
+    assert "elected ends at" in reported.splitlines()[0]
+
+
+@pytest.mark.parametrize("compaction", [0, 4])
+@pytest.mark.parametrize("value", [b"value", b"other"])
+async def test_peer_behind_the_chosen_wal_has_its_keys_compared(compaction, value, tmp_path):
+    base = await stopped_member(tmp_path)
+    log = [put(b"a"), put(b"b"), put(b"b"), grant(1), compact(compaction)]
+    peer = survivor_with(base, "peer", log[:2], [put(b"a", value), put(b"b")])
+    chosen = survivor_with(base, "chosen", log, log)
+    before, wal_dir = read(chosen), chosen / "member" / "wal"
+    shutil.rmtree(wal_dir)
+    with Wal.create(wal_dir, before.log.metadata) as wal:  # as after a leader's snapshot
+        wal.save_snapshot(WalSnapshot(before.last_index, before.last_term))
+        wal.save(HardState(before.last_term, 0, before.last_index), [], must_sync=True)
+    if value == b"value":
+        assert "leases, users and roles of" in rescue(peer, chosen)[1]
+    else:
+        with pytest.raises(RefusedError, match="the key 'a' differs"):
+            rescue(peer, chosen)
+
+
+@pytest.mark.parametrize("command", ["recover-quorum", "recover-quorum --dry-run", "restore"])
 async def test_divergence_behind_writes_without_effect_is_refused(command, tmp_path):
     """The longest WAL belongs to the member that lacks a key, and its database lags."""
     base = await stopped_member(tmp_path)
@@ -141,7 +193,8 @@ async def test_divergence_behind_writes_without_effect_is_refused(command, tmp_p
     words = [f"--data-dir={stale},{whole}"]
     if command == "restore":
         words = [f"--from-data-dir={stale},{whole}", f"--data-dir={tmp_path / 'restored'}"]
-    done = kvorum(command, *words)
-    assert done.returncode != 0
+    before = set(tmp_path.iterdir()), (stale / "member" / "snap" / "db").read_bytes()
+    done = kvorum(*command.split(), *words)
+    assert done.returncode == (1 if command == "restore" else 3)
     assert "the members have diverged" in done.stderr
-    assert not (tmp_path / "restored").exists()
+    assert (set(tmp_path.iterdir()), (stale / "member" / "snap" / "db").read_bytes()) == before

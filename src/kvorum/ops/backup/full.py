@@ -13,16 +13,13 @@ from __future__ import annotations
 
 import asyncio
 import io
-import os
 import secrets
 import shutil
-import sys
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from subprocess import PIPE, STDOUT
 from tempfile import NamedTemporaryFile, TemporaryDirectory
 from typing import Any, BinaryIO, Final, cast
 
@@ -53,6 +50,7 @@ from kvorum.ops.backup.lineage import (
     superseded_by,
     witnesses_of,
 )
+from kvorum.ops.backup.offline_member import run_offline_member
 from kvorum.ops.backup.position import Position, read_position
 from kvorum.ops.backup.sources import (
     choose_members,
@@ -433,10 +431,12 @@ async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool
         Whether it is also the hash that the source member reported.
 
     Raises:
-        VerificationError: it does not start, or the hashes differ.
+        OperationError: it does not start.
+        VerificationError: the hashes differ.
     """
     compacted, revision = backup.compact_revision, backup.revision
-    restored_hash = await _start_and_hash(data_dir, revision)
+    start = partial(run_offline_member, "hash", data_dir, str(revision), timeout_s=START_S_MAX)
+    restored_hash = int(await to_daemon_thread(start))
     # They differ, for one, if the source member had compacted further than its snapshot.
     if restored_hash == backup.hash_kv:
         return True
@@ -452,33 +452,6 @@ async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool
             f"a member on the restored copy has different keys at revision {revision}"
         )
     return False
-
-
-async def _start_and_hash(data_dir: Path, revision: int) -> int:
-    """Hash in a subprocess, which neither blocks the service nor leaves memory behind in it."""
-    paths = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
-    process = await asyncio.create_subprocess_exec(
-        *(sys.executable, "-P", "-m", "kvorum.embed.offline_member", str(revision)),
-        cwd=data_dir,
-        env={**os.environ, "PYTHONPATH": paths},
-        stdin=PIPE,  # it exits when this is closed
-        stdout=PIPE,
-        stderr=STDOUT,
-    )
-    assert process.stdin is not None
-    assert process.stdout is not None
-    try:
-        async with asyncio.timeout(START_S_MAX):
-            output = await process.stdout.read()
-    except TimeoutError:
-        output = b"it was not ready after %g s" % START_S_MAX
-    finally:
-        process.stdin.close()
-        code = await process.wait()
-    last = output.decode(errors="replace").strip().rpartition("\n")[2]
-    if code != 0:
-        raise VerificationError(f"no member starts on the restored copy (exit code {code}): {last}")
-    return int(last)
 
 
 def _pack(packer: Packer, snapshot: Path, backup: Backup) -> Backup:

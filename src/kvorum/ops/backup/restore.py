@@ -202,11 +202,11 @@ def build_snapshot(
     unpacker: Unpacker,
     directory: Path,
     report_progress: ProgressCallback,
-) -> tuple[Path, int, Backup]:
+) -> tuple[Path, Backup]:
     """Build a snapshot file of the target in `directory`, from the first intact one of `backups`.
 
     Returns:
-        The file, its revision, and the backup that it came from.
+        The file, and the backup that it came from.
 
     Raises:
         StoreError: a file cannot be read.
@@ -215,12 +215,11 @@ def build_snapshot(
     """
     for backup in backups[:-1]:
         try:
-            return *_build_from(store, backup, target, unpacker, directory, report_progress), backup
+            return _build_from(store, backup, target, unpacker, directory, report_progress), backup
         except (StoreError, CorruptionError) as error:
             report_progress(f"{error}\ntrying another backup that has the same state")
-    return *_build_from(store, backups[-1], target, unpacker, directory, report_progress), backups[
-        -1
-    ]
+    last = backups[-1]
+    return _build_from(store, last, target, unpacker, directory, report_progress), last
 
 
 def _build_from(
@@ -230,7 +229,7 @@ def _build_from(
     unpacker: Unpacker,
     directory: Path,
     report_progress: ProgressCallback,
-) -> tuple[Path, int]:
+) -> Path:
     windows = [] if target.time_ms is None else windows_at([backup], target.time_ms)
     revision = target.revision or backup.newest
     if windows and target.time_ms is not None:
@@ -250,8 +249,8 @@ def _build_from(
             f"acknowledged writes after revision {backup.revision}"
         )
     if revision == backup.revision:
-        return full, revision
-    return snapshot_at_revision(full, changes, revision, report_progress), revision
+        return full
+    return snapshot_at_revision(full, changes, revision, report_progress)
 
 
 def _revision_at(

@@ -37,7 +37,7 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         return
     text = "the database, the WAL and the Raft snapshots are consistent"
     yield Finding(Severity.OK, Check.FILES, target, "consistent", text)
-    with StoppedMember(data_dir) as member, member.open_database() as database:
+    with StoppedMember(data_dir, read_only=True) as member, member.open_database() as database:
         alarms = [
             AlarmMember.FromString(key) for rows in database.rows(ALARM.name) for key, _ in rows
         ]

@@ -1,1 +1,1 @@
-"""Disaster recovery after the loss of quorum."""
+"""Disaster recovery: `kvorum restore` and `kvorum recover-quorum`."""

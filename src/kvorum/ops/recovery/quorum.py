@@ -3,8 +3,8 @@
 It works offline, on the survivor's data directory. The member is then started as usual, and others
 join it. A directory in stock etcd's format keeps that format.
 
-    1. The directory and its WAL are copied to `DIR.recovering`. While that exists, the recovery is
-        incomplete.
+    1. The directory and its WAL are copied to `DIR.recovering`, beside it or in --copy-dir.
+       While that exists, the recovery is incomplete.
     2. A temporary member applies the WAL and removes the others, as `--force-new-cluster` does.
     3. The member gets a new ID (`datadir.member_id`).
     4. The directory is verified against the copy, which is then renamed to `DIR.before-recovery-1`.
@@ -16,28 +16,42 @@ from __future__ import annotations
 
 import asyncio
 import os
+import re
 import secrets
 import shutil
-from collections.abc import Iterable
+from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 from urllib.parse import urlsplit
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.baseline import Baseline, Identity, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
+from kvorum.datadir.force_new_cluster import members_after
+from kvorum.datadir.inputs import open_input
 from kvorum.datadir.member_id import replace_member_id
-from kvorum.datadir.ownership import chown_to_member
+from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.dialing import dial_tcp
 from kvorum.durable import fsync_directory
 from kvorum.errors import KvorumError
+from kvorum.golang.text import format_size
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
-from kvorum.ops.recovery.survivor import Survivor, replay, run_temporary_member
-from kvorum.proto.versions import NEWEST_STOCK, parse_version
+from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.checks import Checks
+from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.recovery.comparison import replay_survivors
+from kvorum.ops.recovery.replay import apply_wal, verify_replay
+from kvorum.ops.recovery.sources import warn_of_alarms
+from kvorum.ops.recovery.survivor import Survivor, rescue_command
+from kvorum.proto.raftpb import ConfState
+from kvorum.proto.versions import NEWEST_STOCK
 from kvorum.storage.bbolt import is_bolt
 
-CONNECT_TIMEOUT_S = 3.0
+PEERS_CHECK: Final = "peers"
+PEER_TIMEOUT_S: Final = 3.0
+_CLUSTER_ID: Final = re.compile(rb"(?i)\r\nX-Etcd-Cluster-ID: *([0-9a-f]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -51,64 +65,89 @@ class Recovered:
     removed: tuple[Member, ...]
 
 
-def check_format(survivor: Survivor) -> None:
-    """Raise RefusedError if the directory could not be exported to stock etcd's format again."""
-    is_stock = is_bolt(survivor.data_dir / "member" / "snap" / "db")
-    if is_stock and parse_version(survivor.cluster_version) > NEWEST_STOCK:
+async def check_recovery(survivors: Sequence[Survivor], copy_dir: Path, checks: Checks) -> None:
+    """Raise RefusedError unless the first survivor can be recovered, and has the others' data."""
+    chosen = survivors[0]
+    if obstacle := _find_obstacle(chosen):
+        raise RefusedError(*obstacle)
+    peers = [(member, url) for member in chosen.others for url in member.peer_urls]
+    await asyncio.gather(*(_check_stopped(chosen, member, url, checks) for member, url in peers))
+    size_bytes = sum(file.stat().st_size for _, file in _member_files(chosen))
+    is_writable = os.access(copy_dir, os.W_OK)
+    if not is_writable or shutil.disk_usage(copy_dir).free < size_bytes:
         raise RefusedError(
-            f"Kvorum cannot write a directory for stock etcd {survivor.cluster_version}",
-            f"copy {survivor.data_dir}, and start its member once with --force-new-cluster",
+            f"the original is copied first, which takes {format_size(size_bytes)}, but {copy_dir} "
+            + ("has less free space" if is_writable else "is not writable"),
+            "choose another directory with --copy-dir",
         )
+    if len(survivors) > 1:
+        with WorkDir(copy_dir) as work_dir:
+            replay_survivors(survivors, work_dir.directory, checks)
 
 
-async def check_others_stopped(survivor: Survivor) -> None:
-    """Raise RefusedError if another member is running: two clusters would share one ID.
+def _find_obstacle(survivor: Survivor) -> tuple[str, str] | None:
+    """Return why the directory cannot be recovered in place, and what to do instead."""
+    data_dir, version = survivor.data_dir, survivor.cluster_version
+    rescue = f"restore its data into a new directory: {rescue_command(data_dir)}"
+    by_hand = f"copy {data_dir}, and start its member once with --force-new-cluster"
+    if not all(os.access(path, os.W_OK) for path in (survivor.database, survivor.wal_dir)):
+        return f"{data_dir} is not writable", rescue
+    committed = [one for one in survivor.log.entries if one.index <= survivor.log.hard_state.commit]
+    voters, learners = members_after(ConfState(voters=[survivor.member_id]), committed, 0)
+    if survivor.member_id not in voters | learners:
+        return f"the member of {data_dir} was removed from its cluster", rescue
+    if version is None:
+        return f"{data_dir} has no cluster version: it stopped right after its bootstrap", rescue
+    if is_bolt(survivor.database) and version.cluster > NEWEST_STOCK:
+        return f"Kvorum cannot write a directory for stock etcd {version.short}", by_hand
+    if survivor.has_v2_keys():
+        return f"{data_dir} has v2 keys, which Kvorum would lose", by_hand
+    return None
 
-    A member without quorum may not respond to clients, but it still listens on its peer URLs.
+
+async def _check_stopped(survivor: Survivor, member: Member, url: str, checks: Checks) -> None:
+    """Refuse if another member runs: there would be two clusters with one ID.
+
+    A member without quorum may not respond to clients, but it still serves its peer URLs.
     """
-    urls = [(member, url) for member in survivor.others for url in member.peer_urls]
-    listening = await asyncio.gather(*(_is_listening(url) for _, url in urls))
-    running = [
-        f"{one.name} ({url})"
-        for (one, url), is_listening in zip(urls, listening, strict=True)
-        if is_listening
-    ]
-    if running:
+    parts, response = urlsplit(url), b""
+    try:
+        async with asyncio.timeout(PEER_TIMEOUT_S):
+            sock = await dial_tcp(parts.hostname or "", parts.port or 0)
+    except OSError:
+        return
+    with sock, suppress(OSError):
+        async with asyncio.timeout(PEER_TIMEOUT_S):
+            loop = asyncio.get_running_loop()
+            await loop.sock_sendall(sock, b"GET /members HTTP/1.1\r\nHost: etcd\r\n\r\n")
+            response = await loop.sock_recv(sock, 4096)
+    match = _CLUSTER_ID.search(response)
+    if match is None:  # a proxy in front of a lost member, a frozen member, or one that needs TLS
+        checks.refuse(
+            PEERS_CHECK,
+            f"{member.name} may still run: {url} accepts connections, but names no cluster ID",
+            f"make sure that {member.name} is stopped",
+        )
+    elif int(match[1], 16) == survivor.cluster_id:
         raise RefusedError(
-            f"still running: {', '.join(running)}. There would be two clusters with the same id",
+            f"still running: {member.name} ({url}). There would be two clusters with the same id",
             "if a quorum can be restarted, do that, and no data is lost. Otherwise stop all "
             "members first",
         )
 
 
-async def _is_listening(peer_url: str) -> bool:
-    """Return whether a URL accepts TCP connections."""
-    parts = urlsplit(peer_url)
-    try:
-        async with asyncio.timeout(CONNECT_TIMEOUT_S):
-            sock = await dial_tcp(parts.hostname or "", parts.port or 0)
-    except (OSError, TimeoutError):
-        return False
-    sock.close()
-    return True
-
-
-def force_new_cluster(
-    survivor: Survivor, report_progress: ProgressCallback, peers: Iterable[Survivor] = ()
-) -> Recovered:
+def force_new_cluster(survivor: Survivor, copy_dir: Path, checks: Checks) -> Recovered:
     """Turn the directory into a single-member cluster, and verify it.
-
-    `peers` are the survivors that were not chosen. The result must have their data.
 
     Raises:
         OperationError: the recovery or its verification failed; the copy is kept.
     """
-    data_dir = survivor.data_dir
-    copy = data_dir.with_name(f"{data_dir.name}.recovering")
+    data_dir, report_progress = survivor.data_dir, checks.report_progress
+    copy = copy_dir / f"{data_dir.name}.recovering"
     # An interrupted run leaves Kvorum's format, so the copy decides.
     databases = [directory / "member" / "snap" / "db" for directory in (data_dir, copy)]
     is_stock = any(path.exists() and is_bolt(path) for path in databases)
-    if copy.exists() and survivor.has_served_since(Survivor.read(copy)):
+    if copy.exists() and not _is_copy_of(Survivor.read(copy, None, checks), survivor):
         report_progress(f"{copy} is left from an abandoned recovery; it is now {_keep(copy)}")
     if copy.exists():
         report_progress(f"an earlier run was interrupted; {copy} has the original directory")
@@ -117,29 +156,42 @@ def force_new_cluster(
         _copy_atomically(survivor, copy)
     report_progress("removing the other members (etcd --force-new-cluster)")
     try:
-        original = Survivor.read(copy)
-        baseline, identity = _recover(survivor, original, peers, is_stock=is_stock)
-    except RefusedError as error:
-        raise OperationError(
-            f"{data_dir} is not recovered: {error}\nIt was changed; the original is in {copy}"
-        ) from error
+        original = Survivor.read(copy, None, checks)
+        baseline, identity = _recover(survivor, original, is_stock=is_stock)
     except (KvorumError, OSError) as error:
         raise OperationError(
-            f"{data_dir} is not recovered: {error}\nThe original is in {copy}. Run the command "
-            "again, or put the original back and start its member once with --force-new-cluster"
+            f"{data_dir} is not recovered: {error}\nThe original is in {copy}. Run the same "
+            f"command again, or restore the data into a new directory: {rescue_command(copy)}"
         ) from error
     finally:
         chown_to_member((data_dir / "member" / "snap").resolve(), survivor.wal_dir, copy)
+    warn_of_alarms(databases[0], report_progress)
     return Recovered(baseline, identity, _keep(copy), original.others)
 
 
+def _is_copy_of(copy: Survivor, survivor: Survivor) -> bool:
+    """Return whether only a recovery has run on the survivor since the copy was made.
+
+    Its temporary member holds no election, and finishes no compaction.
+    """
+    return (
+        survivor.cluster_id == copy.cluster_id
+        and survivor.last_term <= max(copy.log.hard_state.term, copy.last_term)
+        and survivor.finished_compaction == copy.finished_compaction
+    )
+
+
 def _recover(
-    survivor: Survivor, original: Survivor, peers: Iterable[Survivor], *, is_stock: bool
+    survivor: Survivor, original: Survivor, *, is_stock: bool
 ) -> tuple[Baseline, Identity]:
-    data_dir, wal_dir = survivor.data_dir, survivor.wal_dir
-    baseline = replay(survivor, original, peers)
+    data_dir, wal_dir, last_index = survivor.data_dir, survivor.wal_dir, survivor.last_index
+    apply_wal(survivor, data_dir, wal_dir)
+    result = data_dir / "member" / "snap" / "db"
+    verify_replay(original, result, last_index, has_entries=last_index > original.applied_index)
+    with open_input(result) as database:
+        baseline = Baseline.read(database)
     member = replace_member_id(data_dir, wal_dir, 1 + secrets.randbits(63))
-    run_temporary_member(survivor)
+    apply_wal(survivor, data_dir, wal_dir)
     if is_stock:
         export_to_etcd(data_dir, wal_dir, None, force=False, log=NO_LOG, progress=None)
     identity = Identity.of(
@@ -160,23 +212,34 @@ def _keep(copy: Path) -> Path:
     return kept
 
 
+def _member_files(survivor: Survivor) -> list[tuple[str, Path]]:
+    """Return the database, snapshots and WAL, each with its usual directory under `member`."""
+    files = [("snap", file) for file in survivor.database.parent.iterdir()]
+    files += [("wal", file) for file in survivor.wal_dir.iterdir() if file.suffix in WAL_SUFFIXES]
+    return [(name, file) for name, file in files if file.is_file()]
+
+
 def _copy_atomically(survivor: Survivor, target: Path) -> None:
-    """Copy a data directory atomically."""
-    partial = target.with_name(f"{target.name}.partial")
+    """Copy a data directory, with its WAL wherever links or flags put that."""
+    data_dir, partial = survivor.data_dir, target.with_name(f"{target.name}.partial")
     shutil.rmtree(partial, ignore_errors=True)
     try:
-        shutil.copytree(
-            survivor.data_dir,
-            partial,
-            symlinks=True,
-            ignore=lambda directory, _: ["member"] if Path(directory) == survivor.data_dir else [],
-        )
-        survivor.copy_member_to(partial)
+        # Inside the data directory, a copy of the other files would include itself.
+        if not target.resolve().is_relative_to(data_dir.resolve()):
+            ignored = shutil.ignore_patterns("member", "lost+found")
+            shutil.copytree(data_dir, partial, symlinks=True, ignore=ignored)
+        for directory in ("", "member", "member/snap", "member/wal"):
+            (partial / directory).mkdir(mode=0o700, exist_ok=True)
+        owner = survivor.database.stat().st_uid
+        for name, file in _member_files(survivor):
+            # The member's user gets the copy: root must not follow a link to another's file.
+            is_own = file.stat().st_uid == owner
+            shutil.copy2(file, partial / "member" / name, follow_symlinks=is_own)
         _fsync_tree(partial)  # the original is changed next
     except (OSError, shutil.Error) as error:
         shutil.rmtree(partial, ignore_errors=True)
         raise OperationError(
-            f"{survivor.data_dir} cannot be copied, and nothing was changed: {error}"
+            f"{data_dir} cannot be copied: {error}. Nothing was changed; try another --copy-dir"
         ) from None
     partial.rename(target)
     fsync_directory(target.parent)

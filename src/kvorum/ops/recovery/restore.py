@@ -1,4 +1,4 @@
-"""Creates the data directories of a restored cluster, which is a new cluster, and verifies them.
+"""Plans and creates the data directories of a restored cluster, which is a new cluster.
 
 Member and cluster IDs are derived from the peer URLs and a token. With the source's token, a member
 that missed the restore would be accepted with its old data: Raft compares only terms and indexes.
@@ -6,17 +6,200 @@ that missed the restore would be accepted with its old data: Raft compares only 
 
 from __future__ import annotations
 
+import filecmp
 import secrets
-from dataclasses import astuple
+import shutil
+from collections.abc import Set
+from dataclasses import astuple, dataclass, replace
 from hashlib import sha256
 from pathlib import Path
+from typing import Final
 
+from kvorum.clock import unix_ms
+from kvorum.cluster.urls import parse_initial_cluster
 from kvorum.datadir.baseline import Baseline, Identity, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
-from kvorum.datadir.restore import RestoreOptions, check_options, restore
+from kvorum.datadir.inputs import open_input
+from kvorum.datadir.restore import RestoreOptions, check_disk_space, check_options, restore
+from kvorum.datadir.staging import Staging
+from kvorum.durable import fsync_directory, fsync_file
+from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.errors import OperationError
-from kvorum.proto.versions import Version
+from kvorum.mvcc.revision import main_of
+from kvorum.ops.backup.catalog import Backup
+from kvorum.ops.backup.errors import PART
+from kvorum.ops.backup.store import open_private
+from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.implementation import STOCK
+from kvorum.ops.recovery.sources import Snapshot
+from kvorum.proto.versions import (
+    DEFAULT_SERVER_VERSION,
+    NEWEST_STOCK,
+    OLDEST_STOCK,
+    Version,
+    parse_version,
+)
+from kvorum.storage.buckets import KEY
+
+TOKEN: Final = "initial-cluster-token"
+BUMP_REVISION: Final = 1_000_000_000
+"""The value that the Kubernetes documentation suggests. It is too small for a second restore."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreRequest:
+    """The data directories that the operator asks for."""
+
+    options: RestoreOptions
+    given: Set[str]
+    """The flags that were set. The backup may supply the others."""
+    stock: Version | None
+    all_members: bool
+    kubernetes: bool
+
+
+class RestorePlan:
+    """A request, completed from the backup's manifest.
+
+    Raises:
+        ConfigError: the options conflict, or a destination exists.
+    """
+
+    def __init__(
+        self, request: RestoreRequest, backup: Backup | None, report: ProgressCallback
+    ) -> None:
+        self._given, self._report = request.given, report
+        self._stock = request.stock or _stock_version(request, backup, report)
+        self.members = _members(request, backup, report)
+        for member in self.members:
+            check_options(member)
+            Staging(member.data_dir, member.wal_dir).check()
+        cluster = parse_initial_cluster(self.members[0].initial_cluster)
+        self._is_whole = len(self.members) == len(cluster)
+        self.lacks_shared_token = TOKEN not in self._given and not self._is_whole
+        """Other members are restored by other runs, and there is no token to share."""
+
+    def create(self, snapshot: Snapshot, *, dry_run: bool) -> dict[str, str]:
+        """Create and verify the data directories; return the new cluster's ID and token."""
+        baseline, revision = snapshot.baseline, snapshot.baseline.revision
+        with open_input(snapshot.path) as database:
+            check_disk_space(database, Staging(self.members[0].data_dir, self.members[0].wal_dir))
+            last_row = database.last(KEY.name)
+        bump = 0
+        if self.members[0].bump_revision:
+            baseline = baseline.bumped_to(self._bumped(revision))
+            # The bump counts from the last row, and a compaction may have removed the newest rows.
+            bump = baseline.revision - (main_of(last_row[0]) if last_row else 0)
+        if dry_run:
+            return {}
+        if bump:
+            self._report(f"the members will start at revision {baseline.revision}")
+        token = self.members[0].initial_cluster_token
+        if self.lacks_shared_token:
+            token = derived_token(snapshot.cluster_id, baseline)
+        elif TOKEN not in self._given:
+            token = fresh_token()
+        members = [
+            replace(one, snapshot=snapshot.path, bump_revision=bump, initial_cluster_token=token)
+            for one in self.members
+        ]
+        cluster_id = f"{check_options(members[0]).cluster_id:x}"
+        self._report(f"the cluster ID is {cluster_id}, from --{TOKEN}={token}")
+        if cluster_id == snapshot.cluster_id:
+            self._report(
+                "warning: that is the source's ID, so a member with the old data would be accepted."
+                " Delete all old data directories, or restore with another token"
+            )
+        for member in members:
+            self._report(f"creating {member.data_dir}, revision {revision}")
+            create_data_dir(member, self._stock, baseline)
+        return {"cluster_id": cluster_id, "initial_cluster_token": token}
+
+    def _bumped(self, revision: int) -> int:
+        """Return the revision at which all members start."""
+        bumped = revision + self.members[0].bump_revision
+        if self._is_whole and "bump-revision" not in self._given and _clock_revision() > revision:
+            bumped = _clock_revision()
+        if bumped >= 2**63:
+            raise ConfigError(f"--bump-revision is too large: revisions end at {2**63 - 1}")
+        return bumped
+
+
+def _stock_version(
+    request: RestoreRequest, backup: Backup | None, report: ProgressCallback
+) -> Version | None:
+    """Return the stock etcd version to write the directories for, or None for Kvorum."""
+    if backup is None or not backup.implementation:
+        if request.kubernetes:
+            report(
+                "the directories will be in Kvorum's format; if the members run stock etcd, add "
+                "--for-stock"
+            )
+        return None
+    source = parse_version(backup.server_version).cluster
+    if source > DEFAULT_SERVER_VERSION:
+        report(f"a Kvorum member needs --emulated-version={source.short} for this backup")
+    if backup.implementation != STOCK:
+        return None
+    version = min(max(source, OLDEST_STOCK), NEWEST_STOCK)
+    flag = f"--for-stock={version.short}"
+    if request.kubernetes:  # Kvorum can start from such a directory too
+        report(f"the backup is from stock etcd, so {flag} applies")
+        return version
+    report(f"the backup is from stock etcd, which needs {flag}; restoring for Kvorum")
+    return None
+
+
+def _members(
+    request: RestoreRequest, backup: Backup | None, report: ProgressCallback
+) -> list[RestoreOptions]:
+    """Return the restore options of each member, without the snapshot, final bump and token."""
+    options, given, kubernetes = request.options, request.given, request.kubernetes
+    if kubernetes:
+        bump = options.bump_revision or BUMP_REVISION
+        options = replace(options, bump_revision=bump, mark_compacted=True)
+    all_members = request.all_members
+    recorded = backup.initial_cluster if backup else ""
+    if recorded and "initial-cluster" not in given and (kubernetes or all_members):
+        report(f"the members are those of the backup: --initial-cluster={recorded}")
+        options, peers = replace(options, initial_cluster=recorded), parse_initial_cluster(recorded)
+        all_members |= len(peers) > 1 and "name" not in given
+        name = options.name if "name" in given else next(iter(peers))
+        if name in peers and "initial-advertise-peer-urls" not in given:
+            options = replace(options, name=name, initial_advertise_peer_urls=",".join(peers[name]))
+    peers = parse_initial_cluster(options.initial_cluster)
+    if backup and backup.member_count not in {0, len(peers)}:
+        report(
+            f"warning: the backup has {backup.member_count} members, and this creates a cluster "
+            f"of {len(peers)}. Copies of one directory do not form a cluster: see --all-members"
+        )
+    elif kubernetes and not recorded and "initial-cluster" not in given:
+        report("warning: this creates a single-member cluster; for more members, see --all-members")
+    if not all_members:
+        if kubernetes and len(peers) > 1 and "bump-revision" not in given:
+            report(
+                "warning: all members need the same bump, so it is fixed. If this cluster was "
+                f"restored before, pass each of them --bump-revision={_clock_revision()}"
+            )
+        return [options]
+    if options.wal_dir:
+        raise ConfigError(
+            "--wal-dir applies to one member; with --all-members each WAL is in its data directory"
+        )
+    return [
+        replace(
+            options,
+            data_dir=options.data_dir / name,
+            name=name,
+            initial_advertise_peer_urls=",".join(urls),
+        )
+        for name, urls in peers.items()
+    ]
+
+
+def _clock_revision() -> int:
+    """Return the time in microseconds, which exceeds any revision of an earlier restore."""
+    return unix_ms() * 1000
 
 
 def fresh_token() -> str:
@@ -55,3 +238,26 @@ def create_data_dir(options: RestoreOptions, stock: Version | None, baseline: Ba
             )
 
     restore(options, NO_LOG, before_commit=convert_and_verify)
+
+
+def check_new_file(path: Path) -> None:
+    """Raise ConfigError if the destination of `save_snapshot` exists."""
+    if path.exists():
+        raise ConfigError(f"{path} exists; choose another --save-snapshot, or move it away")
+
+
+def save_snapshot(snapshot: Snapshot, path: Path) -> None:
+    """Copy the snapshot atomically to its destination, which may be on another file system."""
+    check_new_file(path)
+    part = path.with_name(path.name + PART)
+    part.unlink(missing_ok=True)  # a leftover may have another mode
+    try:
+        with snapshot.path.open("rb") as source, open(part, "xb", opener=open_private) as target:
+            shutil.copyfileobj(source, target)
+        fsync_file(part)
+        if not filecmp.cmp(snapshot.path, part, shallow=False):
+            raise OperationError(f"{path} was not created: it reads back with other content")
+        part.rename(path)
+    finally:
+        part.unlink(missing_ok=True)
+    fsync_directory(path.parent)

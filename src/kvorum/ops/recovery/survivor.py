@@ -1,41 +1,35 @@
-"""The data directories that survive a cluster: reads them, ranks them, and applies their WAL."""
+"""The data directories that survive a cluster: reads them, and ranks them. Nothing here writes."""
 
 from __future__ import annotations
 
-import os
-import shutil
-import subprocess
-import sys
-from collections.abc import Iterable, Sequence
+import shlex
+from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise, zip_longest
+from itertools import zip_longest
 from pathlib import Path
+from typing import Final
 
 from kvorum.cluster.member import Member
-from kvorum.datadir.baseline import Baseline, differences
 from kvorum.datadir.dump import find_wal_directory
 from kvorum.datadir.dump_requests import decoded_metadata
+from kvorum.datadir.force_new_cluster import members_after
 from kvorum.datadir.inputs import open_input
-from kvorum.datadir.ownership import WAL_SUFFIXES
+from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.stopped import StoppedMember
-from kvorum.datadir.stored_state import index_of
-from kvorum.errors import ConfigError
-from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.plural import pluralize
-from kvorum.ops.recovery.divergence import count_writes, find_conflict, find_divergence
-from kvorum.proto.versions import DEFAULT_SERVER_VERSION, parse_version
-from kvorum.storage.buckets import (
-    CLUSTER,
-    CLUSTER_VERSION,
-    CONSISTENT_INDEX,
-    FINISHED_COMPACT_REV,
-    MEMBERS,
-    META,
-)
-from kvorum.wal import WalContents, read_wal, valid_snapshot_entries
+from kvorum.datadir.stored_state import check_indexes, index_of
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.ops.checks import Checks
+from kvorum.ops.errors import OperationError
+from kvorum.proto.raftpb import ConfState, Entry
+from kvorum.proto.versions import Version, parse_version
+from kvorum.storage import buckets
+from kvorum.wal import WalContents, WalSnapshot, read_wal, valid_snapshot_entries
+
+WAL_CHECK: Final = "wal"
+"""With this check skipped, a directory whose WAL is unusable counts with its database alone."""
 
 
-@dataclass(frozen=True, kw_only=True)
+@dataclass(frozen=True, kw_only=True, eq=False)
 class Survivor:
     """The data directory of a stopped member."""
 
@@ -44,85 +38,69 @@ class Survivor:
     """With symbolic links resolved."""
     database: Path
     """The file that it starts from: `db`, or a leader's snapshot that is not installed yet."""
+    log: WalContents
+    """The WAL from its latest snapshot. Empty, at the applied index, if the WAL is not used."""
     cluster_id: int
     member_id: int
-    term: int
-    """The current term, which a campaign raises above that of the last entry."""
-    last_term: int
-    last_index: int
+    """Only the WAL has the IDs, so without it both are 0."""
     applied_index: int
     finished_compaction: bytes | None
-    cluster_version: str
-    """The minor version, such as `3.5`."""
+    cluster_version: Version | None
     members: tuple[Member, ...]
 
     @classmethod
-    def read(cls, data_dir: Path, wal_dir: Path | None = None) -> Survivor:
+    def read(cls, data_dir: Path, wal_dir: Path | None, checks: Checks) -> Survivor:
         """Read a data directory; `wal_dir` is the member's --wal-dir, if it has one.
 
         Raises:
-            ConfigError: it is not a data directory, or is in use.
-            CorruptionError: it is corrupt.
+            ConfigError: it is not a data directory, is in use, or has no WAL.
+            CorruptionError: its database is corrupt.
+            OperationError: its WAL is corrupt.
         """
-        with StoppedMember(data_dir) as stopped:
+        with StoppedMember(data_dir, read_only=True) as stopped:
             path = stopped.database
-        if wal_dir is None and not (data_dir / "member" / "wal").exists():
-            raise ConfigError(f"{data_dir} has no WAL; if its member has --wal-dir, pass that too")
-        wal_dir = find_wal_directory(wal_dir or data_dir / "member" / "wal").resolve()
-        contents = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
-        last = contents.entries[-1] if contents.entries else contents.start
-        metadata = decoded_metadata(contents.metadata)
-        received = path.with_name(f"{contents.start.index:016x}.snap.db")
-        if received.exists() and _applied_index(path) < contents.start.index:
-            path = received
+        wal_dir, applied = wal_dir or data_dir / "member" / "wal", applied_index(path)
+        log, ids = None, {}
+        try:
+            wal_dir = find_wal_directory(wal_dir).resolve()
+            path, log = _read_log(path, wal_dir, applied)
+            ids = decoded_metadata(log.metadata)
+        except (ConfigError, CorruptionError, OSError) as error:
+            _accept_database_alone(data_dir, error, applied, checks)
         with open_input(path) as database:
-            version = database.get(CLUSTER.name, CLUSTER_VERSION)
-            finished_compaction = database.get(META.name, FINISHED_COMPACT_REV)
-            members = [
-                Member.decode(row[1]) for rows in database.rows(MEMBERS.name) for row in rows
-            ]
-        if not version:
-            raise ConfigError(
-                f"{data_dir} has no cluster version: its cluster has never had a leader, or its "
-                "member was killed right after the bootstrap. Leave it out, or start the member "
-                "with --force-new-cluster"
-            )
+            term = index_of(database.get(buckets.META.name, buckets.TERM), path)
+            version = database.get(buckets.CLUSTER.name, buckets.CLUSTER_VERSION)
+            finished_compaction = database.get(buckets.META.name, buckets.FINISHED_COMPACT_REV)
+            members = [row[1] for rows in database.rows(buckets.MEMBERS.name) for row in rows]
         return cls(
             data_dir=data_dir,
             wal_dir=wal_dir,
             database=path,
-            cluster_id=metadata["cluster_id"],
-            member_id=metadata["node_id"],
-            term=max(contents.hard_state.term, last.term),
-            last_term=last.term,
-            last_index=last.index,
-            applied_index=_applied_index(path),
+            log=log or WalContents(WalSnapshot(applied, term)),
+            cluster_id=ids.get("cluster_id", 0),
+            member_id=ids.get("node_id", 0),
+            applied_index=applied_index(path),
             finished_compaction=finished_compaction,
-            cluster_version=parse_version(version.decode(errors="replace")).short,
-            members=tuple(members),
+            cluster_version=parse_version(version.decode(errors="replace")) if version else None,
+            members=tuple(map(Member.decode, members)),
         )
 
-    def read_log(self) -> WalContents:
-        """Read the WAL from its latest snapshot."""
-        return read_wal(self.wal_dir, valid_snapshot_entries(self.wal_dir)[-1])
+    @property
+    def last_index(self) -> int:
+        return self.log.last_index
 
-    def copy_member_to(self, target: Path) -> None:
-        """Copy database, snapshots and WAL into `target/member`, wherever links or flags put them.
+    @property
+    def last_term(self) -> int:
+        return (self.log.entries[-1] if self.log.entries else self.log.start).term
 
-        Raises:
-            OSError
-        """
-        snap_dir = self.data_dir / "member" / "snap"
-        owner = (snap_dir / "db").stat().st_uid
-        (target / "member").mkdir(mode=0o700, parents=True)
-        for source, name in ((snap_dir, "snap"), (self.wal_dir, "wal")):
-            (target / "member" / name).mkdir(mode=0o700)
-            for file in filter(Path.is_file, source.iterdir()):
-                if name == "wal" and file.suffix not in WAL_SUFFIXES:
-                    continue
-                # The member's user gets the copy: root must not follow a link to another's file.
-                is_own = file.stat().st_uid == owner
-                shutil.copy2(file, target / "member" / name, follow_symlinks=is_own)
+    @property
+    def commit_index(self) -> int:
+        """The index up to which its entries are known to be committed."""
+        known = ConfState(voters=[member.id for member in self.members if not member.is_learner])
+        voters, _ = members_after(known, self.log.entries, self.applied_index)
+        if voters == {self.member_id}:  # it has acknowledged its last entry before recording that
+            return self.last_index
+        return max(self.log.hard_state.commit, self.applied_index)
 
     @property
     def others(self) -> tuple[Member, ...]:
@@ -130,117 +108,90 @@ class Survivor:
         others = [member for member in self.members if member.id != self.member_id]
         return tuple(sorted(others, key=lambda member: member.name))
 
-    def has_served_since(self, copy: Survivor) -> bool:
-        """Return whether a real member has run here since `copy` was made.
+    def entries_after(self, index: int) -> list[Entry] | None:
+        """Return the rest of its Raft log; None if the WAL does not reach back to `index`."""
+        log = self.log
+        if index < log.start.index:
+            snapshots = valid_snapshot_entries(self.wal_dir) if self.member_id else []
+            try:
+                log = read_wal(self.wal_dir, [one for one in snapshots if one.index <= index][-1])
+            except (IndexError, CorruptionError):
+                return None
+            # A snapshot that came from a leader replaces the entries before it, which may be stale.
+            terms = {entry.index: entry.term for entry in log.entries}
+            if any(terms.get(one.index) != one.term for one in snapshots if one.index > index):
+                return None
+        return [entry for entry in log.entries if entry.index > index]
 
-        A temporary one holds no election, and finishes no compaction.
-        """
-        return self.last_term > copy.term or self.finished_compaction != copy.finished_compaction
-
-
-def _applied_index(path: Path) -> int:
-    with open_input(path) as database:
-        return index_of(database.get(META.name, CONSISTENT_INDEX), path)
-
-
-def read_survivors(data_dirs: Sequence[Path], wal_dirs: Sequence[Path] = ()) -> list[Survivor]:
-    """Read data directories of one cluster; `wal_dirs` is empty or has one for each, in order.
-
-    Raises:
-        ConfigError: one is not a data directory or is in use, or they belong to different clusters.
-        CorruptionError: one is corrupt.
-        RefusedError: their data has diverged.
-    """
-    if wal_dirs and len(wal_dirs) != len(data_dirs):
-        raise ConfigError(
-            f"{pluralize(len(data_dirs), 'data directory', 'data directories')} and "
-            f"{pluralize(len(wal_dirs), 'WAL directory', 'WAL directories')}: "
-            "name one WAL directory for each, in the same order"
-        )
-    survivors = [Survivor.read(*pair) for pair in zip_longest(data_dirs, wal_dirs)]
-    for survivor in survivors:
-        if survivor.cluster_id != survivors[0].cluster_id:
-            raise ConfigError(
-                f"{survivor.data_dir} and {survivors[0].data_dir} belong to different clusters"
-            )
-    for earlier, later in pairwise(sorted(survivors, key=lambda one: one.applied_index)):
-        _check_same_history(earlier, later, later.database, later.applied_index)
-    chosen = most_recent(survivors)
-    for peer in survivors:
-        if peer is not chosen and (index := find_conflict(peer.read_log(), chosen.read_log())):
-            raise _diverged(
-                f"the WALs of {peer.data_dir} and {chosen.data_dir} differ at Raft index {index}"
-            )
-    return survivors
+    def has_v2_keys(self) -> bool:
+        return bool(self.member_id and read_v2_data(self.database.parent, self.wal_dir).keys())
 
 
-def _check_same_history(earlier: Survivor, later: Survivor, database: Path, index: int) -> None:
-    """Refuse unless `earlier` can have led to `database`, which is `later` at the Raft `index`."""
-    writes = count_writes(later.read_log().entries, range(earlier.applied_index + 1, index + 1))
-    if reason := find_divergence(earlier.database, database, writes):
-        raise _diverged(
-            f"the databases of {earlier.data_dir} and {later.data_dir} have the applied indexes "
-            f"{earlier.applied_index} and {index}, but {reason}"
-        )
-
-
-def _diverged(reason: str) -> RefusedError:
-    return RefusedError(
-        f"the members have diverged: {reason}", "pass only the data directory whose data you trust"
+def _read_log(database: Path, wal_dir: Path, applied: int) -> tuple[Path, WalContents]:
+    """Return the database that a member would start from, and the WAL that continues it."""
+    log = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
+    start = log.start.index
+    received = database.with_name(f"{start:016x}.snap.db")
+    if applied < start and received.exists():
+        database, applied = received, applied_index(received)
+    check_indexes(
+        database, wal_dir, applied=applied, snapshot_index=start, last_index=log.last_index
     )
+    return database, log
 
 
-def most_recent(survivors: Iterable[Survivor]) -> Survivor:
-    """Return the survivor with the most up-to-date Raft log, as an election would choose."""
-    return max(survivors, key=lambda survivor: (survivor.last_term, survivor.last_index))
+def _accept_database_alone(data_dir: Path, error: Exception, applied: int, checks: Checks) -> None:
+    """Raise an error that names the way on, unless the operator has chosen it."""
+    is_missing = isinstance(error, ConfigError)
+    reason = f"{data_dir} has no WAL; if its member has --wal-dir, pass that too"
+    if not is_missing:  # without the error's own advice, which needs a running cluster
+        reason = str(error).removesuffix(f"; {getattr(error, 'advice', '')}")
+    reason += (
+        f".\nThe database (member/snap/db) ends at Raft index {applied}, and lacks any later "
+        "write: none after a clean stop, and usually the last 100 ms after a crash"
+    )
+    if WAL_CHECK not in checks.skipped:
+        text = f"{reason}.\nTo rescue that: {rescue_command(data_dir)} --skip-check={WAL_CHECK}"
+        raise ConfigError(text) if is_missing else OperationError(text)
+    checks.report_skipped(WAL_CHECK, reason)
 
 
-def replay(survivor: Survivor, original: Survivor, peers: Iterable[Survivor] = ()) -> Baseline:
-    """Apply the survivor's WAL, verify the result against `original`, and return its baseline.
+def rescue_command(data_dir: Path) -> str:
+    """Return the command that restores a directory which cannot be recovered in place."""
+    return f"kvorum restore --from-data-dir={shlex.quote(str(data_dir))} --data-dir=rescued.etcd"
 
-    `original` is another directory, which has the state before. `peers` are the survivors that
-    were not chosen.
 
-    Raises:
-        OperationError: the member does not start, or has lost data.
-        RefusedError: the result lacks the data of a peer.
-    """
-    with open_input(original.database) as database:
-        before = Baseline.read(database)
-    run_temporary_member(survivor)
-    path = survivor.data_dir / "member" / "snap" / "db"
+def applied_index(path: Path) -> int:
+    """Return the consistent index of a database file."""
     with open_input(path) as database:
-        after = Baseline.read(database, hash_until=before.revision)
-        has_entries = survivor.last_index > original.applied_index
-        problems = differences(before.advanced_to(after) if has_entries else before, after)
-        baseline = after if after.revision == before.revision else Baseline.read(database)
-    if (applied := _applied_index(path)) < survivor.last_index:
-        problems.append(f"Raft index: expected {survivor.last_index}, found {applied}")
-    if problems:
-        raise OperationError(f"the data changed when the WAL was applied: {'; '.join(problems)}")
-    for peer in peers:
-        # `read_survivors` could not compare the revisions that were only in this WAL.
-        if peer.applied_index > original.applied_index:
-            _check_same_history(peer, original, path, survivor.last_index)
-    return baseline
+        return index_of(database.get(buckets.META.name, buckets.CONSISTENT_INDEX), path)
 
 
-def run_temporary_member(survivor: Survivor) -> None:
-    """Remove the other members and apply the whole WAL. The directory ends in Kvorum's format.
+def read_survivors(
+    data_dirs: Sequence[Path], wal_dirs: Sequence[Path], checks: Checks
+) -> list[Survivor]:
+    """Read data directories of one cluster, and return the one that an election would choose first.
+
+    `wal_dirs` is empty, or has one for each data directory.
 
     Raises:
-        OperationError: the member does not start.
+        ConfigError: they belong to different clusters. Also the errors of `Survivor.read`.
     """
-    version = max(DEFAULT_SERVER_VERSION, parse_version(survivor.cluster_version))
-    program = (sys.executable, "-P", "-m", "kvorum.embed.offline_member", "force-new-cluster")
-    with subprocess.Popen(
-        [*program, survivor.data_dir, survivor.wal_dir, version.short],
-        stdin=subprocess.PIPE,  # it exits when this is closed
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-    ) as process:
-        assert process.stdout is not None
-        output = os.fsdecode(process.stdout.read())
-        if code := process.wait():
-            reason = output.strip().rpartition("\n")[2] or f"exit code {code}"
-            raise OperationError(f"the member did not start as a single-member cluster: {reason}")
+    if len(wal_dirs) not in {0, len(data_dirs)}:
+        raise ConfigError("name one WAL directory for each data directory, in the same order")
+    survivors = [Survivor.read(data, wal, checks) for data, wal in zip_longest(data_dirs, wal_dirs)]
+    clusters = {one.cluster_id: str(one.data_dir) for one in survivors if one.cluster_id}
+    if len(clusters) > 1:
+        names = " and ".join(clusters.values())
+        raise ConfigError(f"{names} belong to different clusters; pass those of one cluster")
+    # Without its WAL, a database of etcd 3.4 has no term. It still beats a log that ends before it.
+    applied = max(survivor.applied_index for survivor in survivors)
+    survivors.sort(
+        key=lambda one: (one.last_index >= applied, one.last_term, one.last_index), reverse=True
+    )
+    for survivor in survivors:
+        checks.report_progress(
+            f"{survivor.data_dir} ends at Raft index {survivor.last_index}, term "
+            f"{survivor.last_term}{': using it' if survivor is survivors[0] else ''}"
+        )
+    return survivors

@@ -10,15 +10,16 @@ from kvorum.cli.kvorum.runner import (
     connection_flags,
     dry_run_flag,
     run_operation,
+    skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.pflag import STRINGS
+from kvorum.cli.shared.pflag import PATH, STRINGS
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.plan import add_command
-from kvorum.ops.recovery.quorum import check_format, check_others_stopped, force_new_cluster
-from kvorum.ops.recovery.survivor import most_recent, read_survivors
+from kvorum.ops.recovery.quorum import PEERS_CHECK, check_recovery, force_new_cluster
+from kvorum.ops.recovery.survivor import read_survivors
 
 _LAST_STEP = "Verify the cluster: `kvorum doctor` with all endpoints must report no problem."
 
@@ -44,6 +45,8 @@ again.
 @dry_run_flag
 @flag("data-dir", STRINGS, [], "data directories of stopped survivors, comma-separated")
 @flag("wal-dir", STRINGS, [], "their --wal-dir, if they have one, in the same order")
+@flag("copy-dir", PATH, "", "where to copy the original  [default: beside the data directory]")
+@skip_check_flag(PEERS_CHECK)
 def recover_quorum(call: Context) -> None:
     run_operation(call, _recover if call.get_strings("data-dir") else _print_steps)
 
@@ -57,23 +60,29 @@ async def _print_steps(operation: Operation) -> None:
     if view.has_quorum:
         operation.refuse(
             "the cluster has quorum and needs no recovery",
-            "replace the lost members: `kvorum member replace OLD --name=NEW --peer-url=URL`",
+            "if `kvorum doctor` finds a lost member, replace it: `kvorum member replace OLD "
+            "--name=NEW --peer-url=URL`",
         )
     survivors = [member for member in view.members if member.status is not None]
     best = most_advanced(view)
+    recovery = f"On the machine of {best.label}: kvorum recover-quorum --data-dir=DIR"
+    if len(survivors) > 1:  # a running member does not report the end of its log
+        recovery += (
+            ". First run that with --dry-run on each survivor's machine: if another one ends at a "
+            "higher term, or at the same term and a higher index, use that one"
+        )
     steps = [
         "If enough members can be restarted to regain quorum, do that: no data is lost.",
         f"Otherwise stop {', '.join(one.label for one in survivors)}.",
-        f"On the machine of {best.label}: kvorum recover-quorum --data-dir=DIR",
-        f"Start {best.label} as usual.",
+        recovery,
+        "Start that member as usual.",
         "Add the others again, with empty data directories: kvorum member add NAME --peer-url=URL",
         _LAST_STEP,
     ]
     numbered = "\n".join(f"{number}. {step}" for number, step in enumerate(steps, start=1))
     document = {"newest": best.label, "next": steps, **cluster_document(view)}
-    operation.result(
-        document, f"{format_cluster(view)}\n\n{best.label} has the newest data.\n{numbered}"
-    )
+    summary = f"{best.label} has the highest commit index."
+    operation.result(document, f"{format_cluster(view)}\n\n{summary}\n{numbered}")
 
 
 def most_advanced(view: ClusterView) -> MemberView:
@@ -85,17 +94,15 @@ def most_advanced(view: ClusterView) -> MemberView:
         OperationError: no member reports its status.
     """
     ranks = {
-        member.id: (member.status.raftIndex, not member.is_learner)
-        for member in view.members
+        (member.status.raftIndex, not member.is_learner): member
+        for member in reversed(view.members)
         if member.status
     }
     if not ranks:
         raise OperationError(
             "no member reports its status; compare them with --data-dir and --dry-run"
         )
-    return max(
-        (member for member in view.members if member.id in ranks), key=lambda one: ranks[one.id]
-    )
+    return ranks[max(ranks)]
 
 
 def _paths(call: Context, name: str) -> list[Path]:
@@ -103,23 +110,17 @@ def _paths(call: Context, name: str) -> list[Path]:
 
 
 async def _recover(operation: Operation) -> None:
-    call = operation.call
-    survivors = read_survivors(_paths(call, "data-dir"), _paths(call, "wal-dir"))
-    best = most_recent(survivors)
-    operation.report_progress(
-        f"{best.data_dir} ends at Raft index {best.last_index}, term {best.last_term}"
-        + (", the most recent" if len(survivors) > 1 else "")
-    )
-    await check_others_stopped(best)
-    check_format(best)
+    call, checks = operation.call, operation.checks
+    survivors = read_survivors(_paths(call, "data-dir"), _paths(call, "wal-dir"), checks)
+    best = survivors[0]
+    copy_dir = Path(call.get_str("copy-dir") or best.data_dir.parent)
+    await check_recovery(survivors, copy_dir, checks)
     if operation.dry_run:
-        operation.result(
-            {"data_dir": str(best.data_dir)},
-            f"would turn {best.data_dir} into a single-member cluster",
-        )
+        operation.report_progress("not checked: the result, which only the real run can verify")
+        text = f"would turn {best.data_dir} into a single-member cluster"
+        operation.result({"data_dir": str(best.data_dir)}, text)
         return
-    peers = [survivor for survivor in survivors if survivor != best]
-    recovered = force_new_cluster(best, operation.report_progress, peers)
+    recovered = force_new_cluster(best, copy_dir, checks)
     copy, revision = recovered.copy, recovered.baseline.revision
     joining = [add_command(member.name, member.peer_urls) for member in recovered.removed]
     lines = [

@@ -1,0 +1,130 @@
+"""Whatever stops a recovery names a next step, and that step rescues the data."""
+
+import errno
+import os
+import re
+import shlex
+import shutil
+import socket
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from kvorum.cluster.member import Member
+from kvorum.cluster.members import add_change, remove_change
+from kvorum.ops.checks import Checks
+from kvorum.ops.doctor.directory import check_data_dir
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.recovery import quorum
+from kvorum.ops.recovery.replay import apply_wal
+from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
+from kvorum.proto.raftpb import Entry, EntryType, HardState
+from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest
+from kvorum.wal import Wal, valid_snapshot_entries
+from tests.runbook.ops_cli import answer_of, kvorum
+from tests.unit.ops.test_recovery import CHECKS, put, read, recover, stopped_member
+from tests.unit.ops.test_recovery_divergence import rescue
+
+pytestmark = pytest.mark.integration
+
+
+async def member_with_key(directory, *more):
+    """Return a directory whose database is at revision 2."""
+    data_dir = await stopped_member(directory, put(b"the-key"), *more)
+    apply_wal(read(data_dir), data_dir, data_dir / "member" / "wal")
+    return data_dir
+
+
+def change_members(data_dir, *changes, is_committed):
+    wal_dir = data_dir / "member" / "wal"
+    wal, log = Wal.open(wal_dir, valid_snapshot_entries(wal_dir)[-1])
+    term = log.hard_state.term
+    entries = [
+        Entry(type=EntryType.CONF_CHANGE, term=term, index=index, data=change.encode())
+        for index, change in enumerate(changes, log.last_index + 1)
+    ]
+    commit = entries[-1].index if is_committed else entries[-1].index - 1
+    with wal:
+        wal.save(HardState(term, 0, commit), entries, must_sync=True)
+
+
+def remove_own_member(data_dir, *, is_committed=True):
+    other = add_change(0, Member(id=7, peer_urls=("http://127.0.0.1:1",)))
+    own = remove_change(0, read(data_dir).member_id)
+    change_members(data_dir, other, own, is_committed=is_committed)
+
+
+def flip_wal_bit(data_dir):
+    for segment in data_dir.glob("member/wal/*.wal"):
+        with segment.open("r+b") as file:
+            if (offset := file.read(1 << 16).find(b"the-key")) >= 0:
+                file.seek(offset)
+                file.write(b"u")
+
+
+def delete_wal(data_dir):
+    shutil.rmtree(data_dir / "member" / "wal")
+
+
+@pytest.mark.parametrize("damage", [flip_wal_bit, delete_wal, remove_own_member])
+async def test_refusal_names_a_command_that_rescues_the_data(damage, tmp_path, monkeypatch):
+    data_dir = await member_with_key(tmp_path)
+    damage(data_dir)
+    refused = kvorum("recover-quorum", f"--data-dir={data_dir}", "--dry-run")
+    assert refused.returncode in {1, 2, 3}
+    monkeypatch.chdir(tmp_path)
+    done = kvorum(*shlex.split(re.search(r"kvorum (restore .*)", refused.stderr)[1]))
+    assert done.stdout == "restored revision 2 to rescued.etcd\n"
+    assert ("lacks any later write" in done.stderr) == (damage is not remove_own_member)
+
+
+async def test_recovery_with_uncommitted_removal_of_the_survivor_keeps_it(tmp_path):
+    data_dir = await member_with_key(tmp_path)
+    remove_own_member(data_dir, is_committed=False)
+    assert answer_of("recover-quorum", f"--data-dir={data_dir}")["revision"] == 2
+
+
+async def test_rescue_and_doctor_open_no_file_for_writing(tmp_path, monkeypatch):
+    data_dir, os_open = await member_with_key(tmp_path), os.open
+
+    def read_only(path, flags, *more, **named):
+        if Path(path).is_relative_to(data_dir) and flags & (os.O_RDWR | os.O_WRONLY):
+            raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+        return os_open(path, flags, *more, **named)
+
+    monkeypatch.setattr(os, "open", read_only)
+    assert rescue(data_dir)[0] == 2
+    assert next(iter(check_data_dir(data_dir, None))).value == "consistent"
+
+
+async def test_copy_dir_is_checked_first_and_may_be_the_data_directory(tmp_path):
+    data_dir = await member_with_key(tmp_path)
+    with pytest.raises(RefusedError, match=r"missing is not writable.*--copy-dir"):
+        await quorum.check_recovery([read(data_dir)], tmp_path / "missing", CHECKS)
+    copy = answer_of("recover-quorum", f"--data-dir={data_dir}", f"--copy-dir={data_dir}")["copy"]
+    assert (Path(copy).parent, os.listdir(copy)) == (data_dir, ["member"])
+
+
+async def test_silent_listener_on_a_peer_url_can_be_skipped(tmp_path, monkeypatch):
+    data_dir = await member_with_key(tmp_path)
+    monkeypatch.setattr(quorum, "PEER_TIMEOUT_S", 0.5)
+    with socket.create_server(("127.0.0.1", 0)) as proxy:
+        lost = Member(id=7, name="m2", peer_urls=(f"http://127.0.0.1:{proxy.getsockname()[1]}",))
+        survivor = read(data_dir)
+        survivor = replace(survivor, members=(*survivor.members, lost))
+        with pytest.raises(RefusedError, match=r"m2 may still run.*--skip-check=peers"):
+            await quorum.check_recovery([survivor], tmp_path, CHECKS)
+        lines = []
+        await quorum.check_recovery([survivor], tmp_path, Checks(lines.append, {"peers"}))
+    assert "skipped the check 'peers'" in lines[0]
+
+
+async def test_alarm_of_an_old_member_is_named_with_its_remedy(tmp_path, capsys):
+    alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=0xABC, alarm=CORRUPT)
+    data_dir = await member_with_key(tmp_path, InternalRaftRequest(alarm=alarm))
+    warning = r"member abc has left a CORRUPT alarm.*`etcdctl alarm disarm`"
+    done = kvorum("restore", f"--from-data-dir={data_dir}", f"--data-dir={tmp_path / 'new'}")
+    assert re.search(warning, done.stderr)
+    recover(data_dir)
+    assert re.search(warning, capsys.readouterr().out)
