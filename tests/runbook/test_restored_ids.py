@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.ops.checks import Checks
 from kvorum.ops.recovery.survivor import Survivor
 from tests.cluster import start_cluster, start_member
 from tests.robustness.calls import Calls
@@ -38,7 +39,7 @@ def source(store: Path) -> Iterator[Server]:
 
 
 def cluster_id_of(data_dir: Path) -> str:
-    return f"{Survivor.read(data_dir).cluster_id:x}"
+    return f"{Survivor.read(data_dir, None, Checks(print)).cluster_id:x}"
 
 
 def test_restore_without_token_gets_new_ids_each_time(

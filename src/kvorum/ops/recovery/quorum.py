@@ -100,7 +100,9 @@ def _find_obstacle(survivor: Survivor) -> tuple[str, str] | None:
         return f"{data_dir} has no cluster version: it stopped right after its bootstrap", rescue
     if is_bolt(survivor.database) and version.cluster > NEWEST_STOCK:
         return f"Kvorum cannot write a directory for stock etcd {version.short}", by_hand
-    if survivor.has_v2_keys():
+    if (has_v2_keys := survivor.has_v2_keys()) is None:
+        return f"the Raft snapshot of {data_dir} is missing or corrupt", rescue
+    if has_v2_keys:
         return f"{data_dir} has v2 keys, which Kvorum would lose", by_hand
     return None
 

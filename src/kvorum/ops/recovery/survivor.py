@@ -17,7 +17,7 @@ from kvorum.datadir.inputs import open_input
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import check_indexes, index_of
-from kvorum.errors import ConfigError, CorruptionError
+from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError
 from kvorum.proto.raftpb import ConfState, Entry
@@ -123,8 +123,12 @@ class Survivor:
                 return None
         return [entry for entry in log.entries if entry.index > index]
 
-    def has_v2_keys(self) -> bool:
-        return bool(self.member_id and read_v2_data(self.database.parent, self.wal_dir).keys())
+    def has_v2_keys(self) -> bool | None:
+        """Return whether it has v2 keys; None if its Raft snapshot or its WAL is unusable."""
+        try:
+            return bool(read_v2_data(self.database.parent, self.wal_dir).keys())
+        except (KvorumError, OSError):
+            return None
 
 
 def _read_log(database: Path, wal_dir: Path, applied: int) -> tuple[Path, WalContents]:
