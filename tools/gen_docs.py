@@ -36,8 +36,10 @@ def generate_api() -> str:
     client, embed = import_module("kvorum.client"), import_module("kvorum.embed")
     exported = sorted(client.__all__, key=lambda name: name != "Client")
     services = Client(["127.0.0.1:1"])  # it connects on first use
-    facade = sorted(import_module("kvorum.facade").__all__, key=_facade_order)
-    facade.remove("LockLostError")  # described with `kvorum.client`
+    # The errors and options that `kvorum` also exports are described where they are defined.
+    elsewhere = {*client.__all__, *vars(import_module("kvorum.errors"))} - {"Election"}
+    own = [name for name in import_module("kvorum.facade").__all__ if name not in elsewhere]
+    facade = sorted(own, key=_facade_order)
     parts = ["## kvorum\n", *(_directive(f"kvorum.{name}") for name in facade)]
     parts += ["## kvorum.testing\n", _directive("kvorum.testing.EtcdCluster")]
     parts += ["## kvorum.client\n", *(_directive(f"kvorum.client.{name}") for name in exported)]

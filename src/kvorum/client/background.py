@@ -10,7 +10,6 @@ from typing import Any, Generic, Literal, TypeVar
 from kvorum.client.calls.classify import Kind, kind_of
 from kvorum.client.errors import CRASHED, ClientClosedError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
-from kvorum.shutdown import run_to_completion as run_to_completion  # noqa: PLC0414
 
 T = TypeVar("T")
 
@@ -45,6 +44,14 @@ async def stop(*tasks: asyncio.Future[Any] | None) -> None:
             with suppress(RuntimeError):  # its loop is closed
                 task.get_loop().call_soon_threadsafe(task.cancel)
     await asyncio.gather(*own, return_exceptions=True)
+
+
+async def result_of(task: asyncio.Task[T]) -> T:
+    """Wait for a task of the client, which goes on if the caller is cancelled."""
+    await asyncio.wait([task])
+    if task.cancelled():
+        raise ClientClosedError
+    return task.result()
 
 
 async def race(slow: Awaitable[T], others: Awaitable[T]) -> T:
@@ -86,6 +93,23 @@ class PerLoop(Generic[T]):
                     self._objects.pop(other, None)
             self._objects[loop] = self._new()
         return self._objects[loop]
+
+
+class Cleanups:
+    """Clean-ups that outlast a cancelled caller. The client waits for them before it closes."""
+
+    def __init__(self) -> None:
+        self._tasks = PerLoop(set[asyncio.Task[None]])
+
+    def start(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        task, tasks = asyncio.create_task(work, name="kvorum-clean-up"), self._tasks.get()
+        tasks.add(task)
+        task.add_done_callback(tasks.discard)
+        return task
+
+    async def wait(self) -> None:
+        while tasks := self._tasks.get():
+            await asyncio.wait(tasks)
 
 
 class LoopEvent(asyncio.Event):

@@ -14,6 +14,7 @@ from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.classify import is_transient
 from kvorum.client.errors import ClientClosedError, DeadlineExceededError
 from kvorum.client.mirror import Mirror
+from kvorum.client.pages import read_range
 from kvorum.client.watcher import Watcher
 from kvorum.errors import (
     CompactedError,
@@ -23,7 +24,7 @@ from kvorum.errors import (
 )
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import prefix_range
-from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
+from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
@@ -101,7 +102,11 @@ class PrefixCache(Mapping[bytes, KeyValue]):
         try:
             await self._wait(lambda: self._lists_count > 0)
         except BaseException:
-            await self.close()
+            try:
+                await self.close()
+            finally:  # so that it can be started again
+                self._task = self._error = None
+                self._kvs, self._lists_count, self._may_resume = {}, 0, False
             raise
 
     async def close(self) -> None:
@@ -200,18 +205,21 @@ class PrefixCache(Mapping[bytes, KeyValue]):
             return None
         if not self._matches(summary):
             return None
+        return self._watch(summary.header)
+
+    def _watch(self, read: ResponseHeader) -> Watcher:
         watcher = Mirror(self._client, self._prefix, self.revision).changes(require_leader=True)
-        watcher.history.add(summary.header)
+        watcher.history.add(read)
         return watcher
 
     async def _list(self) -> Watcher:
-        mirror = Mirror(self._client, self._prefix)
-        new = {kv.key: _detached(kv) async for page in mirror.pages() for kv in page}
+        kvs, header = await read_range(self._client, *prefix_range(self._prefix), timeout_s=None)
+        new = {kv.key: _detached(kv) for kv in kvs}
         old, self._kvs = self._kvs, new
         self._lists_count += 1
         changes = (Change(key, old.get(key), new.get(key)) for key in sorted(old.keys() | new))
-        self._publish(mirror.revision, [change for change in changes if change.old != change.new])
-        return mirror.changes(require_leader=True)
+        self._publish(header.revision, [change for change in changes if change.old != change.new])
+        return self._watch(header)
 
     async def _follow(self, watcher: Watcher) -> None:
         """Apply changes until the watch has had to reconnect.

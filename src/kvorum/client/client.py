@@ -10,7 +10,7 @@ from functools import partial
 from typing import Self
 
 from kvorum.client.auth import Auth
-from kvorum.client.background import PerLoop, spawn, stop
+from kvorum.client.background import Cleanups, PerLoop, spawn, stop
 from kvorum.client.calls.endpoint import EndpointRing
 from kvorum.client.calls.tls import TlsOptions
 from kvorum.client.calls.transport import Failure, Transport
@@ -25,6 +25,7 @@ from kvorum.client.watch_stream import Watches
 from kvorum.client.watcher import Watcher
 from kvorum.errors import KvorumError, WireError
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
+from kvorum.shutdown import run_to_completion
 
 DEFAULT_ENDPOINTS = ("127.0.0.1:2379",)
 
@@ -104,6 +105,7 @@ class Client:
         self.auth = Auth(self._transport)
         self.claims = ClaimRegistry(self)
         """Shared by this client's sessions, locks and elections; not for applications."""
+        self._cleanups = Cleanups()
         self._sync_interval_s = options.auto_sync_interval_s
         self._syncing: asyncio.Task[None] | None = None
 
@@ -116,13 +118,24 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`."""
+        """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`.
+
+        The renewals stop at once. A cancellation is raised only when the client is closed.
+        """
+        self.claims.is_closed = True
+        self.leases._renewers.get().end_renewals()
+        await run_to_completion(self._shut_down())
+
+    async def _shut_down(self) -> None:
         syncing, self._syncing = self._syncing, None
-        await stop(syncing)
-        await self.claims.close()
-        await self._watches.get().close()
-        await self.leases.close()
-        await self._transport.close()
+        try:
+            await stop(syncing)
+            await self._cleanups.wait()  # revocations, which need the connections
+            await self.claims.close()
+            await self._watches.get().close()
+            await self.leases.close()
+        finally:  # the end of `asyncio.run` cancels this task too
+            await self._transport.close()
 
     @property
     def endpoints(self) -> tuple[str, ...]:

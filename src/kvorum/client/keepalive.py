@@ -274,10 +274,13 @@ class LeaseRenewer:
             self._due[lease_id] = None
             self._has_due.set()
 
-    async def close(self) -> None:
-        """Stop all keep-alives. The leases expire after their TTLs."""
-        await stop(self._task, *self._late_readers, *self._rejected.values())
+    def end_renewals(self) -> None:
+        """End all keep-alives. The leases expire after their TTLs."""
         self._fail_all(ClientClosedError())
+
+    async def close(self) -> None:
+        self.end_renewals()
+        await stop(self._task, *self._late_readers, *self._rejected.values())
 
     def _fail_all(self, error: WireError) -> None:
         for keep_alive in [

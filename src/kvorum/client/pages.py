@@ -6,13 +6,15 @@ fixed size would cost it quadratic time.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from time import monotonic
 from typing import TYPE_CHECKING, Final
 
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError
-from kvorum.errors import Code, WireError, status_of
-from kvorum.proto.rpc_pb2 import RangeResponse
+from kvorum.errors import Code, CompactedError, WireError, status_of
+from kvorum.proto.kv_pb2 import KeyValue
+from kvorum.proto.rpc_pb2 import RangeResponse, ResponseHeader
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
@@ -23,6 +25,8 @@ PAGE_BYTES: Final = 16 * 1024 * 1024
 GROWTH_MAX: Final = 4
 TIMEOUT_SHARE: Final = 0.25
 """A page should take at most this part of its timeout."""
+PAGED_READS_MAX: Final = 2
+"""If compactions overtake this many, the range is read in one request."""
 
 
 class Pages:
@@ -34,10 +38,17 @@ class Pages:
     """
 
     def __init__(
-        self, client: Client, key: bytes, end: bytes, revision: int, timeout_s: Timeout
+        self,
+        client: Client,
+        key: bytes,
+        end: bytes,
+        revision: int,
+        timeout_s: Timeout,
+        *,
+        keys_only: bool = False,
     ) -> None:
         self._kv, self._options = client.kv, client.transport.options
-        self._key, self._end = key, end
+        self._key, self._end, self._keys_only = key, end, keys_only
         self._timeout_s = self._options.timeout_s if timeout_s is DEFAULT else timeout_s
         self._limit = PAGE_KEYS
         self.revision = revision
@@ -53,6 +64,7 @@ class Pages:
                     self._end,
                     limit=self._limit,
                     revision=self.revision,
+                    keys_only=self._keys_only,
                     timeout_s=self._timeout_s,
                 )
                 break
@@ -73,6 +85,31 @@ class Pages:
         if self._timeout_s is not None and took_s > 0:
             growth = min(growth, TIMEOUT_SHARE * self._timeout_s / took_s)
         self._limit = max(PAGE_KEYS, int(len(page.kvs) * growth))
+
+
+async def read_range(
+    client: Client,
+    key: bytes,
+    end: bytes,
+    *,
+    revision: int = 0,
+    limit: int = 0,
+    keys_only: bool = False,
+    timeout_s: Timeout = DEFAULT,
+) -> tuple[list[KeyValue], ResponseHeader]:
+    """Read a range at `revision`, or else at that of the returned header. A limit is one page."""
+    for _ in range(0 if limit else PAGED_READS_MAX):
+        pages = Pages(client, key, end, revision, timeout_s, keys_only=keys_only)
+        first = await pages.read()
+        kvs = list(first.kvs)
+        with suppress(CompactedError):  # start again; a given revision then fails for good
+            while not pages.is_done:
+                kvs += (await pages.read()).kvs
+            return kvs, first.header
+    whole = await client.kv.get(
+        key, end, revision=revision, limit=limit, keys_only=keys_only, timeout_s=timeout_s
+    )
+    return list(whole.kvs), whole.header
 
 
 def _may_be_too_large(error: WireError) -> bool:

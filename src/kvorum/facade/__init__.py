@@ -1,34 +1,72 @@
 """`Etcd` and `AsyncEtcd`: the high-level clients, built on `kvorum.client`."""
 
-from kvorum.client.errors import LockLostError
+from kvorum.client import ClientOptions, TlsOptions
+from kvorum.client.errors import (
+    ClientClosedError,
+    ClusterRestoredError,
+    ConnectDeadlineError,
+    DeadlineExceededError,
+    LockLostError,
+)
+from kvorum.errors import (
+    AuthFailedError,
+    CompactedError,
+    ConfigError,
+    FutureRevisionError,
+    KvorumError,
+    LeaseNotFoundError,
+    NoSpaceError,
+    PermissionDeniedError,
+    RequestError,
+    UnavailableError,
+)
 from kvorum.facade.cache import AsyncCache
 from kvorum.facade.etcd import AsyncEtcd
 from kvorum.facade.lease import AsyncLease
-from kvorum.facade.lock import AsyncElection, AsyncLock, LockTimeoutError
+from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, LockTimeoutError
 from kvorum.facade.settings import Settings
-from kvorum.facade.sync import Cache, Election, Etcd, Lease, Lock, Watch
+from kvorum.facade.sync import Cache, Election, Etcd, Hold, Lease, Lock, Watch
 from kvorum.facade.transactions import Transactions
-from kvorum.facade.values import Entry, Event, TransactionResult
+from kvorum.facade.values import Entries, Entry, Event, TransactionResult
 from kvorum.facade.watch import AsyncWatch
 
 __all__ = [
     "AsyncCache",
     "AsyncElection",
     "AsyncEtcd",
+    "AsyncHold",
     "AsyncLease",
     "AsyncLock",
     "AsyncWatch",
+    "AuthFailedError",
     "Cache",
+    "ClientClosedError",
+    "ClientOptions",
+    "ClusterRestoredError",
+    "CompactedError",
+    "ConfigError",
+    "ConnectDeadlineError",
+    "DeadlineExceededError",
     "Election",
+    "Entries",
     "Entry",
     "Etcd",
     "Event",
+    "FutureRevisionError",
+    "Hold",
+    "KvorumError",
     "Lease",
+    "LeaseNotFoundError",
     "Lock",
     "LockLostError",
     "LockTimeoutError",
+    "NoSpaceError",
+    "PermissionDeniedError",
+    "RequestError",
     "Settings",
+    "TlsOptions",
     "TransactionResult",
     "Transactions",
+    "UnavailableError",
     "Watch",
 ]

@@ -1,4 +1,7 @@
-"""The bases of the blocking classes, which call their asynchronous twins on the background loop."""
+"""The bases of the blocking classes, which call their asynchronous twins on the background loop.
+
+docs/internals/client.md explains the design.
+"""
 
 from __future__ import annotations
 
@@ -7,101 +10,117 @@ import queue
 import sys
 import weakref
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from contextlib import suppress
 from copy import copy
 from functools import partial
-from typing import Any, ClassVar, Final, Self
+from typing import Any, ClassVar, Final, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
 from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import Deadline
-from kvorum.client.concurrency.callers import acting_for, calling_thread
+from kvorum.client.calls.transport import Transport
+from kvorum.client.concurrency.callers import note_caller
 from kvorum.errors import WireError
+from kvorum.facade.cache import AsyncCache
+from kvorum.facade.etcd import AsyncEtcd
+from kvorum.facade.lock import AsyncHold, AsyncLock
 from kvorum.facade.loop import Loop, run
-from kvorum.facade.resource import R
-from kvorum.facade.settings import describe_endpoints
+from kvorum.facade.resource import R, Resource
+from kvorum.facade.settings import Settings, describe_endpoints, with_loaded_tls
+from kvorum.facade.values import Event, T
+from kvorum.facade.watch import AsyncWatch
 from kvorum.proto.rpc_pb2 import WatchResponse
 
 READ_AHEAD_MAX: Final = 16
 """The responses that a watch converts before its caller has taken the earlier events."""
-UNARY_METHODS: Final = frozenset(
-    {"get", "get_entry", "get_prefix", "leader", "put", "put_if_not_exists", "replace"}
-    | {"delete", "delete_prefix", "transaction"}
-)
-"""The methods of `AsyncEtcd` that await only unary calls, and so can run in the caller's thread."""
-CLOSING_METHODS: Final = frozenset({"__aexit__", "cancel", "close"})
-"""They do nothing at interpreter shutdown, when the loop's thread has stopped."""
 
 
-class Blocking:
+class _Twin(Protocol):
+    async def __aexit__(self, kind: type[BaseException] | None, /, *_: object) -> None: ...
+
+
+TwinT = TypeVar("TwinT", bound=_Twin)
+ResourceT = TypeVar("ResourceT", bound=Resource)
+P = ParamSpec("P")
+
+
+class Blocking(Generic[TwinT]):
     """The base of a blocking class. Its methods call those of an asynchronous twin."""
 
     _survives_fork: ClassVar[bool] = True
     """Whether a forked child gets a new twin. Otherwise it cannot use the object."""
 
-    def __init__(self, new_twin: Callable[[], Any]) -> None:
+    def __init__(self, new_twin: Callable[[], TwinT]) -> None:
         self._new_twin = new_twin
         self._twins = {process_key(): new_twin()}
         self._entered_in: set[int] = set()
 
     def __enter__(self) -> Self:
-        self._acquire("__aenter__")
+        self._enter()
         self._entered_in.add(process_key())
         return self
 
-    def __exit__(self, *details: object) -> None:
+    def __exit__(self, kind: type[BaseException] | None = None, *_: object) -> None:
         if process_key() in self._entered_in:  # a child may leave a block that its parent entered
-            self._call("__aexit__", *details)
+            self._end(partial(self._twin.__aexit__, kind))
 
     @property
-    def _twin(self) -> Any:
+    def _twin(self) -> TwinT:
         if (twin := self._twins.get(process_key())) is not None:
             return twin
         if not self._survives_fork:
             raise RuntimeError(f"this {type(self).__name__} belongs to the parent process")
         return self._twins.setdefault(process_key(), self._new_twin())
 
-    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
-        if name in CLOSING_METHODS and sys.is_finalizing():
-            return None
-        return run(partial(getattr(self._twin, name), *args, **kwargs))
+    def _enter(self) -> None:
+        """Do what the start of a `with` block does."""
 
-    def _acquire(self, name: str) -> None:
-        """Call a method whose effect must be undone if the caller is interrupted."""
-        run(getattr(self._twin, name), self._twin._abandon)
+    def _call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
+        return run(partial(method, *args, **kwargs))
 
-
-class BlockingLock(Blocking):
-    """The base of `Lock`. Its holder is the calling thread, not a task of the loop."""
-
-    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
-        with acting_for(calling_thread()):
-            return super()._call(name, *args, **kwargs)
-
-    def _acquire(self, name: str) -> None:
-        with acting_for(calling_thread()):
-            super()._acquire(name)
-
-    def _read(self, name: str) -> Any:
-        with acting_for(calling_thread()):
-            return getattr(self._twin, name)
+    def _end(self, method: Callable[[], Awaitable[None]]) -> None:
+        """Call a method that closes, except at interpreter shutdown, when the loop has stopped."""
+        if not sys.is_finalizing():
+            self._call(method)
 
 
-def guard_of(argument: object) -> Any:
-    """Return the claim with which a `Lock` guards the calling thread's write."""
-    if not isinstance(argument, BlockingLock):
-        return argument
-    with acting_for(calling_thread()):
-        return argument._twin._guard()
+@overload
+def twin_of(argument: Blocking[TwinT]) -> TwinT: ...
+@overload
+def twin_of(argument: int) -> int: ...
+@overload
+def twin_of(argument: None) -> None: ...
+def twin_of(argument: object) -> object:
+    """Convert a `lease` or a `guard` argument."""
+    return argument._twin if isinstance(argument, Blocking) else argument
 
 
-class BlockingClient(Blocking):
+class BlockingResource(Blocking[ResourceT]):
+    """The base of `Lease`, `Watch` and `Cache`."""
+
+    def _enter(self) -> None:
+        run(self._twin.__aenter__, undo=self._twin._abandon)
+
+
+class BlockingLock(Blocking[AsyncLock]):
+    """The base of `Lock`."""
+
+    def _enter(self) -> None:
+        self._acquire()
+
+    def _acquire(self) -> AsyncHold:
+        note_caller()  # here, so that it is this thread and not a task of the loop
+        return run(self._twin._acquire, undo=self._twin._abandon)
+
+
+class BlockingClient(Blocking[AsyncEtcd[T]]):
     """The base of `Etcd`."""
 
-    def __init__(self, new_twin: Callable[[], Any]) -> None:
-        super().__init__(new_twin)
-        self._inlines: dict[int, _Inline] = {}
+    def __init__(self, endpoints: Sequence[str], encoding: str | None, settings: Settings) -> None:
+        new: Callable[..., AsyncEtcd[Any]] = AsyncEtcd
+        super().__init__(partial(new, endpoints, encoding=encoding, **with_loaded_tls(settings)))
+        self._inlines: dict[int, _Inline[T]] = {}
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({describe_endpoints(self._twin.client)!r})"
@@ -115,30 +134,28 @@ class BlockingClient(Blocking):
         vars(other).update(vars(self))
         return other
 
-    def __enter__(self) -> Self:
-        self._entered_in.add(process_key())
-        return self
-
-    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
-        if name in UNARY_METHODS:
-            return (self._inlines.get(process_key()) or self._start()).call(name, args, kwargs)
-        if name in CLOSING_METHODS and sys.is_finalizing():
-            return None
+    def _call(self, method: Callable[P, Awaitable[R]], /, *args: P.args, **kwargs: P.kwargs) -> R:
         inline = self._inlines.get(process_key()) or self._start()
         try:
-            return super()._call(name, *args, **kwargs)
+            return super()._call(method, *args, **kwargs)
         finally:
             if self._twin.client.transport.closed:
                 inline.direct.close()
                 inline.background.leave(inline)
 
-    def _open(self) -> Any:
+    def _inline(self) -> AsyncEtcd[T]:
+        """Return the twin whose unary calls block. Pass its coroutines to `result_now`."""
+        inline = self._inlines.get(process_key()) or self._start()
+        inline.background.check_caller()
+        return inline.twin
+
+    def _open(self) -> AsyncEtcd[T]:
         """Return the twin, which from its first use lives as long as this object."""
         if process_key() not in self._inlines:
             self._start()
         return self._twin
 
-    def _start(self) -> _Inline:
+    def _start(self) -> _Inline[T]:
         twin = self._twin
         new = _Inline(twin)
         inline = self._inlines.setdefault(process_key(), new)
@@ -150,44 +167,32 @@ class BlockingClient(Blocking):
         return inline
 
 
-class _Inline:
-    """A copy of an `AsyncEtcd` whose unary calls block, so that its coroutines never suspend."""
+class _Inline(Generic[T]):
+    """A copy of an `AsyncEtcd` whose unary calls block, so that its coroutines never suspend.
 
-    def __init__(self, twin: Any) -> None:
+    The copy is shallow: it shares everything but the transport of `kv` and `leases`.
+    """
+
+    def __init__(self, twin: AsyncEtcd[T]) -> None:
         self.background = Loop.enter(self)
-        loop = self.background.loop
-        self.direct = DirectCalls(twin.client.transport, loop, run)
-        client = twin.client
-        services = {
-            name: _changed(getattr(client, name), _transport=self.direct)
-            for name in ("kv", "leases")
-        }
-        client = _changed(client, **services)
-
-        def discard(lease_id: int) -> None:
-            with suppress(RuntimeError):  # another thread has closed the client
-                loop.call_soon_threadsafe(twin._context.discard_lease, lease_id)
-
-        context = _changed(twin._context, client=client, discard_lease=discard)
-        self._twin = _changed(twin, client=client, _context=context)
-
-    def call(self, name: str, args: tuple[object, ...], kwargs: dict[str, object]) -> Any:
-        self.background.check_caller()
-        try:
-            getattr(self._twin, name)(*args, **kwargs).send(None)
-        except StopIteration as done:
-            return done.value
-        raise AssertionError(f"{name} awaits more than unary calls")
+        self.direct = DirectCalls(twin.client.transport, self.background.loop, run)
+        self.twin = copy(twin)
+        client = self.twin.client = copy(twin.client)
+        client.kv, client.leases = copy(client.kv), copy(client.leases)
+        client.kv._transport = client.leases._transport = cast("Transport", self.direct)
 
 
-def _changed(original: R, **attributes: object) -> R:
-    other = copy(original)
-    for name, value in attributes.items():
-        setattr(other, name, value)
-    return other
+def result_now(call: Coroutine[Any, Any, R]) -> R:
+    """Run a coroutine of an inline twin in this thread."""
+    try:
+        call.send(None)
+    except StopIteration as done:
+        result: R = done.value
+        return result
+    raise AssertionError(f"{call} awaits more than unary calls")
 
 
-def _close(twin: Any, inline: _Inline, process: int) -> None:
+def _close(twin: AsyncEtcd[T], inline: _Inline[T], process: int) -> None:
     """Close a collected client, unless that would end a lease, a lock or a watch."""
 
     async def close() -> None:
@@ -201,21 +206,21 @@ def _close(twin: Any, inline: _Inline, process: int) -> None:
         inline.background.strong_references.add(twin)
 
 
-class BlockingWatch(Blocking):
+class BlockingWatch(BlockingResource[AsyncWatch[T]]):
     """The base of `Watch`. The caller takes events itself, so an interruption cannot lose one."""
 
     _survives_fork = False
     _background: Loop
 
-    def __init__(self, new_twin: Callable[[], Any]) -> None:
+    def __init__(self, new_twin: Callable[[], AsyncWatch[T]]) -> None:
         super().__init__(new_twin)
         self._is_reading_ahead = False
         self._ahead_count = self._filling_count = 0
         self._waiters: set[queue.SimpleQueue[None]] = set()
-        self._ready: deque[Any] | None = None
+        self._ready: deque[Event[T]] | None = None
         """The twin's events once they are known to be the caller's, unless this is a child."""
 
-    def _poll(self, timeout_s: float | None) -> Any:
+    def _poll(self, timeout_s: float | None) -> Event[T] | None:
         twin = self._twin
         deadline = None
         while True:
@@ -224,7 +229,7 @@ class BlockingWatch(Blocking):
                     return twin._events.popleft()
                 except IndexError:  # another thread was first
                     pass
-            if twin._is_cancelled or (deadline and deadline.passed):
+            if twin._has_ended or (deadline and deadline.passed):
                 return None
             deadline = deadline or Deadline(timeout_s)
             if self._is_reading_ahead:
@@ -232,7 +237,7 @@ class BlockingWatch(Blocking):
             else:
                 run(partial(self._fill, twin, deadline.left_s()))
 
-    def _wait(self, twin: Any, timeout_s: float | None) -> None:
+    def _wait(self, twin: AsyncWatch[T], timeout_s: float | None) -> None:
         waiter: queue.SimpleQueue[None] = queue.SimpleQueue()
         background = self._background
         background.check_caller()
@@ -245,7 +250,7 @@ class BlockingWatch(Blocking):
         finally:
             self._waiters.discard(waiter)
 
-    async def _fill(self, twin: Any, timeout_s: float | None) -> None:
+    async def _fill(self, twin: AsyncWatch[T], timeout_s: float | None) -> None:
         """Wait for events, and then read ahead. The two would take each other's responses."""
         if self._is_reading_ahead:
             return
@@ -261,12 +266,12 @@ class BlockingWatch(Blocking):
             self._is_reading_ahead = True
             self._background.start(self._read_ahead(twin))
 
-    async def _read_ahead(self, twin: Any) -> None:
+    async def _read_ahead(self, twin: AsyncWatch[T]) -> None:
         """Convert responses while the caller keeps up, so that it need not wake the loop."""
         is_behind = False
         try:
-            while not is_behind and not twin._is_cancelled:
-                twin._watcher.take = partial(self._take, twin)
+            while not is_behind and not twin._has_ended:
+                twin._started(twin._watcher).take = partial(self._take, twin)
                 events = await twin._next_events()
                 is_behind = bool(twin._events)
                 twin._events.extend(events)
@@ -274,17 +279,17 @@ class BlockingWatch(Blocking):
         except (WireError, UnicodeError):
             pass  # `_fill` raises it again, once the caller has taken the events
         finally:
-            twin._watcher.take = None
+            twin._started(twin._watcher).take = None
             self._is_reading_ahead = False
             self._wake()
 
-    def _take(self, twin: Any, response: WatchResponse) -> bool:
+    def _take(self, twin: AsyncWatch[T], response: WatchResponse) -> bool:
         """Hand a response straight to the caller, which saves an iteration of the loop."""
         self._ahead_count = self._ahead_count + 1 if twin._events else 0
         if self._ahead_count >= READ_AHEAD_MAX:
             return False
         try:
-            twin._events.extend(twin._context.codec.events(response))
+            twin._events.extend(twin._convert(response))
         except UnicodeError:  # must not end the other watches of the stream
             return False
         self._wake()
@@ -295,7 +300,7 @@ class BlockingWatch(Blocking):
             waiter.put(None)
 
 
-_read_watches: weakref.WeakSet[BlockingWatch] = weakref.WeakSet()
+_read_watches: weakref.WeakSet[BlockingWatch[Any]] = weakref.WeakSet()
 
 
 def _forget_ready_events() -> None:
@@ -307,25 +312,14 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_forget_ready_events)
 
 
-class BlockingCache(Blocking):
+class BlockingCache(BlockingResource[AsyncCache[T]]):
     """The base of `Cache`. A forked child loads its own copy on first use."""
 
-    def __enter__(self) -> Self:
-        self._load()
-        self._entered_in.add(process_key())
-        return self
-
-    def _call(self, name: str, /, *args: object, **kwargs: object) -> Any:
-        if name == "sync":
-            self._load()
-        return super()._call(name, *args, **kwargs)
-
-    def _load(self) -> Any:
-        twin = self._twin
-        if not twin._is_loaded:
+    def _load(self) -> AsyncCache[T]:
+        if not self._twin._is_started:
             try:
-                run(twin.__aenter__, twin._abandon)
-            except BaseException:
-                self._twins.pop(process_key(), None)  # the next read tries again
+                self._enter()
+            except BaseException:  # an interruption may have ended it
+                self._twins.pop(process_key(), None)
                 raise
-        return twin
+        return self._twin

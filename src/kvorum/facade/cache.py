@@ -26,9 +26,8 @@ class AsyncCache(Resource, Mapping[T, T]):
     ) -> None:
         super().__init__(context)
         self._codec = context.codec
-        self._source = PrefixCache(
-            context.client, self._codec.encode(prefix), on_change=self._apply
-        )
+        self._prefix = self._codec.encode(prefix)
+        self._source = self._new_source()
         self._values: dict[bytes, T | None] = {}
         self._count = 0
         self._error: UnicodeError | None = None
@@ -36,7 +35,6 @@ class AsyncCache(Resource, Mapping[T, T]):
         self._callback = callback
         self._events: deque[Event[T]] = deque()
         self._delivery: asyncio.Task[None] | None = None
-        self._is_loaded = False
 
     def __getitem__(self, key: Data) -> T:
         if (value := self._contents().get(self._codec.encode(key))) is None:
@@ -69,13 +67,22 @@ class AsyncCache(Resource, Mapping[T, T]):
         """Stop following changes."""
         await self.__aexit__()
 
-    async def _start(self) -> None:
-        await self._source.start()
-        self._is_loaded = True
+    def _new_source(self) -> PrefixCache:
+        return PrefixCache(self._context.client, self._prefix, on_change=self._apply)
 
-    async def _stop(self) -> None:
-        await self._source.close()
+    async def _start(self) -> None:
+        # An earlier start may have failed, and its clean-up closes its own source.
+        self._source, self._values, self._count, self._error = self._new_source(), {}, 0, None
+        await self._source.start()
+
+    def _stop(self) -> asyncio.Task[None]:
+        async def close(source: PrefixCache) -> None:
+            await source.close()
+            if source is self._source:
+                self._events.clear()
+
         self._events.clear()
+        return self._context.client._cleanups.start(close(self._source))
 
     def _contents(self) -> dict[bytes, T | None]:
         len(self._source)  # raises if the cache has not started, or has stopped

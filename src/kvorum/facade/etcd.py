@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import inspect
 from collections.abc import Awaitable, Callable, Sequence
+from contextlib import suppress
 from typing import Any, Generic, Self, Unpack, overload
 
 from kvorum.client import Client, prefix_range
 from kvorum.client.calls.call import DEFAULT, Timeout
-from kvorum.client.calls.classify import may_be_applied
-from kvorum.client.concurrency.claims import Claim
 from kvorum.client.concurrency.queue import first_request, is_waiter
+from kvorum.client.pages import read_range
 from kvorum.errors import WireError
 from kvorum.facade.cache import AsyncCache
-from kvorum.facade.lease import AsyncLease, KeyLeases, checked_ttl
-from kvorum.facade.lock import AsyncElection, AsyncLock
+from kvorum.facade.lease import AsyncLease, checked_ttl
+from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, claim_of
 from kvorum.facade.resource import Context, R
 from kvorum.facade.settings import (
     DEFAULT_ENDPOINT,
@@ -24,8 +24,9 @@ from kvorum.facade.settings import (
     read_environment,
 )
 from kvorum.facade.transactions import Transactions, lease_id
-from kvorum.facade.values import Codec, Data, Entry, Event, T, TransactionResult
+from kvorum.facade.values import Codec, Data, Entries, Entry, Event, T, TransactionResult
 from kvorum.facade.watch import AsyncWatch
+from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -40,8 +41,8 @@ class AsyncEtcd(Generic[T]):
     """A client for an etcd cluster. It connects on first use.
 
     Keys and values may be `str` or `bytes`. `timeout_s` limits each request that a method sends.
-    A write with `guard` is applied only while that lock is held, and raises `LockLostError`
-    otherwise.
+    A write with `guard` is applied only while that hold lasts, and raises `LockLostError`
+    otherwise. A read with `revision` shows the store as it was then, or raises `CompactedError`.
 
     Args:
         endpoints: Member addresses, as a sequence or separated by commas. The default port is 2379.
@@ -80,7 +81,6 @@ class AsyncEtcd(Generic[T]):
         """The underlying `kvorum.client.Client`."""
         self._context = Context(self.client, self._codec)
         self._transactions = Transactions(self._codec)
-        self._key_leases = KeyLeases()
         self._is_entered = False
 
     def __repr__(self) -> str:
@@ -114,28 +114,80 @@ class AsyncEtcd(Generic[T]):
         await self.close()
 
     async def close(self) -> None:
-        """Cancel the watches, release the locks, revoke the leases and disconnect."""
+        """Cancel the watches, release the locks, revoke the leases and disconnect.
+
+        The renewals stop at once. A cancellation is raised only when the client is closed.
+        """
         await self._context.close()
 
     @overload
-    async def get(self, key: Data, *, timeout_s: Timeout = ...) -> T | None: ...
+    async def get(
+        self, key: Data, *, revision: int = ..., timeout_s: Timeout = ...
+    ) -> T | None: ...
     @overload
-    async def get(self, key: Data, default: R, *, timeout_s: Timeout = ...) -> T | R: ...
-    async def get(self, key: Data, default: Any = None, *, timeout_s: Timeout = DEFAULT) -> Any:
+    async def get(
+        self, key: Data, default: R, *, revision: int = ..., timeout_s: Timeout = ...
+    ) -> T | R: ...
+    async def get(
+        self, key: Data, default: Any = None, *, revision: int = 0, timeout_s: Timeout = DEFAULT
+    ) -> Any:
         """Return the value of a key, or `default` if it is missing."""
-        kvs = (await self.client.kv.get(self._codec.encode(key), timeout_s=timeout_s)).kvs
+        key = self._codec.encode(key)
+        kvs = (await self.client.kv.get(key, revision=revision, timeout_s=timeout_s)).kvs
         return self._codec.decode(kvs[0].value) if kvs else default
 
-    async def get_entry(self, key: Data, *, timeout_s: Timeout = DEFAULT) -> Entry[T] | None:
+    async def get_entry(
+        self, key: Data, *, revision: int = 0, timeout_s: Timeout = DEFAULT
+    ) -> Entry[T] | None:
         """Return a key with its metadata, or None if it is missing."""
-        kvs = (await self.client.kv.get(self._codec.encode(key), timeout_s=timeout_s)).kvs
+        key = self._codec.encode(key)
+        kvs = (await self.client.kv.get(key, revision=revision, timeout_s=timeout_s)).kvs
         return self._codec.entry(kvs[0]) if kvs else None
 
-    async def get_prefix(self, prefix: Data, *, timeout_s: Timeout = DEFAULT) -> dict[T, T]:
-        """Return the keys with a prefix and their values, in key order and at one revision."""
-        keys, decode = prefix_range(self._codec.encode(prefix)), self._codec.decode
-        kvs, _ = await self._context.read(*keys, timeout_s=timeout_s)
+    async def get_prefix(
+        self,
+        prefix: Data,
+        *,
+        limit: int | None = None,
+        revision: int = 0,
+        timeout_s: Timeout = DEFAULT,
+    ) -> dict[T, T]:
+        """Return the keys with a prefix and their values, in key order and at one revision.
+
+        With `limit`, only the first so many are returned.
+        """
+        kvs, _ = await self._read(prefix, limit, revision, timeout_s)
+        decode = self._codec.decode
         return {decode(kv.key): decode(kv.value) for kv in kvs}
+
+    async def get_entries(
+        self,
+        prefix: Data,
+        *,
+        limit: int | None = None,
+        revision: int = 0,
+        timeout_s: Timeout = DEFAULT,
+    ) -> Entries[T]:
+        """Like `get_prefix`, with the metadata of each key and the revision of the list."""
+        kvs, revision = await self._read(prefix, limit, revision, timeout_s)
+        return Entries(map(self._codec.entry, kvs), revision)
+
+    async def get_keys(
+        self,
+        prefix: Data,
+        *,
+        limit: int | None = None,
+        revision: int = 0,
+        timeout_s: Timeout = DEFAULT,
+    ) -> list[T]:
+        """Like `get_prefix`, without transferring the values."""
+        kvs, _ = await self._read(prefix, limit, revision, timeout_s, keys_only=True)
+        return [self._codec.decode(kv.key) for kv in kvs]
+
+    async def count(self, prefix: Data, *, revision: int = 0, timeout_s: Timeout = DEFAULT) -> int:
+        """Return the number of keys with a prefix."""
+        keys, get = prefix_range(self._codec.encode(prefix)), self.client.kv.get
+        return (await get(*keys, revision=revision, count_only=True, timeout_s=timeout_s)).count
 
     async def put(
         self,
@@ -144,17 +196,16 @@ class AsyncEtcd(Generic[T]):
         *,
         ttl_s: int | None = None,
         lease: AsyncLease | int | None = None,
-        guard: AsyncLock | None = None,
+        guard: AsyncHold | AsyncLock | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> int:
         """Write a key, and return the revision. It expires after `ttl_s`, or with `lease`."""
         key, value = self._codec.encode(key), self._codec.encode(value)
         lease = await self._lease_for(ttl_s, lease, timeout_s)
-        if ttl_s is not None or guard is not None:
+        if guard is not None:
             put = self._transactions.put(key, value, lease=lease)
-            return await self._put([], put, ttl_s is not None, guard, timeout_s)
+            return (await self._commit([], put, guard, timeout_s)).header.revision
         response = await self.client.kv.put(key, value, lease=lease, timeout_s=timeout_s)
-        self._on_written(key)
         return response.header.revision
 
     async def put_if_not_exists(
@@ -164,14 +215,20 @@ class AsyncEtcd(Generic[T]):
         *,
         ttl_s: int | None = None,
         lease: AsyncLease | int | None = None,
-        guard: AsyncLock | None = None,
+        guard: AsyncHold | AsyncLock | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> bool:
         """Create a key, and return whether it was missing."""
         put = self._transactions.put(key, value)
         put.request_put.lease = await self._lease_for(ttl_s, lease, timeout_s)
         is_missing = self._transactions.create(key) == 0
-        return bool(await self._put([is_missing], put, ttl_s is not None, guard, timeout_s))
+        is_created = (await self._commit([is_missing], put, guard, timeout_s)).succeeded
+        if ttl_s is not None and not is_created:
+            # Nobody else knows this lease. One that has been on a key must be left to expire:
+            # anyone may have read its ID, and may be attaching it to another key.
+            with suppress(WireError):
+                await self.client.leases.revoke(put.request_put.lease, timeout_s=timeout_s)
+        return is_created
 
     async def replace(
         self,
@@ -179,7 +236,7 @@ class AsyncEtcd(Generic[T]):
         old: Data,
         new: Data,
         *,
-        guard: AsyncLock | None = None,
+        guard: AsyncHold | AsyncLock | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> bool:
         """Write `new` if the value is `old`, and return whether it was. The key keeps its lease."""
@@ -193,7 +250,7 @@ class AsyncEtcd(Generic[T]):
         key: Data,
         function: Callable[[T | None], Data | Awaitable[Data]],
         *,
-        guard: AsyncLock | None = None,
+        guard: AsyncHold | AsyncLock | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> T:
         """Replace the value with `function(value)` atomically, and return the new value.
@@ -211,16 +268,17 @@ class AsyncEtcd(Generic[T]):
                 return self._codec.decode(put.request_put.value)
 
     async def delete(
-        self, key: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
+        self, key: Data, *, guard: AsyncHold | AsyncLock | None = None, timeout_s: Timeout = DEFAULT
     ) -> bool:
         """Delete a key, and return whether it existed."""
-        key = self._codec.encode(key)
-        count = await self._delete(key, b"", guard, timeout_s)
-        self._on_written(key)
-        return bool(count)
+        return bool(await self._delete(self._codec.encode(key), b"", guard, timeout_s))
 
     async def delete_prefix(
-        self, prefix: Data, *, guard: AsyncLock | None = None, timeout_s: Timeout = DEFAULT
+        self,
+        prefix: Data,
+        *,
+        guard: AsyncHold | AsyncLock | None = None,
+        timeout_s: Timeout = DEFAULT,
     ) -> int:
         """Delete the keys with a prefix, and return their number."""
         return await self._delete(*prefix_range(self._codec.encode(prefix)), guard, timeout_s)
@@ -236,7 +294,7 @@ class AsyncEtcd(Generic[T]):
         success: Sequence[RequestOp] = (),
         failure: Sequence[RequestOp] = (),
         *,
-        guard: AsyncLock | None = None,
+        guard: AsyncHold | AsyncLock | None = None,
         timeout_s: Timeout = DEFAULT,
     ) -> TransactionResult[T]:
         """Apply `success` if all comparisons are true, and otherwise `failure`, atomically."""
@@ -263,14 +321,14 @@ class AsyncEtcd(Generic[T]):
     def election(
         self, name: Data, value: Data, *, ttl_s: int = 60, timeout_s: float | None = None
     ) -> AsyncElection:
-        """Return a candidacy with `value`. Acquire it like a lock to become the leader."""
+        """Return a candidacy with `value`. Its `campaign()` waits until it is the leader."""
         return AsyncElection(self._context, name, ttl_s, timeout_s, value)
 
     async def leader(self, name: Data, *, timeout_s: Timeout = DEFAULT) -> T | None:
         """Return the value of an election's leader, or None if there is no candidate."""
-        request = first_request(self._codec.encode(name))
-        kvs = (await self.client.kv.range(request, timeout_s=timeout_s)).kvs
-        return self._codec.decode(kvs[0].value) if kvs and is_waiter(kvs[0]) else None
+        name = self._codec.encode(name)
+        kvs = (await self.client.kv.range(first_request(name), timeout_s=timeout_s)).kvs
+        return self._codec.decode(kvs[0].value) if kvs and is_waiter(name, kvs[0]) else None
 
     def watch(
         self,
@@ -278,11 +336,12 @@ class AsyncEtcd(Generic[T]):
         *,
         initial: bool = False,
         start_revision: int = 0,
+        prev_value: bool = False,
         callback: Callable[[Event[T]], object] | None = None,
     ) -> AsyncWatch[T]:
         """Watch one key. The options are those of `watch_prefix`."""
         keys = self._codec.encode(key), b""
-        return AsyncWatch(self._context, keys, initial, start_revision, callback)
+        return AsyncWatch(self._context, keys, initial, start_revision, prev_value, callback)
 
     def watch_prefix(
         self,
@@ -290,18 +349,21 @@ class AsyncEtcd(Generic[T]):
         *,
         initial: bool = False,
         start_revision: int = 0,
+        prev_value: bool = False,
         callback: Callable[[Event[T]], object] | None = None,
     ) -> AsyncWatch[T]:
         """Watch the keys with a prefix.
 
         Args:
             prefix: The prefix. If it is empty, all keys are watched.
-            initial: Begin with an event for each existing key.
+            initial: Begin with an event for each existing key. After a compaction or a restore,
+                list the keys again and report the difference, instead of raising.
             start_revision: Begin with the events of this revision, not with the next change.
+            prev_value: Fill in `Event.prev_value`.
             callback: Pass each event to this function, one at a time. Its exceptions are logged.
         """
         keys = prefix_range(self._codec.encode(prefix))
-        return AsyncWatch(self._context, keys, initial, start_revision, callback)
+        return AsyncWatch(self._context, keys, initial, start_revision, prev_value, callback)
 
     def cache(
         self, prefix: Data, *, callback: Callable[[Event[T]], object] | None = None
@@ -330,39 +392,31 @@ class AsyncEtcd(Generic[T]):
             raise ValueError("ttl_s and lease exclude each other")
         return (await self.client.leases.grant(checked_ttl(ttl_s), timeout_s=timeout_s)).ID
 
-    async def _put(
+    async def _read(
         self,
-        compare: list[Compare],
-        put: RequestOp,
-        has_ttl: bool,
-        guard: AsyncLock | None,
+        prefix: Data,
+        limit: int | None,
+        revision: int,
         timeout_s: Timeout,
-    ) -> int:
-        """Return the revision of the put, or 0 if a comparison was false."""
-        request, revision = put.request_put, 0
-        try:
-            if guard is None and not compare:
-                revision = (
-                    await self.client.kv.put_request(request, timeout_s=timeout_s)
-                ).header.revision
-            elif (response := await self._commit(compare, put, guard, timeout_s)).succeeded:
-                revision = response.header.revision
-        except WireError as error:
-            if has_ttl and not may_be_applied(error):
-                self._context.discard_lease(request.lease)
-            raise
-        if revision:
-            self._on_written(request.key, request.lease if has_ttl else 0)
-        elif has_ttl:
-            self._context.discard_lease(request.lease)
-        return revision
-
-    def _on_written(self, key: bytes, granted: int = 0) -> None:
-        if previous := self._key_leases.swap(key, granted):
-            self._context.discard_lease(previous)
+        *,
+        keys_only: bool = False,
+    ) -> tuple[list[KeyValue], int]:
+        """Return the keys with a prefix, and the revision at which they were read."""
+        if limit is not None and limit < 1:  # to etcd, 0 would mean all keys
+            raise ValueError(f"limit must be a positive integer, not {limit!r}")
+        keys = prefix_range(self._codec.encode(prefix))
+        kvs, header = await read_range(
+            self.client,
+            *keys,
+            revision=revision,
+            limit=limit or 0,
+            keys_only=keys_only,
+            timeout_s=timeout_s,
+        )
+        return kvs, revision if revision > 0 else header.revision
 
     async def _delete(
-        self, key: bytes, end: bytes, guard: AsyncLock | None, timeout_s: Timeout
+        self, key: bytes, end: bytes, guard: AsyncHold | AsyncLock | None, timeout_s: Timeout
     ) -> int:
         request = DeleteRangeRequest(key=key, range_end=end)
         if guard is None:  # a full etcd 3.5.1 rejects a transaction
@@ -371,16 +425,17 @@ class AsyncEtcd(Generic[T]):
         return response.responses[0].response_delete_range.deleted
 
     async def _commit(
-        self, compare: list[Compare], write: RequestOp, guard: AsyncLock | None, timeout_s: Timeout
+        self,
+        compare: list[Compare],
+        write: RequestOp,
+        guard: AsyncHold | AsyncLock | None,
+        timeout_s: Timeout,
     ) -> TxnResponse:
         return await self._send(TxnRequest(compare=compare, success=[write]), guard, timeout_s)
 
     async def _send(
-        self, request: TxnRequest, guard: AsyncLock | Claim | None, timeout_s: Timeout
+        self, request: TxnRequest, guard: AsyncHold | AsyncLock | None, timeout_s: Timeout
     ) -> TxnResponse:
         if guard is None:
             return await self.client.kv.commit(request, timeout_s=timeout_s)
-        if not isinstance(guard, (AsyncLock, Claim)):
-            raise TypeError(f"guard must be a lock or an election, not {type(guard).__name__}")
-        claim = guard if isinstance(guard, Claim) else guard._guard()  # `Etcd` passes the claim
-        return await claim.commit(self.client.kv, request, timeout_s)
+        return await claim_of(guard).commit(self.client.kv, request, timeout_s)

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final
+import asyncio
+from typing import Any
 
 from kvorum.client import KeepAlive
-from kvorum.client.lease import end_lease
+from kvorum.client.owned_lease import OwnedLease
 from kvorum.facade.resource import Context, Resource, log
-
-KEY_LEASES_MAX: Final = 16_384
 
 
 class AsyncLease(Resource):
@@ -17,6 +16,7 @@ class AsyncLease(Resource):
     def __init__(self, context: Context[Any], ttl_s: int) -> None:
         super().__init__(context)
         self._ttl_s = checked_ttl(ttl_s)
+        self._lease: OwnedLease | None = None
         self._keep_alive: KeepAlive | None = None
 
     @property
@@ -41,39 +41,19 @@ class AsyncLease(Resource):
         await self.__aexit__()
 
     async def _start(self) -> None:
-        leases = self._context.client.leases
-        self._keep_alive = leases.keep_alive((await leases.grant(self._ttl_s)).ID)
-        async with self._context.time_limit():
-            await anext(self._keep_alive)  # only a renewal gives a reliable expiry time
+        client = self._context.client
+        self._lease = OwnedLease(client, self._ttl_s, lambda: client.transport.options.timeout_s)
+        self._keep_alive = await self._lease.keep_alive()
         self._keep_alive.on_end.add(self._report_loss)
 
-    async def _stop(self) -> None:
-        if self._keep_alive is None:
-            return
-        self._keep_alive.on_end.discard(self._report_loss)
-        self._keep_alive.cancel()
-        await end_lease(self._context.client.transport, self.id, self._ttl_s)
+    def _stop(self) -> asyncio.Task[None] | None:
+        if self._keep_alive is not None:
+            self._keep_alive.on_end.discard(self._report_loss)
+        return None if self._lease is None else self._lease.end()
 
     def _report_loss(self) -> None:
         cause = self._started(self._keep_alive).last_error
         log.warning("lease %x is no longer kept alive%s", self.id, f": {cause}" if cause else "")
-
-
-class KeyLeases:
-    """The leases granted for keys with `ttl_s`, to revoke each when its key is written again."""
-
-    def __init__(self) -> None:
-        self._ids: dict[int, int] = {}
-        """By the hash of the key. A collision is harmless: a lease with keys is not revoked."""
-
-    def swap(self, key: bytes, lease_id: int) -> int:
-        """Record the key's lease, and return its previous one. 0 is none. Any thread may call."""
-        previous = self._ids.pop(hash(key), 0)
-        if lease_id:
-            if len(self._ids) >= KEY_LEASES_MAX:
-                self._ids.clear()
-            self._ids[hash(key)] = lease_id
-        return previous
 
 
 def checked_ttl(ttl_s: int) -> int:

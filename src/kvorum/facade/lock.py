@@ -1,7 +1,7 @@
-"""`AsyncLock` and `AsyncElection`, compatible with `etcdctl lock` and `etcdctl elect`.
+"""Locks, elections and their holds, compatible with `etcdctl lock` and `etcdctl elect`.
 
-They use the claims and the rules of ownership of `Mutex`, with other options: a lease for each
-acquisition, a timeout, no reentrancy, and an error for a release that is not the holder's.
+Each acquisition has a lease of its own, and so its own key in the queue. Revoking the lease undoes
+an acquisition at any stage, even if its put is still in flight.
 """
 
 from __future__ import annotations
@@ -13,12 +13,7 @@ from kvorum.client import op_put
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.callers import (
-    Callers,
-    current_caller,
-    notes_caller,
-    notes_competitor,
-)
+from kvorum.client.concurrency.callers import competing, has_lost_to, notes_caller
 from kvorum.client.concurrency.claims import Claim
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
 from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
@@ -32,17 +27,70 @@ class LockTimeoutError(KvorumError, TimeoutError):
     """The lock was still held by another when `timeout_s` had passed."""
 
 
-class _Hold:
-    def __init__(self, claim: Claim, lease_id: int, turn: asyncio.Lock) -> None:
-        self.claim, self.lease_id, self.turn = claim, lease_id, turn
-        self.is_block = False
+class AsyncHold:
+    """One acquisition of a lock or an election. The end of its block releases it.
+
+    Pass it as the `guard` of writes. Any thread or task may use and release it.
+    """
+
+    def __init__(self, context: Context[Any], claim: Claim, turn: asyncio.Lock) -> None:
+        self._context, self._claim, self._turn = context, claim, turn
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        try:
+            await self.release()
+        except LockLostError:
+            if kind is None:  # do not hide the block's own exception
+                raise
+
+    @property
+    def is_held(self) -> bool:
+        """Whether it is neither released nor lost, as far as this client knows. No request."""
+        return self._claim.is_intact and not self._claim.is_releasing
+
+    @property
+    def token(self) -> int:
+        """A fencing token for other systems: each hold's is greater than the last one's."""
+        return self._claim.created
+
+    async def release(self) -> None:
+        """Release the hold, also if it is lost. A second call does nothing.
+
+        Raises:
+            LockLostError: It had been lost, so another may have held the lock meanwhile.
+        """
+        if self._claim.is_releasing:
+            return
+        try:
+            await self._claim.release()
+        finally:
+            self._turn.release()
+        if self._claim.take_loss():
+            raise LockLostError
+
+    async def wait_lost(self) -> None:
+        """Wait until the hold is lost or released."""
+        await self._claim.wait_lost()
+
+    async def proclaim(self, value: Data) -> None:
+        """Publish a new value as the leader, without another election.
+
+        Raises:
+            LockLostError: The hold is lost or released.
+        """
+        put = op_put(self._claim.key, self._context.codec.encode(value))
+        put.request_put.ignore_lease = True
+        await self._claim.commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)
 
 
 class AsyncLock:
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
-    To one that has itself tried to acquire it, another's hold does not exist: it cannot release
-    it, or use its guard or token.
+    `acquire()` returns a hold. The lock's other members act on its current hold, whoever has
+    acquired it, except for a caller whose own `acquire()` has failed during that hold.
     """
 
     def __init__(
@@ -58,39 +106,19 @@ class AsyncLock:
         self._value = context.codec.encode(value)
         self._ttl_s = checked_ttl(ttl_s)
         self._timeout_s = checked_timeout(timeout_s)
-        # One hold at a time, or the helpers of a lost one would be guarded by its successor's key.
+        # One hold at a time, or `guard=lock` would guard a lost one by its successor's key.
         self._turns = PerLoop(asyncio.Lock)
-        self._callers = Callers()
-        self._hold: _Hold | None = None
-        self._was_acquired = False
+        self._last: AsyncHold | None = None
 
-    @notes_competitor
     async def __aenter__(self) -> Self:
         await self.acquire()
-        self._held().is_block = True
         return self
 
-    @notes_caller
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        try:
-            await self._release()
-        except LockLostError:
-            if kind is None:  # do not hide the block's own exception
-                raise
+        await self._held(RuntimeError).__aexit__(kind)
 
-    @property
-    def is_held(self) -> bool:
-        """Whether the lock is held as far as this client knows. Sends no request."""
-        hold = self._hold
-        return hold is not None and hold.claim.is_intact and self._callers.permit_use(hold.claim)
-
-    @property
-    def token(self) -> int:
-        """A fencing token for other systems: each holder's is greater than the last one's."""
-        return self._held().claim.created
-
-    @notes_competitor
-    async def acquire(self) -> None:
+    @notes_caller
+    async def acquire(self) -> AsyncHold:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
         Raises:
@@ -98,8 +126,35 @@ class AsyncLock:
             LockLostError: The lease ended during the wait.
             ConnectDeadlineError: No member could be reached to begin with.
         """
+        return await self._acquire()
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock is held as far as this client knows. Sends no request."""
+        claim = self._current()
+        return claim is not None and claim.is_intact and not has_lost_to(claim)
+
+    @property
+    def token(self) -> int:
+        """The fencing token of the current hold."""
+        return self._held().token
+
+    async def release(self) -> None:
+        """Release the current hold.
+
+        Raises:
+            LockLostError: The lock had been lost, so another may have held it meanwhile.
+            RuntimeError: The lock was not acquired.
+        """
+        await self._held(RuntimeError).release()
+
+    async def wait_lost(self) -> None:
+        """Wait until the current hold is lost or released."""
+        await self._held().wait_lost()
+
+    async def _acquire(self) -> AsyncHold:
         deadline, turn = Deadline(self._timeout_s), self._turns.get()
-        with self._callers.attempt():
+        with competing(self._current):
             async with self._context.until_closed():
                 try:
                     async with asyncio.timeout(deadline.left_s()):
@@ -107,34 +162,15 @@ class AsyncLock:
                 except TimeoutError:
                     raise self._timeout_error() from None
                 try:
-                    self._hold = await self._queue(turn, deadline)
+                    self._last = AsyncHold(self._context, await self._queue(deadline), turn)
                 except BaseException as error:
                     turn.release()
                     if isinstance(error, (SessionExpiredError, LeaseNotFoundError)):
                         raise LockLostError from error
                     raise
-        self._was_acquired = True
+        return self._last
 
-    @notes_caller
-    async def release(self) -> None:
-        """Release the lock.
-
-        Raises:
-            LockLostError: The lock had been lost, so another may have held it meanwhile.
-            RuntimeError: The lock was not acquired, or the hold is another thread's or task's.
-        """
-        if (hold := self._hold) is not None and hold.is_block:
-            owner = hold.claim.caller
-            if owner is not None and owner is not current_caller() and not owner.done():
-                raise RuntimeError("the lock was not acquired by this thread or task")
-        await self._release()
-
-    @notes_caller
-    async def wait_lost(self) -> None:
-        """Wait until the lock is lost or released."""
-        await self._held().claim.wait_lost()
-
-    async def _queue(self, turn: asyncio.Lock, deadline: Deadline) -> _Hold:
+    async def _queue(self, deadline: Deadline) -> Claim:
         client = self._context.client
         lease = await client.transport.backoff().persist(
             "the start of a lock",
@@ -156,68 +192,58 @@ class AsyncLock:
 
         try:
             async with limit:
-                return _Hold(
-                    await claims.acquire(self._name, self._value, on_queued), lease.id, turn
-                )
+                return await claims.acquire(self._name, self._value, on_queued)
         except BaseException as error:
             lease._abandon()
             if not (isinstance(error, TimeoutError) and limit.expired()):
                 raise
-        raise (
-            self._timeout_error()
-            if is_queued
-            else DeadlineExceededError(",".join(client.endpoints))
-        )
-
-    async def _release(self) -> None:
-        hold = self._hold
-        if not self._callers.permit_release(hold.claim if hold else None) or hold is None:
-            raise RuntimeError("the lock was not acquired by this thread or task")
-        self._hold = None
-        try:
-            await hold.claim.release()
-        finally:
-            hold.turn.release()
-        if hold.claim.take_loss():
-            raise LockLostError
+        if is_queued:
+            raise self._timeout_error()
+        raise DeadlineExceededError(",".join(client.endpoints))
 
     def _timeout_error(self) -> LockTimeoutError:
         name = self._context.codec.decode(self._name)
         return LockTimeoutError(f"{name!r} is still held after {self._timeout_s} s")
 
-    def _held(self) -> _Hold:
-        if (hold := self._hold) is None:
-            raise LockLostError
-        if not self._callers.permit_use(hold.claim):
-            error = LockLostError()
-            error.add_note("Another thread or task holds it, and this one has competed for it.")
-            raise error
-        return hold
+    def _current(self) -> Claim | None:
+        hold = self._last
+        return None if hold is None or hold._claim.is_releasing else hold._claim
 
-    def _guard(self) -> Claim:
-        """Return the claim that guards the caller's writes."""
-        if not self._was_acquired:
-            raise RuntimeError("the lock given as guard was not acquired")
-        return self._held().claim
+    def _held(self, kind: type[Exception] = LockLostError) -> AsyncHold:
+        """Return the current hold, or raise `kind` if the caller has none to use."""
+        hold = self._last
+        if hold is not None and not hold._claim.is_releasing and not has_lost_to(hold._claim):
+            return hold
+        raise kind(
+            "the lock was not acquired, is released, or has a holder that this caller lost to"
+        )
 
     def _abandon(self) -> None:
         """Release, in the background, a lock whose caller was interrupted as it got it."""
-        hold, self._hold = self._hold, None
-        if hold is not None:
-            hold.turn.release()
-            hold.claim.start_release()
+        if (hold := self._last) is not None and not hold._claim.is_releasing:
+            hold._claim.start_release()
+            hold._turn.release()
 
 
 class AsyncElection(AsyncLock):
-    """Leadership of an election: a lock whose holder publishes a value."""
+    """A candidacy in an election, which is a lock whose holder publishes a value."""
 
     @notes_caller
-    async def proclaim(self, value: Data) -> None:
-        """Publish a new value without another election.
+    async def campaign(self) -> AsyncHold:
+        """Wait until this candidate is the leader. The same as `acquire`."""
+        return await self._acquire()
 
-        Raises:
-            LockLostError: This candidate is not the leader.
-        """
-        hold = self._held()
-        put = op_put(hold.claim.key, self._context.codec.encode(value), lease=hold.lease_id)
-        await hold.claim.commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)
+    async def proclaim(self, value: Data) -> None:
+        """Publish a new value with the current hold, or raise `LockLostError`."""
+        await self._held().proclaim(value)
+
+
+def claim_of(guard: AsyncHold | AsyncLock) -> Claim:
+    """Return the claim whose key guards a write."""
+    if isinstance(guard, AsyncHold):
+        return guard._claim
+    if not isinstance(guard, AsyncLock):
+        raise TypeError(f"guard must be a hold or a lock, not {type(guard).__name__}")
+    if guard._last is None:
+        raise RuntimeError("the lock given as guard was not acquired")
+    return guard._held()._claim

@@ -5,24 +5,17 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable, Coroutine, Generator
-from contextlib import asynccontextmanager, suppress
-from typing import Any, Final, Generic, Self, TypeVar
+from collections.abc import AsyncIterator, Callable, Generator
+from contextlib import asynccontextmanager
+from typing import Any, Generic, Self, TypeVar
 
 from kvorum.client import Client, ClientClosedError, DeadlineExceededError
-from kvorum.client.background import PerLoop
-from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.background import PerLoop, result_of
 from kvorum.client.calls.process import process_key
-from kvorum.client.pages import Pages
-from kvorum.errors import CompactedError, WireError
+from kvorum.errors import WireError
 from kvorum.facade.values import Codec, T
-from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.proto.rpc_pb2 import ResponseHeader
 
 R = TypeVar("R")
-
-PAGED_READS_MAX: Final = 2
-"""If compactions overtake this many, the range is read in one request."""
 
 log = logging.getLogger("kvorum.client")
 
@@ -35,42 +28,22 @@ class Context(Generic[T]):
         self.codec = codec
         self.resources: dict[int, Resource] = {}
         """By `id`, because a cache is not hashable."""
-        self._cleanups = PerLoop(set[asyncio.Task[None]])
+        self.is_closed = False
         self._waits = PerLoop(set[asyncio.Timeout])
-        self._is_closed = False
-
-    def clean_up(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Run `work` in the background, so that cancelling the caller does not interrupt it."""
-        task, cleanups = asyncio.create_task(work, name="kvorum-clean-up"), self._cleanups.get()
-        cleanups.add(task)
-        task.add_done_callback(cleanups.discard)
-        return task
-
-    def discard_lease(self, lease_id: int) -> None:
-        """Revoke a lease in the background, unless it has keys."""
-
-        async def discard() -> None:
-            with suppress(WireError):  # it expires anyway
-                if not (await self.client.leases.time_to_live(lease_id, keys=True)).keys:
-                    await self.client.leases.revoke(lease_id)
-
-        self.clean_up(discard())
 
     async def close(self) -> None:
-        try:
-            self._is_closed, waits = True, self._waits.get()
-            while waits:
-                waits.pop().reschedule(0)
-            for resource in list(self.resources.values()):
-                resource._abandon()
-            await asyncio.gather(*self._cleanups.get())
-        finally:
-            await self.client.close()
+        # Nothing is awaited before `Client.close`, so no cancellation can skip a step.
+        self.is_closed, waits = True, self._waits.get()
+        while waits:
+            waits.pop().reschedule(0)
+        for resource in list(self.resources.values()):
+            resource._abandon()
+        await self.client.close()
 
     @asynccontextmanager
     async def until_closed(self) -> AsyncIterator[None]:
         """Interrupt the block with `ClientClosedError` when the client is closed."""
-        if self._is_closed:
+        if self.is_closed:
             raise ClientClosedError
         waits = self._waits.get()
         try:
@@ -81,7 +54,7 @@ class Context(Generic[T]):
                 finally:
                     waits.discard(limit)
         except (TimeoutError, WireError):
-            if not self._is_closed:
+            if not self.is_closed:
                 raise
             raise ClientClosedError from None
 
@@ -97,28 +70,16 @@ class Context(Generic[T]):
                 raise
             raise DeadlineExceededError(",".join(self.client.endpoints)) from None
 
-    async def read(
-        self, key: bytes, end: bytes, timeout_s: Timeout = DEFAULT
-    ) -> tuple[list[KeyValue], ResponseHeader]:
-        """Read a range in pages, all at the revision of the returned header."""
-        for _ in range(PAGED_READS_MAX):
-            pages = Pages(self.client, key, end, 0, timeout_s)
-            first = await pages.read()
-            kvs = list(first.kvs)
-            with suppress(CompactedError):  # start again, at the current revision
-                while not pages.is_done:
-                    kvs += (await pages.read()).kvs
-                return kvs, first.header
-        whole = await self.client.kv.get(key, end, timeout_s=timeout_s)
-        return list(whole.kvs), whole.header
-
 
 class Resource:
-    """Starts on `await` or `async with`, and ends with the block or with its client."""
+    """Starts on `await` or `async with`, and ends with the block or with its client.
+
+    A start that has failed or was cancelled leaves nothing behind, and can be tried again.
+    """
 
     def __init__(self, context: Context[Any]) -> None:
         self._context = context
-        self._is_started = False
+        self._is_started = self._has_ended = False
         self._starting = asyncio.Lock()
         self._process = 0
 
@@ -127,25 +88,33 @@ class Resource:
 
     async def __aenter__(self) -> Self:
         async with self._starting:
-            if not self._is_started:
-                self._is_started, self._process = True, process_key()
-                self._context.resources[id(self)] = self
-                try:
-                    await self._start()
-                except BaseException:
-                    self._abandon()
-                    raise
+            if self._context.is_closed:
+                raise ClientClosedError
+            if self._has_ended:
+                raise RuntimeError(f"this {type(self).__name__} has ended: create a new one")
+            if self._is_started:
+                return self
+            self._process = process_key()
+            self._context.resources[id(self)] = self
+            try:
+                await self._start()
+                self._is_started = True
+            finally:
+                if self._has_ended or not self._is_started:  # another task may have ended it
+                    self._context.resources.pop(id(self), None)
+                    self._stop()
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if (task := self._abandon()) is not None:
-            await asyncio.shield(task)
+        if (cleanup := self._abandon()) is not None:
+            await result_of(cleanup)
 
     def _abandon(self) -> asyncio.Task[None] | None:
-        """End the resource in the background, unless it has ended or is a parent process's."""
+        """End the resource without waiting, unless it has ended or is a parent process's."""
         if self._process != process_key() or self._context.resources.pop(id(self), None) is None:
             return None
-        return self._context.clean_up(self._stop())
+        self._has_ended = True
+        return self._stop()
 
     def _started(self, state: R | None) -> R:
         if state is None:
@@ -155,7 +124,8 @@ class Resource:
     async def _start(self) -> None:
         raise NotImplementedError
 
-    async def _stop(self) -> None:
+    def _stop(self) -> asyncio.Task[None] | None:
+        """Undo a start, however far it got. Return the clean-up, if some of that takes time."""
         raise NotImplementedError
 
 

@@ -10,6 +10,7 @@ from typing import Any, TypedDict
 
 from kvorum.client import Client, ClientOptions, TlsOptions, parse_endpoint
 from kvorum.client.calls.retry import checked_timeout
+from kvorum.client.calls.tls import LoadedTls
 from kvorum.errors import ConfigError
 from kvorum.option import listed
 
@@ -45,6 +46,14 @@ def new_client(endpoints: Sequence[str], settings: Settings) -> Client:
         tls=settings.get("tls"),
         options=options,
     )
+
+
+def with_loaded_tls(settings: Settings) -> Settings:
+    """Read the TLS files now, for a forked child that may no longer find or be allowed to."""
+    if (tls := settings.get("tls")) is None:
+        return settings
+    options = settings.get("options") or ClientOptions()
+    return settings | Settings(tls=LoadedTls(tls, verify=options.verify_tls))
 
 
 def describe_endpoints(client: Client) -> str:

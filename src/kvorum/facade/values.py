@@ -40,6 +40,15 @@ class Entry(Generic[T]):
     """The ID of the key's lease, or 0."""
 
 
+class Entries(list[Entry[T]]):
+    """A list of entries in key order."""
+
+    def __init__(self, entries: Iterable[Entry[T]], revision: int) -> None:
+        super().__init__(entries)
+        self.revision = revision
+        """The revision at which they were read."""
+
+
 @dataclass(slots=True)
 class Event(Generic[T]):
     """A change of one key."""
@@ -49,6 +58,8 @@ class Event(Generic[T]):
     """Empty if the key was deleted."""
     deleted: bool
     revision: int
+    prev_value: T | None = None
+    """With the watch's `prev_value`: the value before. None if there was none, or if compacted."""
 
 
 @dataclass(slots=True)
@@ -103,6 +114,13 @@ class Codec(Generic[T]):
                 events.append(Event(key, value, deleted, kv.mod_revision))
             else:
                 events.append(Event(kv.key, kv.value, deleted, kv.mod_revision))
+        return events
+
+    def events_with_prev_values(self, response: WatchResponse) -> list[Event[T]]:
+        events = self.events(response)
+        for event, change in zip(events, response.events, strict=True):
+            if change.HasField("prev_kv"):
+                event.prev_value = self.decode(change.prev_kv.value)
         return events
 
     def _decode_all(self, column: list[bytes]) -> Iterable[Any]:

@@ -8,19 +8,23 @@ from collections.abc import Callable
 from typing import Generic, Self
 
 from kvorum.client import Watcher
-from kvorum.client.background import spawn
+from kvorum.client.background import result_of, spawn, stop
+from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.retry import Deadline, checked_timeout
 from kvorum.client.history import History
-from kvorum.errors import NoLeaderError
+from kvorum.client.pages import read_range
+from kvorum.errors import CompactedError, NoLeaderError
+from kvorum.facade.listing import Listing
 from kvorum.facade.resource import Context, Resource, check_callback, log, notify
 from kvorum.facade.values import Event, T
+from kvorum.proto.rpc_pb2 import WatchResponse
 
 
 class AsyncWatch(Resource, Generic[T]):
     """An iterator over changes, each delivered once and in order.
 
     Iteration ends when the watch is cancelled. It raises if events are lost, most often
-    `CompactedError`.
+    `CompactedError`. With `initial`, it lists the keys again instead, and reports the difference.
     """
 
     def __init__(
@@ -29,6 +33,7 @@ class AsyncWatch(Resource, Generic[T]):
         keys: tuple[bytes, bytes],
         initial: bool,
         start_revision: int,
+        prev_value: bool,
         callback: Callable[[Event[T]], object] | None,
     ) -> None:
         if initial and start_revision:
@@ -38,7 +43,12 @@ class AsyncWatch(Resource, Generic[T]):
         self._keys = keys
         self._initial = initial
         self._start_revision = start_revision
+        self._prev_value = prev_value
         self._callback = callback
+        codec = context.codec
+        self._decode = codec.events_with_prev_values if prev_value else codec.events
+        self._listing: Listing[T] | None = None
+        self._relisting: asyncio.Task[None] | None = None
         self._events: deque[Event[T]] = deque()
         self._watcher: Watcher | None = None
         self._delivery: asyncio.Task[None] | None = None
@@ -46,7 +56,6 @@ class AsyncWatch(Resource, Generic[T]):
         """What has ended the delivery to the callback, or the conversion of events."""
         self._history = History()
         self._retry: Deadline | None = None
-        self._is_cancelled = False
 
     def __aiter__(self) -> Self:
         return self
@@ -82,10 +91,9 @@ class AsyncWatch(Resource, Generic[T]):
     async def _start(self) -> None:
         revision = self._start_revision
         if self._initial:
-            kvs, header = await self._context.read(*self._keys)
-            self._events.extend(map(self._context.codec.event, kvs))
-            self._history.add(header)
-            revision = header.revision + 1
+            self._listing = Listing(self._context.codec, keeps_values=self._prev_value)
+            listed, revision = await self._list(DEFAULT)
+            self._events.extend(listed)
         async with self._context.time_limit():
             while True:
                 try:
@@ -93,20 +101,51 @@ class AsyncWatch(Resource, Generic[T]):
                     break
                 except NoLeaderError:
                     await self._wait_for_leader()
+                except CompactedError:
+                    if not self._initial:
+                        raise
+                    break  # `_next_events` gets the error too
         if self._callback is not None:
             self._delivery = spawn(self._deliver(self._callback), "kvorum-callback", self._fail)
 
-    async def _stop(self) -> None:
-        self._is_cancelled = True
+    def _stop(self) -> asyncio.Task[None] | None:
         self._events.clear()
         if self._watcher is not None:
             self._watcher.cancel()
+        if self._relisting is None:
+            return None
+        self._relisting.cancel()
+        return self._context.client._cleanups.start(stop(self._relisting))
+
+    async def _list(self, timeout_s: Timeout) -> tuple[list[Event[T]], int]:
+        """Return what has changed since the last event, and the revision to watch from."""
+        kvs, header = await read_range(self._context.client, *self._keys, timeout_s=timeout_s)
+        self._history = History()  # the old one may be that of a cluster before its restore
+        self._history.add(header)
+        return self._started(self._listing).replace(kvs, header.revision), header.revision + 1
+
+    async def _relist(self) -> None:
+        backoff = self._context.client.transport.backoff()
+        await asyncio.sleep(backoff.next_delay_s())  # compactions may overtake every list
+        events, revision = await backoff.persist("the list of a watch", lambda: self._list(None))
+        self._events.extend(sorted(events, key=lambda event: event.revision))
+        self._watch_from(revision)
+
+    async def _wait_relisted(self) -> None:
+        """List again in a task of its own, or each short `poll` would have to start over."""
+        if self._relisting is None:
+            self._relisting = asyncio.create_task(self._relist(), name="kvorum-list")
+        relisting = self._relisting
+        await asyncio.wait([relisting])
+        if not self._has_ended:
+            await result_of(relisting)
 
     def _watch_from(self, revision: int) -> Watcher:
         self._watcher = self._context.client.watch(
-            *self._keys, start_revision=revision, require_leader=True
+            *self._keys, start_revision=revision, prev_kv=self._prev_value, require_leader=True
         )
         self._watcher.history = self._history  # so that a restore is noticed across watchers
+        self._relisting = None
         return self._watcher
 
     async def _wait_for_leader(self) -> None:
@@ -122,7 +161,7 @@ class AsyncWatch(Resource, Generic[T]):
         """Wait for events, for a caller that takes them from `_events`."""
         if self._callback is not None:
             raise RuntimeError("the events of this watch go to its callback")
-        if self._watcher is None:
+        if not (self._is_started or self._has_ended):
             await self
         if timeout_s is None:
             return await self._receive()
@@ -135,7 +174,7 @@ class AsyncWatch(Resource, Generic[T]):
                 raise
 
     async def _receive(self) -> None:
-        while not self._events and not self._is_cancelled:
+        while not self._events and not self._has_ended:
             self._events.extend(await self._next_events())
 
     async def _next_events(self) -> list[Event[T]]:
@@ -147,25 +186,37 @@ class AsyncWatch(Resource, Generic[T]):
             response = await anext(watcher, None)
         except NoLeaderError:
             await self._wait_for_leader()
-            if watcher is self._watcher and not self._is_cancelled:
+            if watcher is self._watcher and not self._has_ended:
                 self._watch_from(watcher.next_revision)
             return []
-        if response is None or self._is_cancelled:
+        except CompactedError:
+            if self._listing is None:
+                raise
+            if watcher is self._watcher and not self._has_ended:
+                await self._wait_relisted()
+            return []
+        if response is None or self._has_ended:
             return []
         try:
-            return self._context.codec.events(response)
+            return self._convert(response)
         except UnicodeError as error:  # later events would hide that these are lost
             self._fail(error)
             raise
 
+    def _convert(self, response: WatchResponse) -> list[Event[T]]:
+        events = self._decode(response)
+        if self._listing is not None:
+            self._listing.apply(response)
+        return events
+
     async def _deliver(self, callback: Callable[[Event[T]], object]) -> None:
-        while not self._is_cancelled:
+        while not self._has_ended:
             await self._receive()
             if self._events:
                 await notify(callback, self._events.popleft())
 
     def _fail(self, error: Exception) -> None:
-        if self._error is None and not self._is_cancelled:
+        if self._error is None and not self._has_ended:
             self._error = error
             self._started(self._watcher).cancel()
             log.error("watch of %r has ended: %s", self._keys[0], error)

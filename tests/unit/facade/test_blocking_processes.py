@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from pathlib import Path
 
 import pytest
 
 from kvorum import Etcd
+from kvorum.testing import EtcdCluster
 from tests.servers import server_environment
 from tests.unit.rounds import integration
 
@@ -142,3 +144,33 @@ async def test_blocking_call_works_inside_running_loop(etcd: Etcd) -> None:
 def test_call_from_the_background_loop_raises(etcd: Etcd) -> None:
     with pytest.raises(RuntimeError, match="own event loop"):
         etcd.call(lambda _: etcd.get("a"))
+
+
+TLS_FORK = """
+import pickle, shutil, tempfile
+directory = tempfile.mkdtemp(dir=".")
+for name in ("ETCDCTL_CACERT", "ETCDCTL_CERT", "ETCDCTL_KEY"):
+    os.environ[name] = shutil.copy(os.environ[name], f"{directory}/{name}")
+etcd = Etcd.from_env(timeout_s=30)
+assert b"PRIVATE" not in pickle.dumps(etcd)
+pickle.loads(pickle.dumps(etcd)).put("a", "1")
+shutil.rmtree(directory)
+if not os.fork():
+    os._exit(etcd.get("a") != "1")
+assert os.wait()[1] == 0
+"""
+
+
+@pytest.mark.integration
+def test_forked_child_inherits_the_loaded_tls_files(tmp_path: Path) -> None:
+    with EtcdCluster(tmp_path, tls=True) as cluster:
+        done = subprocess.run(
+            [sys.executable, "-W", "ignore", "-c", START + TLS_FORK],
+            cwd=tmp_path,
+            env=server_environment(cluster.env),
+            capture_output=True,
+            text=True,
+            timeout=60,
+            check=False,
+        )
+    assert (done.returncode, done.stderr) == (0, "")

@@ -36,6 +36,7 @@ def test_generated_module_is_current() -> None:
 
 def test_clients_are_exported_and_loaded_lazily() -> None:
     assert set(kvorum.__all__) == {"ETCD_VERSION", "__version__", *facade.__all__}
+    assert set(kvorum.__all__) <= set(dir(kvorum))
     program = "import kvorum, sys; assert not [m for m in sys.modules if m.startswith('kvorum.')]"
     subprocess.run([sys.executable, "-c", program], check=True)
 
@@ -66,6 +67,8 @@ def test_bad_arguments_raise_at_once(etcd: Etcd) -> None:
         etcd.put("a", "1", ttl_s=0)
     with pytest.raises(ValueError, match="exclude"):
         etcd.watch("a", initial=True, start_revision=3)
+    with pytest.raises(ValueError, match="positive"):
+        etcd.get_keys("a", limit=0)
     with pytest.raises(RuntimeError, match="not acquired"):
         etcd.lock("a").release()
 
@@ -84,6 +87,9 @@ def blocking(plain: Etcd) -> None:
         assert_type(etcd.update("a", lambda old: (old or "") + "1", guard=lock), str)
         assert_type(etcd.cache("a").get("a"), str | None)
         etcd.transaction([etcd.transactions.version("a") > 0])
+        with etcd.election("a", "b").campaign() as hold:
+            assert_type(etcd.put("a", "1", guard=hold), int)
+        assert_type(etcd.get_entries("a")[0], Entry[str])
         etcd.put("a", 1)  # type: ignore[arg-type]
 
 async def asynchronous() -> None:

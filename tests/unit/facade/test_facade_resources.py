@@ -36,21 +36,19 @@ def test_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
     assert etcd.call(lambda client: client.leases.time_to_live(lease_id)).grantedTTL == 77
 
 
-def test_ttl_leaves_no_lease_without_a_key(etcd: Etcd) -> None:
+def test_only_a_lease_that_was_never_on_a_key_is_revoked(etcd: Etcd) -> None:
     def leases() -> set[int]:
         return {lease.ID for lease in etcd.call(lambda client: client.leases.list()).leases}
 
-    before, rng = leases(), random.Random(SEED)
-    etcd.put("shared", "", ttl_s=600)
-    etcd.put("guest", "", lease=etcd.get_entry("shared").lease)
+    before, rng, attached = leases(), random.Random(SEED), set()
     for _ in range(40):
-        key = rng.choice(["a", "b", "shared"])
-        if rng.random() < 0.2:
+        key = rng.choice("ab")
+        if rng.random() < 0.3:
             etcd.delete(key)
         else:
             rng.choice([etcd.put, etcd.put_if_not_exists])(key, "", ttl_s=rng.choice([600, None]))
-    used = {etcd.get_entry(key).lease for key in {"guest", *etcd.get_prefix("")}} - {0}
-    wait_until(lambda: leases() - before == used)
+            attached.add(etcd.get_entry(key).lease)
+    assert leases() - before == attached - {0}
 
 
 def test_close_releases_leases_locks_and_watches(etcd: Etcd, endpoint: str) -> None:
@@ -322,3 +320,4 @@ async def test_list_ends_although_compactions_overtake_every_page(etcd, endpoint
         for key in "abc":
             await other.put(f"list/{key}", key)
         assert [*(await other.get_prefix("list/")).values()] == [*"abc"]
+        assert [*(await other.cache("list/")).values()] == [*"abc"]

@@ -36,29 +36,59 @@ def test_threads_that_share_a_lock_match_a_model(etcd: Etcd) -> None:
         )
         with ExitStack() as stack:
             threads = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]
-            holder = threads[0]
-            for thread in threads:  # so all are competitors
-                thread.submit(outcome, shared.acquire).result()
-            for _ in range(60):
+            holder, losers = None, set()
+            for _ in range(80):
                 thread, action = rng.choice(threads), rng.choice(["acquire", "release", "use"])
+                has_hold = holder is not None and thread not in losers
                 if action == "acquire":
                     call, expected = shared.acquire, LockTimeoutError if holder else None
                     holder = holder or thread
+                    losers |= {thread} - {holder}
                 elif action == "release":
-                    call, expected = shared.release, None if thread is holder else RuntimeError
-                    holder = None if thread is holder else holder
+                    call, expected = shared.release, None if has_hold else RuntimeError
+                    holder, losers = (None, set()) if has_hold else (holder, losers)
+                elif shared._twin._last is not None:
+                    call, expected = rng.choice(uses), None if has_hold else LockLostError
                 else:
-                    call, expected = rng.choice(uses), None if thread is holder else LockLostError
+                    continue
                 assert thread.submit(outcome, call).result() is expected
-                assert thread.submit(getattr, shared, "is_held").result() == (thread is holder)
+                is_held = thread.submit(getattr, shared, "is_held").result()
+                assert is_held == (holder is not None and thread not in losers)
                 assert len(etcd.get_prefix(f"job{seed}/")) == bool(holder)
 
 
-def test_helper_thread_may_use_the_guard_but_not_end_the_block(etcd: Etcd) -> None:
-    with etcd.lock("job") as lock, ThreadPoolExecutor(1) as helper:
-        helper.submit(etcd.put, "a", "1", guard=lock).result()
-        assert helper.submit(outcome, lock.release).result() is RuntimeError
-        assert lock.is_held
+def test_hold_is_one_acquisition_in_any_thread(etcd: Etcd) -> None:
+    election = etcd.election("boss", "a", timeout_s=0)
+    with ThreadPoolExecutor(1) as other:
+        first = other.submit(election.campaign).result()
+        assert outcome(election.campaign) is LockTimeoutError
+        assert (bool(first), first.is_held, election.is_held) == (True, True, False)
+        first.proclaim("b")
+        etcd.put("a", "1", guard=first)
+        assert etcd.leader("boss") == "b"
+        lost = other.submit(first.wait_lost)
+        first.release()
+        lost.result(30)
+    with election.acquire() as second:
+        first.release()
+        for use in (lambda: etcd.put("a", "2", guard=first), lambda: first.proclaim("c")):
+            assert outcome(use) is LockLostError
+        assert (first.is_held, second.is_held, second.token > first.token) == (False, True, True)
+        second.proclaim("d")
+    assert etcd.get_prefix("") == {"a": "1"}
+
+
+@pytest.mark.usefixtures("etcd")
+async def test_block_of_a_lost_hold_raises_and_frees_the_lock(endpoint: str) -> None:
+    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
+        lock = etcd.lock("job", timeout_s=0)
+        for _ in range(2):
+            hold = await lock.acquire()
+            await etcd.delete_prefix("job/")
+            with pytest.raises(LockLostError):
+                async with hold:
+                    await hold.wait_lost()
+            assert not hold.is_held
 
 
 async def test_hold_may_pass_through_the_threads_of_a_pool(etcd: Etcd) -> None:
@@ -133,3 +163,8 @@ def test_ordinary_key_in_a_queue_is_reported(etcd: Etcd, caplog: pytest.LogCaptu
         etcd.delete("cfg/a")
         waiter.result(30)
     assert etcd.leader("cfg") == "me"
+
+
+def test_leader_of_a_nested_election_is_not_the_outer_leader(etcd: Etcd) -> None:
+    with etcd.election("svc/shard", "me"):
+        assert (etcd.leader("svc"), etcd.leader("svc/shard")) == (None, "me")

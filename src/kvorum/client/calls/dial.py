@@ -12,7 +12,7 @@ from urllib.parse import unquote
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
 from kvorum.client.calls.http_proxy import open_tunnel, proxy_for
 from kvorum.client.calls.status import CLOSED, describe_loss
-from kvorum.client.calls.tls import ClientTls, TlsOptions
+from kvorum.client.calls.tls import ClientTls, LoadedTls, TlsOptions
 from kvorum.dialing import closed_on_error, dial_tcp, dial_unix
 
 if TYPE_CHECKING:
@@ -34,7 +34,9 @@ class Dialer:
 
     def __init__(self, tls: TlsOptions | None, *, verify: bool) -> None:
         self._has_options, self._verify = tls is not None, verify
-        self._tls = None if tls is None else ClientTls(tls, verify=verify)
+        self._tls = tls.contexts if isinstance(tls, LoadedTls) else None
+        if tls is not None and self._tls is None:
+            self._tls = ClientTls(tls, verify=verify)
         self._needs_go_rules: set[str] = set()
 
     def is_secure(self, endpoint: Endpoint) -> bool:

@@ -120,6 +120,20 @@ class ClientTls:
         return loaded
 
 
+class LoadedTls(TlsOptions):
+    """Options whose files have been read. The clients that get them share the contexts."""
+
+    __slots__ = ("contexts",)
+    contexts: ClientTls
+
+    def __init__(self, options: TlsOptions, *, verify: bool) -> None:
+        super().__init__(**asdict(options))
+        object.__setattr__(self, "contexts", ClientTls(options, verify=verify))
+
+    def __reduce__(self) -> tuple[object, ...]:
+        return partial(TlsOptions, **asdict(self)), ()  # no private key in a pickle
+
+
 @dataclass(repr=False, eq=False)
 class _Contexts:
     """The contexts for one content of the files. Without `roots`, they accept any certificate."""

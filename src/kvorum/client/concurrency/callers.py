@@ -1,10 +1,11 @@
-"""Which of the tasks or threads that share a lock or an election may use and release its hold.
+"""Tells apart the threads and tasks that share a lock or an election object.
 
-The holder may. A caller that has itself tried to acquire through the same object may not: it is a
-competitor. One that never tried acts for the holder, as a helper task or a pool's thread does.
+Such an object acts on its current hold, whoever has acquired it, with one exception: a caller
+cannot release or use the very hold that it lost to. Otherwise a `finally: lock.release()` after a
+timeout would end the holder's critical section.
 
-The task that calls `acquire()` need not be the one that runs the coroutine: before Python 3.12,
-`asyncio.wait_for` creates another. So `notes_caller` records the caller before the coroutine runs.
+The caller is kept in a context variable, so it stays the same in the tasks that `asyncio.wait_for`
+and `asyncio.gather` create for it, and in the task that runs its blocking call.
 """
 
 from __future__ import annotations
@@ -14,11 +15,11 @@ import inspect
 import sys
 import threading
 from collections.abc import Callable, Coroutine, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from weakref import WeakKeyDictionary
+from weakref import WeakSet, ref
 
 if TYPE_CHECKING:
     from kvorum.client.concurrency.claims import Claim
@@ -26,63 +27,40 @@ if TYPE_CHECKING:
 FunctionT = TypeVar("FunctionT", bound=Callable[..., Coroutine[Any, Any, Any]])
 
 
-class ThreadCaller:
-    """A thread or greenlet that makes blocking calls. Each `asyncio.to_thread` is a new one."""
+class Caller:
+    """A task or a thread. Each `asyncio.to_thread` is a new one, because it has a new context."""
 
-    def __init__(self) -> None:
-        self.thread = threading.current_thread()
+    def __init__(self, origin: object) -> None:
+        self.origin = ref(origin)
 
-    def done(self) -> bool:
-        return self.thread not in threading.enumerate()
-
-
-Caller = asyncio.Task[Any] | ThreadCaller
-
-_thread: ContextVar[ThreadCaller] = ContextVar("thread")
-_acting: ContextVar[Caller | None] = ContextVar("acting", default=None)
-_ancestor: ContextVar[Caller | None] = ContextVar("ancestor", default=None)
-"""The task that last tried to acquire in this context, which new tasks inherit."""
+    @property
+    def is_running_task(self) -> bool:
+        return isinstance(task := self.origin(), asyncio.Task) and not task.done()
 
 
-def current_caller() -> Caller | None:
-    """Return the task or thread on whose behalf this code runs."""
-    try:
-        return _acting.get() or asyncio.current_task()
-    except RuntimeError:  # called outside the event loop
-        return None
+_caller: ContextVar[Caller | None] = ContextVar("caller", default=None)
 
 
-def calling_thread() -> ThreadCaller:
-    caller = _thread.get(None)
-    if caller is None or caller.thread is not threading.current_thread():
-        _thread.set(caller := ThreadCaller())
+def current_caller() -> Caller:
+    return _caller.get() or note_caller()
+
+
+def note_caller() -> Caller:
+    """Make the running task, or else this thread, the caller in its context."""
+    origin: object = threading.current_thread()
+    if asyncio._get_running_loop() is not None:
+        origin = asyncio.current_task() or origin
+    if (caller := _caller.get()) is None or caller.origin() is not origin:
+        _caller.set(caller := Caller(origin))
     return caller
 
 
-@contextmanager
-def acting_for(caller: Caller | None) -> Iterator[None]:
-    token = _acting.set(caller)
-    try:
-        yield
-    finally:
-        with suppress(ValueError):  # the garbage collector closes a coroutine in another context
-            _acting.reset(token)
-
-
-def notes_caller(method: FunctionT, *, acquires: bool = False) -> FunctionT:
-    """Make a coroutine function run on behalf of the task that calls it."""
-
-    async def run(caller: Caller | None, args: Any, kwargs: Any) -> Any:
-        with acting_for(caller):
-            return await method(*args, **kwargs)
+def notes_caller(method: FunctionT) -> FunctionT:
+    """Note the caller of a coroutine function at the call, since another task may run it."""
 
     def call(*args: Any, **kwargs: Any) -> Any:
-        caller = current_caller()
-        if acquires:
-            _ancestor.set(caller)
-        coroutine: Any = run(caller, args, kwargs)
-        coroutine.__qualname__ = method.__qualname__  # for "was never awaited"
-        return coroutine
+        note_caller()
+        return method(*args, **kwargs)
 
     # Mocks and decorators ask `iscoroutinefunction`.
     if sys.version_info >= (3, 12):
@@ -93,48 +71,28 @@ def notes_caller(method: FunctionT, *, acquires: bool = False) -> FunctionT:
     return cast("FunctionT", update_wrapper(call, method))
 
 
-def notes_competitor(method: FunctionT) -> FunctionT:
-    """Like `notes_caller`, for a method that acquires."""
-    return notes_caller(method, acquires=True)
+@contextmanager
+def competing(current: Callable[[], Claim | None]) -> Iterator[None]:
+    """If the block fails to acquire, record that the caller has lost to the current claim."""
+    caller = current_caller()
+    try:
+        yield
+    except BaseException:
+        if (claim := current()) is not None:
+            claim.losers.add(caller)
+        raise
 
 
-class Callers:
-    """The tasks and threads that have tried to acquire through one object."""
+def has_lost_to(claim: Claim) -> bool:
+    caller = _caller.get()
+    return caller is not claim.caller and caller in claim.losers
 
-    def __init__(self) -> None:
-        self._has_failed: WeakKeyDictionary[Caller, bool] = WeakKeyDictionary()
 
-    @contextmanager
-    def attempt(self) -> Iterator[None]:
-        """Record whether the block, which acquires, fails."""
-        callers = [one for one in (current_caller(), asyncio.current_task()) if one is not None]
-        self._has_failed.update(dict.fromkeys(callers, False))
-        try:
-            yield
-        except BaseException:
-            self._has_failed.update(dict.fromkeys(callers, True))
-            raise
+def spares(claim: Claim, competitors: WeakSet[Caller]) -> bool:
+    """Return whether a release of a `Mutex` or an `Election` by this caller leaves `claim` alone.
 
-    def permit_use(self, claim: Claim) -> bool:
-        """Return whether the caller is the holder of `claim`, or acts for it."""
-        caller = current_caller()
-        if isinstance(caller, asyncio.Task) and caller not in self._has_failed:
-            caller = _ancestor.get()  # `gather` and `wait_for` write in tasks of their own
-        return self._permits(caller, claim)
-
-    def _permits(self, caller: Caller | None, claim: Claim) -> bool:
-        owner = claim.caller
-        if caller is None or caller not in self._has_failed or caller in (claim.task, owner):
-            return True
-        return not self._has_failed[caller] and (owner is None or owner.done())
-
-    def permit_release(self, claim: Claim | None) -> bool:
-        """Record a release by the caller, and return whether it applies to `claim`."""
-        caller = current_caller()
-        is_permitted = claim is None or self._permits(caller, claim)
-        if caller is not None and self._has_failed.get(caller):
-            self._has_failed[caller] = False
-            # A task may have started several attempts. This release is that of the failed one.
-            if claim is not None and isinstance(caller, asyncio.Task):
-                return claim.task is caller
-        return is_permitted
+    These two also allow a competitor to release twice, which must not end the next task's hold.
+    """
+    caller, owner = _caller.get(), claim.caller
+    is_anothers = owner is not caller and owner.is_running_task
+    return has_lost_to(claim) or (is_anothers and caller in competitors)

@@ -15,12 +15,12 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
-from weakref import WeakValueDictionary
+from weakref import WeakSet, WeakValueDictionary
 
-from kvorum.client.background import stop
+from kvorum.client.background import result_of, stop
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.classify import is_transient, may_be_applied
-from kvorum.client.concurrency.callers import current_caller
+from kvorum.client.concurrency.callers import Caller, current_caller
 from kvorum.client.concurrency.queue import (
     first_operation,
     key_of,
@@ -225,6 +225,8 @@ class Claim:
         self.task = asyncio.current_task()
         self.caller = current_caller()
         """The task or thread that called `acquire`; `task` ran the coroutine."""
+        self.losers: WeakSet[Caller] = WeakSet()
+        """The callers whose own attempts have failed while this claim was current."""
         self.created = 0
         """The key's create revision, or 0 if unknown."""
         self.header = ResponseHeader()
@@ -263,7 +265,7 @@ class Claim:
             lambda _: self.is_releasing or lease.is_done,
         )
         self._put = lease.registry.spawn(put)
-        return await _result(self._put)
+        return await result_of(self._put)
 
     async def _put_key(self, value: bytes) -> bool:
         # An existing key keeps its position in the queue, so this is safe to repeat.
@@ -346,11 +348,11 @@ class Claim:
     async def withdraw(self) -> None:
         """Delete the key of a claim that another task is waiting on. That task will fail."""
         self.is_withdrawn = True
-        await _result(self._lease.registry.spawn(self._lease.retry(self._delete_key)))
+        await result_of(self._lease.registry.spawn(self._lease.retry(self._delete_key)))
 
     async def release(self) -> None:
         """Delete the key, and let the next task use it."""
-        await _result(self.start_release())
+        await result_of(self.start_release())
 
     def start_release(self) -> asyncio.Task[None]:
         if self._release is None:
@@ -422,11 +424,3 @@ class Claim:
             if not await self.confirm(timeout_s=CLEAN_UP_TIMEOUT_S):
                 return False
             return bool((await self._kv.delete(self.key, timeout_s=CLEAN_UP_TIMEOUT_S)).deleted)
-
-
-async def _result(task: asyncio.Task[T]) -> T:
-    """Wait for a registry task, shielding it from cancellation."""
-    await asyncio.wait([task])
-    if task.cancelled():
-        raise ClientClosedError
-    return task.result()

@@ -7,12 +7,15 @@ import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
+from weakref import WeakSet
 
 from kvorum.client.concurrency.callers import (
-    Callers,
+    Caller,
+    competing,
     current_caller,
+    has_lost_to,
     notes_caller,
-    notes_competitor,
+    spares,
 )
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
@@ -43,12 +46,12 @@ class Election:
         self._lease_id = lease_id
         self._name = name
         self._claims = client.claims.of_lease(lease_id)
-        self._callers = Callers()
+        self._competitors: WeakSet[Caller] = WeakSet()
         self.key = key_of(name, lease_id)
         self.created = 0
         """Create revision of this session's key, or 0 if it is not a candidate."""
 
-    @notes_competitor
+    @notes_caller
     async def campaign(self, value: bytes) -> None:
         """Become a candidate with `value`, and wait without a timeout until elected.
 
@@ -59,8 +62,10 @@ class Election:
             LeaseNotFoundError: The session had already expired.
             SessionExpiredError: The session expired while waiting.
         """
-        claim = self._own_claim()
-        held = claim if claim and claim.is_held and not claim.is_releasing else None
+        claim, caller = self._current(), current_caller()
+        self._competitors.add(caller)
+        is_own = claim is not None and claim.created == self.created and claim.caller is caller
+        held = claim if claim and is_own and claim.is_held and not claim.is_releasing else None
         created = 0
 
         def on_queued(claim: Claim) -> None:
@@ -68,31 +73,25 @@ class Election:
             self.created = created = claim.created
 
         try:
-            with self._callers.attempt():
+            with competing(self._current):
                 await self._claims.acquire(self._name, value, on_queued, held)
         except BaseException:
             self._forget(created)
             raise
 
-    def _own_claim(self) -> Claim | None:
-        """Return the claim that the caller has made through this object, if it is current."""
-        claim, caller = self._claims.current.get(self.key), current_caller()
-        if claim is None or caller is None or claim.created != self.created:
-            return None
-        return claim if claim.caller is caller else None
+    def _current(self) -> Claim | None:
+        return self._claims.current.get(self.key)
 
-    @notes_caller
     async def proclaim(self, value: bytes) -> None:
         """Announce a new value without another election.
 
         Raises:
-            NotElectionLeaderError: This session is no longer a candidate, or another task is.
+            NotElectionLeaderError: This session is no longer a candidate, or this task has lost.
         """
         created = self.created
         if created == 0:
             raise NotElectionLeaderError  # comparing with 0 would succeed for a missing key
-        claim = self._claims.current.get(self.key)
-        if claim is not None and not self._callers.permit_use(claim):
+        if (claim := self._current()) is not None and has_lost_to(claim):
             raise NotElectionLeaderError
         response = (
             await self._client.kv.txn()
@@ -110,8 +109,7 @@ class Election:
 
         A repeated call, or one after a failed campaign, does not end another task's leadership.
         """
-        claim = self._claims.current.get(self.key)
-        if not (self._callers.permit_release(claim) or self._own_claim()):
+        if (claim := self._current()) is not None and spares(claim, self._competitors):
             return
         try:
             async with asyncio.timeout(timeout_s):
@@ -120,7 +118,7 @@ class Election:
             raise DeadlineExceededError from None
 
     async def _end_claim(self, created: int) -> None:
-        claim = self._claims.current.get(self.key)
+        claim = self._current()
         if claim is not None and created and claim.created == created:
             await (claim.release() if claim.is_held else claim.withdraw())
             if claim.is_held and claim.take_loss():

@@ -5,12 +5,14 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Any, Self
+from weakref import WeakSet
 
 from kvorum.client.concurrency.callers import (
-    Callers,
+    Caller,
+    competing,
     current_caller,
     notes_caller,
-    notes_competitor,
+    spares,
 )
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import key_of
@@ -39,7 +41,7 @@ class Mutex:
         self._name = name
         self._claim: Claim | None = None
         self._is_used = False
-        self._callers = Callers()
+        self._competitors: WeakSet[Caller] = WeakSet()
         self._blocks: list[tuple[asyncio.Task[Any] | None, Claim | None, bool]] = []
         """For each open `async with`: its task, its claim, and whether it is nested."""
         self.key = key_of(name, lease_id)
@@ -69,13 +71,16 @@ class Mutex:
         task = asyncio.current_task()
         own = [index for index, block in enumerate(self._blocks) if block[0] is task]
         _task, entered, is_nested = self._blocks.pop(own[-1] if own else -1)
-        claim = self._claims.current.get(self.key)
+        claim = self._current()
         if claim is not None and claim.is_held:
             # The block may have released the lock, and may have acquired it again.
-            is_ours = claim is entered or task in (claim.task, claim.caller)
+            is_ours = claim is entered or task in (claim.task, claim.caller.origin())
             if is_ours and not (is_nested and claim is entered):
                 await self._release_held(claim)
         self._report_loss(entered)
+
+    def _current(self) -> Claim | None:
+        return self._claims.current.get(self.key)
 
     async def _release_held(self, claim: Claim) -> None:
         await claim.release()
@@ -87,7 +92,7 @@ class Mutex:
             if self._raise_if_lost:
                 raise LockLostError
 
-    @notes_competitor
+    @notes_caller
     async def acquire(self) -> None:
         """Wait for the lock, without a timeout. A failed or cancelled call leaves no key behind.
 
@@ -96,7 +101,8 @@ class Mutex:
             SessionExpiredError: The session expired while waiting.
         """
         self._is_used = True
-        with self._callers.attempt():
+        self._competitors.add(current_caller())
+        with competing(self._current):
             self._claim = claim = await self._claims.acquire(self._name, b"")
         self.created, self.revision = claim.created, claim.header.revision
 
@@ -109,13 +115,13 @@ class Mutex:
         Raises:
             LockLostError: With `raise_if_lost`: the key was already gone.
         """
-        claim = self._claims.current.get(self.key)
-        if not self._callers.permit_release(claim):
-            return
-        if claim is None and not self._is_used:
-            claim = await self._claims.reserve(self._name)  # the Lock service may have put the key
-            await claim.release()
-        elif claim is not None and claim.is_held:
-            is_ours = claim is self._claim or claim.task is current_caller()
-            if is_ours or not self._is_used:
+        claim, caller = self._current(), current_caller()
+        if claim is None:
+            if not self._is_used:  # the Lock service may have put the key
+                await (await self._claims.reserve(self._name)).release()
+        elif claim.is_held and not spares(claim, self._competitors):
+            is_own_task = claim.task is caller.origin()
+            if caller in claim.losers and not is_own_task:
+                claim.losers.remove(caller)  # of its several attempts, this ends the failed one
+            elif is_own_task or claim is self._claim or not self._is_used:
                 await self._release_held(claim)

@@ -34,9 +34,9 @@ def key_of(name: bytes, lease_id: int) -> bytes:
     return queue_prefix(name) + b"%x" % lease_id
 
 
-def is_waiter(kv: KeyValue) -> bool:
+def is_waiter(name: bytes, kv: KeyValue) -> bool:
     """Return whether a key of a queue is a waiter's. Warn if not, because it blocks them all."""
-    if kv.key.endswith(key_of(b"", kv.lease)):
+    if kv.key == key_of(name, kv.lease):
         return True
     _log.warning("the ordinary key %r blocks the lock or election whose prefix it has", kv.key)
     return False
@@ -79,7 +79,7 @@ async def wait_for_turn(client: Client, name: bytes, created: int) -> None:
         response = await client.kv.range(request, timeout_s=None)
         if not response.kvs:
             return
-        is_waiter(response.kvs[0])
+        is_waiter(name, response.kvs[0])
         await wait_deleted(client, response.kvs[0].key, response.header)
 
 

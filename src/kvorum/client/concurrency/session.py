@@ -9,14 +9,14 @@ When the lease expires or is revoked, the session's locks and leaderships are re
 
 from __future__ import annotations
 
-import asyncio
 from typing import TYPE_CHECKING, Final, Self
 
+from kvorum.client.background import result_of
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.concurrency.election import Election
 from kvorum.client.concurrency.mutex import Mutex
-from kvorum.client.errors import ClientClosedError, DeadlineExceededError
-from kvorum.client.lease import end_lease
+from kvorum.client.errors import ClientClosedError
+from kvorum.client.owned_lease import OwnedLease
 from kvorum.errors import WireError
 
 if TYPE_CHECKING:
@@ -36,6 +36,7 @@ class Session:
     def __init__(self, client: Client, ttl_s: int) -> None:
         self._client = client
         self._ttl_s = ttl_s if ttl_s > 0 else TTL_S
+        self._lease: OwnedLease | None = None
         self._keep_alive: KeepAlive | None = None
         self._claims: LeaseClaims | None = None
         """A strong reference: the client holds the claims only weakly."""
@@ -51,24 +52,16 @@ class Session:
     async def start(self, *, timeout_s: float | None = None) -> None:
         """Grant the lease and start keeping it alive. Without `timeout_s`, wait indefinitely."""
         deadline = Deadline(timeout_s)
-        response = await self._client.transport.backoff().persist(
-            "the start of a session",
-            lambda: self._client.leases.grant(self._ttl_s, timeout_s=deadline.left_s()),
-            lambda _: deadline.passed,
-        )
-        keep_alive = self._client.leases.keep_alive(response.ID)
-        try:
-            # The grant may have been slow. Only a renewal gives a reliable expiry time.
-            async with asyncio.timeout(deadline.left_s()):
-                await anext(keep_alive)
-        except BaseException as error:
-            keep_alive.cancel()
-            if isinstance(error, TimeoutError):
-                raise DeadlineExceededError from None
-            raise
-        self.lease_id = response.ID
-        self._claims = self._client.claims.of_lease(response.ID)
-        self._claims.keep_alive = self._keep_alive = keep_alive
+
+        async def attempt() -> KeepAlive:
+            self._lease = OwnedLease(self._client, self._ttl_s, deadline.left_s)
+            return await self._lease.keep_alive()
+
+        backoff = self._client.transport.backoff()
+        kept = await backoff.persist("the start of a session", attempt, lambda _: deadline.passed)
+        self.lease_id = kept.lease_id
+        self._claims = self._client.claims.of_lease(kept.lease_id)
+        self._claims.keep_alive = self._keep_alive = kept
 
     async def wait_done(self) -> WireError:
         """Wait until the lease expires or can no longer be kept alive, and return the reason."""
@@ -82,11 +75,9 @@ class Session:
 
     async def close(self) -> None:
         """Revoke the lease, deleting its keys. If no member is reachable, it expires instead."""
-        keep_alive, self._keep_alive = self._keep_alive, None
-        if keep_alive is None:
-            return
-        keep_alive.cancel()
-        await end_lease(self._client.transport, self.lease_id, self._ttl_s)
+        lease, self._lease, self._keep_alive = self._lease, None, None
+        if lease is not None:
+            await result_of(lease.end())
 
     def lock(self, name: bytes, *, raise_if_lost: bool = False) -> Mutex:
         """Return the lock `name` for this session, without acquiring it.

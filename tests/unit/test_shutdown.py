@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from kvorum.client.background import run_to_completion
+from kvorum.shutdown import run_to_completion
 from tests.cancelling import cancel_repeatedly
 
 

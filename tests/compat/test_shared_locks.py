@@ -1,0 +1,168 @@
+"""Programs that share a lock object run with the release they were written for, and today.
+
+In 0.2.0 the hold belongs to the object. In 0.3.0 a caller whose `acquire()` has failed cannot end
+or use the hold that it lost to.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.compat.releases import TODAY, Release
+from tests.servers import start_server
+
+START = """
+import asyncio, contextlib, sys, threading
+from concurrent.futures import ThreadPoolExecutor
+from kvorum import AsyncEtcd, Etcd, LockLostError, LockTimeoutError
+from kvorum.client import Client
+from kvorum.errors import NotElectionLeaderError
+
+etcd = Etcd(sys.argv[1], timeout_s=30)
+
+def raises(kind, call):
+    try:
+        call()
+    except kind:
+        return True
+
+async def fails(kind, awaitable):
+    try:
+        await awaitable
+    except kind:
+        return True
+
+def in_new_thread(call):
+    with ThreadPoolExecutor(1) as pool:
+        return pool.submit(call).result()
+"""
+
+HOLD_BELONGS_TO_THE_OBJECT = """
+# A service tries once at startup, and then leaves the campaign to a thread.
+leadership = etcd.election("scheduler", "b", timeout_s=0)
+with etcd.election("scheduler", "a"):
+    assert raises(LockTimeoutError, leadership.acquire)
+in_new_thread(leadership.acquire)
+assert leadership.is_held and leadership.token
+etcd.put("schedule", "hourly", guard=leadership)
+leadership.proclaim("b2")
+leadership.release()
+
+# A status display has once taken the lock itself.
+lock = etcd.lock("job")
+with lock as entered:
+    assert entered is lock
+with ThreadPoolExecutor(1) as worker:
+    worker.submit(lock.acquire).result()
+    assert lock.is_held
+    worker.submit(lock.release).result()
+assert not lock.is_held
+
+# Another thread ends what an ExitStack has entered.
+stack = contextlib.ExitStack()
+stack.enter_context(lock)
+in_new_thread(lock.release)
+stack.enter_context(lock)
+assert lock.is_held
+lock.release()
+
+async def campaign_again_in_a_task():
+    async with Client(sys.argv[1]) as client, client.session() as ours, client.session() as theirs:
+        election, rival = ours.election(b"boss"), theirs.election(b"boss")
+
+        async def campaign():
+            await election.campaign(b"1")
+
+        await rival.campaign(b"0")
+        assert await fails(TimeoutError, asyncio.wait_for(election.campaign(b"1"), 0.05))
+        await rival.resign()
+        await asyncio.create_task(campaign())
+        await election.proclaim(b"2")
+        assert (await election.leader()).value == b"2"
+
+async def hand_over_between_tasks():
+    async with AsyncEtcd(sys.argv[1], timeout_s=30) as etcd:
+        lock = etcd.lock("job", timeout_s=0)
+
+        async def acquire():
+            await lock.acquire()
+
+        async with etcd.lock("job"):
+            assert await fails(LockTimeoutError, lock.acquire())
+        await asyncio.create_task(acquire())
+        await asyncio.gather(etcd.put("a", "1", guard=lock))
+        await lock.release()
+
+asyncio.run(campaign_again_in_a_task())
+asyncio.run(hand_over_between_tasks())
+"""
+
+LOSER_SPARES_THE_HOLD = """
+lock = etcd.election("job", "a", timeout_s=0)
+
+def compete():
+    assert raises(LockTimeoutError, lock.acquire) and not lock.is_held
+    assert raises(LockLostError, lambda: etcd.put("a", "2", guard=lock))
+    for use in (lambda: lock.token, lambda: lock.proclaim("b")):
+        assert raises(LockLostError, use)
+    assert raises(RuntimeError, lock.release)
+
+with lock:
+    in_new_thread(compete)
+    assert raises(LockTimeoutError, lock.acquire)  # the holder does not lose to itself
+    in_new_thread(lambda: etcd.put("a", "1", guard=lock))
+
+async def give_up_through_wait_for():
+    async with AsyncEtcd(sys.argv[1], timeout_s=30) as etcd, etcd.lock("job") as lock:
+
+        async def compete():
+            assert await fails(TimeoutError, asyncio.wait_for(lock.acquire(), 0.01))
+            write = asyncio.wait_for(etcd.put("a", "2", guard=lock), 30)
+            assert await fails(LockLostError, write)
+            assert await fails(RuntimeError, lock.release())
+
+        await asyncio.create_task(compete())
+        await etcd.put("a", "1", guard=lock)
+
+async def give_up_in_a_session():
+    async with Client(sys.argv[1]) as client, client.session() as session:
+        election = session.election(b"boss")
+
+        async def compete():
+            assert await fails(TimeoutError, asyncio.wait_for(election.campaign(b"2"), 0.01))
+            assert await fails(NotElectionLeaderError, election.proclaim(b"2"))
+            await election.resign()
+
+        await election.campaign(b"1")
+        await asyncio.create_task(compete())
+        assert (await election.leader()).value == b"1"
+
+async def share_a_thread_of_the_pool():
+    asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(1))
+    await asyncio.to_thread(lock.acquire)
+    assert await fails(LockTimeoutError, asyncio.to_thread(lock.acquire))
+    await asyncio.to_thread(lock.release)
+
+for program in (give_up_through_wait_for, give_up_in_a_session, share_a_thread_of_the_pool):
+    asyncio.run(program())
+"""
+
+PROGRAMS = {"6b488ab": HOLD_BELONGS_TO_THE_OBJECT, "a2564b0": LOSER_SPARES_THE_HOLD}
+
+
+@pytest.fixture(scope="module")
+def endpoint() -> Iterator[str]:
+    with start_server(extra_flags=["--unsafe-no-fsync"]) as server:
+        yield server.target
+
+
+@pytest.mark.parametrize("commit", PROGRAMS)
+def test_program_runs_today(commit: str, endpoint: str) -> None:
+    TODAY.python("-c", START + PROGRAMS[commit], endpoint)
+
+
+@pytest.mark.parametrize("commit", PROGRAMS)
+def test_program_runs_with_its_release(commit: str, endpoint: str, tmp_path) -> None:
+    Release(commit).extract(tmp_path).python("-c", START + PROGRAMS[commit], endpoint)
