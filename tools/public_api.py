@@ -235,7 +235,10 @@ def list_metrics() -> Entries:
     for family in import_module("kvorum.rpc.metrics.families").FAMILIES:
         yield f"metric {family.name}", [family.kind.value, *family.labels]
     for line in (
-        import_module("kvorum.ops.backup.metrics").ServiceMetrics(0).to_prometheus().splitlines()
+        import_module("kvorum.ops.backup.service.metrics")
+        .ServiceMetrics(0)
+        .to_prometheus()
+        .splitlines()
     ):
         if line.startswith("# TYPE "):
             name, kind = line.split()[2:]

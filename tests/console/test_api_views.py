@@ -11,10 +11,10 @@ from random import Random
 
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import row_key
-from kvorum.ops.backup.catalog import read_catalog
-from kvorum.ops.backup.coverage import read_first_row
-from kvorum.ops.backup.lineage import witness_of
-from kvorum.ops.backup.store import open_store
+from kvorum.ops.backup.catalog.coverage import read_first_row
+from kvorum.ops.backup.catalog.layout import read_catalog
+from kvorum.ops.backup.catalog.lineage import witness_of
+from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.keys.sizes import Usage
 from kvorum.ops.keys.usage_tree import LARGEST_MAX
 from tests.cluster import start_cluster

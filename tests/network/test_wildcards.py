@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.rpc.listener import bind
 from tests.certificates import Certificates
 from tests.network.namespace import Namespace, why_not

@@ -25,12 +25,12 @@ from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
-from kvorum.ops.backup.catalog import read_catalog
-from kvorum.ops.backup.codec import Unpacker
-from kvorum.ops.backup.lineage import group_lineages
-from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_backups
-from kvorum.ops.backup.store import DirectoryStore
-from kvorum.ops.backup.verification import verify_store
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.layout import read_catalog
+from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.catalog.verification import verify_store
+from kvorum.ops.backup.stores.store import DirectoryStore
+from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member
 from tests.random_requests import Connection

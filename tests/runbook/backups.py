@@ -17,8 +17,8 @@ from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
-from kvorum.ops.backup.catalog import Backup, read_catalog
-from kvorum.ops.backup.store import open_store
+from kvorum.ops.backup.catalog.layout import Backup, read_catalog
+from kvorum.ops.backup.stores.store import open_store
 from kvorum.proto.rpc_pb2 import (
     DeleteRangeRequest,
     LeaseGrantRequest,

@@ -22,18 +22,18 @@ import pytest
 from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.backup import full
-from kvorum.ops.backup import service as service_module
-from kvorum.ops.backup.codec import Packer
-from kvorum.ops.backup.fetch import revisions_of
-from kvorum.ops.backup.full import VerificationError, take_backup
-from kvorum.ops.backup.incremental import IncrementalOptions
-from kvorum.ops.backup.metrics import ServiceMetrics
-from kvorum.ops.backup.retention import Retention
-from kvorum.ops.backup.service import Service, ServiceOptions
-from kvorum.ops.backup.sources import matches_hash, member_hash
-from kvorum.ops.backup.store import DirectoryStore
-from kvorum.ops.backup.timeline import Timestamp
+from kvorum.ops.backup.catalog.codec import Packer
+from kvorum.ops.backup.catalog.fetch import revisions_of
+from kvorum.ops.backup.catalog.timeline import Timestamp
+from kvorum.ops.backup.full import backup as full
+from kvorum.ops.backup.full.backup import VerificationError, take_backup
+from kvorum.ops.backup.full.retention import Retention
+from kvorum.ops.backup.full.sources import matches_hash, member_hash
+from kvorum.ops.backup.service import service as service_module
+from kvorum.ops.backup.service.incremental import IncrementalOptions
+from kvorum.ops.backup.service.metrics import ServiceMetrics
+from kvorum.ops.backup.service.service import Service, ServiceOptions
+from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.ops.errors import OperationError
 from kvorum.rules.schedule import Schedule

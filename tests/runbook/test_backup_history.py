@@ -13,11 +13,13 @@ from kvorum.cli.kvorum.commands.backup import WITHOUT_QUORUM
 from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.datadir.inputs import open_input
-from kvorum.ops.backup import fanout, full, timeline
-from kvorum.ops.backup.catalog import read_catalog
-from kvorum.ops.backup.codec import Packer, Unpacker
-from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_backups
-from kvorum.ops.backup.store import DirectoryStore
+from kvorum.ops.backup.catalog import timeline
+from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.layout import read_catalog
+from kvorum.ops.backup.full import backup as full
+from kvorum.ops.backup.stores import fanout
+from kvorum.ops.backup.stores.store import DirectoryStore
+from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
 from kvorum.storage.buckets import AUTH_USERS
 from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended

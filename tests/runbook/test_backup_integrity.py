@@ -10,17 +10,18 @@ import pytest
 from kvorum.client import Client, op_put
 from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import ConfigError
-from kvorum.ops.backup import recording, timeline
-from kvorum.ops.backup.catalog import read_catalog
-from kvorum.ops.backup.codec import Packer, Unpacker
-from kvorum.ops.backup.errors import MANIFEST, StoreError
-from kvorum.ops.backup.incremental import IncrementalOptions, Spool
-from kvorum.ops.backup.metrics import ServiceMetrics
-from kvorum.ops.backup.restore import RestoreTarget, build_snapshot, choose_backups
-from kvorum.ops.backup.retention import Retention
-from kvorum.ops.backup.service import Service, ServiceOptions
-from kvorum.ops.backup.store import DirectoryStore
+from kvorum.ops.backup.catalog import timeline
+from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.layout import read_catalog
+from kvorum.ops.backup.full.retention import Retention
+from kvorum.ops.backup.service import recording
+from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
+from kvorum.ops.backup.service.metrics import ServiceMetrics
+from kvorum.ops.backup.service.service import Service, ServiceOptions
+from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
+from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_cluster
@@ -191,7 +192,7 @@ async def test_lag_counts_from_the_oldest_write_that_is_not_stored(tmp_path):
 
 @pytest.mark.parametrize("down", [0, extended(1)], ids=["first store", "second store"])
 async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, down, monkeypatch):
-    monkeypatch.setattr("kvorum.ops.backup.service.SYNC_INTERVAL_S", 0.2)
+    monkeypatch.setattr("kvorum.ops.backup.service.service.SYNC_INTERVAL_S", 0.2)
     stores = [DirectoryStore(tmp_path / name) for name in ("one", "other")]
     stores[1 - down].directory.mkdir()
     async with serving(*stores) as (client, figures):

@@ -16,7 +16,7 @@ import pyrage
 import pytest
 
 from kvorum.clock import unix_ms
-from kvorum.ops.backup.errors import MANIFEST
+from kvorum.ops.backup.stores.errors import MANIFEST
 from tests.cluster import start_cluster
 from tests.interop.packages import needs
 from tests.interop.params import extended

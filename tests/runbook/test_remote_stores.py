@@ -10,9 +10,9 @@ from shutil import which
 
 import pytest
 
-from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.fanout import put_marker, put_verified
-from kvorum.ops.backup.store import digest_of, open_store
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.fanout import put_marker, put_verified
+from kvorum.ops.backup.stores.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
 from tests.runbook.backups import (

@@ -12,9 +12,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.ops.backup import remote
-from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.store import Store, digest_of, open_store
+from kvorum.ops.backup.stores import remote
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import Store, digest_of, open_store
 from tests.interop.packages import needs
 from tests.seeds import SEED
 

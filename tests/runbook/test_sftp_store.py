@@ -12,9 +12,9 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.ops.backup import ssh
-from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.store import digest_of, open_store
+from kvorum.ops.backup.stores import ssh
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.runbook import remote_stores
 from tests.runbook.remote_stores import SSHD, sftp_server

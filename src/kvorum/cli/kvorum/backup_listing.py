@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvorum.cli.kvorum.table import format_table
-from kvorum.ops.backup.catalog import Catalog, format_time
-from kvorum.ops.backup.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.catalog.layout import Catalog, format_time
+from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.plural import pluralize
 

@@ -10,16 +10,16 @@ from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
 from kvorum.errors import ConfigError, WireError
-from kvorum.ops.backup.catalog import Catalog, format_time, parse_time, read_catalog
-from kvorum.ops.backup.codec import ENCRYPTED
-from kvorum.ops.backup.coverage import find_coverage, read_first_row
-from kvorum.ops.backup.lineage import Lineage, group_lineages
-from kvorum.ops.backup.listing import catalog_document
-from kvorum.ops.backup.position import read_position
-from kvorum.ops.backup.restore import RestoreTarget, choose_backups
+from kvorum.ops.backup.catalog.codec import ENCRYPTED
+from kvorum.ops.backup.catalog.coverage import find_coverage, read_first_row
+from kvorum.ops.backup.catalog.layout import Catalog, format_time, parse_time, read_catalog
+from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.listing import catalog_document
+from kvorum.ops.backup.catalog.position import read_position
 from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.connection_errors import reason_of
+from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 
 BACKUPS_MAX = 500
 """Older backups count towards the ranges, but are not listed."""

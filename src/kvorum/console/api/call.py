@@ -11,7 +11,7 @@ from typing import Any
 
 from kvorum.client import Client, TlsOptions
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.store import Store
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.doctor.activity import Activity
 from kvorum.ops.keys.browse import REVISION_MAX, Browser, intersect, readable_ranges
 from kvorum.ops.keys.measurement import Measurements

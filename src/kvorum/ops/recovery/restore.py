@@ -26,9 +26,9 @@ from kvorum.durable import fsync_directory, fsync_file
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.revision import main_of
-from kvorum.ops.backup.catalog import Backup
-from kvorum.ops.backup.errors import PART
-from kvorum.ops.backup.store import open_private
+from kvorum.ops.backup.catalog.layout import Backup
+from kvorum.ops.backup.stores.errors import PART
+from kvorum.ops.backup.stores.store import open_private
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import STOCK
 from kvorum.ops.recovery.sources import Snapshot

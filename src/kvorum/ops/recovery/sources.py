@@ -9,19 +9,19 @@ from pathlib import Path
 
 from kvorum.datadir.baseline import Baseline, differences
 from kvorum.datadir.inputs import open_input
-from kvorum.ops.backup.catalog import Backup, read_catalog
-from kvorum.ops.backup.codec import Unpacker
-from kvorum.ops.backup.lineage import group_lineages
-from kvorum.ops.backup.restore import (
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.layout import Backup, read_catalog
+from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.checks import Checks
+from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.recovery.comparison import replay_survivors
+from kvorum.ops.recovery.point_in_time import (
     RestoreTarget,
     build_snapshot,
     choose_backups,
     snapshot_at_revision,
 )
-from kvorum.ops.backup.store import Store
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import OperationError, ProgressCallback
-from kvorum.ops.recovery.comparison import replay_survivors
 from kvorum.ops.recovery.survivor import read_survivors
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import AlarmMember

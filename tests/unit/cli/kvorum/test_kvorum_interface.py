@@ -19,9 +19,9 @@ from kvorum.cli.shared.cobra import Context, Group, find, flag_set_of
 from kvorum.cli.shared.completion import candidates
 from kvorum.cli.shared.pflag import STRING, Flag, FlagSet
 from kvorum.cli.shared.settings import load_settings
-from kvorum.ops.backup.catalog import Backup
-from kvorum.ops.backup.listing import backup_document
-from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.catalog.layout import Backup
+from kvorum.ops.backup.catalog.listing import backup_document
+from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.local.member import LocalMember
 from kvorum.ops.plural import pluralize

@@ -6,7 +6,7 @@ from http.client import HTTPConnection
 import pytest
 
 from kvorum.cli.kvorum.status_page import status_page
-from kvorum.ops.backup.metrics import ServiceMetrics
+from kvorum.ops.backup.service.metrics import ServiceMetrics
 from tests.servers import free_port
 
 

@@ -29,23 +29,23 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.backup.catalog import FORMAT, new_directory_name, read_catalog
-from kvorum.ops.backup.codec import Packer, Unpacker
-from kvorum.ops.backup.errors import StoreError
-from kvorum.ops.backup.fanout import is_busy, wait_until_idle
-from kvorum.ops.backup.full import StoredBackup, take_backup
-from kvorum.ops.backup.incremental import IncrementalOptions
-from kvorum.ops.backup.lineage import Lineage, group_lineages
-from kvorum.ops.backup.listing import backup_document, catalog_document
-from kvorum.ops.backup.lock import StoreLock
-from kvorum.ops.backup.metrics import ServiceMetrics
-from kvorum.ops.backup.retention import Retention, apply_retention, expired_in_lineage
-from kvorum.ops.backup.service import Service, ServiceOptions
-from kvorum.ops.backup.sources import choose_members, is_corrupt
-from kvorum.ops.backup.store import Store, open_store
-from kvorum.ops.backup.sync_stores import StoreSync
+from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.layout import FORMAT, new_directory_name, read_catalog
+from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.listing import backup_document, catalog_document
+from kvorum.ops.backup.catalog.verification import verify_store
+from kvorum.ops.backup.full.backup import StoredBackup, take_backup
+from kvorum.ops.backup.full.retention import Retention, apply_retention, expired_in_lineage
+from kvorum.ops.backup.full.sources import choose_members, is_corrupt
+from kvorum.ops.backup.full.sync_stores import StoreSync
+from kvorum.ops.backup.service.incremental import IncrementalOptions
+from kvorum.ops.backup.service.metrics import ServiceMetrics
+from kvorum.ops.backup.service.service import Service, ServiceOptions
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.fanout import is_busy, wait_until_idle
+from kvorum.ops.backup.stores.lock import StoreLock
+from kvorum.ops.backup.stores.store import Store, open_store
 from kvorum.ops.backup.threads import to_daemon_thread
-from kvorum.ops.backup.verification import verify_store
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError, RefusedError

@@ -11,8 +11,8 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.interrupts import interrupt_event
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.errors import install_hint
-from kvorum.ops.backup.store import open_store
+from kvorum.ops.backup.stores.errors import install_hint
+from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.keys.browse import Browser
 from kvorum.tls.pem import read_chain
 

@@ -24,11 +24,11 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING, STRINGS, UINT64
 from kvorum.datadir.migrate import parse_target_version
 from kvorum.datadir.restore import RestoreOptions
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.catalog import parse_time
-from kvorum.ops.backup.codec import Unpacker
-from kvorum.ops.backup.restore import RestoreTarget
-from kvorum.ops.backup.store import open_store
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.layout import parse_time
+from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.restore import (
     TOKEN,
     RestorePlan,

@@ -1,0 +1,1 @@
+"""What a store holds: its layout and formats, its lineages, and what can be restored."""

@@ -1,0 +1,171 @@
+"""Compression and encryption of backups: zstd, then age.
+
+Standard tools can read the result:
+
+    age --decrypt --identity key.txt full.db.zst.age | zstd --decompress > full.db
+
+Only this module imports the two optional packages, and only on first use.
+"""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Any, BinaryIO, Final
+
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.ops.backup.stores.errors import install_hint
+
+LEVEL: Final = 3
+"""zstd's default: 300 MB/s or more on one core."""
+BLOCK_BYTES: Final = 4 << 20
+"""Large, because beside a busy thread each block waits 5 ms for the GIL."""
+COMPRESSED: Final = ".zst"
+ENCRYPTED: Final = ".age"
+PRIVATE: Final = "AGE-SECRET-KEY-"
+"""The prefix of age private keys."""
+_INSTALL: Final = install_hint("backup")
+
+
+class Packer:
+    """Compresses files and, if there are recipients, encrypts them.
+
+    It also encrypts to an ephemeral in-memory key, so that it can verify its own files.
+
+    Args:
+        recipients: public keys, `age1…` or `ssh-…`.
+
+    Raises:
+        ConfigError: a key is invalid, or a package is missing.
+    """
+
+    def __init__(self, recipients: Iterable[str] = ()) -> None:
+        self._zstd = _zstd()
+        self._recipients = [_recipient(recipient) for recipient in recipients]
+        self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
+        self._recipients += [key.to_public() for key in self._own_keys]
+        self.encrypts = bool(self._recipients)
+        self.suffix = COMPRESSED + (ENCRYPTED if self.encrypts else "")
+        """The file name suffix of its output."""
+
+    def pack(self, source: BinaryIO, target: BinaryIO) -> None:
+        """Compress and encrypt a stream, in constant memory."""
+        compressor = self._zstd.ZstdCompressor(level=LEVEL, write_checksum=True)
+        if not self._recipients:
+            compressor.copy_stream(source, target, read_size=BLOCK_BYTES, write_size=BLOCK_BYTES)
+            return
+        with compressor.stream_reader(source, closefd=False) as compressed:
+            _age().encrypt_io(compressed, target, self._recipients)
+
+    def unpacker(self) -> Unpacker:
+        """Return an unpacker for this packer's output."""
+        return Unpacker(keys=self._own_keys)
+
+    def pack_bytes(self, content: bytes) -> bytes:
+        target = io.BytesIO()
+        self.pack(io.BytesIO(content), target)
+        return target.getvalue()
+
+
+class Unpacker:
+    """Decrypts and decompresses the output of a `Packer`.
+
+    Args:
+        identities: files with age or SSH private keys.
+        keys: in-memory private keys.
+
+    Raises:
+        ConfigError: a file has no key, or a package is missing.
+    """
+
+    def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
+        self._zstd = _zstd()
+        self._identities = [*keys, *(key for path in identities for key in _identities(path))]
+
+    def can_try(self, name: str) -> bool:
+        """Return whether a file is unencrypted, or there is a key to try."""
+        return bool(self._identities) or not name.endswith(ENCRYPTED)
+
+    def unpack(self, name: str, source: BinaryIO, target: BinaryIO) -> None:
+        """Decrypt and decompress a stream; `name` is its name in the store.
+
+        Raises:
+            ConfigError: it is encrypted to another key.
+            CorruptionError: it is corrupt.
+        """
+        try:
+            if not name.endswith(ENCRYPTED):
+                self._zstd.ZstdDecompressor().copy_stream(source, target, BLOCK_BYTES, BLOCK_BYTES)
+                return
+            if not self._identities:
+                raise ConfigError(
+                    f"{name} is encrypted; pass the private key file with --age-identity"
+                )
+            writer = self._zstd.ZstdDecompressor().stream_writer(target, closefd=False)
+            _age().decrypt_io(source, writer, self._identities)
+            writer.flush()
+        except self._zstd.ZstdError as error:
+            raise _damaged(name, error) from None
+        except Exception as error:
+            # pyrage may not be installed. It reports corruption after the header as an OSError.
+            is_its_own = type(error).__name__ == "DecryptError"
+            if not is_its_own and not (isinstance(error, OSError) and error.errno is None):
+                raise
+            if "matching keys" in str(error):
+                raise ConfigError(f"{name} is encrypted for another key") from None
+            raise _damaged(name, error) from None
+
+
+def _damaged(name: str, error: Exception) -> CorruptionError:
+    return CorruptionError(name, None, str(error), "restore from another backup or store")
+
+
+def _zstd() -> Any:
+    try:
+        import zstandard  # noqa: PLC0415 - an extra
+    except ImportError:
+        raise ConfigError(f"zstandard is missing; {_INSTALL}") from None
+    return zstandard
+
+
+def _age() -> Any:
+    try:
+        import pyrage  # noqa: PLC0415 - an extra
+    except ImportError:
+        raise ConfigError(f"pyrage is missing; {_INSTALL}") from None
+    return pyrage
+
+
+def _recipient(text: str) -> Any:
+    age = _age()
+    if PRIVATE in text or "PRIVATE KEY" in text:  # also a whole key file
+        raise ConfigError(  # never echo the private key
+            "--age-recipient has a private key; pass the public one: `age-keygen -y KEY-FILE`"
+        )
+    kind = age.ssh if text.startswith("ssh-") else age.x25519
+    try:
+        return kind.Recipient.from_str(text.strip())
+    except age.RecipientError:
+        raise ConfigError(
+            f"{text!r} is not an age public key of a supported type: X25519 (age1…), ssh-ed25519 "
+            "or ssh-rsa; `age-keygen` generates a key pair"
+        ) from None
+
+
+def _identities(path: Path) -> list[Any]:
+    age = _age()
+    try:
+        content = path.read_bytes()
+    except OSError as error:
+        raise ConfigError(f"{path}: {(error.strerror or str(error)).lower()}") from None
+    try:
+        if b"PRIVATE KEY" in content:
+            return [age.ssh.Identity.from_buffer(content)]
+        lines = content.decode(errors="replace").split()
+        keys = [line for line in lines if line.startswith(PRIVATE)]
+        if keys:
+            return [age.x25519.Identity.from_str(key) for key in keys]
+    except age.IdentityError as error:
+        raise ConfigError(f"{path}: {error}") from None
+    raise ConfigError(f"{path} has no private key; `age-keygen --output {path}` generates one")

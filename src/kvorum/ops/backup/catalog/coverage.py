@@ -1,0 +1,94 @@
+"""How much of a running cluster's history a store can restore.
+
+Revisions are comparable only within one history. So a lineage counts only if the cluster's position
+can follow it, and the cluster's row at the lineage's last witness is the same or compacted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass
+
+from kvorum.client import Client
+from kvorum.errors import CompactedError
+from kvorum.mvcc.keyvalue import encode_tombstone
+from kvorum.mvcc.revision import main_of, row_key
+from kvorum.ops.backup.catalog.lineage import Lineage, witness_of
+from kvorum.ops.backup.catalog.position import Position
+from kvorum.ops.keys.reader import changes
+from kvorum.proto.kv_pb2 import Event
+from kvorum.proto.ranges import prefix_range
+
+ROW_S_MAX = 5.0
+
+ReadRow = Callable[[int], Awaitable[bytes | None]]
+"""Returns the cluster's first row of a revision; None if it is gone."""
+
+
+@dataclass(frozen=True, slots=True)
+class Coverage:
+    """The result of comparing a store with a cluster."""
+
+    lineage: Lineage | None
+    """The lineage that the cluster continues."""
+    uncovered: int = 0
+    """The number of the cluster's revisions after that lineage's newest restorable one."""
+    is_confirmed: bool = False
+    """A witness has matched, and not only the position."""
+    reason: str = ""
+    """Why the cluster does not continue the newest lineage with its ID, if there is one."""
+
+
+async def find_coverage(
+    lineages: Sequence[Lineage], position: Position, read_row: ReadRow
+) -> Coverage:
+    """Compare lineages, the most recent last, with a position that was read after them."""
+    reasons = []
+    for lineage in reversed(lineages):
+        last = lineage.last
+        if last.cluster_id != position.cluster_id:
+            continue
+        # Format 1 has no Raft offset.
+        offset = last.raft_offset if last.format > 1 else position.raft_offset_max
+        reason = position.divergence(last.cluster_id, lineage.newest_known, offset)
+        row = None
+        if not reason and (witness := _last_witness(lineage)):
+            revision, checksum, file = witness
+            row = await read_row(revision)
+            if row is not None and witness_of(row, file) != checksum:
+                reason = f"revision {revision} is not the one that was backed up"
+        if not reason:
+            return Coverage(lineage, position.revision - lineage.newest, row is not None)
+        reasons.append(reason)
+    return Coverage(None, reason=reasons[0] if reasons else "")
+
+
+def _last_witness(lineage: Lineage) -> tuple[int, int, str] | None:
+    """Return the revision, checksum and file of the newest witness that is a first row."""
+    witnesses = [
+        (segment.last, segment.witness, segment.name)
+        for backup in lineage.backups
+        for segment in backup.segments[-1:]
+        if segment.predecessor
+    ]
+    for text, checksum in lineage.last.witnesses.items():
+        row = bytes.fromhex(text)
+        if row == row_key(main_of(row)):
+            witnesses.append((main_of(row), checksum, lineage.last.file))
+    return max(witnesses, default=None)
+
+
+async def read_first_row(client: Client, revision: int) -> bytes | None:
+    """Return the first row of a revision as it is stored; None if it is gone. Raises WireError."""
+    everything = prefix_range(b"")
+    with suppress(CompactedError, TimeoutError):
+        # A compaction at exactly this revision may have removed some of its rows.
+        await client.kv.get(everything[0], revision=revision - 1, count_only=True)
+        events = changes(client, everything, revision - 1, revision, ends_there=True)
+        async with asyncio.timeout(ROW_S_MAX), aclosing(events):
+            async for event in events:
+                is_delete = event.type == Event.DELETE
+                return encode_tombstone(event.kv.key) if is_delete else event.kv.SerializeToString()
+    return None

@@ -1,0 +1,386 @@
+"""The layout of a backup store: one directory per full backup, with its incremental segments.
+
+    000042-20261217T134500Z-3fa9/
+        full.db.zst.age
+        manifest.json                 written after the snapshot; it commits the backup
+        <first>-<last>-<from ms>-<to ms>-<sha256>-<predecessor's sha256>-<witness>.changes.zst.age
+        refuted-after-<revision>      later segments did not match the cluster
+        clock-step-<first>-by-<ms>    the clock was stepped before that segment; see `timeline`
+        removed-through-<revision>-<number>   retention removed this lineage's backups up to there
+
+The leading number orders backups, because a clock can be set back. A segment's name holds all its
+metadata, so one listing shows a whole chain. Format 1 has no `format` field, no lineages and no
+predecessors. Readers ignore unknown manifest fields and files.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import secrets
+from collections.abc import Collection, Iterable, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from kvorum.clock import unix_ms as now_ms
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores.errors import MANIFEST, StoreError, translate_store_errors
+from kvorum.ops.backup.stores.store import Store
+
+FORMAT: Final = 2
+MANIFEST_BYTES_MAX: Final = 1 << 16
+SHA_DIGITS, PREDECESSOR_DIGITS = 32, 12
+"""The lengths of the SHA-256 prefixes in a segment's name."""
+FULL: Final = "full.db"
+"""The name of a snapshot, before the suffixes of its packing."""
+REFUTED: Final = "refuted-after-"
+"""The prefix of the marker file that invalidates the segments after a revision."""
+CLOCK_STEP: Final = "clock-step-"
+REMOVED: Final = "removed-through-"
+
+EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_TIME_MS_MAX: Final = 10**14
+_DIRECTORY = re.compile(r"(\d{6,})-(\d{8}T\d{6}Z)-[0-9a-f]{4}")
+_FULL = re.compile(r"full\.db\.zst(\.age)?")
+_SEGMENT = re.compile(
+    r"(\d+)-(\d+)-(\d{1,14})-(\d{1,14})-([0-9a-f]{32})"
+    r"(?:-([0-9a-f]{12})-([0-9a-f]{4}))?\.changes\.zst(?:\.age)?"
+)
+_ROW = re.compile(r"[0-9a-f]{34}")
+_REFUTED = re.compile(rf"{REFUTED}(\d+)")
+_CLOCK_STEP = re.compile(rf"{CLOCK_STEP}(\d+)-by-(-?\d{{1,14}})")
+_REMOVED = re.compile(rf"{REMOVED}(\d+)-(\d+)")
+_REQUIRED_FIELDS: Final = {
+    "file": str,
+    "cluster_id": str,
+    "member": str,
+    "revision": int,
+    "compact_revision": int,
+    "time_ms": int,
+    "size_bytes": int,
+    "sha256": str,
+    "hash_kv": int,
+}
+_MANIFEST_FIELDS: Final = _REQUIRED_FIELDS | {
+    "format": int,
+    "lineage": str,
+    "server_version": str,
+    "implementation": str,
+    "member_count": int,
+    "initial_cluster": str,
+    "cross_checked_with": str,
+    "raft_offset": int,
+    "witnesses": dict,
+    "gap": list,
+}
+"""The JSON types of manifest.json's fields, besides `folder` and `time`. An on-disk format."""
+_RARE_FIELDS: Final = {"without_quorum": bool, "supersedes": dict, "is_for_auth": bool}
+"""Further fields, which are written only if they are set."""
+
+Owner = tuple[str, str]
+"""A cluster ID and a lineage. Clusters that were started with the same flags share the ID."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Segment:
+    """An incremental backup file, with every revision from `first` to `last`."""
+
+    name: str
+    first: int
+    last: int
+    begin_ms: int
+    end_ms: int
+    """When the service received the first and the last revision."""
+    sha256: str
+    """A prefix of the stored file's checksum."""
+    predecessor: str = ""
+    """A prefix of the checksum of the previous segment, or of the full backup."""
+    witness: int = 0
+    """The checksum of the first row of revision `last`; see `lineage.witness_of`."""
+    step_ms: int = 0
+    """How far the clock was stepped since the previous segment, or the full backup."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Backup:
+    """A full backup and its chain of segments."""
+
+    directory: str
+    file: str
+    cluster_id: str
+    member: str
+    """The member that sent the snapshot."""
+    revision: int
+    compact_revision: int
+    """Older revisions are not in the backup; -1 if it was never compacted."""
+    time_ms: int
+    """When the member began to send the snapshot."""
+    size_bytes: int
+    sha256: str
+    """The checksum of the stored file."""
+    hash_kv: int
+    """The HashKV that the member reported and the snapshot matched."""
+    format: int = 1
+    lineage: str = ""
+    """Identifies one history of one cluster; see `lineage`."""
+    server_version: str = ""
+    implementation: str = ""
+    """The source member's implementation: `KVORUM` or `STOCK`."""
+    member_count: int = 0
+    initial_cluster: str = ""
+    """The voting members, in the syntax of `--initial-cluster`."""
+    cross_checked_with: str = ""
+    """A second member that had the same hash."""
+    raft_offset: int = 0
+    """See `Position`."""
+    witnesses: dict[str, int] = field(default_factory=dict)
+    """See `lineage.witnesses_of`."""
+    gap: list[int] = field(default_factory=list)
+    """The first and last revision that neither this backup nor the lineage's earlier ones have."""
+    without_quorum: bool = False
+    """No member served a linearizable read, so the cluster may have had later revisions."""
+    is_for_auth: bool = False
+    """It was taken ahead of the schedule, only because users or roles had changed."""
+    supersedes: dict[str, int] = field(default_factory=dict)
+    """The cluster's other lineages that had reached a higher revision, and that revision."""
+    segments: tuple[Segment, ...] = ()
+    stranded: tuple[Segment, ...] = ()
+    """Segments after a gap, which the chain does not reach."""
+
+    @property
+    def owner(self) -> Owner:
+        return self.cluster_id, self.lineage
+
+    @property
+    def order(self) -> tuple[int, int]:
+        """Its place in its lineage. Numbers alone repeat if a store was down."""
+        return self.revision, sequence_number(self.directory)
+
+    @property
+    def oldest(self) -> int:
+        """The earliest restorable revision."""
+        return max(self.compact_revision, 1)
+
+    @property
+    def newest(self) -> int:
+        """The latest restorable revision."""
+        return self.segments[-1].last if self.segments else self.revision
+
+    @property
+    def newest_ms(self) -> int:
+        """The time of the latest restorable revision."""
+        if any(segment.step_ms for segment in self.segments):
+            return self.segments[-1].end_ms
+        return max(self.time_ms, self.segments[-1].end_ms if self.segments else 0)
+
+    def ending_before(self, segment: Segment) -> Backup:
+        """Return the backup with its chain truncated before `segment`."""
+        at = self.segments.index(segment)
+        stranded = (*self.segments[at:], *self.stranded)
+        return replace(self, segments=self.segments[:at], stranded=stranded)
+
+    def manifest(self) -> bytes:
+        """Return the content of manifest.json."""
+        fields = {key: getattr(self, key) for key in _MANIFEST_FIELDS}
+        fields |= {key: value for key in _RARE_FIELDS if (value := getattr(self, key))}
+        document = {"folder": self.directory, **fields, "time": format_time(self.time_ms)}
+        return json.dumps(document, indent=1).encode() + b"\n"
+
+
+@dataclass(frozen=True, slots=True)
+class Unusable:
+    """A backup that nothing can be restored from."""
+
+    directory: str
+    reason: str
+    newest_ms: int = 0
+    """The end time of its last segment; 0 if it has none, or that is unknown."""
+    is_unreadable: bool = False
+    """The manifest could not be read from the store, but may be intact."""
+
+
+@dataclass(frozen=True, slots=True)
+class Catalog:
+    """The backups in a store, oldest first."""
+
+    backups: Sequence[Backup]
+    unusable: Sequence[Unusable] = ()
+
+
+def format_time(unix_ms: int) -> str:
+    """Format a time so that `--to-time` reads exactly that time back."""
+    moment = EPOCH + timedelta(milliseconds=unix_ms)
+    return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
+
+
+def parse_time(text: str) -> int:
+    """Return the Unix time in ms of a `--to-time`. Raises ConfigError."""
+    try:
+        moment = datetime.fromisoformat(text)
+    except ValueError:
+        raise ConfigError(f"--to-time {text!r} must be like 2026-12-17T09:30:00Z") from None
+    if moment.tzinfo is None:
+        moment = moment.replace(tzinfo=UTC)
+    time_ms = (moment - EPOCH) // timedelta(milliseconds=1)
+    if not 0 <= time_ms <= now_ms():
+        raise ConfigError(
+            f"--to-time {text} is {'in the future' if time_ms > 0 else 'before 1970'}"
+        )
+    return time_ms
+
+
+def sequence_number(directory: str) -> int:
+    """Return the sequence number in a backup's name, or 0 if it is not a backup's name."""
+    match = _DIRECTORY.fullmatch(directory)
+    return int(match[1]) if match else 0
+
+
+def time_of(directory: str) -> datetime:
+    """Return the time in a backup's name, or the epoch if it is not a valid date."""
+    try:
+        return datetime.strptime(directory.split("-")[1], "%Y%m%dT%H%M%SZ").replace(tzinfo=UTC)
+    except ValueError:
+        return EPOCH
+
+
+def new_directory_name(names: Iterable[str], unix_ms: int) -> str:
+    """Return the directory name for the next backup in a store that contains `names`."""
+    last = max((sequence_number(name.partition("/")[0]) for name in names), default=0)
+    moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
+    return f"{last + 1:06d}-{moment:%Y%m%dT%H%M%SZ}-{secrets.token_hex(2)}"
+
+
+def segment_name(segment: Segment, suffix: str) -> str:
+    return (
+        f"{segment.first:016d}-{segment.last:016d}-{segment.begin_ms}-{segment.end_ms}"
+        f"-{segment.sha256}-{segment.predecessor}-{segment.witness:04x}.changes{suffix}"
+    )
+
+
+def clock_step_name(segment: Segment) -> str:
+    return f"{CLOCK_STEP}{segment.first}-by-{segment.step_ms}"
+
+
+def parse_segments(files: Collection[str]) -> list[Segment]:
+    """Parse the segments among a directory's files, sorted by revision."""
+    steps = {int(read[1]): int(read[2]) for name in files if (read := _CLOCK_STEP.fullmatch(name))}
+    segments = [
+        Segment(
+            name=name,
+            first=int(read[1]),
+            last=int(read[2]),
+            begin_ms=int(read[3]),
+            end_ms=int(read[4]),
+            sha256=read[5],
+            predecessor=read[6] or "",
+            witness=int(read[7] or "0", 16),
+            step_ms=steps.get(int(read[1]), 0),
+        )
+        for name in files
+        if (read := _SEGMENT.fullmatch(name))
+    ]
+    return sorted(segments, key=lambda one: (one.first, one.last))
+
+
+def removed_through(files: Iterable[str]) -> tuple[int, int]:
+    """Return the highest `Backup.order` that the markers among some files record as removed."""
+    orders = ((int(read[1]), int(read[2])) for name in files if (read := _REMOVED.fullmatch(name)))
+    return max(orders, default=(0, 0))
+
+
+def group_by_backup(names: Iterable[str]) -> dict[str, list[str]]:
+    """Group file names by backup directory, oldest first."""
+    files_by_backup: dict[str, list[str]] = {}
+    for name in names:
+        directory, _, file = name.partition("/")
+        if file and sequence_number(directory):
+            files_by_backup.setdefault(directory, []).append(file)
+    return dict(sorted(files_by_backup.items(), key=lambda one: (sequence_number(one[0]), one[0])))
+
+
+def read_catalog(store: Store, names: Iterable[str] | None = None) -> Catalog:
+    """Read the manifests of a store, or only those of the directories in `names`.
+
+    Raises:
+        StoreError: the store cannot be listed.
+    """
+    backups: list[Backup] = []
+    unusable = []
+    for directory, files in group_by_backup(store.names() if names is None else names).items():
+        segments = parse_segments(files)
+        if MANIFEST not in files and not segments:
+            continue  # still being written, or its writer was killed
+        try:
+            backup = _with_chain(_read_manifest(store, directory, files), segments, files)
+        except (StoreError, ValueError) as error:
+            newest_ms = max((segment.end_ms for segment in segments), default=0)
+            unusable.append(
+                Unusable(directory, str(error), newest_ms, isinstance(error, StoreError))
+            )
+        else:
+            backups.append(backup if backup.lineage else _with_lineage(backup, backups))
+    return Catalog(backups, unusable)
+
+
+def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup:
+    """Read and validate a manifest. Raises ValueError or StoreError."""
+    if MANIFEST not in files:
+        raise ValueError(f"{MANIFEST} is missing")
+    with translate_store_errors(store.url), store.open(f"{directory}/{MANIFEST}") as file:
+        content = file.read(MANIFEST_BYTES_MAX)
+    try:
+        document = dict(json.loads(content))
+    except (ValueError, TypeError, RecursionError):
+        raise ValueError(f"{MANIFEST} is corrupt: it is not a JSON object") from None
+    if document.get("format", 1) not in range(1, FORMAT + 1):
+        raise ValueError(f"it has format {document['format']!r}; upgrade Kvorum to read it")
+    given = {}
+    for key, kind in {"folder": str, **_MANIFEST_FIELDS, **_RARE_FIELDS}.items():
+        if key == "folder" or key in _REQUIRED_FIELDS or key in document:
+            if type(document.get(key)) is not kind:
+                raise ValueError(f"{MANIFEST} is corrupt: the field {key} is missing or invalid")
+            given[key] = document[key]
+    del given["folder"]  # the directory may have been renamed
+    backup = Backup(directory=directory, **given)
+    if not (_FULL.fullmatch(backup.file) and 0 <= backup.time_ms < _TIME_MS_MAX and backup.sha256):
+        raise ValueError(f"{MANIFEST} is corrupt: its file name, time or checksum is invalid")
+    if not all(map(_ROW.fullmatch, backup.witnesses)):
+        raise ValueError(f"{MANIFEST} is corrupt: a witness is invalid")
+    if any(type(revision) is not int for revision in backup.supersedes.values()):
+        raise ValueError(f"{MANIFEST} is corrupt: the field supersedes is invalid")
+    if backup.file not in files:
+        raise ValueError(f"{backup.file} is missing")
+    return backup
+
+
+def _with_chain(backup: Backup, segments: Sequence[Segment], files: Sequence[str]) -> Backup:
+    """Attach the contiguous segments. They may overlap, but must not skip a revision."""
+    limits = [int(match[1]) for name in files if (match := _REFUTED.fullmatch(name))]
+    chain, rest = [], []
+    reached, digest = backup.revision, backup.sha256
+    for segment in segments:
+        is_linked = backup.format == 1 or segment.predecessor == digest[:PREDECESSOR_DIGITS]
+        is_refuted = bool(limits) and segment.last > min(limits)
+        if is_linked and segment.first <= reached + 1 <= segment.last and not is_refuted:
+            chain.append(segment)
+            reached, digest = segment.last, segment.sha256
+        else:
+            rest.append(segment)
+    stranded = tuple(segment for segment in rest if segment.last > reached)
+    return replace(backup, segments=tuple(chain), stranded=stranded)
+
+
+def _with_lineage(backup: Backup, earlier: Sequence[Backup]) -> Backup:
+    """Infer the lineage of a format 1 backup: it ends where the revision goes back."""
+    before = [
+        previous
+        for previous in earlier
+        if previous.format == 1 and previous.cluster_id == backup.cluster_id
+    ]
+    if before:
+        last = before[-1]
+        reached = [segment.last for segment in last.segments if segment.end_ms < backup.time_ms]
+        if backup.revision >= max(last.revision, *reached, 0):
+            return replace(backup, lineage=last.lineage)
+    return replace(backup, lineage=f"v1-{sequence_number(backup.directory)}")

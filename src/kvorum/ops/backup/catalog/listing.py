@@ -1,0 +1,57 @@
+"""The JSON form of a store's catalog."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvorum.ops.backup.catalog.layout import Backup, Catalog, format_time
+from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.legacy import with_legacy_fields
+
+
+def backup_document(backup: Backup) -> dict[str, object]:
+    """Return a backup's JSON form."""
+    document = {
+        "name": backup.directory,
+        "format": backup.format,
+        "lineage": backup.lineage,
+        "cluster_id": backup.cluster_id,
+        "member": backup.member,
+        "cross_checked_with": backup.cross_checked_with,
+        "implementation": backup.implementation,
+        "server_version": backup.server_version,
+        "member_count": backup.member_count,
+        "revision": backup.revision,
+        "compact_revision": backup.compact_revision,
+        "time": format_time(backup.time_ms),
+        "newest_revision": backup.newest,
+        "newest_time": format_time(backup.newest_ms),
+        "size_bytes": backup.size_bytes,
+        "sha256": backup.sha256,
+        "hash_kv": backup.hash_kv,
+        "segments": len(backup.segments),
+        "stranded_segments": len(backup.stranded),
+        "gap": backup.gap,
+        "without_quorum": backup.without_quorum,
+    }
+    return with_legacy_fields(document, segments="pieces")
+
+
+def catalog_document(catalog: Catalog) -> dict[str, Any]:
+    """Return a store's JSON form."""
+    return {
+        "backups": [backup_document(backup) for backup in catalog.backups],
+        "lineages": [
+            {
+                "id": lineage.id,
+                "cluster_id": lineage.last.cluster_id,
+                "backups": [backup.directory for backup in lineage.backups],
+                "ranges": lineage.ranges,
+                "gaps": lineage.gaps,
+            }
+            for lineage in group_lineages(catalog.backups)
+        ],
+        "unusable": [
+            {"name": entry.directory, "reason": entry.reason} for entry in catalog.unusable
+        ],
+    }

@@ -1,0 +1,78 @@
+"""`kvorum backup --verify`: reads every file of a store to determine what can be restored."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from pathlib import Path
+
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.fetch import download, fetch_full, fetch_segments
+from kvorum.ops.backup.catalog.layout import Backup, Catalog, Unusable, read_catalog
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.plural import pluralize
+
+
+@dataclass(frozen=True, slots=True)
+class VerificationResult:
+    """The result of verifying a store."""
+
+    catalog: Catalog
+    """The intact backups and segments."""
+    damage: list[str]
+    """Errors in segments. Corrupt full backups are in `catalog.unusable`."""
+    not_decrypted: list[str]
+    """Encrypted backups of which only the checksums were verified."""
+    uploads: list[str]
+    """Unfinished uploads; empty if the store does not list them."""
+
+
+def verify_store(
+    store: Store, unpacker: Unpacker, directory: Path, report_progress: ProgressCallback
+) -> VerificationResult:
+    """Check each file's checksum and, unless it is encrypted and there is no key, its content.
+
+    Raises:
+        StoreError: the store cannot be listed.
+        ConfigError: a backup is encrypted for another key than the given ones.
+    """
+    listed = read_catalog(store)
+    backups, unusable, damage = [], list(listed.unusable), list[str]()
+    for backup in listed.backups:
+        report_progress(
+            f"verifying {backup.directory} and {pluralize(len(backup.segments), 'segment')}"
+        )
+        try:
+            backups.append(_verify(store, backup, unpacker, directory / "file", damage))
+        except (StoreError, CorruptionError) as error:
+            unusable.append(Unusable(backup.directory, str(error), backup.newest_ms))
+    not_decrypted = [backup.directory for backup in backups if not unpacker.can_try(backup.file)]
+    uploads = []
+    try:
+        uploads = [upload.name for upload in store.uploads()]
+    except StoreError as error:
+        report_progress(f"warning: unfinished uploads were not listed: {error}")
+    return VerificationResult(Catalog(backups, unusable), damage, not_decrypted, uploads)
+
+
+def _verify(
+    store: Store, backup: Backup, unpacker: Unpacker, path: Path, damage: list[str]
+) -> Backup:
+    """Return the backup up to its first corrupt segment."""
+    unpacks = unpacker.can_try(backup.file)
+    if unpacks:
+        fetch_full(store, backup, unpacker, path)
+    else:
+        download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
+    for segment in backup.segments:
+        try:
+            if unpacks:
+                fetch_segments(store, backup, [segment], unpacker, path)
+            else:
+                download(store, f"{backup.directory}/{segment.name}", segment.sha256, None)
+        except (StoreError, CorruptionError) as error:
+            damage.append(str(error))
+            return backup.ending_before(segment)
+    return backup

@@ -1,0 +1,1 @@
+"""Taking a full backup, and the retention and synchronization that follow it."""

@@ -1,0 +1,492 @@
+"""Takes a full backup and verifies it.
+
+    1. A member streams its snapshot into the work directory.
+    2. A member restored from it must have the HashKV of this member and of a second one.
+    3. Meanwhile it is packed, and must unpack to the same bytes.
+    4. It is stored, and read back from each store.
+    5. The manifest is stored, which commits the backup.
+
+An interruption leaves a directory without a manifest, which is never treated as a backup.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import io
+import secrets
+import shutil
+from collections.abc import Awaitable, Callable, Collection, Sequence
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
+from functools import partial
+from pathlib import Path
+from tempfile import NamedTemporaryFile, TemporaryDirectory
+from typing import Any, BinaryIO, Final, cast
+
+from kvorum.client import Client
+from kvorum.clock import unix_ms
+from kvorum.datadir.hashkv import has_keys, hash_at
+from kvorum.datadir.inputs import open_input
+from kvorum.datadir.restore import RestoreOptions, restore
+from kvorum.errors import WireError
+from kvorum.logs.logger import NO_LOG
+from kvorum.ops.backup.catalog.codec import Packer
+from kvorum.ops.backup.catalog.fetch import revisions_of
+from kvorum.ops.backup.catalog.layout import (
+    FORMAT,
+    FULL,
+    Backup,
+    Owner,
+    new_directory_name,
+    read_catalog,
+    sequence_number,
+)
+from kvorum.ops.backup.catalog.lineage import (
+    Lineage,
+    divergence,
+    group_lineages,
+    superseded_by,
+    witnesses_of,
+)
+from kvorum.ops.backup.catalog.position import Position, read_position
+from kvorum.ops.backup.catalog.timeline import Timestamp, read_clock
+from kvorum.ops.backup.full.sources import (
+    choose_members,
+    current_members,
+    fetch_hash,
+    matches_hash,
+    member_hash,
+)
+from kvorum.ops.backup.offline_member import run_offline_member
+from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
+from kvorum.ops.backup.stores.fanout import put_verified, run_on_stores, sha256_of
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import (
+    ClusterView,
+    MemberView,
+    fetch_cluster_status,
+    member_client,
+)
+from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.implementation import implementation_of
+from kvorum.proto.rpc_pb2 import HashKVResponse
+
+SILENCE_S_MAX: Final = 900.0
+"""The timeout for each snapshot chunk.
+
+Before the first chunk the member reads the whole database, which can take minutes.
+"""
+START_S_MAX: Final = 900.0
+"""The timeout for the member on the restored copy to start and report its hash."""
+ATTEMPTS_MAX: Final = 3
+"""How many snapshots to take if a compaction overtakes the verification of each."""
+
+
+class VerificationError(OperationError):
+    """A backup does not match the member's data, or could not be verified."""
+
+
+class HashMismatchError(VerificationError):
+    """No other member has the source member's hash."""
+
+
+@dataclass(frozen=True, slots=True)
+class StoredBackup:
+    """A full backup that was just taken."""
+
+    backup: Backup
+    stores: set[Store]
+    """The stores that have it."""
+    position: Position
+    """The cluster's position just before the snapshot."""
+    boot_ms: int
+    """Identifies the setting of the clock that dated it; see `Timestamp`."""
+    owners: set[Owner]
+    """The cluster's lineages: this one, and those with its ID in the primary store."""
+
+
+async def take_backup(
+    client: Client,
+    stores: Sequence[Store],
+    packer: Packer,
+    work_dir: Path,
+    report_progress: ProgressCallback,
+    *,
+    new_lineage: str = "",
+    watched_lineage: str = "",
+    is_for_auth: bool = False,
+    make_room: Callable[[StoredBackup], Awaitable[bool]] | None = None,
+) -> StoredBackup:
+    """Take a full backup of the cluster, verify it, and store it in at least one store.
+
+    `work_dir` needs disk space for three databases. The caller may know more of the cluster's
+    history than the snapshots show: `new_lineage` is the reason to start a new lineage, and
+    `watched_lineage` names the lineage whose every revision the caller has seen. If no store takes
+    the backup, `make_room` is called; if that frees anything, the upload is repeated.
+
+    Raises:
+        WireError: the Snapshot RPC failed.
+        VerificationError: the verification failed, or could not be run. Nothing was stored.
+        StoreError: no store accepted the backup.
+        KvorumError, OSError: the test restore failed.
+    """
+    # List first, so that everything listed is older than the snapshot.
+    names, lineages, primary = await to_daemon_thread(_read_stores, stores, report_progress)
+    view = await fetch_cluster_status(client)
+    for warning in view.foreign_endpoints:
+        report_progress(f"warning: {warning}")
+    with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
+        snapshot = Path(temp_dir, FULL)
+        download = _Download(client, view, choose_members(view), packer, snapshot, report_progress)
+        backup, position, boot_ms = await download.run()
+        backup = replace(backup, directory=new_directory_name(names, unix_ms()))
+        backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
+        own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
+        watched = "" if backup.without_quorum else watched_lineage
+        candidates = _candidates(backup, own, primary, watched)
+        backup = _with_lineage(
+            backup, candidates, position, snapshot, report_progress, new_lineage, watched
+        )
+        backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
+        packed = Path(temp_dir, backup.file)
+        owners = {backup.owner, *(owner for owner in primary if owner[0] == backup.cluster_id)}
+        taken = StoredBackup(backup, set(), position, boot_ms, owners)
+        upload = partial(run_on_stores, stores, partial(_put, backup, packed), report_progress)
+        try:
+            return replace(taken, stores=await to_daemon_thread(upload))
+        except StoreError:
+            if make_room is None or not await make_room(taken):
+                raise
+        return replace(taken, stores=await to_daemon_thread(upload))
+
+
+def _read_stores(
+    stores: Sequence[Store], report_progress: ProgressCallback
+) -> tuple[list[str], list[Lineage], set[Owner]]:
+    """Return the file names and the lineages of all stores together, and the primary's lineages."""
+    names: list[str] = []
+    backups: dict[Store, Sequence[Backup]] = {}
+
+    def read(store: Store) -> None:
+        own = store.names()
+        names.extend(own)
+        backups[store] = read_catalog(store, own).backups
+
+    run_on_stores(stores, read, report_progress)
+    merged = [backup for store in stores for backup in backups.get(store, ())]
+    lineages = group_lineages(sorted(merged, key=lambda one: sequence_number(one.directory)))
+    return names[:], lineages, {backup.owner for backup in backups.get(stores[0], ())}
+
+
+def _candidates(
+    backup: Backup, own: Sequence[Lineage], primary: Collection[Owner], watched: str
+) -> list[Lineage]:
+    """Return the lineages that a backup may continue, best first."""
+    if backup.without_quorum:  # its member may have missed the end of its history
+        return [*reversed(own)]
+    # Only the latest, since an older one ended with a restore. But the latest in a shared secondary
+    # store may be that of another cluster with the same ID.
+    in_primary = [lineage for lineage in own if lineage.last.owner in primary]
+    return [lineage for lineage in own if lineage.id == watched] or [*own[-1:], *in_primary[-1:]]
+
+
+def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
+    """Return the backup as the first of a new lineage."""
+    with open_input(snapshot) as database:
+        witnesses = witnesses_of(database, backup)
+    return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
+
+
+def _with_lineage(
+    backup: Backup,
+    candidates: Sequence[Lineage],
+    position: Position,
+    snapshot: Path,
+    report_progress: ProgressCallback,
+    new_lineage: str,
+    watched: str,
+) -> Backup:
+    """Add the backup to the lineage that it continues, if any."""
+    reasons = []
+    with open_input(snapshot) as database:
+        for lineage in candidates:
+            is_watched = lineage.id == watched
+            reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
+            if not reason:  # a watch has the revisions in between, even if they are not stored yet
+                gap = [] if is_watched else _gap(lineage, backup, report_progress)
+                return replace(backup, lineage=lineage.id, gap=gap)
+            reasons.append(f"this starts a new lineage, after {lineage.id}: {reason}")
+    if reasons and not backup.without_quorum:
+        report_progress(reasons[0])
+    elif reasons:
+        newest = candidates[0].newest
+        report_progress(f"this starts a separate lineage; the store has revision {newest}")
+    return backup
+
+
+def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) -> list[int]:
+    first, last = lineage.newest + 1, backup.oldest - 1
+    if first > last:
+        return []
+    report_progress(f"gap: revisions {first} to {last} were compacted, and are in no backup yet")
+    return [first, last]
+
+
+@dataclass(frozen=True, slots=True)
+class _Download:
+    """Leaves a verified `snapshot`, and its packed form beside it."""
+
+    client: Client
+    view: ClusterView
+    members: Sequence[MemberView]
+    packer: Packer
+    snapshot: Path
+    report_progress: ProgressCallback
+
+    async def run(self) -> tuple[Backup, Position, int]:
+        """Use the best member whose hash a second one confirms. The number is `boot_ms`."""
+        sources: Sequence[tuple[MemberView, Position | None]] = await current_members(
+            self.client, self.view, self.members
+        ) or [(one, None) for one in sorted(self.members, key=lambda one: -one.applied_index)]
+        for source in sources[:-1]:
+            try:
+                return await self._from(*source)
+            except HashMismatchError as error:
+                self.report_progress(str(error))
+        return await self._from(*sources[-1])
+
+    async def _from(
+        self, member: MemberView, position: Position | None
+    ) -> tuple[Backup, Position, int]:
+        """Use one member. `position` is None if it serves no linearizable read."""
+        client, view, snapshot = self.client, self.view, self.snapshot
+        without_quorum = position is None
+        role = ", which has no quorum" if without_quorum else _role(view, member)
+        self.report_progress(f"taking a backup from {member.label}{role}")
+        others = [other for other in self.members if other is not member and not other.is_learner]
+        async with member_client(client, member) as source:
+            position = position or await read_position(source, serializable=True)
+            backup = replace(
+                self._describe(member, position),
+                implementation=await implementation_of(source),
+                without_quorum=without_quorum,
+            )
+            for _ in range(ATTEMPTS_MAX):
+                await asyncio.to_thread(snapshot.unlink, missing_ok=True)
+                started = await receive_snapshot(source, snapshot)
+                revisions = compacted, revision = revisions_of(snapshot)
+                # Concurrently, so that no compaction comes between the two.
+                response, *second = await asyncio.gather(
+                    member_hash(source, revision, compacted),
+                    *(fetch_hash(client, member, revision, compacted) for member in others[:1]),
+                )
+                backup = replace(
+                    backup, revision=revision, compact_revision=compacted, time_ms=started.unix_ms
+                )
+                if response is not None and (verified := await self._verify(backup, response)):
+                    break
+                self.report_progress(
+                    f"the member compacted revision {revision} before the copy was compared"
+                )
+            else:
+                raise VerificationError(
+                    f"a compaction overtook the verification {ATTEMPTS_MAX} times, so nothing was "
+                    "stored. Set the compaction retention to more than a snapshot takes"
+                )
+        witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
+        if not witness and len(view.members) > 1:
+            self.report_progress(f"no second member could confirm the hash of {member.label}")
+        return replace(verified, cross_checked_with=witness), position, started.boot_ms
+
+    def _describe(self, member: MemberView, position: Position) -> Backup:
+        """Return what is known of a backup before its snapshot."""
+        voters = [f"{voter.label}={url}" for voter in self.view.voters for url in voter.peer_urls]
+        return Backup(
+            directory="",
+            file=FULL + self.packer.suffix,
+            cluster_id=position.cluster_id,
+            member=member.label,
+            revision=0,
+            compact_revision=0,
+            time_ms=0,
+            size_bytes=0,
+            sha256="",
+            hash_kv=0,
+            format=FORMAT,
+            server_version=position.status.version,
+            member_count=len(self.view.voters),
+            initial_cluster=",".join(voters),
+            raft_offset=position.raft_offset_min,
+        )
+
+    async def _verify(self, backup: Backup, response: HashKVResponse) -> Backup | None:
+        """Pack and restore the snapshot. Return None if it cannot be compared with `response`."""
+        cluster_id = f"{response.header.cluster_id:x}"
+        backup = replace(backup, cluster_id=cluster_id, hash_kv=response.hash)
+        packed, is_equal = await asyncio.gather(
+            asyncio.to_thread(_pack, self.packer, self.snapshot, backup),
+            self._restore(backup),
+            return_exceptions=True,  # both must have ended before the files are reused
+        )
+        # If the restored member has the hash, so has the file, which saves a pass over it.
+        verdict = is_equal is True or await matches_hash(
+            response, self.snapshot, None, backup.revision
+        )
+        if verdict is False:
+            raise HashMismatchError(
+                f"the snapshot of {backup.member} does not match that member's hash"
+            )
+        if isinstance(packed, BaseException):
+            raise packed
+        if isinstance(is_equal, BaseException):
+            raise is_equal
+        return packed if verdict else None
+
+    async def _restore(self, backup: Backup) -> bool:
+        with TemporaryDirectory(dir=self.snapshot.parent, ignore_cleanup_errors=True) as temp_dir:
+            options = RestoreOptions(snapshot=self.snapshot, data_dir=Path(temp_dir, "restored"))
+            await asyncio.to_thread(restore, options, NO_LOG)
+            is_equal = await verify_restore(self.snapshot, options.data_dir, backup)
+            await asyncio.to_thread(shutil.rmtree, options.data_dir)
+        return is_equal
+
+
+async def _cross_check(
+    client: Client,
+    member: MemberView,
+    others: Sequence[MemberView],
+    known: Sequence[HashKVResponse | None],
+    response: HashKVResponse,
+    snapshot: Path,
+    revisions: tuple[int, int],
+) -> str:
+    """Return a second member that has the snapshot's hash; empty if none can be compared.
+
+    `known` has the hashes already fetched for the first of `others`. `revisions` are the snapshot's
+    compaction revision and latest revision.
+
+    Raises:
+        HashMismatchError: all comparable members differ.
+    """
+    (compacted, revision), differing = revisions, []
+    for number, other in enumerate(others):
+        is_known = number < len(known)
+        other_hash = (
+            known[number] if is_known else await fetch_hash(client, other, revision, compacted)
+        )
+        if other_hash and (other_hash.hash, other_hash.compact_revision) == (
+            response.hash,
+            response.compact_revision,
+        ):
+            return other.label
+        verdict = await matches_hash(other_hash, snapshot, None, revision)
+        if verdict:
+            return other.label
+        differing += [other.label] if verdict is False else []
+    if differing:
+        raise HashMismatchError(
+            f"{member.label} differs from {', '.join(differing)} at revision {revision}, so it is"
+            " not backed up. Compare the members with `etcdctl endpoint hashkv --cluster`"
+        )
+    return ""
+
+
+def _role(view: ClusterView, member: MemberView) -> str:
+    if member.id == view.leader_id:
+        return (
+            ", the leader: no follower is healthy and free of alarms"
+            if len(view.members) > 1
+            else ""
+        )
+    return ", a follower"
+
+
+async def receive_snapshot(source: Client, path: Path) -> Timestamp:
+    """Write a member's snapshot to a file; return the time of its first chunk."""
+    started = None
+    parts = source.maintenance.snapshot()
+    with path.open("xb") as file:
+        async with aclosing(parts):
+            while True:
+                try:
+                    async with asyncio.timeout(SILENCE_S_MAX):
+                        part = await anext(parts)
+                except StopAsyncIteration:
+                    return started or read_clock()
+                except WireError:
+                    raise  # a request's timeout is a TimeoutError too
+                except TimeoutError:
+                    raise OperationError(
+                        f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was aborted"
+                    ) from None
+                started = started or read_clock()
+                file.write(part.blob)
+
+
+async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool:
+    """Start a member on a restored snapshot, and compare its hash with the snapshot's.
+
+    Returns:
+        Whether it is also the hash that the source member reported.
+
+    Raises:
+        OperationError: it does not start.
+        VerificationError: the hashes differ.
+    """
+    compacted, revision = backup.compact_revision, backup.revision
+    start = partial(run_offline_member, "hash", data_dir, str(revision), timeout_s=START_S_MAX)
+    restored_hash = int(await to_daemon_thread(start))
+    # They differ, for one, if the source member had compacted further than its snapshot.
+    if restored_hash == backup.hash_kv:
+        return True
+
+    def agrees() -> bool:
+        with open_input(snapshot) as copy:
+            # With no live key, the hash changes while the member finishes a compaction.
+            same = hash_at(copy, revision, compacted) == restored_hash
+            return same or (compacted > 0 and not has_keys(copy, revision))
+
+    if not await asyncio.to_thread(agrees):
+        raise VerificationError(
+            f"a member on the restored copy has different keys at revision {revision}"
+        )
+    return False
+
+
+def _pack(packer: Packer, snapshot: Path, backup: Backup) -> Backup:
+    """Write the backup's file beside the snapshot, and verify the round trip."""
+    packed = snapshot.with_name(backup.file)
+    with snapshot.open("rb") as source, packed.open("wb") as target:
+        packer.pack(source, target)
+    with packed.open("rb") as source, snapshot.open("rb") as expected:
+        comparison = _Comparison(expected)
+        packer.unpacker().unpack(packed.name, source, cast(BinaryIO, comparison))
+        if not comparison.is_equal or expected.read(1):
+            raise VerificationError("the packed backup does not unpack to the snapshot")
+    return replace(backup, size_bytes=packed.stat().st_size, sha256=sha256_of(packed))
+
+
+class _Comparison(io.RawIOBase):
+    """Compares what is written to it with a file."""
+
+    def __init__(self, expected: BinaryIO) -> None:
+        self._expected, self.is_equal = expected, True
+
+    def write(self, block: Any) -> int:
+        self.is_equal &= self._expected.read(len(block)) == block
+        return len(block)
+
+
+def _put(backup: Backup, packed: Path, store: Store) -> None:
+    snapshot, manifest = (f"{backup.directory}/{file}" for file in (backup.file, MANIFEST))
+    try:
+        put_verified(store, snapshot, packed, backup.sha256)
+        with NamedTemporaryFile(buffering=0) as file:  # a slow store outlives the directory
+            file.write(backup.manifest())
+            put_verified(store, manifest, Path(file.name))
+    except StoreError:
+        with suppress(StoreError):  # on a full store, the snapshot would block the next one
+            store.remove(manifest)
+            store.remove(snapshot)
+        raise

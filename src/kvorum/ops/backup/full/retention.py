@@ -1,0 +1,216 @@
+"""Backup retention, applied to each lineage separately. A backup stays if any rule keeps it.
+
+A backup is removed together with its segments. A lineage always keeps its last backup, and the one
+that reaches its latest revision. A marker keeps the other store from copying a removed one back.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from functools import partial
+from typing import Final
+
+from kvorum.client import Client
+from kvorum.clock import unix_ms
+from kvorum.ops.backup.catalog.fetch import check_files
+from kvorum.ops.backup.catalog.layout import (
+    FULL,
+    REMOVED,
+    Backup,
+    Owner,
+    group_by_backup,
+    parse_segments,
+    read_catalog,
+    sequence_number,
+    time_of,
+)
+from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.full.backup import StoredBackup
+from kvorum.ops.backup.full.sources import is_corrupt
+from kvorum.ops.backup.stores.errors import MANIFEST, StoreError, Upload
+from kvorum.ops.backup.stores.fanout import put_marker
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.errors import ProgressCallback
+
+ALWAYS_KEPT: Final = 3
+"""Tiered retention always keeps this many recent backups, even if the clock jumps ahead."""
+
+_HOUR, _DAY = timedelta(hours=1), timedelta(days=1)
+TIERS: Final = ((_HOUR, timedelta(0)), (_DAY, _HOUR), (7 * _DAY, _DAY), (28 * _DAY, 7 * _DAY))
+"""The tiers, as (maximum age, interval between kept backups).
+
+All backups for an hour, hourly for a day, daily for a week, weekly for four weeks.
+"""
+IDLE_S_MAX: Final = 3600.0
+"""An upload that has not grown for this long is abandoned. Every transport times out sooner."""
+
+
+@dataclass(frozen=True, slots=True)
+class Retention:
+    """The retention rules. If neither is set, everything is kept."""
+
+    keep: int = 0
+    """The number of most recent backups to keep."""
+    tiered: bool = False
+    """Whether to apply the tiers in `TIERS`."""
+
+
+def expired_backups(
+    directories: Sequence[str], keep: int, *, tiered: bool, now: datetime
+) -> list[str]:
+    """Return the backups of one lineage, given oldest first, that no rule keeps."""
+    if not keep and not tiered:
+        return []
+    kept = set(directories[-keep:] if keep else ())
+    if tiered:
+        kept.update(directories[-ALWAYS_KEPT:])
+        slots: set[tuple[timedelta, int]] = set()
+        for directory in directories:
+            slot = _slot(time_of(directory), now)
+            if slot is not None and not (slot[0] and slot in slots):
+                slots.add(slot)
+                kept.add(directory)
+    return [name for name in directories if name not in kept]
+
+
+def _slot(moment: datetime, now: datetime) -> tuple[timedelta, int] | None:
+    """Return the time slot of which one backup is kept (length 0: all), or None if too old."""
+    for age, length in TIERS:
+        if now - moment <= age:
+            return length, int(moment.timestamp() // length.total_seconds()) if length else 0
+    return None
+
+
+def expired_in_lineage(lineage: Lineage, retention: Retention, now: datetime) -> list[str]:
+    """Return the backups of a lineage that retention removes."""
+    furthest = max(reversed(lineage.backups), key=lambda backup: backup.newest)
+    directories = [backup.directory for backup in lineage.backups]
+    # The rules apply again without the others, so that a burst of those cannot evict the history.
+    regular = [backup.directory for backup in lineage.with_quorum if not backup.is_for_auth]
+    expire = partial(expired_backups, keep=retention.keep, tiered=retention.tiered, now=now)
+    kept = set(regular).difference(expire(regular)) | {furthest.directory}
+    return [name for name in expire(directories) if name not in kept]
+
+
+def retention_time(backups: Iterable[Backup], now: datetime) -> datetime:
+    """Return the time from which ages count. A clock that jumps ahead costs one day of backups."""
+    times = sorted(time_of(backup.directory) for backup in backups)
+    return min(now, times[-ALWAYS_KEPT] + _DAY) if len(times) >= ALWAYS_KEPT else now
+
+
+def is_abandoned(upload: Upload, now: datetime, *, needs_room: bool) -> bool:
+    """Return whether an upload of a backup's file will never be finished."""
+    directory, _, file = upload.name.partition("/")
+    if upload.is_alive or not sequence_number(directory) or "/" in file:
+        return False
+    return (
+        now.timestamp() - upload.active_s > IDLE_S_MAX
+        or (file.startswith(FULL) and now - time_of(directory) > _DAY)
+        # Not always, because earlier releases do not lock their temporary files.
+        or (needs_room and upload.is_alive is False)
+    )
+
+
+async def apply_retention(
+    client: Client,
+    store: Store,
+    retention: Retention,
+    taken: StoredBackup,
+    in_use: Collection[str],
+    report_progress: ProgressCallback,
+) -> bool:
+    """Clean a store up after a full backup, even if that did not fit. The caller has the lock.
+
+    Returns:
+        Whether anything was removed.
+
+    Raises:
+        WireError, StoreError, CorruptionError: not everything was removed.
+    """
+    now, needs_room = datetime.fromtimestamp(unix_ms() / 1000, UTC), store not in taken.stores
+    has_aborted = await to_daemon_thread(_abort_uploads, store, now, needs_room, report_progress)
+    if is_corrupt(await fetch_cluster_status(client)):
+        report_progress(f"retention skipped for {store.url}: the CORRUPT alarm is active")
+        return has_aborted
+    expired = await to_daemon_thread(
+        remove_expired, store, retention, taken.backup, in_use, now, taken.owners
+    )
+    for directory in expired:
+        report_progress(f"removed {directory} from {store.url}")
+    return has_aborted or bool(expired)
+
+
+def _abort_uploads(
+    store: Store, now: datetime, needs_room: bool, report_progress: ProgressCallback
+) -> bool:
+    has_aborted = False
+    try:
+        for upload in store.uploads():
+            if is_abandoned(upload, now, needs_room=needs_room):
+                store.abort(upload)
+                has_aborted = True
+                report_progress(f"removed the abandoned upload {upload.name} from {store.url}")
+    except StoreError as error:  # this takes permissions that a backup does not need
+        report_progress(f"warning: abandoned uploads were not cleaned up: {error}")
+    return has_aborted
+
+
+def remove_expired(
+    store: Store,
+    retention: Retention,
+    newest: Backup,
+    in_use: Collection[str],
+    now: datetime,
+    owners: Collection[Owner] | None = None,
+) -> list[str]:
+    """Remove expired and abandoned partial backups. Return the expired ones.
+
+    It covers the lineages of `newest`'s cluster ID; with `owners`, only those among them.
+    """
+    names = store.names()
+    files = group_by_backup(names)
+    own = [
+        backup
+        for backup in (read_catalog(store, names).backups if retention != Retention() else ())
+        if backup.cluster_id == newest.cluster_id and (owners is None or backup.owner in owners)
+    ]
+    expired: list[str] = []
+    markers = []
+    for lineage in group_lineages(own):
+        directories = set(expired_in_lineage(lineage, retention, retention_time(own, now)))
+        removable = [one for one in lineage.backups if one.directory in directories - {*in_use}]
+        if removable:
+            if lineage.last.directory != newest.directory:
+                check_files(store, lineage.last)  # it may be all that the lineage has left
+            expired += [backup.directory for backup in removable]
+            # Its holder is removed only with a later marker, so they do not pile up.
+            revision, number = max(backup.order for backup in removable)
+            markers.append(f"{lineage.last.directory}/{REMOVED}{revision}-{number}")
+    # A directory from the last day may still be being written. One with segments and a snapshot has
+    # lost only its manifest, which the secondary store may have.
+    incomplete = [
+        directory
+        for directory, left in files.items()
+        if MANIFEST not in left
+        and not (parse_segments(left) and any(file.startswith(FULL) for file in left))
+        and sequence_number(directory) < sequence_number(newest.directory)
+        and now - time_of(directory) > _DAY
+    ]
+    with suppress(StoreError):  # a full store may take them only afterwards
+        while markers:
+            put_marker(store, markers[-1])
+            markers.pop()
+    for directory in (*expired, *incomplete):
+        # Latest segment first, snapshot last: after an interruption the rest is still valid.
+        segments = [segment.name for segment in reversed(parse_segments(files[directory]))]
+        rest = sorted(set(files[directory]).difference(segments), key=lambda one: one != MANIFEST)
+        for file in (*segments, *rest):
+            store.remove(f"{directory}/{file}")
+    for marker in markers:
+        put_marker(store, marker)
+    return expired

@@ -1,0 +1,139 @@
+"""Selection of the member to back up, and comparison of a copy with the members' HashKV."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Sequence
+from contextlib import suppress
+from itertools import chain
+from pathlib import Path
+
+from kvorum.client import Client
+from kvorum.datadir.hashkv import has_keys, hash_at
+from kvorum.datadir.incremental import PointInTimeView
+from kvorum.datadir.inputs import open_input
+from kvorum.errors import CompactedError, WireError
+from kvorum.ops.backup.catalog.position import Position, read_position
+from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, member_client
+from kvorum.ops.errors import OperationError
+from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
+from kvorum.proto.versions import Version
+
+HASH_KV_SINCE = Version(3, 3)
+"""Without it a backup cannot be verified."""
+
+
+def has_corrupt_alarm(status: StatusResponse, member_id: int) -> bool:
+    """Return whether a status lists a member's CORRUPT alarm. Unlike Alarm, it needs no quorum."""
+    return any(f"memberID:{member_id} alarm:CORRUPT" in error for error in status.errors)
+
+
+def is_corrupt(view: ClusterView) -> bool:
+    """Return whether any member has a CORRUPT alarm."""
+    errors = (error for member in view.members if member.status for error in member.status.errors)
+    return any(alarm.alarm == CORRUPT for alarm in view.alarms) or "CORRUPT" in "".join(errors)
+
+
+def choose_members(view: ClusterView) -> list[MemberView]:
+    """Return the members that can serve as a source, best first.
+
+    The best is the most advanced follower without an alarm. Without quorum any member will do: that
+    is when a backup matters most.
+
+    Raises:
+        OperationError: no member qualifies.
+    """
+    view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save FILE`")
+    statuses = [member.status for member in view.members if member.status is not None]
+    if not statuses:
+        raise OperationError("no member is reachable; check --endpoints")
+    corrupt = {alarm.memberID for alarm in view.alarms if alarm.alarm == CORRUPT}
+    corrupt |= {
+        member.id for member in view.members for at in statuses if has_corrupt_alarm(at, member.id)
+    }
+    alarmed = {alarm.memberID for alarm in view.alarms}
+
+    def rank(member: MemberView) -> tuple[bool, bool, bool, int]:
+        return (
+            member in view.healthy,
+            member.id not in alarmed,
+            member.id != view.leader_id,
+            member.applied_index,
+        )
+
+    usable = [
+        member for member in view.members if member.status is not None and member.id not in corrupt
+    ]
+    if not usable:
+        raise OperationError(
+            "every reachable member has a CORRUPT alarm, so nothing was backed up; `etcdctl "
+            "snapshot save FILE` copies a member as it is"
+        )
+    return sorted(usable, key=rank, reverse=True)
+
+
+async def current_members(
+    client: Client, view: ClusterView, members: Sequence[MemberView]
+) -> list[tuple[MemberView, Position]]:
+    """Return those of `members` that serve a linearizable read, each with its position.
+
+    The status does not tell: a member that names the leader may receive no entries, and the peers
+    of one that seems alone may only be unreachable from here.
+    """
+
+    async def read(member: MemberView) -> list[tuple[MemberView, Position]]:
+        async with member_client(client, member) as source:
+            with suppress(*NO_QUORUM):
+                return [(member, await read_position(source))]
+        return []
+
+    voters = [member for member in members if not member.is_learner]
+    for _ in range(2 if view.has_quorum else 1):  # an election may fail the first round
+        if current := list(chain.from_iterable(await asyncio.gather(*map(read, voters)))):
+            return current
+    return []
+
+
+async def member_hash(member: Client, revision: int, compacted: int) -> HashKVResponse | None:
+    """Return a member's hash at a revision; None if that has been compacted.
+
+    `compacted` is the compaction revision of the copy that the hash is for. At the compaction
+    revision itself a member rejects the request, or reports the hash from before the compaction,
+    which covers rows that the copy lacks. If nothing was written since, the current hash serves
+    instead.
+    """
+    with suppress(CompactedError):
+        response = await member.maintenance.hash_kv(revision=revision, timeout_s=None)
+        if response.compact_revision >= compacted:
+            return response
+    response = await member.maintenance.hash_kv(timeout_s=None)
+    return response if response.header.revision == revision else None
+
+
+async def fetch_hash(
+    client: Client, member: MemberView, revision: int, compacted: int
+) -> HashKVResponse | None:
+    """Return the hash of a member that may lag; None if it is unreachable or has compacted it."""
+    async with member_client(client, member) as one:
+        with suppress(WireError):  # without quorum it may still have the revision
+            await one.kv.get(b"\0", count_only=True)
+        with suppress(WireError):
+            return await member_hash(one, revision, compacted)
+    return None
+
+
+async def matches_hash(
+    response: HashKVResponse | None, database: Path, changes: Path | None, revision: int
+) -> bool | None:
+    """Return whether a snapshot plus `changes` has a member's hash; None if undecidable."""
+    if response is None:
+        return None
+
+    def compare() -> bool | None:
+        with open_input(database) as base, PointInTimeView(base, changes, revision) as copy:
+            if hash_at(copy, revision, response.compact_revision) == response.hash:
+                return True
+            # With no live key, the hash depends on what a compaction has not removed yet.
+            return None if response.compact_revision > 0 and not has_keys(copy, revision) else False
+
+    return await asyncio.to_thread(compare)

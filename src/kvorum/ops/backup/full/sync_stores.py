@@ -1,0 +1,147 @@
+"""Synchronization of the primary and secondary backup stores.
+
+Either may be shared with other clusters, so only the lineages of this one are copied.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from contextlib import suppress
+from datetime import UTC, datetime
+from itertools import permutations
+from pathlib import Path
+from tempfile import NamedTemporaryFile
+
+from kvorum.clock import unix_ms
+from kvorum.errors import CorruptionError, KvorumError
+from kvorum.ops.backup.catalog.codec import ENCRYPTED
+from kvorum.ops.backup.catalog.fetch import download
+from kvorum.ops.backup.catalog.layout import (
+    CLOCK_STEP,
+    REFUTED,
+    Backup,
+    Owner,
+    group_by_backup,
+    parse_segments,
+    read_catalog,
+    removed_through,
+)
+from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.full.retention import Retention, expired_in_lineage, retention_time
+from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
+from kvorum.ops.backup.stores.fanout import put_verified
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.plural import pluralize
+
+
+class StoreSync:
+    """Copies the files that one store has and another lacks.
+
+    It never copies a corrupt file, a backup that retention has removed or would remove, or, with
+    `is_encrypted`, an unencrypted one. `work_dir` needs disk space for one file.
+    """
+
+    def __init__(
+        self,
+        stores: Sequence[Store],
+        retention: Retention,
+        work_dir: Path,
+        report_progress: ProgressCallback,
+        *,
+        is_encrypted: bool,
+    ) -> None:
+        self._stores, self._retention, self._work_dir = stores, retention, work_dir
+        self._report_progress, self._is_encrypted = report_progress, is_encrypted
+        self._skipped: set[tuple[Store, str]] = set()
+        """The corrupt and the unencrypted files that have been reported."""
+
+    def run(self, owners: Collection[Owner]) -> None:
+        """Synchronize the lineages in `owners`.
+
+        Raises:
+            StoreError: a store failed; the files copied so far stay.
+            CorruptionError: a file was newly found corrupt; all others were copied.
+        """
+        if len(self._stores) == 1:
+            return
+        files, backups = {}, dict[str, Backup]()
+        for store in self._stores:
+            names = store.names()
+            files[store] = group_by_backup(names)
+            for backup in read_catalog(store, names).backups:
+                known = backups.get(backup.directory, backup)
+                if backup.owner in owners and backup.newest >= known.newest:
+                    backups[backup.directory] = backup
+        now = retention_time(backups.values(), datetime.fromtimestamp(unix_ms() / 1000, UTC))
+        lineages = group_lineages(sorted(backups.values(), key=lambda backup: backup.order))
+        errors: list[KvorumError] = []
+        for source, target in permutations(self._stores, 2):
+            try:
+                for lineage in lineages:
+                    expired = expired_in_lineage(lineage, self._retention, now)
+                    present = [files[target].get(one.directory, []) for one in lineage.backups]
+                    removed = max(map(removed_through, present))
+                    for backup, had in zip(lineage.backups, present, strict=True):
+                        is_wanted = backup.order > removed and backup.directory not in expired
+                        if is_wanted or MANIFEST in had:
+                            offered = files[source].get(backup.directory, [])
+                            errors += self._copy_backup(source, target, backup, offered, had)
+            except StoreError as error:  # a full store can still be the source
+                errors.append(error)
+        if errors:
+            raise errors[0]
+
+    def _copy_backup(
+        self, source: Store, target: Store, backup: Backup, offered: list[str], had: list[str]
+    ) -> list[CorruptionError]:
+        if MANIFEST not in had and not (MANIFEST in offered and backup.file in offered):
+            return []
+        checksums = {backup.file: backup.sha256}
+        checksums |= {name: "" for name in offered if name.startswith((REFUTED, CLOCK_STEP))}
+        checksums |= {segment.name: segment.sha256 for segment in parse_segments(offered)}
+        checksums[MANIFEST] = ""  # last, because it commits the backup
+        missing = [file for file in checksums if file in offered and file not in had]
+        if self._is_encrypted and not backup.file.endswith(ENCRYPTED):
+            if missing and (source, backup.directory) not in self._skipped:
+                self._skipped.add((source, backup.directory))
+                self._report_progress(
+                    f"{backup.directory} is not encrypted, so it is not copied to {target.url}"
+                )
+            return []
+        if MANIFEST in missing and backup.file in had and not _is_intact(target, backup):
+            missing.insert(0, backup.file)  # its writer died before it had read it back
+        errors, count = [], 0
+        try:
+            for file in missing:
+                name = f"{backup.directory}/{file}"
+                try:
+                    if (source, name) not in self._skipped:
+                        self._copy(source, target, name, checksums[file])
+                        count += 1
+                        continue
+                except CorruptionError as error:
+                    self._skipped.add((source, name))
+                    errors.append(error)
+                if file == backup.file:
+                    break  # the rest is useless without the snapshot
+        finally:
+            if count:
+                self._report_progress(
+                    f"copied {pluralize(count, 'file')} of {backup.directory} from {source.url} "
+                    f"to {target.url}"
+                )
+        return errors
+
+    def _copy(self, source: Store, target: Store, name: str, sha256: str) -> None:
+        with NamedTemporaryFile(dir=self._work_dir) as temp_file:
+            download(source, name, sha256, temp_file)  # type: ignore[arg-type]
+            temp_file.flush()
+            put_verified(target, name, Path(temp_file.name))
+
+
+def _is_intact(store: Store, backup: Backup) -> bool:
+    with suppress(CorruptionError):
+        download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
+        return True
+    return False

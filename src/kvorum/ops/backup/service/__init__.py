@@ -1,0 +1,1 @@
+"""The backup service: scheduled full backups, and every revision in between."""

@@ -1,0 +1,184 @@
+"""A backup chain: one full backup, the segments appended to it, and their verification."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import replace
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from kvorum.client import Client
+from kvorum.clock import monotonic_s
+from kvorum.errors import CorruptionError
+from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments
+from kvorum.ops.backup.catalog.layout import (
+    PREDECESSOR_DIGITS,
+    REFUTED,
+    Backup,
+    clock_step_name,
+    read_catalog,
+    segment_name,
+)
+from kvorum.ops.backup.catalog.timeline import clock_step_ms
+from kvorum.ops.backup.full.backup import StoredBackup
+from kvorum.ops.backup.full.sources import choose_members, fetch_hash, matches_hash
+from kvorum.ops.backup.service.incremental import SpooledSegment
+from kvorum.ops.backup.service.mirror import Mirror
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.fanout import Work, put_marker, put_verified, run_on_stores
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.errors import ProgressCallback
+
+
+class Chain:
+    """The expected state of one backup in the stores.
+
+    Attributes:
+        reached: the last stored revision.
+        complete: the stores believed to have the whole chain.
+        until: the revision at which a later backup takes over; None for the latest chain.
+        is_confirmed: after the snapshot, the capture was seen to be of the same history.
+        verified: the last revision at which the stored chain matched a member's hash.
+    """
+
+    def __init__(
+        self, taken: StoredBackup, stores: Sequence[Store], report_progress: ProgressCallback
+    ) -> None:
+        backup = taken.backup
+        self.backup, self.complete = backup, taken.stores
+        self._stores, self._report_progress = stores, report_progress
+        self.reached = self.verified = backup.revision
+        self.until: int | None = None
+        self.is_confirmed = False
+        self.taken_s = monotonic_s()
+        self.unpacked_bytes = 0
+        self._digest, self._end_ms, self._boot_ms = backup.sha256, backup.time_ms, taken.boot_ms
+        self._damaged: set[Store] = set()
+
+    async def append(self, spooled: SpooledSegment, packer: Packer) -> None:
+        """Store the next segment. Raises StoreError."""
+        # Between clock steps times increase strictly, so that each listed time is unambiguous.
+        step_ms = clock_step_ms(self._boot_ms, spooled.boot_ms)
+        begin_ms = max(spooled.segment.begin_ms, self._end_ms + step_ms + 1)
+        segment = replace(
+            spooled.segment,
+            begin_ms=begin_ms,
+            end_ms=max(spooled.segment.end_ms, begin_ms),
+            predecessor=self._digest[:PREDECESSOR_DIGITS],
+            step_ms=step_ms,
+        )
+        assert segment.first <= self.reached + 1 <= segment.last, (segment, self.reached)
+        name = segment_name(segment, packer.suffix)
+
+        def put(store: Store) -> None:
+            if step_ms:  # first, because the segment's times are wrong without it
+                put_marker(store, f"{self.backup.directory}/{clock_step_name(segment)}")
+            put_verified(store, f"{self.backup.directory}/{name}", spooled.path)
+
+        self.complete &= await self._run(put)
+        self.reached, self._digest, self._end_ms = segment.last, segment.sha256, segment.end_ms
+        self._boot_ms = spooled.boot_ms
+        self.unpacked_bytes += spooled.unpacked_bytes
+
+    async def _run(self, work: Work) -> set[Store]:
+        return await to_daemon_thread(run_on_stores, self._stores, work, self._report_progress)
+
+    async def audit(self) -> dict[Store, Backup]:
+        """List the chain in each store, and return those that have all of it.
+
+        Raises:
+            StoreError: no store can be listed.
+        """
+        listed: dict[Store, Backup] = {}
+        reached = self.reached
+
+        def read(store: Store) -> None:
+            catalog = read_catalog(store, store.names(self.backup.directory))
+            for unusable in catalog.unusable:
+                if unusable.is_unreadable:  # the store may have gone down after the listing
+                    raise StoreError(unusable.reason)
+            for stored in catalog.backups:
+                if stored.newest >= reached and stored.sha256 == self.backup.sha256:
+                    listed[store] = stored
+
+        await self._run(read)
+        intact = {store: stored for store, stored in listed.items() if store not in self._damaged}
+        if self.reached == reached or not intact:
+            self.complete = set(intact)
+        return intact
+
+    async def verify(self, client: Client, unpacker: Unpacker, mirror: Mirror) -> bool:
+        """Read new files back from the stores, and compare the chain with the members' hashes.
+
+        Returns:
+            False if members reported a hash and none matched the chain's. A store with a corrupt
+                file is removed from `complete` permanently.
+
+        Raises:
+            StoreError, WireError, OperationError: the verification could not be run.
+        """
+        stored = await self.audit()
+        revision = min((copy.newest for copy in stored.values()), default=self.reached)
+        compacted = self.backup.compact_revision
+        first, *others = choose_members(await fetch_cluster_status(client))
+        # Hash before the download: the revision may be compacted meanwhile.
+        response = await fetch_hash(client, first, revision, compacted)
+        with TemporaryDirectory(
+            dir=mirror.store.directory.parent, ignore_cleanup_errors=True
+        ) as temp_dir:
+            full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
+            if not await self._read_back(stored, unpacker, mirror, full, changes):
+                return True
+            verdict = await matches_hash(response, full, changes, revision)
+            for member in others if verdict is False else ():
+                response = await fetch_hash(client, member, revision, compacted)
+                verdict = verdict or bool(await matches_hash(response, full, changes, revision))
+        if verdict:
+            self.verified = revision
+        return verdict is not False
+
+    async def _read_back(
+        self,
+        stored: dict[Store, Backup],
+        unpacker: Unpacker,
+        mirror: Mirror,
+        full: Path,
+        changes: Path,
+    ) -> bool:
+        """Check each store's files, and unpack the chain. Return whether a store has it intact."""
+        intact = None
+        for store, backup in stored.items():
+            try:
+                await to_daemon_thread(mirror.update, store, backup)
+                intact = backup
+            except CorruptionError as error:
+                self._set_damaged({store}, error)
+        if intact is None:
+            return False
+        try:
+            await to_daemon_thread(fetch_full, mirror.store, intact, unpacker, full)
+            await to_daemon_thread(
+                fetch_segments, mirror.store, intact, intact.segments, unpacker, changes
+            )
+        except CorruptionError as error:  # every store has these same bytes
+            self._set_damaged(set(stored), error)
+            return False
+        return True
+
+    def _set_damaged(self, stores: set[Store], error: CorruptionError) -> None:
+        self._report_progress(str(error))
+        self._damaged |= stores
+        self.complete -= stores
+
+    @property
+    def is_damaged(self) -> bool:
+        """Whether any store has a corrupt file of this chain."""
+        return bool(self._damaged)
+
+    async def refute(self) -> None:
+        """Mark the segments that no hash has confirmed, so that they are never restored."""
+        name = f"{self.backup.directory}/{REFUTED}{self.verified}"
+        await self._run(lambda store: put_marker(store, name))

@@ -1,0 +1,60 @@
+"""A local copy of a chain, so that periodic verification downloads each file only once."""
+
+from __future__ import annotations
+
+import shutil
+from pathlib import Path
+from typing import Final
+
+from kvorum.clock import monotonic_s
+from kvorum.ops.backup.catalog.fetch import download
+from kvorum.ops.backup.catalog.layout import Backup
+from kvorum.ops.backup.stores.errors import PART, translate_store_errors
+from kvorum.ops.backup.stores.store import DirectoryStore, Store
+
+REREAD_S: Final = 24 * 3600.0
+"""How often a stored file is read again, to find corruption that came later."""
+
+
+class Mirror:
+    """The files of one chain, packed as they were read from a store."""
+
+    def __init__(self, directory: Path) -> None:
+        self.store = DirectoryStore(directory)
+        self._chain = ""
+        self._checked: dict[tuple[Store, str], tuple[float, int]] = {}
+        """When each store's copy of a file was read, and its `_version` then."""
+
+    def update(self, store: Store, backup: Backup) -> None:
+        """Checksum a store's files that are due, and keep those that the mirror lacks.
+
+        Raises:
+            StoreError, CorruptionError, OSError
+        """
+        if backup.directory != self._chain:
+            shutil.rmtree(self.store.directory, ignore_errors=True)
+            self._chain, self._checked = backup.directory, {}
+        (self.store.directory / backup.directory).mkdir(parents=True, exist_ok=True)
+        files = [(backup.file, backup.sha256), *((one.name, one.sha256) for one in backup.segments)]
+        for file, sha256 in files:
+            name = f"{backup.directory}/{file}"
+            path, version = self.store.directory / name, _version(store, name)
+            checked_s, known = self._checked.get((store, name), (0.0, None))
+            if not path.exists():
+                part = path.with_name(file + PART)
+                with part.open("wb") as target:
+                    download(store, name, sha256, target)
+                part.rename(path)
+            elif version != known or monotonic_s() - checked_s >= REREAD_S:
+                download(store, name, sha256, None)
+            else:
+                continue
+            self._checked[store, name] = monotonic_s(), version
+
+
+def _version(store: Store, name: str) -> int:
+    """Return a number that changes when a local file is written. Asking a remote store costs."""
+    if not isinstance(store, DirectoryStore):
+        return 0
+    with translate_store_errors(store.url):
+        return (store.directory / name).stat().st_ctime_ns

@@ -1,0 +1,335 @@
+"""One unbroken recording: a change capture, and the backup chains that it feeds.
+
+The watch is opened before a full backup begins, and the spool keeps what arrives meanwhile. Each
+chain therefore starts at its own snapshot, and the previous chain continues up to that revision.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Awaitable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from tempfile import mkdtemp
+from typing import Final
+
+from kvorum.client import Client
+from kvorum.clock import monotonic_s
+from kvorum.errors import KvorumError, WireError
+from kvorum.ops.backup.catalog.codec import Packer
+from kvorum.ops.backup.full.backup import StoredBackup
+from kvorum.ops.backup.service.auth_state import AuthState, has_auth_changed, read_auth_state
+from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
+from kvorum.ops.backup.service.chain import Chain
+from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
+from kvorum.ops.backup.service.lease_ttls import LeaseTtls
+from kvorum.ops.backup.service.metrics import ServiceMetrics
+from kvorum.ops.backup.service.mirror import Mirror
+from kvorum.ops.backup.service.tasks import Backoff, race
+from kvorum.ops.backup.stores.store import Store
+
+OPEN_S_MAX: Final = 10.0
+"""How long a full backup waits for the watch. Without quorum it is taken anyway."""
+CHANGES_BYTES_MAX: Final = 1 << 30
+"""A larger chain would make a restore slow, so it triggers a new full backup."""
+AUDIT_S: Final = 10.0
+"""How often the latest chain is checked against the stores' listings."""
+AUTH_POLL_S_MIN, AUTH_POLL_S_MAX = 1.0, 5.0
+"""On stock etcd each poll of the users and roles is a Raft proposal."""
+POLL_S: Final = 0.05
+
+
+class Recording:
+    """Stores every revision until the capture breaks.
+
+    Attributes:
+        chains: the active chains, the latest last.
+        broken: the error that ended the capture; None while it runs.
+        has_auth_changed: the latest chain lacks a change of users or roles.
+    """
+
+    def __init__(
+        self,
+        client: Client,
+        stores: Sequence[Store],
+        packer: Packer,
+        incremental: IncrementalOptions,
+        work_dir: Path,
+        metrics: ServiceMetrics,
+    ) -> None:
+        self._client, self._stores, self._packer = client, stores, packer
+        self._incremental, self._metrics = incremental, metrics
+        self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
+        self._directory = Path(mkdtemp(dir=work_dir))
+        self._mirror = Mirror(self._directory / "mirror")
+        self._leases = LeaseTtls(client, metrics)
+        self._spool = Spool(self._directory, packer, self._leases, incremental, metrics)
+        self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
+        self.chains: list[Chain] = []
+        self.broken: BrokenChainError | None = None
+        self.has_auth_changed = False
+        self._auth: AuthState | None = None
+        """The users and roles before the latest chain's snapshot; None if they are unknown."""
+        self._pinned: int | None = None
+        """Segments after this revision stay in the spool for a full backup that is being taken."""
+        self._without_quorum_s: float | None = None
+        """When the last full backup was stored, if it was taken without a quorum."""
+        self._stopping = asyncio.Event()
+        self._is_stopped = False
+
+    async def run(self) -> None:
+        """Run until cancelled. If the capture breaks, what was captured is still stored."""
+        try:
+            work = self._leases.run(), self._spool.run(), self._run_upload()
+            checks = self._run_audits(), self._run_verifications(), self._run_auth_checks()
+            await race(self._run_capture(), *work, *checks)
+        finally:
+            shutil.rmtree(self._directory, ignore_errors=True)
+
+    # Called by the service.
+
+    @property
+    def wants_full(self) -> bool:
+        """Whether a full backup is needed ahead of the schedule, to restore the keys."""
+        if self._without_quorum_s is not None:  # another one would be no better
+            return self._is_polled_since(self._without_quorum_s)
+        if not self.chains:
+            return True
+        return self.chains[-1].is_damaged or self.chains[-1].unpacked_bytes > CHANGES_BYTES_MAX
+
+    @property
+    def lineage(self) -> str:
+        """The lineage that the watch has continued without a break; empty if there is none."""
+        confirmed = [chain for chain in self.chains if chain.is_confirmed and self.broken is None]
+        return confirmed[-1].backup.lineage if confirmed else ""
+
+    async def wait_open(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(OPEN_S_MAX):
+                await self._spool.wait_for(lambda: self._capture.connections or self.broken)
+
+    @contextmanager
+    def pinned(self) -> Iterator[None]:
+        """Retain new segments for a full backup that is passed to `attach` inside the block."""
+        self._pinned = self._capture.revision
+        try:
+            yield
+        finally:
+            self._pinned = None
+
+    async def read_auth(self) -> AuthState | None:
+        """Return the users and roles for `attach`. Call it before the snapshot is taken."""
+        if self._capture.position is not None:
+            with suppress(WireError):
+                return await read_auth_state(self._client, self._capture.position.status.version)
+        return None
+
+    async def check_auth(self) -> None:
+        """Update `has_auth_changed`. Raises WireError."""
+        chain, known, requested_s = self.chains[-1], self._auth, monotonic_s()
+        if known is None:  # a full backup helps only once they can be read
+            await self._client.auth.user_list()
+        if known is not None and not await has_auth_changed(self._client, known):
+            self._metrics.auth_complete_s = max(self._metrics.auth_complete_s, requested_s)
+            return
+        await self.catch_up()  # they also change with a restore, which must end the lineage first
+        self.has_auth_changed = self.chains[-1:] == [chain]
+
+    def attach(self, taken: StoredBackup, auth: AuthState | None) -> None:
+        """Start a chain on a new full backup, unless that may be behind the cluster."""
+        self.has_auth_changed = False
+        self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
+        if taken.backup.without_quorum:
+            return
+        self._auth, self._metrics.auth_complete_s = auth, taken.position.requested_s
+        chain = Chain(taken, self._stores, self._metrics.report_progress)
+        if self.chains:
+            self.chains[-1].until = taken.backup.revision
+        else:
+            self._metrics.complete_s, self._metrics.covered_revision = taken.position.requested_s, 0
+        self.chains.append(chain)
+        self._metrics.verified_revision, self._metrics.store_seen_s = chain.verified, monotonic_s()
+        self._capture.poll_soon()
+        self._report()
+
+    async def catch_up(self) -> None:
+        """Return when everything acknowledged before the call has been captured."""
+        requested_s, capture = monotonic_s(), self._capture
+        capture.poll_soon()
+        await self._spool.wait_for(lambda: self._is_polled_since(requested_s) or self.broken)
+        if self.broken is None and capture.position is not None:
+            target = capture.position.revision
+            while capture.revision < target and self.broken is None:  # noqa: ASYNC110
+                await asyncio.sleep(POLL_S)  # a notification for each revision would cost more
+
+    async def flush(self) -> None:
+        """Stop capturing, and return when all that was captured is stored."""
+        self._stopping.set()
+        await self._spool.wait_for(lambda: self._is_stopped)
+        self._spool.close_segment()
+        await self._spool.wait_for(
+            lambda: all(self._is_finished(chain) for chain in self.chains if chain.is_confirmed)
+        )
+
+    async def audit(self) -> None:
+        """Drop the latest chain if no store has all of it. Raises StoreError."""
+        if self.chains and not await (chain := self.chains[-1]).audit():
+            self._drop(chain, f"no store has all of {chain.backup.directory} any more")
+        self._metrics.store_seen_s = monotonic_s()
+
+    # Capturing and storing.
+
+    async def _run_capture(self) -> None:
+        try:
+            await race(self._capture.run(), self._stopping.wait())
+        except BrokenChainError as error:
+            self._break(error)
+        self._is_stopped = True
+        self._spool.notify()
+        await asyncio.Future()  # keep the other tasks running
+
+    def _break(self, error: BrokenChainError) -> None:
+        self.broken = self.broken or error
+        self._stopping.set()
+        self._report()
+
+    def _is_polled_since(self, moment_s: float) -> bool:
+        position = self._capture.position
+        return position is not None and position.requested_s >= moment_s
+
+    def _is_finished(self, chain: Chain) -> bool:
+        return chain.reached >= min(chain.until or self._capture.revision, self._capture.revision)
+
+    def _confirm(self, chain: Chain) -> None:
+        """Allow segments on a chain once the capture is known to continue its snapshot."""
+        capture, backup = self._capture, chain.backup
+        if self.broken or not capture.first or not self._is_polled_since(chain.taken_s):
+            return
+        assert capture.position is not None
+        if reason := capture.position.divergence(
+            backup.cluster_id, backup.revision, backup.raft_offset
+        ):
+            self._break(DivergedError(reason))
+        elif max(self._spool.released, capture.first - 1) > backup.revision:
+            self._break(BrokenChainError(f"revision {backup.revision + 1} was not captured"))
+        else:
+            chain.is_confirmed = True
+
+    def _next(self) -> Chain | None:
+        """Update the bookkeeping, and return a chain that has a segment to upload."""
+        for chain in self.chains:
+            if not chain.is_confirmed:
+                self._confirm(chain)
+        self.chains = [
+            chain for chain in self.chains if chain.until is None or chain.reached < chain.until
+        ]
+        needed = [chain.reached for chain in self.chains]
+        needed += [] if self._pinned is None else [self._pinned]
+        self._spool.release(min(needed, default=self._capture.revision))
+        self._report()
+        waiting = (chain for chain in self.chains if self._spool.after(chain.reached))
+        return next((item for item in waiting if item.is_confirmed), None)
+
+    async def _run_upload(self) -> None:
+        backoff, metrics = Backoff(), self._metrics
+        while True:
+            await self._spool.wait_for(self._next)
+            chain = self._next()
+            assert chain is not None
+            spooled = self._spool.after(chain.reached)
+            assert spooled is not None
+            try:
+                await chain.append(spooled, self._packer)
+            except (KvorumError, OSError) as error:
+                metrics.failed("segment", f"{error}; retrying")
+                await backoff.wait()
+                continue
+            backoff.reset()
+            metrics.succeeded("segment")
+            metrics.store_seen_s = monotonic_s()
+            metrics.segments_total += 1
+            metrics.segments_size_bytes_total += spooled.size_bytes
+            self._spool.notify()
+
+    def _report(self) -> None:
+        """Publish what can be restored now."""
+        metrics, polls = self._metrics, self._capture.polls
+        intact = [chain for chain in self.chains if chain.complete]
+        metrics.is_restorable = bool(intact) and self.broken is None
+        metrics.stores_differ |= any(
+            len(chain.complete) < len(self._stores) for chain in self.chains
+        )
+        if intact:
+            metrics.covered_revision = max(
+                metrics.covered_revision, *(chain.reached for chain in intact)
+            )
+            confirmed = max((chain.reached for chain in intact if chain.is_confirmed), default=0)
+            while polls and polls[0][1] <= confirmed:
+                metrics.complete_s = max(metrics.complete_s, polls.popleft()[0])
+
+    # Verifying the stores.
+
+    async def _run_audits(self) -> None:
+        while True:
+            await asyncio.sleep(self._check_s)
+            await self._checked("audit", self.audit())
+
+    async def _run_auth_checks(self) -> None:
+        period_s = min(max(self._incremental.interval_s, AUTH_POLL_S_MIN), AUTH_POLL_S_MAX)
+        while True:
+            await asyncio.sleep(period_s)
+            if self.chains and not self.has_auth_changed:
+                await self._checked("auth", self.check_auth(), "users and roles were not checked")
+
+    async def _run_verifications(self) -> None:
+        verified_s, connections = monotonic_s(), 1
+        while True:
+            await asyncio.sleep(self._check_s)
+            # After a reconnect, a hash verifies continuity.
+            opened = self._capture.connections
+            is_due = (
+                opened > connections
+                or monotonic_s() - verified_s >= self._incremental.verify_interval_s
+            )
+            chain = self.chains[-1] if is_due and self.chains else None
+            if chain and chain.is_confirmed and await self._checked("check", self._verify(chain)):
+                verified_s, connections = monotonic_s(), max(opened, 1)
+
+    async def _checked(
+        self,
+        activity: str,
+        check: Awaitable[None],
+        failure: str = "the stored backup was not verified",
+    ) -> bool:
+        try:
+            await check
+        except (KvorumError, OSError) as error:
+            self._metrics.failed(activity, f"{failure}: {error}")
+            return False
+        self._metrics.succeeded(activity)
+        self._spool.notify()
+        return True
+
+    async def _verify(self, chain: Chain) -> None:
+        if await chain.verify(self._client, self._packer.unpacker(), self._mirror):
+            self._metrics.verified_revision = max(self._metrics.verified_revision, chain.verified)
+            if chain.is_damaged and not chain.complete:
+                self._drop(chain, f"{chain.backup.directory} is corrupt")
+            return
+        # Hashes of another history would say nothing about these segments.
+        await self.catch_up()
+        if self.broken is None:
+            await chain.refute()
+            text = f"the segments after revision {chain.verified} do not match the members' hash"
+            self._drop(chain, text)
+            self._break(BrokenChainError(text))
+
+    def _drop(self, chain: Chain, reason: str) -> None:
+        if chain in self.chains:
+            self._metrics.failed("full", f"{reason}; a new full backup is needed")
+            if chain.until is None:
+                self.chains, self._metrics.covered_revision = [], 0
+            else:
+                self.chains.remove(chain)
+            self._report()

@@ -1,0 +1,349 @@
+"""The continuous backup service: scheduled full backups, incremental segments and retention."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Coroutine, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from itertools import filterfalse
+from pathlib import Path
+from typing import Any, Final
+
+from kvorum.client import Client
+from kvorum.clock import monotonic_s, unix_ms
+from kvorum.errors import KvorumError
+from kvorum.ops.backup.catalog.codec import Packer
+from kvorum.ops.backup.catalog.layout import Owner
+from kvorum.ops.backup.full.backup import StoredBackup, take_backup
+from kvorum.ops.backup.full.retention import Retention, apply_retention
+from kvorum.ops.backup.full.sync_stores import StoreSync
+from kvorum.ops.backup.service.capture import DivergedError
+from kvorum.ops.backup.service.incremental import IncrementalOptions
+from kvorum.ops.backup.service.metrics import ServiceMetrics
+from kvorum.ops.backup.service.recording import Recording
+from kvorum.ops.backup.service.tasks import Backoff, race
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.fanout import is_busy, wait_until_idle
+from kvorum.ops.backup.stores.lock import StoreLock
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.rules.schedule import Schedule
+
+POLL_S: Final = 0.1
+SYNC_INTERVAL_S: Final = 15.0
+"""The retry interval of store synchronization and retention."""
+BUSY_S_MAX: Final = 60.0
+"""How long a slow store may delay the retention of the other."""
+FINISH_S_MAX: Final = 10.0
+"""At shutdown, the timeout for capturing the last revisions."""
+END_S_MAX: Final = 15.0
+"""At shutdown, the timeout for each step that needs a store, which may hang."""
+LAST_FULL_S_MAX: Final = 45.0
+"""At shutdown, the timeout for a full backup of changed users and roles."""
+STEADY_S: Final = 60.0
+"""Unscheduled full backups back off to one per this many seconds."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class ServiceOptions:
+    """The service's schedule, incremental options and retention."""
+
+    schedule: Schedule
+    incremental: IncrementalOptions
+    retention: Retention
+
+
+class Service:
+    """The backup service. After it stops, `metrics.last_error` says what was not stored."""
+
+    def __init__(
+        self,
+        client: Client,
+        stores: Sequence[Store],
+        packer: Packer,
+        plan: ServiceOptions,
+        work_dir: Path,
+        metrics: ServiceMetrics,
+    ) -> None:
+        self._client, self._stores, self._packer = client, stores, packer
+        self._plan, self._work_dir, self._metrics = plan, work_dir, metrics
+        self._locks = [StoreLock(store, work_dir, metrics.report_progress) for store in stores]
+        self._recording: Recording | None = None
+        self._newest: StoredBackup | None = None
+        self._divergence = ""
+        """Why the next full backup starts a new lineage."""
+        self._unscheduled = Backoff(STEADY_S)
+        self._unpruned: set[Store] = set()
+        self._has_store, self._has_new_full = asyncio.Event(), asyncio.Event()
+        self._owners: set[Owner] = set()
+        """The lineages to synchronize, including those from before a change of the cluster ID."""
+        self._sync = StoreSync(
+            stores, plan.retention, work_dir, metrics.report_progress, is_encrypted=packer.encrypts
+        )
+
+    async def run(self, ending: asyncio.Event) -> None:
+        """Take backups until `ending` is set, then store the remaining changes and return.
+
+        Raises:
+            RefusedError: another service holds a store's lock.
+        """
+        try:
+            await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
+            await self._with_timeout(self._retry_retention(), "")
+        finally:
+            await self._with_timeout(_release_all(self._locks), "")
+        for lock in self._locks:  # a store that is still down fails the sync below
+            self._metrics.succeeded(f"claim {lock.store.url}")
+        if self._metrics.stores_differ and self._newest is not None:
+            await self._with_timeout(
+                self._sync_stores(), "a store is not responding and is out of sync"
+            )
+
+    async def _hold(self, lock: StoreLock) -> None:
+        """Hold a store's lock while the service runs; the store may be down at any time."""
+        activity = f"claim {lock.store.url}"
+        while True:
+            try:
+                await lock.renew()
+            except StoreError as error:
+                self._metrics.failed(activity, str(error))
+            else:
+                self._metrics.succeeded(activity)
+            if lock.is_uncontested:
+                self._has_store.set()
+            await asyncio.sleep(lock.interval_s)
+
+    # Recording.
+
+    async def _work(self, ending: asyncio.Event) -> None:
+        self._metrics.errors.setdefault("full", "no full backup was stored yet")
+        await race(self._has_store.wait(), ending.wait())
+        while not ending.is_set():
+            recording = self._recording = Recording(
+                self._client,
+                self._stores,
+                self._packer,
+                self._plan.incremental,
+                self._work_dir,
+                self._metrics,
+            )
+            await race(recording.run(), self._record(recording, ending))
+
+    async def _record(self, recording: Recording, ending: asyncio.Event) -> None:
+        """Supply a recording with full backups until it breaks, or the service stops."""
+        await race(self._take_all(recording), ending.wait())
+        if recording.broken is None and recording.chains:
+            text = "the cluster did not respond, so its last changes may be missing"
+            if await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX):
+                text = "the last changes of users and roles may be missing"
+                work = self._attempt("auth", self._store_auth(recording))
+                await self._with_timeout(work, text, LAST_FULL_S_MAX)
+        if recording.broken is not None:
+            self._metrics.gaps_total += self._newest is not None
+            self._metrics.failed("full", f"{recording.broken}; a new full backup is needed")
+            if isinstance(recording.broken, DivergedError):
+                self._divergence = str(recording.broken)
+            # The captured changes may exist nowhere else, so wait for a store that is down.
+            await race(recording.flush(), ending.wait())
+        if ending.is_set():
+            text = "a store is down or not responding, and lacks the last changes"
+            await self._with_timeout(self._finish(recording), text)
+
+    async def _store_auth(self, recording: Recording) -> None:
+        if recording.chains and recording.broken is None:
+            await recording.check_auth()
+        if recording.has_auth_changed and recording.broken is None:
+            await self._take(recording, is_for_auth=True)
+
+    async def _finish(self, recording: Recording) -> None:
+        await recording.flush()
+        if self._metrics.stores_differ:
+            await self._sync_stores()
+        await recording.audit()
+        for activity in (
+            "watch",
+            "leases",
+            "audit",
+            "check",
+        ):  # what they missed was stored after all
+            self._metrics.succeeded(activity)
+
+    async def _take_all(self, recording: Recording) -> None:
+        await recording.wait_open()
+        backoff = Backoff(STEADY_S / 2)
+        is_for_auth = False
+        while recording.broken is None:
+            try:
+                await self._take(recording, is_for_auth=is_for_auth)
+            except (KvorumError, OSError) as error:
+                self._metrics.failed("full", f"the full backup failed: {error}; retrying")
+                await backoff.wait()
+            else:
+                backoff.reset()
+                is_for_auth = await self._wait_until_due(recording)
+
+    async def _take(self, recording: Recording, *, is_for_auth: bool) -> None:
+        metrics, auth = self._metrics, await recording.read_auth()
+        with recording.pinned():
+            taken = await take_backup(
+                self._client,
+                self._stores,
+                self._packer,
+                self._work_dir,
+                metrics.report_progress,
+                new_lineage=self._divergence,
+                watched_lineage=recording.lineage,
+                is_for_auth=is_for_auth,
+                make_room=self._make_room,
+            )
+            recording.attach(taken, auth)
+        if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
+            metrics.gaps_total += 1
+        backup, self._newest = taken.backup, taken
+        self._owners = self._owners | taken.owners
+        self._unpruned = set(self._stores)
+        self._has_new_full.set()
+        if backup.without_quorum:
+            metrics.failed("full", f"{backup.member} has no quorum, so its backup may be stale")
+        else:
+            self._divergence = ""
+            metrics.succeeded("full")
+        metrics.full_backups_total += 1
+        metrics.full_revision, metrics.full_size_bytes = backup.revision, backup.size_bytes
+        metrics.full_time_seconds, metrics.lineage = backup.time_ms / 1000, backup.lineage
+        metrics.report_progress(f"stored {backup.directory}, revision {backup.revision}")
+
+    async def _wait_until_due(self, recording: Recording) -> bool:
+        """Wait until a full backup is due. Return whether only users and roles call for it."""
+        started_s, started = monotonic_s(), _now()
+        due = self._plan.schedule.next(started)
+        while not (recording.broken or recording.wants_full or recording.has_auth_changed):
+            now = _now()
+            if now < started:  # the clock was set back
+                started, due = now, self._plan.schedule.next(now)
+            self._metrics.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
+            self._metrics.full_due_time_seconds = due.timestamp()
+            if now >= due:
+                return False
+            await asyncio.sleep(POLL_S)
+        if recording.has_auth_changed and recording.broken is None:
+            self._metrics.report_progress("users or roles have changed; taking a full backup")
+        self._metrics.full_due_time_seconds = _now().timestamp()
+        if monotonic_s() - started_s >= STEADY_S:
+            self._unscheduled.reset()
+        await self._unscheduled.wait()
+        return not recording.wants_full and _now() < due
+
+    # The stores.
+
+    async def _maintain_stores(self) -> None:
+        """Keep the stores in sync, and apply retention after each full backup. Never returns."""
+        self._metrics.stores_differ = int(len(self._stores) > 1)
+        while True:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(SYNC_INTERVAL_S):
+                    await self._has_new_full.wait()
+            has_new_full = self._has_new_full.is_set()
+            self._has_new_full.clear()
+            if self._newest is None:
+                continue
+            idle = await self._wait_for_stores()
+            if self._metrics.stores_differ or has_new_full:
+                await self._sync_stores(idle)
+            for store in self._unpruned.intersection(idle, self._prunable()):
+                await self._apply_retention(store, self._newest)
+
+    async def _apply_retention(self, store: Store, taken: StoredBackup) -> None:
+        # Repeat while the previous backup receives segments, or the store lacks the new one.
+        is_final = len(self._in_use(taken)) == 1 and (
+            store in taken.stores or not self._metrics.stores_differ
+        )
+        is_done = await self._attempt(f"retention {store.url}", self._prune(store, taken))
+        if is_done and is_final and taken is self._newest:
+            self._unpruned.discard(store)
+
+    async def _retry_retention(self) -> None:
+        """Keep an outage that is over from deciding the exit code."""
+        for lock in self._locks:
+            if f"retention {lock.store.url}" in self._metrics.errors and self._newest is not None:
+                with suppress(KvorumError):
+                    await lock.renew()
+                    await self._apply_retention(lock.store, self._newest)
+
+    async def _wait_for_stores(self) -> list[Store]:
+        """Return the stores that have finished what the others did not wait for."""
+        return [
+            store
+            for store in self._stores
+            if await to_daemon_thread(wait_until_idle, store, BUSY_S_MAX)
+        ]
+
+    async def _sync_stores(self, idle: Sequence[Store] = ()) -> None:
+        if len(idle or await self._wait_for_stores()) < len(self._stores):
+            self._metrics.stores_differ = 1  # a copy would repeat its upload
+        elif await self._attempt("copy", to_daemon_thread(self._sync.run, self._owners)):
+            if self._recording is not None:
+                await self._attempt("audit", self._recording.audit())
+            self._metrics.stores_differ = 0
+        else:
+            self._metrics.stores_differ = 1
+
+    def _prunable(self) -> list[Store]:
+        return [one.store for one in self._locks if one.is_uncontested]
+
+    def _in_use(self, taken: StoredBackup) -> set[str]:
+        assert self._recording is not None
+        return {
+            taken.backup.directory,
+            *(chain.backup.directory for chain in self._recording.chains),
+        }
+
+    async def _prune(self, store: Store, taken: StoredBackup) -> bool:
+        retention, report_progress = self._plan.retention, self._metrics.report_progress
+        return await apply_retention(
+            self._client, store, retention, taken, self._in_use(taken), report_progress
+        )
+
+    async def _make_room(self, taken: StoredBackup) -> bool:
+        has_room = False
+        for store in filterfalse(is_busy, self._prunable()):
+            try:
+                has_room |= await self._prune(store, taken)
+            except KvorumError as error:
+                self._metrics.report_progress(f"retention failed: {error}")
+        return has_room
+
+    async def _attempt(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
+        try:
+            await work
+        except (KvorumError, OSError) as error:
+            self._metrics.failed(activity, str(error))
+            return False
+        self._metrics.succeeded(activity)
+        return True
+
+    async def _with_timeout(
+        self, work: Coroutine[Any, Any, object], failure: str, seconds: float | None = None
+    ) -> bool:
+        """Run a shutdown step with a timeout. Return whether it finished."""
+        try:
+            async with asyncio.timeout(seconds or END_S_MAX):
+                await work
+        except TimeoutError:
+            if failure:
+                self._metrics.failed("end", failure)
+        except StoreError as error:
+            self._metrics.failed("end", str(error))
+        else:
+            return True
+        return False
+
+
+async def _release_all(locks: Sequence[StoreLock]) -> None:
+    await asyncio.gather(*(lock.release() for lock in locks))
+
+
+def _now() -> datetime:
+    return datetime.fromtimestamp(unix_ms() / 1000, UTC)

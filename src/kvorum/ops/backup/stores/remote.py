@@ -1,0 +1,211 @@
+"""Object stores through fsspec: S3, Google Cloud Storage, Azure and others."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from datetime import datetime
+from pathlib import Path
+from typing import Any, BinaryIO, Final, cast
+
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores.errors import (
+    PART,
+    StoreError,
+    Upload,
+    install_hint,
+    temp_name,
+    translate_store_errors,
+)
+
+S3: Final = ("s3", "s3a")
+GCS: Final = ("gs", "gcs")
+AZURE: Final = ("az", "abfs", "abfss")
+OBJECT_STORES: Final = frozenset({*S3, *GCS, *AZURE, "adl", "memory"})
+"""Protocols whose objects appear atomically."""
+_EXTRAS: Final = {"backup-s3": S3, "backup-gcs": GCS, "backup-azure": AZURE}
+
+S3_CONNECT_TIMEOUT_S: Final = 10.0
+S3_READ_TIMEOUT_S: Final = 20.0
+S3_BYTES_PER_S_MIN: Final = 32 << 10
+"""A slower upload of one part counts as stalled."""
+S3_PART_BYTES: Final = 8 << 20
+S3_PARTS_IN_FLIGHT: Final = 4
+"""s3fs would hold ten parts of 50 MiB in memory."""
+S3_PARTS_MAX: Final = 10_000
+"""S3's limit for one upload."""
+S3FS_ATTEMPTS: Final = 2
+"""s3fs retries a truncated response, which botocore cannot. Their attempts multiply."""
+
+
+def library_options(url: str) -> dict[str, Any]:
+    """Return the arguments for the fsspec file system of a URL."""
+    protocol = url.partition("://")[0]
+    options: dict[str, Any] = {"use_listings_cache": False, "skip_instance_cache": True}
+    if protocol in S3:
+        options["default_block_size"] = S3_PART_BYTES
+        options["max_concurrency"] = S3_PARTS_IN_FLIGHT
+        options["config_kwargs"] = {
+            "connect_timeout": S3_CONNECT_TIMEOUT_S,
+            "read_timeout": S3_READ_TIMEOUT_S,
+            "http_session_cls": _s3_http_session(),
+            # Only botocore retries a 5xx status: three attempts, or AWS_MAX_ATTEMPTS.
+            "retries": {"mode": os.environ.get("AWS_RETRY_MODE") or "standard"},
+        }
+    has_account = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME") or ".core.windows.net" in url
+    if protocol in AZURE and not has_account:
+        # These are the names of Azure's CLI; adlfs reads only its own.
+        names = {"account_name": "AZURE_STORAGE_ACCOUNT", "account_key": "AZURE_STORAGE_KEY"}
+        options |= {key: os.environ[name] for key, name in names.items() if os.environ.get(name)}
+    return options
+
+
+def _s3_http_session() -> type:
+    """Add a deadline to aiobotocore's requests: its read timeout misses a stalled upload."""
+    from aiobotocore.httpsession import AIOHTTPSession  # noqa: PLC0415 - an extra
+    from botocore.exceptions import ReadTimeoutError  # noqa: PLC0415 - an extra
+
+    class Session(AIOHTTPSession):  # type: ignore[misc]
+        async def send(self, request: Any) -> Any:
+            headers = request.headers
+            size = headers.get("Content-Length") or headers.get("X-Amz-Decoded-Content-Length") or 0
+            upload_s = int(size) / S3_BYTES_PER_S_MIN
+            try:
+                async with asyncio.timeout(S3_CONNECT_TIMEOUT_S + S3_READ_TIMEOUT_S + upload_s):
+                    return await super().send(request)
+            except TimeoutError:
+                raise ReadTimeoutError(endpoint_url=request.url) from None  # botocore retries it
+
+    return Session
+
+
+def _part_times(files: Any, **upload: Any) -> Iterator[datetime]:
+    """Yield when each part of a multipart upload was stored."""
+    while True:
+        page = files.call_s3("list_parts", **upload)
+        yield from (part["LastModified"] for part in page.get("Parts", ()))
+        if not page.get("IsTruncated"):
+            return
+        upload["PartNumberMarker"] = page["NextPartNumberMarker"]
+
+
+class RemoteStore:
+    """A `Store` on an fsspec file system. Credentials and endpoints come from the environment.
+
+    Raises:
+        ConfigError: the protocol is unknown, or its package is missing; or the library rejects its
+            settings and `may_be_down` is false.
+        StoreError: the library fails to start and `may_be_down` is false.
+    """
+
+    def __init__(self, url: str, *, may_be_down: bool = False) -> None:
+        self.url = url
+        self._protocol = url.partition("://")[0]
+        try:
+            import fsspec  # noqa: PLC0415 - an extra
+
+            fsspec.get_filesystem_class(self._protocol.partition("::")[0])
+        except ImportError as error:
+            extra = next((name for name, own in _EXTRAS.items() if self._protocol in own), "backup")
+            raise ConfigError(f"{url}: {install_hint(extra)} ({error})") from None
+        except ValueError as error:
+            raise ConfigError(
+                f"{url}: {str(error).lower()}; a store is a directory, or s3://, gs://, az:// or "
+                "sftp://"
+            ) from None
+        self._library: Any = fsspec
+        self._client: tuple[Any, str] | None = None
+        if not may_be_down:
+            with translate_store_errors(url):
+                try:
+                    self._client = self._connect()
+                except ValueError as error:
+                    raise ConfigError(f"{url}: {error}") from None
+
+    def names(self, directory: str = "") -> list[str]:
+        with self._session() as (files, root):
+            files.invalidate_cache()
+            if directory and self._protocol in S3:
+                paths = files.find(root, prefix=f"{directory}/")  # one request, even if it is empty
+            else:
+                paths = files.find(f"{root}/{directory}" if directory else root)
+            # adlfs lists a missing container as an empty one.
+            if not paths and self._protocol in AZURE and not files.exists(root.partition("/")[0]):
+                raise StoreError(f"the store {self.url}: the container does not exist")
+        skipped = len(root.strip("/")) + 1
+        names = (path.lstrip("/")[skipped:] for path in paths)
+        # Neither is a file: the root, which older s3fs lists, and a web console's directory marker.
+        return sorted(name for name in names if name and not name.endswith((PART, "/")))
+
+    def put(self, name: str, source: Path) -> None:
+        with self._session() as (files, root):
+            final = f"{root}/{name}"
+            if self._protocol in S3:
+                part_bytes = max(S3_PART_BYTES, source.stat().st_size // S3_PARTS_MAX + 1)
+                files.put_file(os.fspath(source), final, chunksize=part_bytes)
+            elif self._protocol in OBJECT_STORES:
+                files.put_file(os.fspath(source), final)
+            else:
+                files.makedirs(final.rpartition("/")[0], exist_ok=True)
+                part = temp_name(final)
+                files.put_file(os.fspath(source), part)
+                files.mv(part, final)
+
+    def open(self, name: str) -> BinaryIO:
+        with self._session() as (files, root):
+            return cast(BinaryIO, files.open(f"{root}/{name}", "rb"))
+
+    def read_head(self, name: str, size_bytes: int) -> bytes:
+        """Return a file's first bytes in one request, because it may be replaced at any time."""
+        with self._session() as (files, root):
+            # Keyword arguments: their positions differ between libraries.
+            return cast(bytes, files.cat_file(f"{root}/{name}", start=0, end=size_bytes))
+
+    def remove(self, name: str) -> None:
+        with self._session() as (files, root), suppress(FileNotFoundError):
+            files.rm_file(f"{root}/{name}")
+
+    def uploads(self) -> list[Upload]:
+        """Return S3's multipart uploads. GCS and Azure discard theirs after a week."""
+        if self._protocol not in S3:
+            return []
+        uploads = []
+        with self._session() as (files, root):
+            bucket, _, prefix = f"{root}/".partition("/")
+            listed = files.call_s3("list_multipart_uploads", Bucket=bucket, Prefix=prefix)
+            for entry in listed.get("Uploads", ()):  # the first 1,000; the next run gets more
+                key, multipart_id = entry["Key"], entry["UploadId"]
+                if key.startswith(prefix):  # not every server applies the prefix
+                    with suppress(FileNotFoundError):  # it has just been finished
+                        times = _part_times(files, Bucket=bucket, Key=key, UploadId=multipart_id)
+                        active_s = max([entry["Initiated"], *times]).timestamp()
+                        uploads.append(Upload(key[len(prefix) :], active_s, None, multipart_id))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        with self._session() as (files, root), suppress(FileNotFoundError):
+            bucket, _, key = f"{root}/{upload.name}".partition("/")
+            files.call_s3(
+                "abort_multipart_upload", Bucket=bucket, Key=key, UploadId=upload.multipart_id
+            )
+
+    @contextmanager
+    def _session(self) -> Iterator[tuple[Any, str]]:
+        """Yield the file system and the store's path in it."""
+        try:
+            with translate_store_errors(self.url):
+                client = self._client = self._client or self._connect()
+                yield client
+        except StoreError as error:
+            # The libraries look for credentials once, and never again if they found none.
+            if not isinstance(error.__cause__, FileNotFoundError):
+                self._client = None
+            raise
+
+    def _connect(self) -> tuple[Any, str]:
+        files, root = self._library.core.url_to_fs(self.url, **library_options(self.url))
+        if self._protocol in S3:
+            files.retries = S3FS_ATTEMPTS
+        return files, str(root).rstrip("/")

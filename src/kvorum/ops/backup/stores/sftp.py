@@ -1,0 +1,240 @@
+"""A backup store over SFTP: `ssh` provides the transport, and paramiko the protocol."""
+
+from __future__ import annotations
+
+import shutil
+import stat
+import weakref
+from collections import deque
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from posixpath import dirname, join
+from typing import Any, BinaryIO, Final, cast
+from urllib.parse import unquote, urlsplit
+
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores.errors import (
+    MANIFEST,
+    PART,
+    StoreError,
+    Upload,
+    install_hint,
+    temp_name,
+    translate_store_errors,
+)
+from kvorum.ops.backup.stores.ssh import SshChannel, ssh_command
+
+REQUEST_BYTES: Final = 32 * 1024
+"""The request size that every server supports."""
+IDLE_CONNECTIONS_MAX: Final = 2
+# Source: the file PROTOCOL of OpenSSH.
+FSYNC: Final = b"fsync@openssh.com"
+POSIX_RENAME: Final = b"posix-rename@openssh.com"
+
+
+class SftpStore:
+    """A `Store` in an existing directory on an SFTP server. It connects on first use.
+
+    Raises:
+        ConfigError: the URL is invalid, or paramiko or `ssh` is missing.
+    """
+
+    def __init__(self, url: str) -> None:
+        try:
+            parts = urlsplit(url)
+            if parts.password is not None:
+                raise ConfigError(
+                    f"sftp://{parts.hostname}: a password in a URL is visible to other users; use "
+                    "a key"
+                )
+            if not parts.hostname or not parts.path.strip("/"):
+                raise ValueError(url)
+            ssh_command(parts)
+        except ValueError:
+            raise ConfigError("an SFTP store must be like sftp://user@host:22/path") from None
+        try:
+            import paramiko  # noqa: PLC0415 - an extra
+        except ImportError:
+            raise ConfigError(f"{url}: {install_hint('backup-sftp')}") from None
+        if not shutil.which("ssh"):
+            raise ConfigError(f"{url}: ssh not found; install the OpenSSH client")
+        self.url = url
+        self._library: Any = paramiko
+        self._root, self._server = unquote(parts.path).rstrip("/"), parts
+        self._idle: deque[Any] = deque()
+        weakref.finalize(self, _close_all, self._idle)
+
+    def names(self, directory: str = "") -> list[str]:
+        return sorted(name for name in self._list(directory) if not name.endswith(PART))
+
+    def uploads(self) -> list[Upload]:
+        names, uploads = [name for name in self._list("") if name.endswith(PART)], []
+        for name in names:
+            with self._session() as ftp, suppress(FileNotFoundError):
+                uploads.append(Upload(name, ftp.stat(join(self._root, name)).st_mtime))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        self.remove(upload.name)
+
+    def _list(self, directory: str) -> list[str]:
+        with self._session() as ftp:
+            try:
+                if directory:
+                    names = self._list_directory(ftp, directory)
+                else:
+                    entries = ftp.listdir_attr(self._root)
+                    names = [entry.filename for entry in entries if not _is_directory(entry)]
+                    for entry in filter(_is_directory, entries):
+                        names += self._list_directory(ftp, entry.filename)
+            except FileNotFoundError:
+                raise StoreError(f"the store {self.url}: no such directory") from None
+        return names
+
+    def _list_directory(self, ftp: Any, directory: str) -> list[str]:
+        try:
+            return [join(directory, name) for name in ftp.listdir(join(self._root, directory))]
+        except PermissionError:
+            return [join(directory, MANIFEST)]
+        except FileNotFoundError:
+            ftp.stat(self._root)  # a missing store is not an empty one
+            return []
+
+    def put(self, name: str, source: Path) -> None:
+        final = join(self._root, name)
+        part = temp_name(final)
+        with self._session() as ftp:
+            if "/" in name:
+                with suppress(OSError):  # it exists, or the upload fails and says why
+                    ftp.mkdir(dirname(final), 0o700)
+            try:
+                self._upload(ftp, source, part)
+                self._rename(ftp, part, final)
+            except BaseException:
+                with suppress(OSError, StoreError):
+                    ftp.remove(part)
+                raise
+            for directory in {dirname(final), self._root}:
+                # Best effort: not every server lets a directory be opened like a file.
+                with suppress(OSError), ftp.open(directory, "rb") as handle:
+                    self._fsync(ftp, handle)
+
+    def _upload(self, ftp: Any, source: Path, path: str) -> None:
+        with source.open("rb") as original, ftp.open(path, "wb") as copy:
+            while chunk := original.read(REQUEST_BYTES):
+                # paramiko drops the errors of pipelined writes unless a plain write follows them.
+                copy.set_pipelined(bool(original.peek(1)))
+                copy.write(chunk)
+            self._fsync(ftp, copy)
+        # It also drops an error of the close, which is when some servers write.
+        if ftp.stat(path).st_size != source.stat().st_size:
+            raise StoreError(f"the store {self.url}: the server did not keep all of {path}")
+
+    def _fsync(self, ftp: Any, file: Any) -> None:
+        if FSYNC in ftp.extensions:
+            # paramiko has no public method for this request.
+            ftp._request(self._library.sftp.CMD_EXTENDED, FSYNC, file.handle)
+
+    def _rename(self, ftp: Any, part: str, final: str) -> None:
+        try:
+            ftp.posix_rename(part, final)
+        except OSError as error:
+            if error.errno is not None or POSIX_RENAME in ftp.extensions:
+                raise
+            # Without this OpenSSH extension, a rename does not overwrite.
+            with suppress(FileNotFoundError):
+                ftp.remove(final)
+            ftp.rename(part, final)
+
+    def open(self, name: str) -> BinaryIO:
+        with ExitStack() as stack:
+            ftp = stack.enter_context(self._session())
+            file = stack.enter_context(ftp.open(join(self._root, name), "rb"))
+            return cast(BinaryIO, _RemoteFile(file, stack.pop_all()))
+
+    def read_head(self, name: str, size_bytes: int) -> bytes:
+        """Return a file's first bytes."""
+        with self._session() as ftp, ftp.open(join(self._root, name), "rb") as file:
+            return cast(bytes, file.read(size_bytes))
+
+    def remove(self, name: str) -> None:
+        path = join(self._root, name)
+        with self._session() as ftp, suppress(FileNotFoundError):
+            ftp.remove(path)
+            if "/" in name:
+                with suppress(OSError):  # not empty
+                    ftp.rmdir(path.rpartition("/")[0])
+
+    @contextmanager
+    def _session(self) -> Iterator[Any]:
+        """Lend a pooled connection to one thread. A broken one is never reused."""
+        with translate_store_errors(self.url):
+            ftp = self._take_idle() or self._connect()
+            is_reusable = False
+            try:
+                yield ftp
+                is_reusable = True
+            except FileNotFoundError:
+                is_reusable = True
+                raise
+            finally:
+                if is_reusable and len(self._idle) < IDLE_CONNECTIONS_MAX:
+                    self._idle.append(ftp)
+                else:
+                    ftp.close()
+
+    def _take_idle(self) -> Any:
+        with suppress(IndexError):
+            while not (ftp := self._idle.pop()).get_channel().is_open():
+                ftp.close()
+            return ftp
+        return None
+
+    def _connect(self) -> Any:
+        channel = SshChannel(self.url, ssh_command(self._server))
+        try:
+            ftp = self._library.SFTPClient(channel)
+        except BaseException:
+            channel.close()
+            raise
+        ftp.extensions = channel.greeting  # paramiko does not keep the server's list
+        return ftp
+
+
+def _close_all(connections: deque[Any]) -> None:
+    while connections:
+        connections.pop().get_channel().close()
+
+
+class _RemoteFile:
+    """A remote file that returns its connection to the pool when closed."""
+
+    def __init__(self, file: Any, session: ExitStack) -> None:
+        self._file, self._session, self._offset = file, session, 0
+        self._size_bytes = file.stat().st_size
+
+    def read(self, size_bytes: int = -1) -> bytes:
+        left = self._size_bytes - self._offset
+        end = self._offset + (left if size_bytes < 0 else min(size_bytes, left))
+        # Pipeline the requests, to avoid one round trip per chunk.
+        wanted = [
+            (begin, min(REQUEST_BYTES, end - begin))
+            for begin in range(self._offset, end, REQUEST_BYTES)
+        ]
+        content = b"".join(self._file.readv(wanted)) if wanted else b""
+        self._offset += len(content)
+        return content
+
+    def close(self) -> None:
+        self._session.close()
+
+    def __enter__(self) -> _RemoteFile:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+
+def _is_directory(entry: Any) -> bool:
+    return stat.S_ISDIR(entry.st_mode)

@@ -1,0 +1,204 @@
+"""Backup stores: a local directory, SFTP, or an object store (S3, GCS, Azure, …) through fsspec.
+
+Writes are atomic: a directory and an SFTP server get a temporary file that is then renamed, and an
+object store shows an object only when it is complete.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+from contextlib import suppress
+from hashlib import sha256
+from pathlib import Path
+from typing import BinaryIO, Final, Protocol
+
+from kvorum.durable import fsync_directory
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores.errors import (
+    MANIFEST,
+    PART,
+    StoreError,
+    Upload,
+    temp_name,
+    translate_store_errors,
+)
+from kvorum.ops.backup.stores.remote import RemoteStore
+from kvorum.ops.backup.stores.sftp import SftpStore
+
+__all__ = [
+    "READ_BYTES",
+    "DirectoryStore",
+    "RemoteStore",
+    "Store",
+    "digest_of",
+    "open_private",
+    "open_store",
+]
+
+READ_BYTES: Final = 1 << 20
+
+
+class Store(Protocol):
+    """A file store; names may contain directories. Every method may raise StoreError."""
+
+    url: str
+
+    def names(self, directory: str = "") -> list[str]:
+        """Return the names of all complete files, or of those in one directory.
+
+        An unreadable directory is listed with only its manifest, so that opening it fails.
+        """
+        ...
+
+    def put(self, name: str, source: Path) -> None:
+        """Store a file atomically and durably."""
+        ...
+
+    def open(self, name: str) -> BinaryIO: ...
+
+    def remove(self, name: str) -> None:
+        """Remove a file if it exists."""
+        ...
+
+    def uploads(self) -> list[Upload]:
+        """Return the unfinished uploads that the store does not expire by itself."""
+        ...
+
+    def abort(self, upload: Upload) -> None: ...
+
+
+def open_store(url: str, *, may_be_down: bool = False) -> Store:
+    """Return the store at a URL or a local path.
+
+    With `may_be_down`, a remote store is first contacted when it is used. Any remote store
+    reconnects after a failure.
+
+    Raises:
+        ConfigError: a package is missing; or the directory is, and `may_be_down` is false.
+    """
+    protocol, parted, _ = url.partition("://")
+    if not parted or protocol == "file":
+        directory = Path(url.removeprefix("file://"))
+        if not (may_be_down or directory.is_dir()):
+            raise ConfigError(
+                f"no such directory: {directory}; create it, or mount its file system"
+            )
+        return DirectoryStore(directory)
+    if protocol == "sftp":
+        return SftpStore(url)
+    return RemoteStore(url, may_be_down=may_be_down)
+
+
+def digest_of(store: Store, name: str) -> str:
+    """Return the SHA-256 of a file as read back from the store."""
+    total = sha256()
+    with translate_store_errors(store.url), store.open(name) as file:
+        while chunk := file.read(READ_BYTES):
+            total.update(chunk)
+    return total.hexdigest()
+
+
+class DirectoryStore:
+    """A local directory. It is never created: a missing one may be an unmounted disk."""
+
+    def __init__(self, directory: Path) -> None:
+        self.url = str(directory)
+        self.directory = directory
+
+    def check_present(self) -> None:
+        """Raise StoreError if the directory is missing."""
+        if not self.directory.is_dir():
+            raise StoreError(f"the store {self.url}: the directory is missing or not mounted")
+
+    def names(self, directory: str = "") -> list[str]:
+        return sorted(name for name in self._list(directory) if not name.endswith(PART))
+
+    def uploads(self) -> list[Upload]:
+        uploads = []
+        with translate_store_errors(self.url):
+            for name in self._list(""):
+                path = self.directory / name
+                if "/" in name and name.endswith(PART) and not path.parent.is_symlink():
+                    with suppress(FileNotFoundError):  # it has just been finished
+                        uploads.append(Upload(name, path.stat().st_mtime, _is_locked(path)))
+        return uploads
+
+    def abort(self, upload: Upload) -> None:
+        path = self.directory / upload.name
+        with translate_store_errors(self.url):
+            path.unlink(missing_ok=True)
+        with suppress(OSError):  # not empty
+            path.parent.rmdir()
+
+    def _list(self, directory: str) -> list[str]:
+        with translate_store_errors(self.url):
+            self.check_present()
+            names = []
+            for entry in [directory] if directory else os.listdir(self.directory):
+                try:
+                    names += [f"{entry}/{file}" for file in os.listdir(self.directory / entry)]
+                except NotADirectoryError:
+                    names.append(entry)
+                except PermissionError:
+                    names.append(f"{entry}/{MANIFEST}")
+                except FileNotFoundError:
+                    self.check_present()  # otherwise the entry was just removed concurrently
+        return [name for name in names if not name.startswith(".")]
+
+    def put(self, name: str, source: Path) -> None:
+        final = self.directory / name
+        part = final.with_name(temp_name(final.name))
+        with translate_store_errors(self.url):
+            self.check_present()
+            if not final.parent.is_dir():
+                final.parent.mkdir(mode=0o700)
+                fsync_directory(self.directory)
+            try:
+                with (
+                    source.open("rb") as original,
+                    open(part, "wb", opener=open_private) as copy,
+                ):
+                    with suppress(OSError):  # it only tells `uploads` that the writer runs
+                        fcntl.flock(copy, fcntl.LOCK_EX)
+                    shutil.copyfileobj(original, copy, READ_BYTES)
+                    copy.flush()
+                    os.fsync(copy.fileno())
+                    os.replace(part, final)
+            except BaseException:
+                with suppress(OSError):
+                    part.unlink(missing_ok=True)
+                raise
+            fsync_directory(final.parent)
+
+    def open(self, name: str) -> BinaryIO:
+        with translate_store_errors(self.url):
+            return (self.directory / name).open("rb")
+
+    def remove(self, name: str) -> None:
+        path = self.directory / name
+        with translate_store_errors(self.url):
+            if path.parent != self.directory and path.parent.is_symlink():
+                path.parent.unlink()  # its target is outside the store
+            path.unlink(missing_ok=True)
+            if path.parent != self.directory:
+                left = list(path.parent.glob("*")) if path.parent.is_dir() else []
+                if all(path.suffix == PART for path in left):
+                    shutil.rmtree(path.parent, ignore_errors=True)
+
+
+def _is_locked(path: Path) -> bool | None:
+    try:
+        with path.open("rb") as file:
+            fcntl.flock(file, fcntl.LOCK_SH | fcntl.LOCK_NB)
+    except BlockingIOError:
+        return True
+    except OSError:
+        return None
+    return False
+
+
+def open_private(path: str, flags: int) -> int:
+    """Open a file with mode 0600; an `opener` for files with cluster data."""
+    return os.open(path, flags | os.O_CLOEXEC, 0o600)

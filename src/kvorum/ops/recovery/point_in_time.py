@@ -1,0 +1,315 @@
+"""Point-in-time restore: builds a snapshot at a revision or a time from a backup store.
+
+The result is exactly the requested point, or an error that names the nearest available ones.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from math import ceil
+from pathlib import Path
+from typing import Final
+
+from kvorum.datadir.hashkv import compact_revision
+from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
+from kvorum.datadir.inputs import open_input
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.golang.text import duration_text
+from kvorum.ops.backup.catalog.codec import Unpacker
+from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments, revisions_of
+from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, format_time, sequence_number
+from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.catalog.timeline import Window, conflicting_revisions, windows_at, windows_of
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import Store, open_private
+from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.plural import pluralize
+from kvorum.storage.snapshot_stream import SnapshotStream
+
+NAMED_MAX: Final = 5
+"""The most other lineages that one error lists."""
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class RestoreTarget:
+    """The point to restore. With no revision and no time: the latest state."""
+
+    revision: int | None = None
+    time_ms: int | None = None
+    backup: str = ""
+    lineage: str = ""
+    """If neither `backup` nor `lineage` is set, the most recent lineage is used."""
+
+
+def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
+    """Return the backups that contain the target, best first.
+
+    Raises:
+        ConfigError: none contains it.
+        OperationError: the latest state was stored, but cannot be restored.
+    """
+    lineages = group_lineages(catalog.backups)
+    lineage = _choose_lineage(catalog, lineages, target)
+    if target.revision is not None:
+        found = _covering_revision(lineage, target.revision)
+    elif target.time_ms is not None:
+        same = _searched_by_time(lineages, lineage, target)
+        covering = (_covering_time(_dated(one, target), target.time_ms) for one in reversed(same))
+        found = next(filter(None, covering), [])
+    else:
+        _check_newest(catalog, lineage, target)
+        found = _covering_revision(lineage, lineage.newest)
+    if not found:
+        raise ConfigError(_describe_missing(catalog, lineages, lineage, target))
+    return found
+
+
+def _choose_lineage(
+    catalog: Catalog, lineages: Sequence[Lineage], target: RestoreTarget
+) -> Lineage:
+    for unusable in catalog.unusable:
+        if target.backup == unusable.directory or not lineages:
+            raise OperationError(f"{unusable.directory} cannot be restored: {unusable.reason}")
+    if not lineages:
+        raise ConfigError("no complete backup in the store")
+    if target.backup:
+        lineages = [
+            Lineage([backup]) for backup in catalog.backups if backup.directory == target.backup
+        ]
+    named = [lineage for lineage in lineages if target.lineage in {"", lineage.id}]
+    if not named:
+        what = f"backup {target.backup}" if target.backup else f"lineage {target.lineage}"
+        advice = "`kvorum backup --list --store=STORE` shows what it has"
+        raise ConfigError(f"the store has no {what}; {advice}")
+    return named[-1]
+
+
+def _searched_by_time(
+    lineages: Sequence[Lineage], lineage: Lineage, target: RestoreTarget
+) -> list[Lineage]:
+    """Return all lineages of the cluster, unless one is named: it has one history at a time."""
+    if target.backup or target.lineage:
+        return [lineage]
+    return [other for other in lineages if other.last.cluster_id == lineage.last.cluster_id]
+
+
+def _covering_revision(lineage: Lineage, revision: int) -> list[Backup]:
+    """Prefer the latest backup before it: a later one has later users, roles and leases."""
+    having = [backup for backup in lineage.backups if backup.oldest <= revision <= backup.newest]
+    before = [backup for backup in reversed(having) if backup.revision <= revision]
+    return before + [backup for backup in having if backup.revision > revision]
+
+
+def _dated(lineage: Lineage, target: RestoreTarget) -> Sequence[Backup]:
+    """Return the backups that were the cluster's state at their time, or the one that is named."""
+    return lineage.backups if target.backup else lineage.with_quorum
+
+
+def _covering_time(backups: Sequence[Backup], time_ms: int) -> list[Backup]:
+    windows = windows_at(backups, time_ms)
+    if revisions := conflicting_revisions(windows, time_ms):
+        raise ConfigError(
+            f"the clock was set back, and showed {format_time(time_ms)} twice. Nearest: "
+            + " or ".join(f"--to-revision={revision}" for revision in revisions)
+        )
+    # While a full backup is taken, the previous chain records the changes and their times.
+    covering = list({window.backup.directory: window.backup for window in windows}.values())
+    covering.sort(key=lambda one: one.time_ms != time_ms)
+    # Or nothing changed between a chain's end and a later backup, whose clock may have been ahead.
+    reached = max((one.revision for one in backups if one.time_ms <= time_ms), default=0)
+    reached = max(reached, *(window.bounds(time_ms)[0] for window in windows), 0)
+    later = {one.revision for one in backups if one.time_ms >= time_ms}
+    return covering + [
+        backup
+        for backup in reversed(backups)
+        if backup.newest_ms < time_ms and backup.newest in later and backup.newest >= reached
+    ]
+
+
+def _check_newest(catalog: Catalog, lineage: Lineage, target: RestoreTarget) -> None:
+    """Refuse to pass off an older state as the latest."""
+    instead = f"To restore up to there, pass --to-revision={lineage.newest}"
+    if lineage.newest_known > lineage.newest:
+        raise OperationError(
+            "the latest state cannot be restored: there is a gap after revision "
+            f"{lineage.newest}, followed by segments up to revision {lineage.newest_known}. "
+            f"{instead}"
+        )
+    newest_ms = lineage.newest_ms
+    last_number = max(sequence_number(backup.directory) for backup in lineage.backups)
+    for entry in () if target.backup or target.lineage else catalog.unusable:
+        if sequence_number(entry.directory) > last_number or entry.newest_ms > newest_ms:
+            raise OperationError(
+                f"the latest backup, {entry.directory}, cannot be restored: {entry.reason}. The "
+                "others "
+                f"end at revision {lineage.newest} of {format_time(newest_ms)}. {instead}"
+            )
+
+
+def _describe_missing(
+    catalog: Catalog, lineages: Sequence[Lineage], lineage: Lineage, target: RestoreTarget
+) -> str:
+    where = f"backup {target.backup}" if target.backup else f"lineage {lineage.id}"
+    if target.revision is not None:
+        wanted, points = target.revision, [end for span in lineage.ranges for end in span]
+        text = f"{where} does not have revision {wanted}, only {format_ranges(lineage.ranges)}"
+    else:
+        assert target.time_ms is not None
+        wanted = target.time_ms
+        points = [
+            end
+            for searched in _searched_by_time(lineages, lineage, target)
+            for backup in _dated(searched, target)
+            for window in windows_of(backup)
+            for end in (window.begin_ms, window.end_ms)
+        ]
+        text = f"{where} does not record the state at {format_time(wanted)}"
+    nearest = sorted(point for point in points if point < wanted)[-1:]
+    nearest += sorted(point for point in points if point > wanted)[:1]
+    flags = [
+        f"--to-revision={point}"
+        if target.revision is not None
+        else f"--to-time={format_time(point)}"
+        for point in nearest
+    ]
+    others = [other for other in lineages if target.backup or other.id != lineage.id]
+    if target.revision is not None:
+        flags += [
+            f"--lineage={other.id} --to-revision={wanted}"
+            for other in others
+            if _covering_revision(other, wanted)
+        ][-NAMED_MAX:]
+    flags = flags or [f"--to-revision={lineage.newest}"]
+    lines = [f"{text}. Nearest: {' or '.join(flags)}"]
+    lines += [
+        f"--lineage={lineage.id} (cluster {lineage.last.cluster_id}) has revisions"
+        f" {format_ranges(lineage.ranges)}, from {format_time(lineage.backups[0].time_ms)} to"
+        f" {format_time(lineage.newest_ms)}"
+        for lineage in others[-NAMED_MAX:]
+    ]
+    lines += [
+        f"{entry.directory} cannot be used: {entry.reason}"
+        for entry in catalog.unusable[-NAMED_MAX:]
+    ]
+    return "\n".join(lines)
+
+
+def build_snapshot(
+    store: Store,
+    backups: Sequence[Backup],
+    target: RestoreTarget,
+    unpacker: Unpacker,
+    directory: Path,
+    report_progress: ProgressCallback,
+) -> tuple[Path, Backup]:
+    """Build a snapshot file of the target in `directory`, from the first intact one of `backups`.
+
+    Returns:
+        The file, and the backup that it came from.
+
+    Raises:
+        StoreError: a file cannot be read.
+        CorruptionError: a file's checksum or content is wrong.
+        ConfigError: the backup is encrypted to another key.
+    """
+    for backup in backups[:-1]:
+        try:
+            return _build_from(store, backup, target, unpacker, directory, report_progress), backup
+        except (StoreError, CorruptionError) as error:
+            report_progress(f"{error}\ntrying another backup that has the same state")
+    last = backups[-1]
+    return _build_from(store, last, target, unpacker, directory, report_progress), last
+
+
+def _build_from(
+    store: Store,
+    backup: Backup,
+    target: RestoreTarget,
+    unpacker: Unpacker,
+    directory: Path,
+    report_progress: ProgressCallback,
+) -> Path:
+    windows = [] if target.time_ms is None else windows_at([backup], target.time_ms)
+    revision = target.revision or backup.newest
+    if windows and target.time_ms is not None:
+        revision = _revision_at(store, windows[-1], target.time_ms, unpacker, directory)
+    segments = [one for one in backup.segments if max(one.first, backup.revision + 1) <= revision]
+    report_progress(
+        f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
+        f"{pluralize(len(segments), 'segment')}"
+    )
+    full, changes = directory / "full.db", directory / "changes"
+    fetch_full(store, backup, unpacker, full)
+    fetch_segments(store, backup, segments, unpacker, changes, until=revision)
+    report_progress(_describe_users(backup, revision, segments))
+    if backup.without_quorum:
+        report_progress(
+            f"warning: {backup.directory} was taken without a quorum, so the cluster may have "
+            f"acknowledged writes after revision {backup.revision}"
+        )
+    if revision == backup.revision:
+        return full
+    return snapshot_at_revision(full, changes, revision, report_progress)
+
+
+def _revision_at(
+    store: Store, window: Window, time_ms: int, unpacker: Unpacker, directory: Path
+) -> int:
+    """Return the revision at a time in a window, from the one segment that decides it."""
+    revision, highest = window.bounds(time_ms)
+    segment, changes = window.segment_at(time_ms), directory / "changes"
+    if segment is None or revision == highest:
+        return revision
+    fetch_segments(store, window.backup, [segment], unpacker, changes)
+    revision = max(revision_at(changes, time_ms), revision)
+    known_ms = unobserved_since(changes, revision, time_ms)
+    if known_ms is not None:
+        raise ConfigError(
+            f"the service was disconnected from the cluster at {format_time(time_ms)}, so the "
+            f"times of the revisions after {revision} are unknown. Nearest: "
+            f"--to-revision={revision}, the state at {format_time(known_ms)}, or a later revision"
+        )
+    return revision
+
+
+def _describe_users(backup: Backup, revision: int, segments: Sequence[Segment]) -> str:
+    """Say how old the state is that only full backups have."""
+    later = "the later " * (revision < backup.revision)
+    text = (
+        f"users, roles and alarms are those of {later}revision {backup.revision}, at "
+        f"{format_time(backup.time_ms)}"
+    )
+    if not segments:
+        return text
+    age_ms = segments[-1].end_ms - backup.time_ms - sum(segment.step_ms for segment in segments)
+    return f"{text}: up to {duration_text(ceil(age_ms / 1000))} older than the keys"
+
+
+def snapshot_at_revision(
+    full: Path, changes: Path | None, revision: int, report_progress: ProgressCallback
+) -> Path:
+    """Replace `full` with a snapshot file at an earlier revision, or a later one in `changes`.
+
+    Raises:
+        ConfigError: the revision has been compacted.
+    """
+    snapshot = full.with_name("snapshot.db")
+    snapshot.unlink(missing_ok=True)
+    with open_input(full) as source:
+        compacted = compact_revision(source)
+        if revision < compacted:
+            raise ConfigError(f"revision {revision} was compacted; the oldest is {compacted}")
+        continued = PointInTimeView(source, changes, revision)
+        if unknown := continued.add_missing_leases():
+            report_progress(
+                f"{pluralize(unknown, 'lease')} expired before the TTL was recorded; restored with "
+                f"a TTL of {LEASE_TTL_S} s"
+            )
+        with open(snapshot, "xb", opener=open_private) as file:
+            file.writelines(SnapshotStream(continued).chunks())
+    if (reached := revisions_of(snapshot)[1]) != revision:
+        advice = "choose another revision, or another backup with --backup"
+        raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)
+    full.unlink()
+    return snapshot

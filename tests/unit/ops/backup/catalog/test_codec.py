@@ -1,0 +1,95 @@
+from __future__ import annotations
+
+import io
+import subprocess
+from pathlib import Path
+from shutil import which
+
+import pyrage
+import pytest
+
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+
+CONTENT = b"some rows, " * 100_000
+
+
+@pytest.fixture
+def key(tmp_path: Path) -> tuple[str, Path]:
+    """A pair as `age-keygen` makes it: the public key, and the file with the private one."""
+    identity = pyrage.x25519.Identity.generate()
+    path = tmp_path / "key.txt"
+    path.write_text(f"# public key: {identity.to_public()}\n{identity}\n")
+    return str(identity.to_public()), path
+
+
+def unpacked(packed: bytes, name: str, *identities: Path) -> bytes:
+    target = io.BytesIO()
+    Unpacker(identities).unpack(name, io.BytesIO(packed), target)
+    return target.getvalue()
+
+
+def test_pack_round_trips(key: tuple[str, Path]) -> None:
+    recipient, path = key
+    for packer in (Packer(), Packer([recipient])):
+        packed = packer.pack_bytes(CONTENT)
+        assert len(packed) < len(CONTENT) / 100
+        assert unpacked(packed, f"x{packer.suffix}", path) == CONTENT
+
+
+@pytest.mark.skipif(which("zstd") is None, reason="no zstd")
+@pytest.mark.integration
+def test_zstd_tool_reads_packed_file() -> None:
+    words = ["zstd", "--decompress", "--stdout"]
+    done = subprocess.run(
+        words, input=Packer().pack_bytes(CONTENT), capture_output=True, check=True, timeout=30
+    )
+    assert done.stdout == CONTENT
+
+
+@pytest.mark.skipif(which("age") is None, reason="no age")
+@pytest.mark.integration
+def test_age_tool_reads_encrypted_file(key: tuple[str, Path]) -> None:
+    recipient, path = key
+    packed = Packer([recipient]).pack_bytes(CONTENT)
+    words = ["age", "--decrypt", "--identity", str(path)]
+    done = subprocess.run(words, input=packed, capture_output=True, check=True, timeout=30)
+    assert unpacked(done.stdout, "x.zst") == CONTENT
+
+
+def test_wrong_key_is_rejected(key: tuple[str, Path], tmp_path: Path) -> None:
+    packed = Packer([key[0]]).pack_bytes(CONTENT)
+    other = tmp_path / "other.txt"
+    other.write_text(str(pyrage.x25519.Identity.generate()))
+    with pytest.raises(ConfigError, match="encrypted for another key"):
+        unpacked(packed, "x.zst.age", other)
+    with pytest.raises(ConfigError, match="--age-identity"):
+        unpacked(packed, "x.zst.age")
+
+
+def test_damaged_file_is_rejected(key: tuple[str, Path]) -> None:
+    for packer in (Packer(), Packer([key[0]])):
+        packed = bytearray(packer.pack_bytes(CONTENT))
+        packed[-20] ^= 1
+        with pytest.raises(CorruptionError):
+            unpacked(bytes(packed), f"x{packer.suffix}", key[1])
+
+
+def test_invalid_keys_are_rejected(key: tuple[str, Path], tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="not an age public key"):
+        Packer(["age1nonsense"])
+    (tmp_path / "empty").touch()
+    with pytest.raises(ConfigError, match="has no private key"):
+        Unpacker([tmp_path / "empty"])
+    with pytest.raises(ConfigError, match="no such file"):
+        Unpacker([tmp_path / "missing"])
+
+
+@pytest.mark.parametrize(
+    "content",
+    ["# created: today\nAGE-SECRET-KEY-1HIDDEN", "-----BEGIN OPENSSH PRIVATE KEY-----\nHIDDEN"],
+)
+def test_key_file_as_recipient_is_rejected_and_not_echoed(content: str) -> None:
+    with pytest.raises(ConfigError, match="has a private key") as raised:
+        Packer([content])
+    assert "HIDDEN" not in str(raised.value)

@@ -1,0 +1,82 @@
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+from random import Random
+
+import pytest
+
+from kvorum.ops.backup.catalog.layout import Backup, read_catalog
+from kvorum.ops.backup.full.retention import Retention, remove_expired
+from kvorum.ops.backup.full.sync_stores import StoreSync
+from kvorum.ops.backup.stores.errors import MANIFEST
+from kvorum.ops.backup.stores.store import DirectoryStore
+from tests.seeds import seeds
+from tests.unit.ops.backup.full.test_retention import HOUR, NOW, directory, stored
+
+OWNERS = [("1", "production"), ("1", "same flags"), ("2", "test")]
+
+
+@pytest.fixture(autouse=True)
+def _no_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("os.fsync", lambda _: None)
+
+
+def new_store(path: Path) -> DirectoryStore:
+    path.mkdir(parents=True)
+    return DirectoryStore(path)
+
+
+def write(store: DirectoryStore, name: str, owner: tuple[str, str], is_encrypted: bool) -> Backup:
+    backup = stored(store.directory, name, owner[1], owner[0])
+    if is_encrypted:
+        (store.directory / name / backup.file).rename(store.directory / name / "full.db.zst.age")
+        backup = replace(backup, file="full.db.zst.age")
+        (store.directory / name / MANIFEST).write_bytes(backup.manifest())
+    return backup
+
+
+def content(store: DirectoryStore) -> dict[str, Backup]:
+    return {backup.directory: backup for backup in read_catalog(store).backups}
+
+
+def test_sync_with_a_shared_store_copies_only_what_is_own_wanted_and_allowed(
+    tmp_path: Path,
+) -> None:
+    for seed in seeds(3):
+        random, shared = Random(seed), new_store(tmp_path / f"{seed}/shared")
+        private = {owner: new_store(tmp_path / f"{seed}/{owner[1]}") for owner in OWNERS}
+        removed: dict[DirectoryStore, set[str]] = {
+            one: set() for one in (shared, *private.values())
+        }
+        for number in range(1, 25):
+            owner, is_encrypted = random.choice(OWNERS), random.random() < 0.5
+            stores, retention = [private[owner], shared], Retention(random.choice((0, 0, 1, 2)))
+            reached = random.sample(stores, random.randint(1, 2))
+            for store in reached:
+                newest = write(store, directory(number, HOUR), owner, is_encrypted)
+                gone = remove_expired(store, retention, newest, (), NOW, {owner})
+                removed[store].update(gone)
+            if random.random() < 0.3:
+                continue  # a store is down
+            before, lines = [content(store) for store in stores], list[str]()
+            sync = StoreSync(stores, retention, tmp_path, lines.append, is_encrypted=is_encrypted)
+            sync.run({owner})
+            for store, had in zip(stores, before, strict=True):
+                has = content(store)
+                assert newest.directory in has, seed
+                assert not removed[store] & has.keys(), seed
+                for name in has.keys() - had.keys():
+                    assert has[name].owner == owner, seed
+                    assert has[name].file.endswith(".age") or not is_encrypted, seed
+                    assert any(name in line and line.endswith(store.url) for line in lines), seed
+
+
+def test_sync_replaces_a_snapshot_that_was_never_read_back(tmp_path: Path) -> None:
+    stores, name = [new_store(tmp_path / one) for one in "ab"], directory(1, HOUR)
+    backup, _ = (write(store, name, OWNERS[0], False) for store in stores)
+    (tmp_path / "b" / name / MANIFEST).unlink()
+    (tmp_path / "b" / name / backup.file).write_bytes(b"corrupt")
+    StoreSync(stores, Retention(), tmp_path, print, is_encrypted=False).run({OWNERS[0]})
+    assert (tmp_path / "b" / name / backup.file).read_bytes() == b""
+    assert content(stores[1]) == content(stores[0])

@@ -1,0 +1,60 @@
+from __future__ import annotations
+
+import sys
+
+import fsspec
+import pytest
+
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
+from kvorum.ops.backup.stores.remote import library_options
+from kvorum.ops.backup.stores.store import open_store
+
+
+def test_azure_cli_variables_count_unless_adlfs_has_an_account(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.delenv("AZURE_STORAGE_ACCOUNT_NAME", raising=False)
+    monkeypatch.setenv("AZURE_STORAGE_ACCOUNT", "account")
+    monkeypatch.setenv("AZURE_STORAGE_KEY", "dummy")
+    options = library_options("az://backups/etcd")
+    assert (options["account_name"], options["account_key"]) == ("account", "dummy")
+    assert "account_key" not in library_options("abfs://backups@other.dfs.core.windows.net/etcd")
+    monkeypatch.setenv("AZURE_STORAGE_ACCOUNT_NAME", "other")
+    assert "account_key" not in library_options("az://backups/etcd")
+
+
+@pytest.mark.parametrize(
+    ("module", "url", "extra"),
+    [
+        ("fsspec", "s3://backups/etcd", "backup-s3"),
+        ("paramiko", "sftp://localhost/a", "backup-sftp"),
+    ],
+)
+def test_missing_package_hint_installs_from_source_directory(
+    module: str, url: str, extra: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setitem(sys.modules, module, None)
+    with pytest.raises(ConfigError, match=rf"pip install '\.\[{extra}\]'"):
+        open_store(url, may_be_down=True)
+
+
+def test_rejected_settings_are_usage_error_unless_store_may_be_down(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def reject(*_: object, **__: object) -> None:
+        raise ValueError("no account")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(fsspec.get_filesystem_class("memory"), "__init__", reject)
+        with pytest.raises(ConfigError, match="no account"):
+            open_store("memory://rejected")
+        store = open_store("memory://rejected", may_be_down=True)
+        with pytest.raises(StoreError, match="no account"):
+            store.names()
+    assert store.names() == []
+
+
+def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
+    with pytest.raises(AttributeError), translate_store_errors("store"):
+        raise AttributeError
