@@ -7,14 +7,15 @@ the exit code must be 0. The seed fixes the case, but not its timing.
 import re
 import shutil
 import signal
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from random import Random
 
 import pytest
 
+from kvorum.ops.checks import Checks
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.recovery.survivor import Survivor, read_survivors
+from kvorum.ops.recovery.sources import DataDirSource
 from tests.cluster import command_of
 from tests.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
 from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery
@@ -279,20 +280,11 @@ def test_recovery_from_bad_state_is_whole_or_refused(case, text, tmp_path):
     assert text in check_recovery(case, tmp_path)
 
 
-def test_divergence_is_found_if_a_database_lags_its_wal(monkeypatch):
-    """Entries that write no key must not explain a difference in revisions."""
+def test_divergence_of_a_member_restored_alone_is_found_offline(tmp_path):
     with subject_of(["stock3.6"] * 3) as subject:
         subject.restored_alone(0)
         for index in subject.intended:
             subject.cluster.stop(index)
         directories = [member.data_dir for member in subject.cluster.members]
-        read = Survivor.read
-
-        def lagging(data_dir, wal_dir):
-            survivor = read(data_dir, wal_dir)
-            # As restored: a member was killed before its first batch commit.
-            return replace(survivor, applied_index=3) if data_dir == directories[0] else survivor
-
-        monkeypatch.setattr(Survivor, "read", lagging)
         with pytest.raises(RefusedError, match="the members have diverged"):
-            read_survivors(directories)
+            DataDirSource(directories, [], None, Checks(print)).snapshot(tmp_path)
