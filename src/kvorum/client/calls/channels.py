@@ -14,6 +14,7 @@ from kvorum.client.calls.connection import Connection, Pings
 from kvorum.client.calls.dial import DIAL_TIMED_OUT, Dialer, Route
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.grpc_call import GrpcCall
+from kvorum.client.calls.methods import AUTHENTICATE
 from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.calls.status import request_headers
@@ -89,6 +90,10 @@ class Channels:
     ) -> GrpcCall:
         """Start a call, which ends at the deadline. Raises like `connect`."""
         connection = await self.connect(endpoint, deadline)
+        member_id = endpoint.member_id
+        if member_id and connection.member_ids != {member_id} and path != AUTHENTICATE.path:
+            connection.drain()  # a TCP balancer may pick that member for the next connection
+            raise ConnectionFailedError(f"it does not lead to member {member_id:x}", endpoint.text)
         timeout_s = deadline.left_s()
         is_secure = self._dialer.is_secure(endpoint)
         headers = request_headers(endpoint.authority, is_secure, path, metadata, timeout_s)

@@ -57,6 +57,8 @@ class Connection(asyncio.Protocol):
         self.endpoint = endpoint
         self.cause: Exception | None = None
         """The unexpected exception that ended the dial, if any."""
+        self.member_ids: set[int] = set()
+        """Who responds on it, once a call to a `MemberUrl` has asked."""
         self._pings, self._ping_interval_s = pings, pings.interval_s
         self.receive_bytes_max = options.receive_bytes_max
         self.is_closed_by_client = False

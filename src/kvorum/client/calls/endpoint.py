@@ -19,7 +19,7 @@ import socket
 import string
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from enum import Enum
 from ipaddress import IPv6Address
 from time import monotonic
@@ -38,6 +38,22 @@ class TlsUse(Enum):
     ALWAYS = "always"
 
 
+class MemberUrl(str):
+    """An endpoint that is meant for one member.
+
+    A URL does not identify a member: a load balancer, a forwarded port or a reused address may lead
+    to another. So a call to this endpoint is sent only on a connection that has reported the ID.
+    """
+
+    member_id: int
+
+    @classmethod
+    def of(cls, url: str, member_id: int) -> MemberUrl:
+        new = cls(url)
+        new.member_id = member_id
+        return new
+
+
 @dataclass(frozen=True, slots=True)
 class Endpoint:
     """A parsed member address.
@@ -48,6 +64,7 @@ class Endpoint:
         target: The gRPC target name.
         tls: Whether to use TLS.
         problem: Why the endpoint cannot be dialed. Empty if it is valid.
+        member_id: The ID of a `MemberUrl`; 0 if any member will do.
     """
 
     text: str
@@ -55,6 +72,7 @@ class Endpoint:
     target: str
     tls: TlsUse
     problem: str = ""
+    member_id: int = field(default=0, compare=False, repr=False)
 
     @property
     def is_unix(self) -> bool:
@@ -85,6 +103,8 @@ _PORT_MAX = 65_535
 
 def parse_endpoint(text: str) -> Endpoint:
     """Parse an endpoint, ignoring surrounding whitespace. Errors go in `Endpoint.problem`."""
+    if isinstance(text, MemberUrl):
+        return replace(parse_endpoint(str(text)), member_id=text.member_id)
     text = text.strip()
     scheme, _, rest = text.partition(":")
     if rest.startswith("//") and scheme.lower() in _WEB_SCHEMES:

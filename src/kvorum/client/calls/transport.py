@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from typing import Any, NamedTuple, NoReturn
 
@@ -22,6 +22,7 @@ from kvorum.client.calls.methods import (
     AUTHENTICATE,
     LEASE_REVOKE,
     RANGE,
+    STATUS,
     Method,
     RequestT,
     ResponseT,
@@ -261,6 +262,8 @@ class Transport:
 
     async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
         """Return the token. Connect before a login, so that a failed dial is reported as such."""
+        if endpoint.member_id:
+            await self._identify(endpoint, deadline)
         if self._token.has_user:
             await self._channels.connect(endpoint, deadline)
         if (cached := self._token.cached) is not None:
@@ -272,6 +275,15 @@ class Transport:
             if not limit.expired():
                 raise
             raise DeadlineExceededError(endpoint.text) from None
+
+    async def _identify(self, endpoint: Endpoint, deadline: Deadline) -> None:
+        """Learn who responds on a connection. Ask twice: a proxy may balance each request."""
+        connection = await self._channels.connect(endpoint, deadline)
+        if not connection.member_ids:
+            ask = partial(
+                self._attempt, replace(endpoint, member_id=0), STATUS, b"", deadline, None
+            )
+            connection.member_ids = {(await ask()).header.member_id, (await ask()).header.member_id}
 
     def _reject_size(
         self, method: Method[RequestT, ResponseT], size_bytes: int, endpoint: Endpoint
