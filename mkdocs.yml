@@ -82,6 +82,7 @@ nav:
   - Reference:
       - configuration.md
       - commands.md
+      - exit-codes.md
       - etcdctl.md
       - metrics.md
       - durability.md
@@ -98,9 +99,9 @@ nav:
           - internals/database.md
           - internals/replication.md
           - internals/scheduling.md
-          - internals/scheduling.md
           - internals/watches.md
           - internals/peer-protocol.md
+          - internals/operations.md
           - internals/console.md
           - internals/simulation.md
           - internals/etcd-fixes.md

@@ -8,7 +8,7 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 1
+      backoffLimit: 0
       activeDeadlineSeconds: 10800
       template:
         spec:
@@ -37,6 +37,8 @@ spec:
             volumeMounts:
             - name: scratch
               mountPath: /tmp
+            - name: state
+              mountPath: /var/lib/kvorum-defrag
             - name: cacert
               mountPath: /etc/kubernetes/pki/etcd/ca.crt
               readOnly: true
@@ -46,9 +48,16 @@ spec:
             - name: key
               mountPath: /etc/kubernetes/pki/apiserver-etcd-client.key
               readOnly: true
+            env:
+            - name: XDG_STATE_HOME
+              value: /var/lib/kvorum-defrag
           volumes:
           - name: scratch
             emptyDir: {}
+          - name: state
+            hostPath:
+              path: /var/lib/kvorum-defrag
+              type: DirectoryOrCreate
           - name: cacert
             hostPath:
               path: /etc/kubernetes/pki/etcd/ca.crt

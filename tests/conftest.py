@@ -10,6 +10,7 @@ import pytest
 from hypothesis.internal.conjecture import providers
 
 from tests import forking
+from tests.runbook.ops_cli import forget_journals
 from tests.seeds import SEED
 
 pytest_plugins = ["tests.deadline", "tests.tiers"]
@@ -38,6 +39,10 @@ providers._get_local_constants = lambda: providers._local_constants
 @pytest.hookimpl(tryfirst=True)
 def pytest_configure(config: pytest.Config) -> None:
     config.option.randomly_seed = config.option.hypothesis_seed = SEED
+
+
+def pytest_runtest_setup() -> None:
+    forget_journals()
 
 
 def pytest_report_header() -> str:

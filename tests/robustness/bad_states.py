@@ -26,11 +26,13 @@ CALL_S = 30
 
 class Subject:
     """Attributes:
-    intended: the indexes of the members that the cluster should have.
+    intended: the indexes of the members that the cluster should have as voters.
+    flags: those that all members were started with.
     """
 
-    def __init__(self, cluster, stack):
-        self.cluster, self._stack = cluster, stack
+    def __init__(self, cluster, stack, flags):
+        self.cluster, self._stack, self.flags = cluster, stack, flags
+        self.learners = []
         self.headers = {}
         self.intend(range(len(cluster.members)))
         self.keys = set()
@@ -76,7 +78,7 @@ class Subject:
         wanted = set(self.keys)
         if self.writer is not None:
             wanted |= {b"writer/%d" % number for number in list(self.writer.acknowledged)}
-        ids = {self.headers[index].member_id for index in self.intended}
+        ids = {self.headers[index].member_id for index in (*self.intended, *self.learners)}
         revision, contents = 0, []
         for index in self.intended:
             with Calls(self.cluster.targets[index]) as calls:
@@ -161,12 +163,13 @@ def _run(*words):
 
 
 @contextmanager
-def subject_of(kinds):
+def subject_of(kinds, flags=(), **options):
     with ExitStack() as stack:
         patch = stack.enter_context(pytest.MonkeyPatch.context())
         patch.setenv("PYTHONFAULTHANDLER", "1")  # such a variable makes a new process, not a fork
-        cluster = stack.enter_context(start_cluster(kinds, proxied=len(kinds) > 1))
-        subject = Subject(cluster, stack)
+        options = {"proxied": len(kinds) > 1} | options
+        cluster = stack.enter_context(start_cluster(kinds, flags=flags, **options))
+        subject = Subject(cluster, stack, flags)
         for index in subject.intended:
             stack.callback(subject.kill, index)
         subject.write(10)

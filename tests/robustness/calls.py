@@ -93,8 +93,9 @@ class Calls:
         request = rpc.RangeRequest(key=key, range_end=range_end, **fields)
         return self.range_call(request, timeout=DEADLINE_S)
 
-    def compact(self, revision: int) -> Any:
-        return self.compact_call(rpc.CompactionRequest(revision=revision), timeout=DEADLINE_S)
+    def compact(self, revision: int, **fields: Any) -> Any:
+        request = rpc.CompactionRequest(revision=revision, **fields)
+        return self.compact_call(request, timeout=DEADLINE_S)
 
     def revision(self) -> int:
         """The newest revision, by a linearizable read."""

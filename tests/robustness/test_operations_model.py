@@ -18,9 +18,10 @@ from kvorum.ops.errors import RefusedError
 from kvorum.ops.recovery.sources import DataDirSource
 from tests.cluster import command_of
 from tests.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
+from tests.robustness.healthy_runs import check_healthy, draw_healthy
 from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery
 from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import DONE, FAILED, REFUSED, STATE
+from tests.runbook.ops_cli import DONE, FAILED, REFUSED, forget_journals
 from tests.seeds import seeds
 from tests.servers import free_port
 from tests.stock import require_stock
@@ -175,7 +176,7 @@ def check(case, tmp_path):
     """Run a case, and return the output of its last command."""
     print(case)
     with subject_of([case.kind] * case.size) as subject, background_runs(tmp_path) as begin:
-        shutil.rmtree(f"{STATE['XDG_STATE_HOME']}/kvorum/journals", ignore_errors=True)
+        forget_journals()
         trial = Trial(case, subject, begin)
         if case.sabotage == "stale_data_dir":
             trial.copy_data_dir()
@@ -232,6 +233,11 @@ def test_exit_code_0_implies_all_data_on_all_members(tmp_path):
             check(draw_case(random), tmp_path)
         else:
             check_recovery(draw_recovery(random), tmp_path)
+
+
+def test_healthy_cluster_is_never_accused(tmp_path):
+    for seed in seeds(1):
+        check_healthy(draw_healthy(Random(seed)), tmp_path)
 
 
 def extended(*values):

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any
 from urllib.parse import urlsplit
 
 from tests.cluster import Cluster
@@ -23,11 +24,20 @@ POLL_S = 0.01
 class Run:
     """A running command, whose output goes to a file."""
 
-    def __init__(self, folder: Path, *words: str, env: Mapping[str, str] | None = None) -> None:
+    def __init__(
+        self,
+        folder: Path,
+        *words: str,
+        env: Mapping[str, str] | None = None,
+        prefix: Sequence[str] = (),
+    ) -> None:
         self.log_path = folder / f"run{time.monotonic_ns()}"
         with self.log_path.open("wb") as log:
             self.process = subprocess.Popen(
-                [*KVORUM, *words], env=server_environment(env) | STATE, stdout=log, stderr=log
+                [*prefix, *KVORUM, *words],
+                env=server_environment(env) | STATE,
+                stdout=log,
+                stderr=log,
             )
 
     @property
@@ -65,8 +75,8 @@ def background_runs(folder: Path) -> Iterator[Callable[..., Run]]:
     """Yield a function that starts a `Run`. All of them are killed when the block ends."""
     begun: list[Run] = []
 
-    def begin(*words: str, env: Mapping[str, str] | None = None) -> Run:
-        begun.append(Run(folder, *words, env=env))
+    def begin(*words: str, **options: Any) -> Run:
+        begun.append(Run(folder, *words, **options))
         return begun[-1]
 
     try:

@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvorum.ops.upgrade.rolling import POLL_INTERVAL_S
+from kvorum.ops.upgrade.restart import CHECK_INTERVAL_S
 from tests.cluster import Cluster, command_of
 from tests.runbook.background import Run
 from tests.servers import server_environment
@@ -68,7 +68,7 @@ class Kubelet:
         """Let `seconds` pass for a command that is waiting for the kubelet."""
         assert run.wait_for_output("waiting for the kubelet to start the new Pod"), run.text
         os.truncate(self._skipped, self._skipped.stat().st_size + int(seconds))
-        time.sleep(2 * POLL_INTERVAL_S)  # the delay, scaled
+        time.sleep(2 * CHECK_INTERVAL_S)  # the delay, scaled
 
     def start_pod(self, container: dict[str, Any] | None = None) -> None:
         """Start the manifest's container, or one that the kubelet has read from it earlier."""

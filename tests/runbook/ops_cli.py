@@ -15,10 +15,15 @@ from tests.servers import server_environment
 
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum")
 DEADLINE_S = 120.0
-DONE, FAILED, WRONG_USE, REFUSED = range(4)
+DONE, FAILED, WRONG_USE, REFUSED, NOT_CHECKED = range(5)
 STATE = {"XDG_STATE_HOME": tempfile.mkdtemp(prefix="kvorum-state-")}
 """Keeps the record of removed members out of the developer's home."""
 atexit.register(shutil.rmtree, STATE["XDG_STATE_HOME"], ignore_errors=True)
+
+
+def forget_journals() -> None:
+    """A later cluster may get the ports of one whose operation a test has interrupted."""
+    shutil.rmtree(f"{STATE['XDG_STATE_HOME']}/kvorum/journals", ignore_errors=True)
 
 
 def kvorum(

@@ -13,6 +13,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from kvorum.client import Client
+from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, UnavailableError, WireError
 from kvorum.ops import member_reads
@@ -22,6 +23,7 @@ from kvorum.ops.foreign_endpoints import find_foreign_endpoints
 from kvorum.ops.member_reads import list_members, read_revision, wait_applied
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import (
+    NOSPACE,
     AlarmMember,
     Member,
     MemberListResponse,
@@ -56,7 +58,7 @@ class MemberView:
     client_urls: tuple[str, ...]
     is_learner: bool
     endpoint: str = ""
-    """The URL at which it responded: one of the client's endpoints, or of its client URLs."""
+    """The URL at which it responded. A call to it checks that it still leads to this member."""
     status: StatusResponse | None = None
     """None if it is unreachable."""
     error: str = ""
@@ -85,7 +87,7 @@ class ClusterView:
     id: int
     members: tuple[MemberView, ...]
     leader_id: int
-    """0 if no quorum agrees on a leader."""
+    """0 if no quorum is known to agree on a leader."""
     revision: int
     alarms: tuple[AlarmMember, ...] = ()
     foreign_endpoints: tuple[str, ...] = ()
@@ -94,6 +96,8 @@ class ClusterView:
     """Why the alarms are unknown."""
     divergences: tuple[str, ...] = ()
     """A message for each member whose linearizable read is older than another member's."""
+    has_committed: bool = False
+    """The cluster has committed an entry for us, whichever members we can reach."""
 
     @property
     def voters(self) -> tuple[MemberView, ...]:
@@ -117,7 +121,29 @@ class ClusterView:
 
     @property
     def has_quorum(self) -> bool:
-        return len(self.healthy) >= self.quorum
+        return self.has_committed or len(self.healthy) >= self.quorum
+
+    @property
+    def out_of_reach(self) -> tuple[MemberView, ...]:
+        """The unreachable voters, if the quorum works without enough reachable ones.
+
+        Some of them must then be running, so this machine cannot tell which are down.
+        """
+        silent = tuple(member for member in self.voters if member.name and member.status is None)
+        reachable = sum(member.status is not None for member in self.voters)
+        return silent if self.has_committed and reachable < self.quorum else ()
+
+    @property
+    def nospace_alarms(self) -> list[AlarmMember]:
+        return [alarm for alarm in self.alarms if alarm.alarm == NOSPACE]
+
+    @property
+    def oldest_version(self) -> Version:
+        """The lowest minor version of the reachable members."""
+        return min(self._versions(), default=OLDEST_STOCK)
+
+    def _versions(self) -> list[Version]:
+        return [parse_version(one.status.version).cluster for one in self.members if one.status]
 
     def member(self, member_id: int) -> MemberView | None:
         return next((member for member in self.members if member.id == member_id), None)
@@ -146,21 +172,20 @@ class ClusterView:
         self, what: str, since: Version = OLDEST_STOCK, instead: str = ""
     ) -> Version:
         """Return the members' lowest minor version; raise RefusedError if one is unsupported."""
-        known = [
-            parse_version(member.status.version).cluster for member in self.members if member.status
-        ]
-        for version in known:
+        for version in self._versions():
             if not since <= version <= NEWEST_STOCK:
                 raise RefusedError(
                     f"{what} works with etcd {since.short} to {NEWEST_STOCK.short}, and a member"
                     f" runs {version.short}",
                     instead if version < since else "use a later release of Kvorum",
                 )
-        return min(known, default=since)
+        return min(self._versions(), default=since)
 
     def problem_of(self, member: MemberView) -> str:
         """Return why a member is unhealthy; empty if it is not."""
         label = member.label
+        if member in self.out_of_reach:
+            return f"{label} cannot be checked from here: {member.error}"
         if member.status is None:
             if member.name:
                 return f"{label} is unreachable: {member.error}"
@@ -173,8 +198,11 @@ class ClusterView:
             return f"{label} is {behind} entries behind, and {fails}: {member.read_error}"
         return ""
 
-    def find_problems(self) -> list[str]:
-        """Return a message for each health problem; empty if the cluster is healthy."""
+    def find_problems(self, *, nospace: bool = True) -> list[str]:
+        """Return a message for each health problem; empty if the cluster is known to be healthy.
+
+        Pass `nospace=False` for an operation that also works during that alarm.
+        """
         problems = list(self.foreign_endpoints)
         if not self.leader_id:
             problems.append("there is no leader")
@@ -188,8 +216,9 @@ class ClusterView:
         problems += filter(None, map(self.problem_of, self.members))
         problems += self.divergences
         for alarm in self.alarms:
-            label = self.label_of(alarm.memberID)
-            problems.append(f"{label} has an active {alarm_name(alarm.alarm)} alarm")
+            if nospace or alarm.alarm != NOSPACE:
+                label = self.label_of(alarm.memberID)
+                problems.append(f"{label} has an active {alarm_name(alarm.alarm)} alarm")
         return problems
 
 
@@ -215,8 +244,10 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
             if current.members != listed.members:
                 listed = current
                 view, responses = await _poll_members(client, listed, responses)
-        view = replace(view, alarms=alarms, alarms_error=error)
-        if view.has_quorum or not error:
+        view = replace(view, alarms=alarms, alarms_error=error, has_committed=not error)
+        if view.out_of_reach and source.status:
+            view = replace(view, leader_id=source.status.leader)
+        if view.has_quorum:
             view = await _with_reads(client, view)
     foreign = await find_foreign_endpoints(client, listed, view.leader_id, responses)
     return replace(view, foreign_endpoints=foreign)
@@ -347,15 +378,16 @@ async def _fetch_status(client: Client, url: str) -> tuple[str, StatusResponse |
 def _member_view(
     member: Member,
     cluster_id: int,
-    endpoints: Iterable[str],
+    endpoints: Sequence[str],
     responses: dict[str, StatusResponse | str],
 ) -> MemberView:
     """Match a member with its Status response by ID, whichever URL that came from.
 
     A URL such as http://localhost:2379 may lead to a different member than the one advertising it.
+    Still, the advertised URLs come first: an endpoint may be a load balancer.
     """
     reached, error = None, ""
-    for url in (*endpoints, *member.clientURLs):
+    for url in (*sorted(member.clientURLs, key=lambda url: url not in endpoints), *endpoints):
         response = responses[url]
         if isinstance(response, str):
             error = error or (response if url in member.clientURLs else "")
@@ -368,7 +400,7 @@ def _member_view(
         peer_urls=tuple(member.peerURLs),
         client_urls=tuple(member.clientURLs),
         is_learner=member.isLearner,
-        endpoint=reached[0] if reached else "",
+        endpoint=MemberUrl.of(reached[0], member.ID) if reached else "",
         status=reached[1] if reached else None,
         error="" if reached else error or "another member responds at its client URLs",
     )

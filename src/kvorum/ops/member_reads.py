@@ -6,9 +6,8 @@ import asyncio
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.client.calls.methods import AUTH_STATUS, MEMBER_LIST, RANGE
+from kvorum.client.calls.methods import MEMBER_LIST, RANGE
 from kvorum.proto.rpc_pb2 import (
-    AuthStatusRequest,
     MemberListRequest,
     MemberListResponse,
     RangeRequest,
@@ -32,14 +31,6 @@ async def read_revision(client: Client, endpoint: str, timeout_s: float = REQUES
     request = RangeRequest(key=b"\0", count_only=True)
     response = await client.transport.unary(RANGE, request, timeout_s=timeout_s, endpoint=endpoint)
     return response.header.revision
-
-
-async def read_auth_revision(client: Client, endpoint: str, timeout_s: float) -> int:
-    """Return the auth revision. This is a Raft proposal, on which a member before 3.5 panics."""
-    response = await client.transport.unary(
-        AUTH_STATUS, AuthStatusRequest(), timeout_s=timeout_s, endpoint=endpoint
-    )
-    return response.authRevision
 
 
 async def wait_applied(client: Client, endpoint: str, index: int) -> None:

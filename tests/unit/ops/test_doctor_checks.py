@@ -10,10 +10,12 @@ import pytest
 
 from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.comparison import Comparison
 from kvorum.ops.doctor.checks import run_checks
-from kvorum.ops.doctor.evidence import Evidence, Hashes
+from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Severity, overall_verdict
-from kvorum.ops.doctor.http_probes import HttpProbe, parse_metrics, quantile_s
+from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
+from kvorum.ops.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse
 from tests.seeds import seeds
 
@@ -45,7 +47,7 @@ def evidence(*members: MemberView, **plain: HttpProbe) -> Evidence:
         probes={one.id: plain.get(one.name, HttpProbe()) for one in members},
         ping_s={},
         read_s=None,
-        hashes=Hashes(),
+        comparison=Comparison(verdict=SAME),
     )
 
 
@@ -79,12 +81,11 @@ def test_doctor_has_a_problem_exactly_if_the_cluster_status_has() -> None:
         assert (verdict == "unhealthy") == bool(view.find_problems())
 
 
-@pytest.mark.parametrize(
-    ("problem", "severity"), [("not requested", Severity.NOTE), ("timed out", Severity.PROBLEM)]
-)
-def test_failed_data_comparison_is_a_problem(problem: str, severity: Severity) -> None:
-    judged = replace(evidence(member(1)), hashes=Hashes(problem=problem))
-    assert found(judged, "data") == [(severity, f"not compared between members: {problem}")]
+def test_failed_data_comparison_is_neither_healthy_nor_unhealthy() -> None:
+    judged = replace(evidence(member(1)), comparison=Comparison(verdict=Verdict.unknown("denied")))
+    assert found(judged, "data") == [(Severity.UNKNOWN, "not compared between members: denied")]
+    assert overall_verdict(run_checks(judged)) == "unverified"
+    assert overall_verdict(run_checks(replace(judged, comparison=None))) == "healthy"
 
 
 def test_unreadable_alarms_are_not_reported_as_none() -> None:

@@ -16,7 +16,7 @@ import pytest
 from kvorum.client.txn import Txn
 from kvorum.console.values import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
-from kvorum.ops.doctor.http_probes import HttpProbe
+from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.keys import browse, pager, reader, throttle
 from kvorum.ops.keys.browse import Browser, Child, Pace, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key

@@ -5,7 +5,6 @@ from __future__ import annotations
 import random
 from dataclasses import replace
 from types import SimpleNamespace
-from unittest.mock import MagicMock
 
 import pytest
 
@@ -208,6 +207,7 @@ def test_outcome_is_checked_by_ids_and_names() -> None:
 async def test_unknown_error_of_a_promotion_counts_only_if_nothing_explains_it(
     meanwhile: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.setenv("XDG_STATE_HOME", "/dev/null")
     views = [cluster("m1", "m2", "m3 learner")]
 
     async def promote(_: int) -> None:
@@ -224,19 +224,15 @@ async def test_unknown_error_of_a_promotion_counts_only_if_nothing_explains_it(
 
     monkeypatch.setattr(execute, "fetch_cluster_status", status)
 
-    async def baseline(*_: object, **__: object) -> MagicMock:
-        return MagicMock()
-
-    monkeypatch.setattr(execute, "record_baseline", baseline)
-    monkeypatch.setattr(execute, "verify_baseline", baseline)
-    client = SimpleNamespace(cluster=SimpleNamespace(member_promote=promote))
-    steps = [one for one in plan_add(views[0], new("m3")) if one.action is Action.PROMOTE]
-    running = PlanExecutor(client, print, print, 60).execute(steps)
+    client = SimpleNamespace(cluster=SimpleNamespace(member_promote=promote), endpoints=[])
+    invocation = SimpleNamespace(client=client, report_progress=print)
+    running = PlanExecutor(invocation, views[0], [], print, 60)._promote(new("m3"))
     if meanwhile == "nothing":
         with pytest.raises(StatusError, match="unknown error"):
             await running
     else:
-        assert not (await running).member(3).is_learner
+        await running
+        assert not views[-1].member(3).is_learner
         assert len(views) == 2 + (meanwhile == "new leader")
 
 

@@ -21,13 +21,11 @@ import os
 import shlex
 from collections.abc import Awaitable, Callable, Mapping
 from enum import IntEnum
-from http.client import HTTPException
 from typing import Any, NoReturn, TypeVar
 
 from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.connection import (
-    http_get,
     new_client,
     resolve_password,
     with_discovered,
@@ -40,6 +38,7 @@ from kvorum.client import Client, ConnectDeadlineError, DeadlineExceededError, d
 from kvorum.errors import (
     ConfigError,
     KvorumError,
+    NotSupportedForLearnerError,
     PermissionDeniedError,
     UserEmptyError,
     UserNotFoundError,
@@ -49,6 +48,7 @@ from kvorum.golang.quote import to_bytes
 from kvorum.ops.checks import Checks
 from kvorum.ops.connection_errors import explain
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.invocation import Invocation
 
 FORMS = ("text", "json")
 
@@ -65,10 +65,15 @@ CONNECTION_FLAGS = (
 )
 """Flags shared with `etcdctl`, including their environment variables."""
 
-_AUTH_HINTS = (
+_HINTS = (
     (UserEmptyError, ": authentication is enabled; pass --user"),
     (UserNotFoundError, ": the client certificate's common name is not a user; pass --user"),
     (PermissionDeniedError, ": this needs a user with the root role"),
+    (
+        NotSupportedForLearnerError,
+        ": pass the endpoint of a voting member. If none has survived, stop the learner, and run"
+        " `kvorum recover-quorum --data-dir=DIR` on its machine",
+    ),
 )
 
 Work = Callable[["Operation"], Awaitable[None]]
@@ -110,18 +115,13 @@ def checks_of(call: Context) -> Checks:
     return Checks(report_progress, frozenset(call.flag_set.values.get("skip-check") or ()))
 
 
-class Operation:
-    """One invocation of a command, with its client."""
+class Operation(Invocation):
+    """One invocation of a command, with its flags and its output."""
 
     def __init__(self, call: Context, client: Client, settings: Settings) -> None:
-        self.call, self.client, self._settings = call, client, settings
-        self.dry_run = bool(call.flag_set.values.get("dry-run"))
-        self.checks = checks_of(call)
-        self.tls, self.user = tls_options(settings), settings.user
-
-    def report_progress(self, text: str) -> None:
-        """Print a progress line to stderr, so that stdout has only the result."""
-        report_progress(text)
+        dry_run = bool(call.flag_set.values.get("dry-run"))
+        super().__init__(client, tls_options(settings), checks_of(call), dry_run, settings.user)
+        self.call = call
 
     def command_line(self, *args: str) -> str:
         """Return a `kvorum` command for a shell that reaches this cluster, without a password."""
@@ -141,13 +141,6 @@ class Operation:
     def result(self, document: Mapping[str, Any], text: str = "") -> None:
         """Print the result: `text`, or `document` with --output=json."""
         show_result(self.call, document, text)
-
-    async def http_get(self, endpoint: str, path: str) -> bytes:
-        """Return the body of an HTTP GET on a member's client port; empty on failure."""
-        try:
-            return await asyncio.to_thread(http_get, self._settings, endpoint, path)
-        except (OSError, HTTPException):
-            return b""
 
     def refuse(self, reason: str, instead: str) -> NoReturn:
         """Abort with exit code 3, for an unsafe operation that has changed nothing yet."""
@@ -217,7 +210,7 @@ def run_operation(call: Context, work: Work) -> None:
             raise CommandError(Outcome.FAILED, text) from None
         # Before 3.6, some RPCs return these errors with the code Unknown and another prefix.
         message = error.message.replace("auth:", "etcdserver:")
-        hint = next((text for kind, text in _AUTH_HINTS if message == kind.text), "")
+        hint = next((text for kind, text in _HINTS if message == kind.text), "")
         raise CommandError(Outcome.FAILED, describe(error) + hint) from None
     except KvorumError as error:
         raise CommandError(Outcome.FAILED, str(error)) from None
@@ -228,7 +221,10 @@ def run_operation(call: Context, work: Work) -> None:
 
 async def _run(call: Context, settings: Settings, work: Work) -> None:
     async with new_client(settings, settings.endpoints) as client:
-        await work(Operation(call, client, settings))
+        operation = Operation(call, client, settings)
+        await work(operation)
+    if operation.dry_run and operation.checks.unchecked:
+        raise CommandError(Outcome.NOT_CHECKED, None)
 
 
 def _settings(call: Context) -> Settings:

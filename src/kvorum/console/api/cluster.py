@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from dataclasses import asdict, replace
+from dataclasses import asdict
 
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
@@ -12,9 +12,10 @@ from kvorum.errors import PermissionDeniedError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.checks import check_own_certificates, member_sizes, run_checks
 from kvorum.ops.doctor.evidence import collect_evidence
-from kvorum.ops.doctor.findings import Check, overall_verdict, worst_first
-from kvorum.ops.doctor.http_probes import HttpProbe, probe_member
+from kvorum.ops.doctor.findings import overall_verdict, worst_first
+from kvorum.ops.http_probes import HttpProbe, probe_member
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK, implementation_of
+from kvorum.ops.quota import reported_quota
 from kvorum.proto.alarms import alarm_name
 
 HASH_S_MAX = 60.0
@@ -40,11 +41,11 @@ async def status(call: Call) -> Documents:
     health = {
         "id": f"{view.id:x}",
         "revision": view.revision or None,
-        "has_quorum": _has_quorum(view),
+        "has_quorum": view.has_quorum,
         "healthy": len(view.healthy),
         "voters": len(view.voters),
         "alarms": None if view.alarms_error else sorted({*_alarms(view)}),
-        "problems": _problems(view),
+        "problems": view.find_problems(),
     }
     if is_brief:
         yield health
@@ -68,18 +69,6 @@ async def status(call: Call) -> Documents:
     }
 
 
-def _has_quorum(view: ClusterView) -> bool:
-    # Reading the alarms takes a quorum, which may include members that only we cannot reach.
-    return view.has_quorum or not view.alarms_error
-
-
-def _problems(view: ClusterView) -> list[str]:
-    problems = view.find_problems()
-    if _has_quorum(view):
-        return [text for text in problems if not text.endswith(f"; quorum is {view.quorum}")]
-    return problems
-
-
 def _alarms(view: ClusterView, member_id: int = 0) -> list[str]:
     return [alarm_name(one.alarm) for one in view.alarms if member_id in {0, one.memberID}]
 
@@ -98,12 +87,12 @@ async def _member(
         return document | {"role": "unreachable", "state": state, "error": member.error}
     role = "leader" if member.id == view.leader_id else "follower"
     role = "learner" if member.is_learner else role
-    is_leaderless = role == "follower" and not (status.leader and _has_quorum(view))
+    is_leaderless = role == "follower" and not (status.leader and view.has_quorum)
     if probe.metrics:
         implementation = KVORUM if "kvorum_server_compiled" in probe.values else STOCK
     else:
         implementation = await implementation_of(call.client, member.endpoint)
-    quota = status.dbSizeQuota or probe.values.get("etcd_server_quota_backend_bytes")
+    quota = reported_quota(status, probe)
     assumed_quota = member_sizes(status, probe).quota
     until = probe.certificate_until and f"{probe.certificate_until:%Y-%m-%d}"
     return document | {
@@ -129,21 +118,16 @@ async def doctor(call: Call) -> Documents:
     evidence = await collect_evidence(
         call.client, tls, hashes=hashes, hash_s_max=HASH_S_MAX, busy_s=0
     )
-    view = _checked(evidence.view)
-    omitted = {Check.QUORUM} if _has_quorum(view) and not view.has_quorum else set()
-    found = [*run_checks(replace(evidence, view=view)), *check_own_certificates(tls)]
-    findings = worst_first(one for one in found if one.check not in omitted)
+    _checked(evidence.view)
+    findings = worst_first([*run_checks(evidence), *check_own_certificates(tls)])
     yield {"verdict": overall_verdict(findings), "findings": [one.to_json() for one in findings]}
 
 
 def _checked(view: ClusterView) -> ClusterView:
-    """Correct what would look like an outage: a denied status, or a majority out of our reach."""
+    """Raise PermissionDeniedError for a denied status, which would look like an outage."""
     if any(member.error.endswith("permission denied") for member in view.members):
         raise PermissionDeniedError
-    if view.leader_id or view.alarms_error:
-        return view
-    statuses = (member.status for member in view.members if member.status)
-    return replace(view, leader_id=max(statuses, key=lambda one: one.raftTerm).leader)
+    return view
 
 
 READS = {"session": session, "status": status, "doctor": doctor}

@@ -11,6 +11,8 @@ from kvorum.ops.deploy.systemd import service
 
 BACKUP, DEFRAG = "kvorum-backup", "kvorum-defrag"
 """Names of the units and of the CronJobs."""
+DEFRAG_STATE = f"/var/lib/{DEFRAG}"
+"""Keeps the journal, so that the next run reports a loss again."""
 MEMBER_UNIT = ("etcd.service",)
 """At a shutdown, a job on a member's machine needs the member until it has ended."""
 STATUS_URL = "http://127.0.0.1:2390"
@@ -86,7 +88,9 @@ class Job:
             f"--keep={keep}",
             *self.extra_flags,
         ]
-        text = self._cron_job(BACKUP, schedule, args, node)
+        text = CronJob(
+            name=BACKUP, schedule=schedule, image=self.image, args=args, node=node
+        ).text()
         if not self.spreads_backups(store, node):
             return text
         return "".join(f"# {line}\n" for line in wrap(f"Warning: {SPREAD}", 98)) + text
@@ -100,13 +104,16 @@ class Job:
         """Return the unit that the timer of the same name starts."""
         args = self._defrag_args(rule, f"--keep-revisions={KEEP_REVISIONS}")
         name = "Defragmentation of the etcd cluster"
-        return service(
-            name, args, ["Type=oneshot"], user=self.user, installed=False, after=MEMBER_UNIT
-        )
+        state = [f"StateDirectory={DEFRAG}", f"Environment=XDG_STATE_HOME={DEFRAG_STATE}"]
+        options = ["Type=oneshot", *state]
+        return service(name, args, options, user=self.user, installed=False, after=MEMBER_UNIT)
 
     def defrag_cron_job(self, rule: str, schedule: str) -> str:
         # The API server does its own compaction.
-        return self._cron_job(DEFRAG, schedule, self._defrag_args(rule, "--compaction=false"))
+        args = self._defrag_args(rule, "--compaction=false")
+        return CronJob(
+            name=DEFRAG, schedule=schedule, image=self.image, args=args, state_dir=DEFRAG_STATE
+        ).text()
 
     def _defrag_args(self, rule: str, history_flag: str) -> list[str]:
         """Return the command line.
@@ -118,6 +125,3 @@ class Job:
 
     def _args(self, command: str) -> list[str]:
         return [self.program, command, *self.access.flags()]
-
-    def _cron_job(self, name: str, schedule: str, args: list[str], node: str = "") -> str:
-        return CronJob(name=name, schedule=schedule, image=self.image, args=args, node=node).text()

@@ -85,10 +85,12 @@ class CronJob:
     args: Sequence[str]
     node: str = ""
     """The name of the only node that may run it; empty for any of the control plane."""
+    state_dir: str = ""
+    """The directory on the node for the command's journal."""
 
     def text(self) -> str:
         job = {
-            "backoffLimit": 1,
+            "backoffLimit": 0 if self.state_dir else 1,  # a retry on another node has no journal
             "activeDeadlineSeconds": JOB_DEADLINE_S,
             "template": {"spec": self._pod()},
         }
@@ -103,7 +105,7 @@ class CronJob:
         )
 
     def _pod(self) -> Document:
-        paths = host_paths(self.args)
+        paths = host_paths(self.args, [HostPath("state", self.state_dir)] if self.state_dir else [])
         mounts, volumes = [path.mount() for path in paths], [path.volume() for path in paths]
         if all(path.path != SCRATCH for path in paths):
             mounts.insert(0, {"name": "scratch", "mountPath": SCRATCH})
@@ -115,6 +117,8 @@ class CronJob:
             "command": container_command(self.args),
             "volumeMounts": mounts,
         }
+        if self.state_dir:
+            container["env"] = [{"name": "XDG_STATE_HOME", "value": self.state_dir}]
         if has_remote_store(self.args):  # its credentials
             container["envFrom"] = [{"secretRef": {"name": self.name, "optional": True}}]
         return {

@@ -6,6 +6,7 @@ import io
 import json
 import tarfile
 from collections.abc import Mapping, Sequence
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -30,6 +31,8 @@ members/ID/metrics.txt  its metrics
 A report on a data directory has the first file only.
 The bundle contains no keys, values, user names or passwords.
 """
+_WITH_NAMES = {Check.HASH, Check.DATA_LOSS}
+"""Their texts may name a key or a user, as all fields of the findings on hot keys do."""
 
 
 def write_bundle(path: Path, evidence: Evidence | None, findings: Sequence[Finding]) -> None:
@@ -38,8 +41,11 @@ def write_bundle(path: Path, evidence: Evidence | None, findings: Sequence[Findi
     Raises:
         OSError
     """
-    # Only the findings on hot keys contain key names.
-    report = [finding.to_json() for finding in findings if finding.check is not Check.HOT_KEYS]
+    report = [
+        (replace(finding, text="") if finding.check in _WITH_NAMES else finding).to_json()
+        for finding in findings
+        if finding.check is not Check.HOT_KEYS
+    ]
     files = {"README.txt": _README, "report.json": _json({"findings": report})}
     if evidence is not None:
         files["cluster.json"] = _json(_cluster(evidence))
@@ -75,7 +81,7 @@ def _cluster(evidence: Evidence) -> dict[str, Any]:
                 "is_learner": member.is_learner,
                 "error": member.error,
                 "ping_s": evidence.ping_s.get(member.id),
-                "hash": evidence.hashes.by_member.get(member.id),
+                "hash": evidence.comparison and evidence.comparison.hashes.get(member.id),
             }
             for member in view.members
         ],

@@ -12,18 +12,18 @@ from kvorum.clock import unix_ms
 from kvorum.golang.quote import quote
 from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import MemberView
-from kvorum.ops.defrag import sizes_of
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
 from kvorum.ops.doctor.health import HEALTH_CHECKS
-from kvorum.ops.doctor.http_probes import HttpProbe, days_until, quantile_s
+from kvorum.ops.http_probes import HttpProbe, days_until, quantile_s
 from kvorum.ops.plural import pluralize
+from kvorum.ops.quota import reported_quota, sizes_of
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import StatusResponse
 from kvorum.rules.defrag import HOURS_WARNED, USAGE_WARNED, Sizes
 from kvorum.tls.pem import read_chain
 
-OK, NOTE, WARNING, PROBLEM = Severity
+OK, NOTE, UNKNOWN, WARNING, PROBLEM = Severity
 
 PING_S_MAX = 0.05
 """Half the default heartbeat interval of 0.1 s; the default election timeout is 1 s."""
@@ -372,9 +372,7 @@ def _reachable(evidence: Evidence) -> Iterator[tuple[MemberView, HttpProbe | Non
 
 
 def member_sizes(status: StatusResponse, probe: HttpProbe | None) -> Sizes:
-    """Return the database sizes. Before 3.6, only the metrics have the quota."""
-    quota = probe.values.get("etcd_server_quota_backend_bytes") if probe is not None else None
-    return sizes_of(status, status.dbSizeQuota or (int(quota) if quota else None))
+    return sizes_of(status, reported_quota(status, probe))
 
 
 def _numbers(version: str) -> tuple[int, ...]:

@@ -12,9 +12,9 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.consistency import Hashes, compare_members, has_auth_status
-from kvorum.ops.doctor.http_probes import HttpProbe, peer_certificate_until, probe_member
+from kvorum.ops.comparison import Comparison, compare_members
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.member_reads import read_revision
 
@@ -34,7 +34,8 @@ class Evidence:
     """The median latency of a request that involves no other member."""
     read_s: float | None
     """The median latency of a linearizable read; None if it failed."""
-    hashes: Hashes
+    comparison: Comparison | None
+    """None if it was not requested."""
     busiest: Busiest | str = NOT_REQUESTED
     """The hottest keys, or why they are unknown."""
     busy_s: float = 0.0
@@ -51,7 +52,7 @@ async def collect_evidence(
     Args:
         client: a client of the cluster.
         tls: the client's TLS options.
-        hashes: also compare hashes, for which each member reads its whole database.
+        hashes: also compare the data, for which each member reads its whole database.
         hash_s_max: the timeout for that.
         busy_s: how long to sample requests; 0 to skip that.
 
@@ -79,9 +80,9 @@ async def collect_evidence(
         probes={member.id: probe for member, probe in zip(reached, plain, strict=True)},
         ping_s={member.id: s for member, s in zip(reached, pings, strict=True) if s is not None},
         read_s=await _read_s(client, view.healthy[0]) if view.healthy else None,
-        hashes=await compare_members(client, view.healthy, hash_s_max, auth=has_auth_status(view))
+        comparison=await compare_members(client, view, view.healthy, hash_s_max)
         if hashes
-        else Hashes(problem=NOT_REQUESTED),
+        else None,
         busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
         peer_certificates=dict(zip(peer_urls, expiries, strict=True)),

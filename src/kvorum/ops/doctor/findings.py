@@ -16,6 +16,8 @@ class Severity(StrEnum):
 
     OK = "ok"
     NOTE = "note"
+    UNKNOWN = "unknown"
+    """The check could not be made."""
     WARNING = "warning"
     PROBLEM = "problem"
 
@@ -37,6 +39,7 @@ class Check(Enum):
     ALARMS = "alarms", "alarms"
     REVISION = "data", "revision"
     HASH = "data", "data hash"
+    DATA_LOSS = "data", "data loss"
     VERSION = "versions", "version"
     KNOWN_BUGS = "versions", "known bugs"
     BUILD = "versions", "build"
@@ -98,8 +101,10 @@ def worst_first(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def overall_verdict(findings: Iterable[Finding]) -> str:
-    """Return `unhealthy` if there is a problem, `degraded` if a warning, else `healthy`."""
+    """Return `unhealthy` for a problem, else `unverified`, `degraded` or `healthy`."""
     severities = {finding.severity for finding in findings}
     if Severity.PROBLEM in severities:
         return "unhealthy"
+    if Severity.UNKNOWN in severities:
+        return "unverified"
     return "degraded" if Severity.WARNING in severities else "healthy"

@@ -1,20 +1,19 @@
-"""Doctor's checks of cluster health. Each of `ClusterView.find_problems` is a problem here too."""
+"""Doctor's checks of cluster health. Each of `ClusterView.find_problems` is a finding here too."""
 
 from __future__ import annotations
 
-from collections import Counter
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from kvorum.ops.cluster_status import ClusterView
-from kvorum.ops.consistency import HASH_KV, RANGE
-from kvorum.ops.doctor.evidence import NOT_REQUESTED, Evidence
+from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
+from kvorum.ops.journal import open_journal
 from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.plural import pluralize
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE
 
-OK, NOTE, WARNING, PROBLEM = Severity
+OK, NOTE, UNKNOWN, WARNING, PROBLEM = Severity
 
 
 def _endpoints(evidence: Evidence) -> Findings:
@@ -32,9 +31,13 @@ def _endpoints(evidence: Evidence) -> Findings:
 def _members(evidence: Evidence) -> Findings:
     for member in evidence.view.members:
         label = member.label
-        if member.status is None and member.name:
+        if member in evidence.view.out_of_reach:
+            fix = "Add a URL that leads to it to --endpoints, or run this on a member's machine."
+            text = evidence.view.problem_of(member)
+            yield Finding(UNKNOWN, Check.MEMBER, label, "not checked", text, fix)
+        elif member.status is None and member.name:
             text = f"{label} is unreachable: {member.error}"
-            fix = f"Start it. If its disk is lost: `{replace_command(member)}`."
+            fix = f"If it is down, start it. If its disk is lost: `{replace_command(member)}`."
             yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
         elif member.status is None:
             text = f"{label} was added and never started ({', '.join(member.peer_urls)})"
@@ -63,6 +66,8 @@ def _quorum(evidence: Evidence) -> Findings:
     if not view.has_quorum:
         fix = "Start the unreachable members. If their disks are lost: `kvorum recover-quorum`."
         yield Finding(PROBLEM, Check.QUORUM, CLUSTER, value, text, fix)
+    elif healthy < view.quorum:
+        yield Finding(OK, Check.QUORUM, CLUSTER, "works", "the cluster commits Raft entries")
     elif count > 1 and healthy == view.quorum:
         severity = WARNING if count > view.quorum else NOTE
         text += ", so one more failure loses it"
@@ -103,9 +108,13 @@ def alarm_findings(view: ClusterView) -> Findings:
             )
             yield Finding(PROBLEM, Check.ALARMS, label, "NOSPACE", text, fix)
         elif alarm.alarm == CORRUPT:
-            replace = replace_command(member) if member else "kvorum member replace --help"
-            text = f"CORRUPT: the data of {label} differs from that of the other members"
-            fix = f"Stop it and replace it: `{replace}`; then `etcdctl alarm disarm`."
+            text = f"CORRUPT: raised for {label}, which is no longer a member"
+            fix = "If the data hash passes: `etcdctl alarm disarm`."
+            if member:
+                text = f"CORRUPT: the data of {label} differs from that of the other members"
+                fix = (
+                    f"Stop it and replace it, which disarms the alarm: `{replace_command(member)}`."
+                )
             yield Finding(PROBLEM, Check.ALARMS, label, "CORRUPT", text, fix)
         else:
             name = alarm_name(alarm.alarm)
@@ -129,39 +138,38 @@ def _divergence(evidence: Evidence) -> Findings:
 
 
 def _corruption(evidence: Evidence) -> Findings:
-    hashes = evidence.hashes
-    if hashes.problem:
-        text = f"not compared between members: {hashes.problem}"
-        if hashes.problem == NOT_REQUESTED:
-            yield Finding(NOTE, Check.HASH, CLUSTER, "not checked", text)
-        else:
-            fix = (
-                "It needs a quorum and the root role. Raise --compare-timeout for a large "
-                "database, or skip it with --compare-data=false."
-            )
-            yield Finding(PROBLEM, Check.HASH, CLUSTER, "not checked", text, fix)
-        return
-    counts = Counter(hashes.by_member.values())
-    if len(counts) <= 1:
-        text = f"equal on {pluralize(len(hashes.by_member), 'member')} ({hashes.method})"
-        yield Finding(OK, Check.HASH, CLUSTER, text, text)
-        return
-    (common, count), *_ = counts.most_common()
-    if count <= len(hashes.by_member) // 2:
-        text = f"the members' data differs ({hashes.method}), and no majority agrees"
-        fix = "Stop writing, take a snapshot of each member, and compare them."
+    comparison = evidence.comparison
+    if comparison is None:
+        text = "not compared between members: not requested"
+        yield Finding(NOTE, Check.HASH, CLUSTER, "not checked", text)
+    elif comparison.verdict.is_same:
+        text = f"equal on {pluralize(len(comparison.hashes), 'member')}"
+        yield Finding(OK, Check.HASH, CLUSTER, text, f"keys, leases, users and roles are {text}")
+    elif not comparison.verdict.is_diverged:
+        text = f"not compared between members: {comparison.verdict.reason}"
+        fix = "It needs a quorum, the root role and, for a large database, enough time."
+        yield Finding(UNKNOWN, Check.HASH, CLUSTER, "not checked", text, fix)
+    elif not comparison.outliers:
+        text = f"the members' data differs, and no majority agrees: {comparison.verdict.reason}"
+        fix = "Stop writing, and save a snapshot of each member. Replace those that lack data."
         yield Finding(PROBLEM, Check.HASH, CLUSTER, "mismatch", text, fix)
-        return
-    for member_id, value in hashes.by_member.items():
-        member = evidence.view.member(member_id)
-        if value != common and member is not None:
-            text = f"the data of {member.label} differs from the majority's"
-            text += "" if hashes.method in {HASH_KV, RANGE} else f" in its {hashes.method}"
-            fix = (
-                "A compaction may be in progress, so check again in a few minutes. If the "
-                f"mismatch persists: stop it, then `{replace_command(member)}`."
-            )
-            yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
+    else:
+        for member in evidence.view.members:
+            if reason := comparison.outliers.get(member.id):
+                text = f"the data of {member.label} differs from the majority's: {reason}"
+                fix = f"Stop it, then `{replace_command(member)}`."
+                yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
+
+
+def loss_findings(view: ClusterView, endpoints: Sequence[str]) -> Findings:
+    """Report the losses that this user's commands have found, and that nobody has acknowledged."""
+    for journal in open_journal("doctor", view.id, endpoints).others:
+        text = f"data was lost {journal.loss} ({journal.path})"
+        fix = (
+            f"To recover, {journal.remedy}. Then repeat the command that found it; to accept the"
+            " loss, with --skip-check=data-loss."
+        )
+        yield Finding(PROBLEM, Check.DATA_LOSS, CLUSTER, "not acknowledged", text, fix)
 
 
 HEALTH_CHECKS: tuple[Callable[[Evidence], Findings], ...] = (

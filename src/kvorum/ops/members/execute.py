@@ -6,8 +6,8 @@ Each step is idempotent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable, Sequence, Set
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -21,20 +21,22 @@ from kvorum.errors import (
     StatusError,
     UnavailableError,
     UnhealthyClusterError,
-    WireError,
 )
-from kvorum.ops.baseline import DataLossError, VerificationError, record_baseline, verify_baseline
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.invocation import Invocation
+from kvorum.ops.journal import open_journal
 from kvorum.ops.members.plan import Action, NewMember, Step, check_can_remove
 from kvorum.ops.members.removals import finish_removals, record_removal
+from kvorum.ops.polling import WaitTimeoutError, poll_until
+from kvorum.ops.rolling import RollingOperation
+from kvorum.proto.alarms import alarm_name
 
 RETRY_S = 0.2
-POLL_INTERVAL_S = 0.5
 CHANGE_S_MAX = 30.0
 """The timeout of one membership change, which needs all members connected for 5 s."""
 SETTLE_S_MAX = 30.0
-"""The timeout for the cluster to become healthy after the last step."""
+"""The timeout for the cluster to become healthy after a step."""
 
 ALREADY_APPLIED = (
     MemberExistsError,  # the ID is derived from the URLs and the current second
@@ -80,88 +82,66 @@ async def remove_member(client: Client, member_id: int) -> None:
         await asyncio.sleep(RETRY_S)
 
 
-async def transfer_leadership(
-    client: Client, view: ClusterView, leader: MemberView, report_progress: ProgressCallback
-) -> None:
-    """Transfer leadership to another member, so that writes do not wait for an election."""
-    transferee = next(member for member in view.healthy if member.id != leader.id)
-    report_progress(f"  transferring leadership from {leader.label} to {transferee.label}")
-    try:
-        await client.maintenance.move_leader(transferee.id, leader.endpoint)
-    except WireError as error:
-        report_progress(f"  the transfer failed ({error.message}); the others will elect a leader")
-
-
 class PlanExecutor:
     """Executes the steps of a plan in order.
 
     Args:
-        client: a client of the cluster.
+        invocation: the command.
+        view: the cluster for which the steps were planned.
+        steps: the plan.
         begin: called when a new member must be started.
-        report_progress: receives a line for each step.
         join_s_max: the timeout for a new member to catch up.
     """
 
     def __init__(
         self,
-        client: Client,
+        invocation: Invocation,
+        view: ClusterView,
+        steps: Sequence[Step],
         begin: StartCallback,
-        report_progress: ProgressCallback,
         join_s_max: float,
     ) -> None:
-        self._client, self._begin, self._report_progress, self._join_s_max = (
-            client,
-            begin,
-            report_progress,
-            join_s_max,
+        self._client, self._report_progress = invocation.client, invocation.report_progress
+        self._steps, self._begin, self._join_s_max = steps, begin, join_s_max
+        # A member that leaves may be the one with the wrong data.
+        leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
+        self._rolling = RollingOperation(
+            invocation,
+            open_journal("member", view.id, self._client.endpoints),
+            SETTLE_S_MAX,
+            problems_of=lambda view: (
+                [] if len(view.healthy) >= view.quorum else view.find_problems()
+            ),
+            witnesses_of=partial(_staying, leaving),
+            leaving=leaving,
         )
 
-    async def execute(self, steps: Sequence[Step]) -> ClusterView:
-        """Execute the steps, wait until the cluster is healthy, and return its status.
+    async def execute(self) -> ClusterView:
+        """Check the data, execute the steps unless it is a dry run, and return the status.
 
         Raises:
             RefusedError: the members' data differs, or cannot be compared.
-            VerificationError: the cluster does not continue the state before a step.
-            OperationError: a step timed out or has become unsafe; running the command again resumes
-                from there.
+            OperationError: a step timed out, has become unsafe or has failed the verification.
+                Running the command again resumes from there.
         """
-        view = await self._settled(whole=not steps)
-        # A member that leaves may be the one with the wrong data.
-        leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
-        baseline = await record_baseline(self._client, view, _staying(view, leaving))
-        report = self._report_progress
-        for step in steps:
-            report(step.text)
-            with self._explained(step):
-                await self._take(step)
-                view = await self._settled(whole=step is steps[-1])
-                baseline = baseline.with_members(_intended_ids(baseline.member_ids, view, steps))
-                baseline = await verify_baseline(
-                    self._client, baseline, view, _staying(view, leaving), on_compacted=report
-                )
-        check_outcome(view, steps)
-        if not view.find_problems():
-            finish_removals(view)
-        return view
+        view = await self._rolling.wait("the cluster has not regained its quorum")
+        await self._rolling.begin(view)
+        if self._rolling.invocation.dry_run:
+            return view
+        for step in self._steps:
+            self._report_progress(step.text)
+            view = await self._rolling.step(view, step.text, partial(self._take, step))
 
-    @contextmanager
-    def _explained(self, step: Step) -> Iterator[None]:
-        """Say what state an interruption or a failed verification leaves."""
-        try:
-            yield
-        except DataLossError:
-            raise  # a second run would take what is left as its baseline
-        except VerificationError as error:
-            raise VerificationError(
-                f"{error}. The last step is done ({step.text}). See `kvorum doctor`, then run the"
-                " same command again"
-            ) from None
-        except (KeyboardInterrupt, asyncio.CancelledError):
-            self._report_progress(
-                "interrupted: the membership change is unfinished. To resume, run the same command"
-                " again"
-            )
-            raise
+        async def look() -> str | None:
+            nonlocal view
+            view = await fetch_cluster_status(self._client)
+            return "; ".join(view.find_problems()) or None
+
+        with suppress(WaitTimeoutError):  # the caller reports the problems
+            await poll_until(look, SETTLE_S_MAX, "the cluster has not become healthy")
+            finish_removals(view)
+        check_outcome(view, self._steps)
+        return view
 
     async def _take(self, step: Step) -> None:
         target = step.target
@@ -183,15 +163,17 @@ class PlanExecutor:
         except RefusedError as error:
             raise OperationError(f"the cluster has changed meanwhile: {error}") from None
         record_removal(view, member)
-        if view.leader_id == member.id:
-            await transfer_leadership(
-                self._client, view, view.member(member.id) or member, self._report_progress
-            )
+        await self._rolling.move_leader(view, view.member(member.id) or member)
         # It may be the only endpoint that was given, and will stop responding.
-        self._client.use_endpoints(
-            [other.endpoint for other in view.members if other.endpoint and other.id != member.id]
-        )
+        others = [other for other in view.members if other.endpoint and other.id != member.id]
+        self._client.use_endpoints([str(other.endpoint) for other in others])
         await self._change(partial(remove_member, self._client, member.id), step)
+        # etcd keeps a removed member's alarms, and they would go on rejecting writes.
+        for alarm in view.alarms:
+            if alarm.memberID == member.id:
+                disarm = partial(self._client.maintenance.disarm, member.id, alarm.alarm)
+                await self._change(disarm, step)
+                self._report_progress(f"  disarmed its {alarm_name(alarm.alarm)} alarm")
 
     async def _change(self, change: Callable[[], Awaitable[object]], step: Step) -> None:
         try:
@@ -211,20 +193,19 @@ class PlanExecutor:
         view = await fetch_cluster_status(self._client)
         if _find_member(view, new).status is None:
             self._begin(new, initial_cluster(view.members, new))
-        reported = ""
-        deadline = asyncio.get_running_loop().time() + self._join_s_max
-        while (state := _progress(view, new)) != _CAUGHT_UP:
-            if state != reported:
-                self._report_progress(f"  {state}")
-                reported = state
-            if asyncio.get_running_loop().time() > deadline:
-                raise OperationError(
-                    f"{new.name} has not caught up in {self._join_s_max:g} s ({state}). Check its "
-                    "server log, then run the same command again to resume"
-                )
-            await asyncio.sleep(POLL_INTERVAL_S)
-            view = await fetch_cluster_status(self._client)
-        self._report_progress(f"  {state}")
+
+        async def look() -> str | None:
+            return _lag(await fetch_cluster_status(self._client), new)
+
+        def report(state: str) -> None:
+            self._report_progress(f"  {state}")
+
+        try:
+            await poll_until(look, self._join_s_max, f"{new.name} has not caught up", report)
+        except WaitTimeoutError as error:
+            advice = "Check its server log, then run the same command again to resume"
+            raise OperationError(f"{error}. {advice}") from None
+        report("it has caught up")
 
     async def _promote(self, new: NewMember) -> None:
         view = await fetch_cluster_status(self._client)
@@ -236,7 +217,7 @@ class PlanExecutor:
                         await retry_member_change(promote)
                         return
                     except LearnerNotReadyError:
-                        await asyncio.sleep(POLL_INTERVAL_S)
+                        await asyncio.sleep(RETRY_S)
                     except StatusError:
                         # A stock member that has just lost leadership responds "unknown error".
                         leader_id, view = view.leader_id, await fetch_cluster_status(self._client)
@@ -250,32 +231,8 @@ class PlanExecutor:
                 "server log, then run the same command again"
             ) from None
 
-    async def _settled(self, *, whole: bool) -> ClusterView:
-        """Return the status once a quorum or the `whole` cluster is healthy, or at the timeout."""
-        deadline = asyncio.get_running_loop().time() + SETTLE_S_MAX
-        while True:
-            view = await fetch_cluster_status(self._client)
-            is_settled = not view.find_problems() if whole else view.has_quorum
-            if is_settled or asyncio.get_running_loop().time() > deadline:
-                return view
-            await asyncio.sleep(POLL_INTERVAL_S)
 
-
-def _intended_ids(before: Set[int], view: ClusterView, steps: Sequence[Step]) -> Set[int]:
-    """Return the member IDs after those changes of the plan that `view` shows.
-
-    A concurrent run of the same command may be some steps ahead.
-    """
-    ids = set(before)
-    for target in (step.target for step in steps):
-        if isinstance(target, NewMember):
-            ids |= {member.id for member in view.members if target.matches(member)}
-        elif view.member(target.id) is None:
-            ids.discard(target.id)
-    return ids
-
-
-def _staying(view: ClusterView, leaving: Set[int]) -> Sequence[MemberView]:
+def _staying(leaving: Set[int], view: ClusterView) -> Sequence[MemberView]:
     """Return the healthy members that stay, or else those that they will get the data from."""
     return [member for member in view.healthy if member.id not in leaving] or view.healthy
 
@@ -304,18 +261,15 @@ def initial_cluster(members: Sequence[MemberView], new: NewMember) -> str:
     )
 
 
-_CAUGHT_UP = "it has caught up"
-
-
-def _progress(view: ClusterView, new: NewMember) -> str:
-    """Describe a new member's progress."""
+def _lag(view: ClusterView, new: NewMember) -> str | None:
+    """Return why a new member has not caught up; None if it has."""
     joined = _find_member(view, new)
     if not joined.name:
         return "waiting for it to start"
     if joined.status is None:
         urls = ", ".join(joined.client_urls)
         return f"it has started, but is not yet reachable at {urls}: {joined.error}"
-    return "it is catching up" if view.problem_of(joined) else _CAUGHT_UP
+    return "it is catching up" if view.problem_of(joined) else None
 
 
 def _find_member(view: ClusterView, new: NewMember) -> MemberView:

@@ -275,7 +275,12 @@ def _check_unique(members: Sequence[MemberView], new: Sequence[NewMember]) -> No
 
 def _check_quorum(view: ClusterView) -> None:
     view.require_one_cluster()
-    if not view.has_quorum:
+    if names := ", ".join(member.label for member in view.out_of_reach):
+        raise RefusedError(
+            f"the quorum works, but {names} cannot be checked from here",
+            "add URLs that lead to them to --endpoints, or run this on a member's machine",
+        )
+    if len(view.healthy) < view.quorum:
         raise RefusedError(
             f"only {len(view.healthy)} of {len(view.voters)} voting members are healthy: a "
             "membership change needs quorum",

@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import runtime
-from kvorum.ops.upgrade.preflight import Finding
+from kvorum.ops.upgrade.preflight import Finding, Unchecked
 from kvorum.proto.versions import Version
 
 _REFERENCE: Final = re.compile(r"[\w\[][\w.:/@+\[\]-]*", re.ASCII)
@@ -25,17 +25,6 @@ _VERSION_TAG: Final = re.compile(r"v?3\.(\d{1,9})([._-].*)?")
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 _KVORUM_VARIABLE: Final = "ETCD_EMULATED_VERSION="
 """Kvorum's image sets it."""
-
-
-@dataclass(frozen=True)
-class Unchecked(Finding):
-    """A check that could not be made. It does not block, but the preflight has not passed."""
-
-    blocks: bool = False
-
-    @property
-    def text(self) -> str:
-        return f"not checked: {self.member}: {self.problem}. {self.remediation}"
 
 
 @dataclass(frozen=True, slots=True)

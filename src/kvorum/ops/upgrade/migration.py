@@ -1,4 +1,4 @@
-"""The checks of `kvorum migrate`, between stock etcd and Kvorum.
+"""`kvorum migrate`: a rollout of the other implementation, stock etcd or Kvorum.
 
 A migration keeps the version, so the cluster version never changes and each step can be undone.
 """
@@ -6,29 +6,132 @@ A migration keeps the version, so the cluster version never changes and each ste
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
+from shutil import which
 from typing import Final
 
+from kvorum.errors import Code, WireError, status_of
+from kvorum.golang.text import format_size
+from kvorum.ops import quota
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding, check_health, minor_version
-from kvorum.ops.upgrade.process_lookup import Process
+from kvorum.ops.errors import OperationError
+from kvorum.ops.implementation import KVORUM
+from kvorum.ops.journal import Journal
+from kvorum.ops.upgrade.preflight import (
+    V2_DATA_REMEDIATION,
+    Finding,
+    Unchecked,
+    check_health,
+    minor_version,
+    named,
+)
+from kvorum.ops.upgrade.process_lookup import Process, find_process
+from kvorum.ops.upgrade.restart import EXPORT_FIRST, QUOTA, USAGE_MAX
 from kvorum.ops.upgrade.restart_safety import Need
-from kvorum.ops.upgrade.rolling import EXPORT_FIRST
+from kvorum.ops.upgrade.rollout import Rollout
+from kvorum.ops.upgrade.swaps import BinarySwap
+from kvorum.ops.upgrade.target import Target
 
 DISK_SPACE_FACTOR: Final = 1.5
 """The new database is written next to the old one, and may be larger."""
 DISK_SPACE_BYTES_MIN: Final = 128 * 1024 * 1024
 """Two WAL segments."""
+ROOMY_USAGE: Final = 0.75
+"""The quota that a blocker suggests leaves this usage."""
+
+CheckMember = Callable[[MemberView, Target, Sequence[str], Process | None, str], Iterator[Finding]]
 
 
-def check_cluster(view: ClusterView) -> Iterator[Finding]:
+@dataclass
+class Migration(Rollout):
+    """A rolling migration to the implementation `options.to`."""
+
+    check_member: CheckMember
+    """Loads a member's configuration as the target would. That takes a higher layer."""
+    is_migration = True
+
+    async def choose_target(self, view: ClusterView, journal: Journal) -> Target:
+        version = view.require_version("kvorum migrate")
+        await self.invocation.client.auth.user_list()  # only root can detect an implementation
+        return Target(version, self.options.to)
+
+    async def check(
+        self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
+    ) -> list[Finding]:
+        findings, program = list(check_cluster(view, target)), which(self.options.binary) or ""
+        reached = [member for member in pending if member.status is not None]
+        for member in reached:
+            words = (await self.invocation.probe(member)).command_line
+            process = find_process(view.id, member.id)
+            findings += self.check_member(member, target, words, process, program)
+            if process is not None:
+                needs += conversion_needs(member, process)
+            elif target.implementation == KVORUM:
+                listing = await self.invocation.http_get(member.endpoint, "/v2/keys/")
+                findings += named("v2-data", check_v2_keys(listing))
+        if view.has_quorum:
+            findings += named(QUOTA, await self._check_quota(target, reached))
+        return findings
+
+    async def _check_quota(self, target: Target, members: Sequence[MemberView]) -> list[Finding]:
+        """Find the members that a conversion would take to their quota, and so stop all writes."""
+        row_bytes = quota.lmdb_bytes if target.implementation == KVORUM else quota.bbolt_bytes
+        findings, estimate = [], 0
+        for member in members:
+            assert member.status is not None
+            sizes = quota.sizes_of(member.status, await quota.read_quota(self.invocation, member))
+            if (sizes.in_use or sizes.size) * quota.GROWTH_MAX < USAGE_MAX * sizes.quota:
+                continue
+            try:
+                estimate = estimate or await quota.estimate_size(self.invocation.client, row_bytes)
+            except (WireError, OperationError) as error:
+                problem = f"the size of a converted database is unknown: {error}"
+                return [Unchecked("", problem, "It is checked after each restart")]
+            if estimate >= USAGE_MAX * sizes.quota and estimate > sizes.size:
+                problem = (
+                    f"converted, its database would take about {format_size(estimate)},"
+                    f" {estimate / sizes.quota:.0%} of its quota"
+                )
+                remedy = (
+                    f"Restart it with --quota-backend-bytes={round(estimate / ROOMY_USAGE)} or"
+                    " more; or delete keys, and compact"
+                )
+                findings.append(Finding(member.label, problem, remedy))
+        return findings
+
+    async def prepare(
+        self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None
+    ) -> tuple[BinarySwap | None, str]:
+        if target.implementation == KVORUM:
+            process = find_process(view.id, member.id)
+            if swap and process and (directories := process.directories()):
+                swap = swap.with_export(directories)
+            added = f"--emulated-version={target.version.short}"
+            return swap, f"start Kvorum's etcd with the same flags and {added}"
+        try:
+            await self.invocation.client.maintenance.export_on_shutdown(member.endpoint)
+        except WireError as error:
+            if status_of(error) != Code.UNIMPLEMENTED and not member.is_learner:
+                raise
+            raise OperationError(
+                f"{member.label} runs an earlier release of Kvorum; upgrade Kvorum on it first"
+            ) from None
+        return swap, (
+            "stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
+            " the same flags, without --emulated-version"
+        )
+
+
+def check_cluster(view: ClusterView, target: Target) -> Iterator[Finding]:
     """Yield the cluster-wide findings that block a migration."""
-    yield from check_health(view)
+    # The way back stays open during NOSPACE: the migration may be its cause.
+    yield from check_health(view, nospace=target.implementation == KVORUM)
     for member in view.members:
-        if member.name and member.status is None:
-            problem = "it is down, so this command cannot restart it"
-            yield Finding(member.label, problem, f"Start it: {EXPORT_FIRST}")
+        if member.name and member.status is None and member not in view.out_of_reach:
+            problem = "this command cannot restart a member that does not respond"
+            yield Finding(member.label, problem, f"If it is down, start it: {EXPORT_FIRST}")
     versions = sorted({version.short for version in map(minor_version, view.members) if version})
     if len(versions) > 1:
         problem = f"the members run different versions: {' and '.join(versions)}"

@@ -8,15 +8,14 @@ Source: the upgrade guides of etcd.io.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
 
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.errors import OperationError
 from kvorum.ops.legacy import with_legacy_fields
-from kvorum.ops.members.plan import add_command, remove_command
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.proto.flag_versions import FLAG_VALUES, REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
@@ -54,12 +53,18 @@ class Finding:
     remediation: str
     blocks: bool = True
     """Whether it would break the upgrade or the cluster."""
+    check: str = ""
+    """Its name for --skip-check; empty if no run could succeed despite it."""
+
+    @property
+    def description(self) -> str:
+        place = f"{self.member}: " if self.member else ""
+        return f"{place}{self.problem}. {self.remediation}"
 
     @property
     def text(self) -> str:
         """The finding as one line."""
-        place = f"{self.member}: " if self.member else ""
-        return f"{'blocker' if self.blocks else 'note'}: {place}{self.problem}. {self.remediation}"
+        return f"{'blocker' if self.blocks else 'note'}: {self.description}"
 
     def to_json(self) -> dict[str, object]:
         """Return the public JSON form."""
@@ -70,6 +75,22 @@ class Finding:
             "blocks": self.blocks,
         }
         return with_legacy_fields(document, member="where", remediation="cure")
+
+
+@dataclass(frozen=True)
+class Unchecked(Finding):
+    """A check that could not be made. It does not block, but the preflight has not passed."""
+
+    blocks: bool = False
+
+    @property
+    def text(self) -> str:
+        return f"not checked: {self.description}"
+
+
+def named(check: str, findings: Iterable[Finding]) -> list[Finding]:
+    """Return the findings of a check that --skip-check can name."""
+    return [replace(finding, check=check) for finding in findings]
 
 
 def minor_version(member: MemberView) -> Version | None:
@@ -118,7 +139,6 @@ def check_upgrade(
             Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", remediation)
         ]
     findings = [
-        *check_health(view),
         *_check_auth_compatibility(view, target),
         *_check_downgrade(view, target),
     ]
@@ -132,7 +152,7 @@ def check_upgrade(
                 problem = "with authentication enabled, 3.3 members keep the leases that it expires"
                 remediation = f"In that case, upgrade all members to {LEASE_FIX} or later first"
                 findings.append(Finding(member.label, problem, remediation, blocks=has_credentials))
-    return findings
+    return [*check_health(view), *named("config", findings)]
 
 
 def check_v2_data(
@@ -168,16 +188,10 @@ def check_v2_data(
     return [Finding("", problem, remediation, blocks=False)]
 
 
-def check_health(view: ClusterView) -> Iterator[Finding]:
-    """Yield the health problems that make a rolling restart unsafe."""
-    for problem in view.find_problems():
-        yield Finding("", problem, "Restore the cluster's health first: `kvorum member list`")
-    for member in view.learners:
-        remediation = (
-            f"Finish adding it: `{add_command(member.name, member.peer_urls)}`; or remove it: "
-            f"`{remove_command(member)}`"
-        )
-        yield Finding(member.label, "it is still a learner", remediation)
+def check_health(view: ClusterView, *, nospace: bool = True) -> Iterator[Finding]:
+    """Yield the health problems that make a rolling restart unsafe; see `find_problems`."""
+    for problem in view.find_problems(nospace=nospace):
+        yield Finding("", problem, "`kvorum doctor` names the remedy")
     if len(view.voters) < 3:
         problem, remediation = (
             "the cluster is unavailable while a member restarts",

@@ -12,9 +12,11 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.golang.text import format_size
+from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of
-from kvorum.ops.upgrade.preflight import Finding
-from kvorum.ops.upgrade.process_lookup import Process
+from kvorum.ops.invocation import Invocation
+from kvorum.ops.upgrade.preflight import Finding, Unchecked, named
+from kvorum.ops.upgrade.process_lookup import Process, find_process
 from kvorum.ops.upgrade.settings import (
     CONFIG_FILE,
     Setting,
@@ -30,6 +32,19 @@ _EPHEMERAL: Final = {
     "systemd-private-": "a directory of systemd's PrivateTmp",
 }
 _RESTART_FIRST: Final = "Remove it, and restart the member with its current binary"
+
+
+async def check_restarts(
+    invocation: Invocation, view: ClusterView, members: Sequence[MemberView], *, local: bool
+) -> list[Finding]:
+    """Return what makes it dangerous to restart `members`, with --local or otherwise."""
+    findings: list[Finding] = []
+    for member in (member for member in members if member.status):
+        process = find_process(view.id, member.id)
+        args = (await invocation.probe(member)).command_line or (process.args() if process else [])
+        keeps_directory = local and process is not None
+        findings += check_restart(member.label, args, process, keeps_directory=keeps_directory)
+    return named("restart", findings)
 
 
 def check_restart(
@@ -63,7 +78,7 @@ def check_restart(
             "Run this command with --dry-run on its machine, as root, to check its variables, its"
             " files and its free disk space"
         )
-        yield Finding(label, problem, advice, blocks=False)
+        yield Unchecked(label, problem, advice)
     else:
         edited = on_disk.get("data-dir") if CONFIG_FILE not in flags_of(args) else None
         if edited and not {*edited.value} & {*"$%"}:  # systemd would expand these

@@ -21,7 +21,7 @@ from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.client.calls.http import http_connection
 from kvorum.client.calls.tls import ClientTls
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.doctor.http_probes import peer_certificate_until, probe_member
+from kvorum.ops.http_probes import peer_certificate_until, probe_member
 from kvorum.tls.blocking import check_handshake
 from kvorum.tls.contexts import VERSIONS, TlsClient
 from kvorum.tls.der import Cert

@@ -16,13 +16,16 @@ from kvorum.cli.kvorum.runner import (
     connection_flags,
     dry_run_flag,
     run_operation,
+    skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, FlagError
 from kvorum.errors import ConfigError
 from kvorum.ops.defrag import DefragOptions, MemberResult, Report, defragment
+from kvorum.ops.errors import OperationError
 from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.rules.defrag import Rule
 
 VARIABLES_PREFIX = "ETCD_DEFRAG_"
@@ -81,7 +84,7 @@ def _all_connection_flags(run: Callable[[Context], None]) -> Callable[[Context],
     "etcd-storage-quota-bytes",
     INT64,
     0,
-    "the members' backend quota  [default: as reported; 2 GiB before 3.6]",
+    "the members' backend quota  [default: as they report it]",
 )
 @flag("exclude-localhost", BOOL, False, "skip members that have only loopback endpoints")
 @flag("move-leader", BOOL, False, "transfer leadership before defragmenting the leader")
@@ -102,6 +105,7 @@ def _all_connection_flags(run: Callable[[Context], None]) -> Callable[[Context],
     "quota usage that all members must be below for that  [default: 0.9]",
 )
 @dry_run_flag
+@skip_check_flag(DATA, DATA_LOSS)
 @_all_connection_flags
 def defrag(call: Context) -> None:
     if call.args:
@@ -123,10 +127,13 @@ def _read_variables(call: Context) -> None:
 
 
 async def _defrag(operation: Operation) -> None:
-    report = await defragment(
-        operation.client, _defrag_options(operation), operation.report_progress
-    )
+    report = await defragment(operation, _defrag_options(operation))
     operation.result(_document_of(report), _text_of(report))
+    if report.disarm_error:
+        raise OperationError(
+            f"the NOSPACE alarm stays active, and writes are rejected: {report.disarm_error}."
+            " Delete keys (`kvorum keys top`) or raise --quota-backend-bytes, and run this again"
+        )
     if report.failed:
         raise CommandError(Outcome.FAILED, None)
 
@@ -146,8 +153,7 @@ def _defrag_options(operation: Operation) -> DefragOptions:
         compaction=call.get_bool("compaction"),
         keep_revisions=call.get_int("keep-revisions"),
         continue_on_error=call.get_bool("continue-on-error"),
-        quota_bytes=call.get_int("etcd-storage-quota-bytes") or None,
-        dry_run=operation.dry_run,
+        quota_bytes=call.get_int("etcd-storage-quota-bytes"),
         exclude_localhost=call.get_bool("exclude-localhost"),
         move_leader=call.get_bool("move-leader"),
         wait_s=call.get_int("wait-between-defrags") / NS,

@@ -24,6 +24,7 @@ from kvorum.ops.doctor.checks import check_own_certificates, run_checks
 from kvorum.ops.doctor.directory import check_data_dir
 from kvorum.ops.doctor.evidence import Evidence, collect_evidence
 from kvorum.ops.doctor.findings import Check, Finding, Severity, overall_verdict, worst_first
+from kvorum.ops.doctor.health import loss_findings
 from kvorum.ops.plural import pluralize
 
 NS = 1_000_000_000
@@ -36,7 +37,7 @@ NS = 1_000_000_000
     """\
 Checks members, quorum, alarms, versions, quota, disk latency, network, hot keys, slow watchers,
 clock skew and certificates, and compares the members' data. It changes nothing.
-The exit code is 1 when there is a problem.
+The exit code is 1 if there is a problem, and 4 if a check could not be made.
 
   kvorum doctor --endpoints=10.0.0.1:2379
   kvorum doctor --data-dir=/var/lib/etcd  # of a stopped member
@@ -50,7 +51,7 @@ The exit code is 1 when there is a problem.
     "compare-data",
     BOOL,
     True,
-    "compare the voting members' hashes; each reads all its data  [default: on]",
+    "compare the voting members' data; each reads all its data  [default: on]",
 )
 @flag("compare-timeout", DURATION, 60 * NS, "timeout for that comparison  [default: 1m]")
 @flag(
@@ -88,6 +89,7 @@ async def _doctor(operation: Operation) -> None:
         busy_s=call.get_int("sample-time") / NS,
     )
     findings = [*run_checks(evidence), *check_own_certificates(operation.tls)]
+    findings += loss_findings(evidence.view, operation.client.endpoints)
     _report(call, findings, evidence)
 
 
@@ -109,6 +111,8 @@ def _report(call: Context, findings: list[Finding], evidence: Evidence | None) -
     show_result(call, document, format_report(findings, show_passed=call.get_bool("all")))
     if counts[Severity.PROBLEM]:
         raise CommandError(Outcome.FAILED, None)
+    if counts[Severity.UNKNOWN]:
+        raise CommandError(Outcome.NOT_CHECKED, None)
 
 
 def format_report(findings: list[Finding], *, show_passed: bool = False) -> str:
@@ -126,7 +130,7 @@ def format_report(findings: list[Finding], *, show_passed: bool = False) -> str:
     counts = Counter(finding.severity for finding in findings)
     totals = [
         pluralize(counts[severity], severity)
-        for severity in (Severity.PROBLEM, Severity.WARNING, Severity.NOTE)
+        for severity in (Severity.PROBLEM, Severity.WARNING, Severity.UNKNOWN, Severity.NOTE)
         if counts[severity]
     ]
     totals.append(f"{pluralize(counts[Severity.OK], 'check')} passed")

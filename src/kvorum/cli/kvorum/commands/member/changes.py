@@ -13,6 +13,7 @@ from kvorum.cli.kvorum.runner import (
     connection_flags,
     dry_run_flag,
     run_operation,
+    skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
@@ -22,10 +23,11 @@ from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
-from kvorum.ops.command_line import command_line_of, flags_of, is_kvorum
+from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url, inherited_flags
 from kvorum.ops.deploy.systemd import BIN
+from kvorum.ops.errors import OperationError
 from kvorum.ops.members.execute import PlanExecutor
 from kvorum.ops.members.plan import (
     NewMember,
@@ -37,6 +39,7 @@ from kvorum.ops.members.plan import (
 )
 from kvorum.ops.members.removals import was_removed
 from kvorum.ops.plural import pluralize
+from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
 
@@ -96,6 +99,7 @@ def _url_flags(owner: OwnerT) -> OwnerT:
 )
 @connection_flags
 @dry_run_flag
+@skip_check_flag(DATA, DATA_LOSS)
 @_url_flags
 @_start_flags
 def add(call: Context) -> None:
@@ -117,6 +121,7 @@ exits on its own, and its data directory cannot be reused.
 )
 @connection_flags
 @dry_run_flag
+@skip_check_flag(DATA, DATA_LOSS)
 def remove(call: Context) -> None:
     (old,) = _words(call, "expected one member: `kvorum member remove MEMBER`")
     _change(call, lambda view: plan_remove(view, old))
@@ -137,6 +142,7 @@ new one is promoted. The new member may reuse the name and URL of an unreachable
 )
 @connection_flags
 @dry_run_flag
+@skip_check_flag(DATA, DATA_LOSS)
 @flag("name", STRING, "", "name of the new member", required=True)
 @_url_flags
 @_start_flags
@@ -167,6 +173,7 @@ members to remove; by default unreachable members go first and the leader last.
 )
 @connection_flags
 @dry_run_flag
+@skip_check_flag(DATA, DATA_LOSS)
 @_start_flags
 def scale(call: Context) -> None:
     size, *members = call.own_args or [""]
@@ -216,15 +223,9 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                 "adding a learner", LEARNER.since, "use `etcdctl member add NAME --peer-urls=URL`"
             )
         texts = [step.text for step in steps]
-        if operation.dry_run:
-            preview = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
-            operation.result({"steps": texts}, preview)
-            return
-        if not steps:
-            operation.report_progress("There is nothing left to do.")
         starts: dict[str, str] = {}
         command_lines = [
-            command_line_of(await operation.http_get(member.endpoint, "/debug/vars"))
+            (await operation.probe(member)).command_line
             for member in view.healthy
             if any(isinstance(step.target, NewMember) for step in steps)
         ]
@@ -257,15 +258,18 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                 )
 
         join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS
-        changer = PlanExecutor(
-            operation.client, on_start_needed, operation.report_progress, join_s_max
-        )
-        view = await changer.execute(steps)
+        view = await PlanExecutor(operation, view, steps, on_start_needed, join_s_max).execute()
+        if operation.dry_run:
+            preview = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
+            operation.result({"steps": texts}, preview)
+            return
+        if not steps:
+            operation.report_progress("There is nothing left to do.")
         operation.result(
             {"steps": texts, "starts": starts, **cluster_document(view)}, format_cluster(view)
         )
         if view.find_problems():
-            raise CommandError(Outcome.FAILED, None)
+            raise OperationError("the change is done, but problems remain: see `kvorum doctor`")
 
     with cleanup_on_signal():
         run_operation(call, work)

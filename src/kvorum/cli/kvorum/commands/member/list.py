@@ -13,7 +13,8 @@ from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_sta
     "list",
     "",
     "List the members with their live status, and any problems",
-    "Every member is queried. The exit code is 1 if the cluster is unhealthy.",
+    "Every member is queried. The exit code is 1 if the cluster is unhealthy, and 4 if this\n"
+    "machine cannot reach enough members to tell.",
     args_count=0,
 )
 @connection_flags
@@ -26,7 +27,8 @@ async def _list(operation: Operation) -> None:
     problems = view.find_problems()
     operation.result(cluster_document(view), format_cluster(view))
     if problems:
-        raise CommandError(Outcome.FAILED, None)
+        is_unknown = len(problems) == len(view.out_of_reach)
+        raise CommandError(Outcome.NOT_CHECKED if is_unknown else Outcome.FAILED, None)
 
 
 def cluster_document(view: ClusterView) -> dict[str, object]:

@@ -2,21 +2,15 @@
 
 from __future__ import annotations
 
-from kvorum.cli.kvorum.commands.upgrade.rolling import check_restarts
 from kvorum.cli.kvorum.runner import Operation, Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
-from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
-from kvorum.ops.command_line import command_line_of
-from kvorum.ops.upgrade.preflight import (
-    Finding,
-    check_upgrade,
-    check_v2_data,
-    members_to_upgrade,
-    next_version,
-)
-from kvorum.proto.versions import Version, parse_version
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.upgrade.preflight import members_to_upgrade, next_version
+from kvorum.ops.upgrade.restart_safety import check_restarts
+from kvorum.ops.upgrade.upgrade import upgrade_findings
+from kvorum.proto.versions import parse_version
 
 to_flag = flag("to", STRING, "", "the target version, e.g. 3.6  [default: the next minor version]")
 
@@ -41,9 +35,11 @@ def check(call: Context) -> None:
 
 async def _check(operation: Operation) -> None:
     view = await fetch_cluster_status(operation.client)
-    target, findings = await run_preflight(operation, view)
+    given = operation.call.get_str("to")
+    target = parse_version(given).cluster if given else next_version(view)
     pending = members_to_upgrade(view, target)
-    findings += await check_restarts(operation, view, pending)
+    findings = await upgrade_findings(operation, view, target)
+    findings += await check_restarts(operation, view, pending, local=False)
     blocked = any(finding.blocks for finding in findings)
     lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
     if not pending:
@@ -61,20 +57,3 @@ async def _check(operation: Operation) -> None:
     )
     if blocked:
         raise CommandError(Outcome.FAILED, None)
-
-
-async def run_preflight(
-    operation: Operation, view: ClusterView, default: Version | None = None
-) -> tuple[Version, list[Finding]]:
-    """Return the target version of --to and the preflight findings for it."""
-    given = operation.call.get_str("to")
-    target = parse_version(given).cluster if given else default or next_version(view)
-    command_lines = {}
-    for member in view.members:
-        if member.endpoint:
-            debug_vars = await operation.http_get(member.endpoint, "/debug/vars")
-            command_lines[member.id] = command_line_of(debug_vars)
-    findings = check_upgrade(
-        view, target, command_lines, has_credentials=bool(operation.call.get_str("user"))
-    )
-    return target, findings + check_v2_data(view, target, command_lines)

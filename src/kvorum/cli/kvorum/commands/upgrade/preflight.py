@@ -19,7 +19,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding
+from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding, named
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
 from kvorum.ops.upgrade.swaps import COMMAND_S_MAX, output_of
@@ -59,12 +59,11 @@ def check_member(
             _check_for_stock(arguments, process, program)
     except (KvorumError, OSError) as error:
         advice = "Change that setting and restart the member with its current binary"
-        yield Finding(
-            member.label, f"{target} rejects its configuration: {error}".rstrip("."), advice
-        )
+        problem = f"{target} rejects its configuration: {error}".rstrip(".")
+        yield Finding(member.label, problem, advice, check="config")
         return
     if process and target.implementation == KVORUM:
-        yield from _check_v2_data(process, arguments)
+        yield from named("v2-data", _check_v2_data(process, arguments))
     if process and any(process.written("/snap/db")) and not process.directories():
         problem = "its data directory is not visible outside its container"
         advice = "A rollback cannot export it"

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import http.client
 import json
+import re
+from contextlib import closing
 from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 
 from kvorum.client import TlsOptions, parse_endpoint
+from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.http import SecureConnection, http_connection
 from kvorum.clock import unix_ms
 from kvorum.ops.command_line import command_line_of
@@ -46,6 +49,9 @@ def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) 
         version, ahead_s = _get(connection, "/version")
         metrics, _ = _get(connection, "/metrics")
         variables, _ = _get(connection, "/debug/vars")
+        ids = re.findall(rb'(?m)^etcd_server_id{server_id="(\w+)"', metrics)
+        if isinstance(endpoint, MemberUrl) and ids and b"%x" % endpoint.member_id not in ids:
+            raise ValueError(f"another member responds at {endpoint}")
         return HttpProbe(
             metrics=metrics.decode(errors="replace"),
             cluster_version=str(json.loads(version).get("etcdcluster", "")),
@@ -58,6 +64,15 @@ def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) 
         return HttpProbe(problem=str(error) or type(error).__name__)
     finally:
         connection.close()
+
+
+def fetch(endpoint: str, path: str, tls: TlsOptions | None, *, verify: bool = True) -> bytes:
+    """Return the body of a GET; empty if it fails. Blocks."""
+    try:
+        with closing(http_connection(endpoint, tls, verify=verify, timeout_s=TIMEOUT_S)) as opened:
+            return _get(opened, path)[0]
+    except (OSError, http.client.HTTPException, ValueError):
+        return b""
 
 
 def peer_certificate_until(

@@ -1,0 +1,191 @@
+"""The comparison of running members, for `doctor`, the console and every rolling operation.
+
+Equal HashKVs show that the keys are the same. Unequal ones show nothing, since healthy members can
+have them (`key_digest`), so the keys are then read. Leases, users and roles are always read.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final, TypeVar
+
+from kvorum.client import Client
+from kvorum.errors import Code, CompactedError, WireError, status_of
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.connection_errors import is_auth_error, reason_of
+from kvorum.ops.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
+from kvorum.ops.key_digest import read_block, read_digest
+from kvorum.ops.member_reads import read_revision
+from kvorum.ops.verdict import SAME, Verdict, first_difference
+from kvorum.proto.versions import Version
+
+ATTEMPTS: Final = 4
+PAUSE_S: Final = 0.5
+"""The delay before the second attempt; it grows with each further one."""
+CONFIRMATIONS: Final = 3
+HASH_KV_SINCE: Final = Version(3, 3)
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Comparison:
+    """The result of comparing members at one revision."""
+
+    verdict: Verdict
+    outliers: Mapping[int, str] = field(default_factory=dict)
+    """By ID: how a member differs from the majority. Empty if there is no majority."""
+    revision: int = 0
+    hashes: Mapping[int, int | None] = field(default_factory=dict)
+    """Each member's HashKV at `revision`, if it has one."""
+    inventory: Inventory = field(default_factory=dict)
+    """That of the first member."""
+
+
+async def compare_members(
+    client: Client, view: ClusterView, members: Sequence[MemberView], timeout_s: float
+) -> Comparison:
+    """Compare voting members. An attempt that a compaction or an election disturbs is repeated."""
+    reason = "no voting member is healthy"
+    try:
+        async with asyncio.timeout(timeout_s):
+            for attempt in range(ATTEMPTS if members else 0):
+                await asyncio.sleep(attempt * PAUSE_S)
+                try:
+                    return await _Comparer(client, view, members, timeout_s).compare()
+                except WireError as error:
+                    reason = reason_of(error)
+                    if is_auth_error(error):
+                        reason += "; this needs the root role"
+                        break
+    except TimeoutError:
+        reason = f"it took longer than {timeout_s:g} s"
+    return Comparison(verdict=Verdict.unknown(reason))
+
+
+async def read_hash(
+    client: Client, view: ClusterView, member: MemberView, revision: int, timeout_s: float
+) -> int | None:
+    """Return a member's HashKV; None if it has none for that revision. Raises WireError."""
+    if view.oldest_version < HASH_KV_SINCE:
+        return None
+    try:
+        call = client.maintenance.hash_kv
+        return (await call(member.endpoint, revision=revision, timeout_s=timeout_s)).hash
+    except WireError as error:
+        # Until 3.5.16 there is no HashKV at the compaction revision.
+        if isinstance(error, CompactedError) or status_of(error) == Code.UNIMPLEMENTED:
+            return None
+        raise
+
+
+@dataclass(frozen=True, slots=True)
+class _Comparer:
+    client: Client
+    view: ClusterView
+    members: Sequence[MemberView]
+    timeout_s: float
+
+    async def compare(self) -> Comparison:
+        client, view = self.client, self.view
+        revisions = await self._revisions()
+        revision = min(revisions.values())
+        hashes = await self._each(
+            lambda one: read_hash(client, view, one, revision, self.timeout_s)
+        )
+        states = {(revisions[id_], value) for id_, value in hashes.items()}
+        is_equal = len(self.members) == 1 or (len(states) == 1 and None not in hashes.values())
+        if not is_equal and (mismatch := await self._compare_keys(revisions)):
+            return mismatch
+        inventories = await self._each(partial(read_inventory, client, view))
+        return await self._compare_inventories(inventories) or Comparison(
+            verdict=SAME,
+            revision=revision,
+            hashes=hashes,
+            inventory=inventories[self.members[0].id],
+        )
+
+    async def _revisions(self) -> dict[int, int]:
+        """Return the newest revision for every member, or its own for one that never gets there."""
+
+        def read(member: MemberView) -> Awaitable[int]:
+            return read_revision(self.client, member.endpoint, READ_S_MAX)
+
+        newest = max((await self._each(read)).values())
+        return {id_: min(later, newest) for id_, later in (await self._each(read)).items()}
+
+    async def _compare_keys(self, revisions: Mapping[int, int]) -> Comparison | None:
+        client, first = self.client, self.members[0]
+        digests = {first.id: await read_digest(client, first, revisions[first.id])}
+        size = digests[first.id].block_keys
+        for other in self.members[1:]:
+            digests[other.id] = await read_digest(client, other, revisions[other.id], size)
+
+        async def describe(usual: MemberView, odd: MemberView) -> str:
+            if (start := digests[usual.id].first_mismatch(digests[odd.id])) is None:
+                return (
+                    f"{odd.label} is at revision {revisions[odd.id]}, and {usual.label} at"
+                    f" {revisions[usual.id]}"
+                )
+            expected = await read_block(client, usual, revisions[usual.id], start, size)
+            found = await read_block(client, odd, revisions[odd.id], start, size)
+            return first_difference("key", expected, found, (usual.label, odd.label)).reason
+
+        return await self._judge({id_: (revisions[id_], digests[id_]) for id_ in digests}, describe)
+
+    async def _compare_inventories(self, first: Mapping[int, Inventory]) -> Comparison | None:
+        """Compare what cannot be read at a revision.
+
+        A lease may expire between two members' responses. But each round of reads includes all that
+        any member had applied in the round before. So members differ only if each of them repeats
+        its own answer, round after round.
+        """
+
+        def answers(read: Mapping[int, Inventory], item: tuple[str, str]) -> list[int | None]:
+            return [inventory.get(item) for inventory in read.values()]
+
+        items = {item for inventory in first.values() for item in inventory}
+        suspects = [item for item in items if len({*answers(first, item)}) > 1]
+        for _ in range(CONFIRMATIONS):
+            if suspects:
+                again = await self._each(partial(read_inventory, self.client, self.view))
+                suspects = [one for one in suspects if answers(again, one) == answers(first, one)]
+        if not suspects:
+            return None
+        kind, name = item = min(suspects, key=lambda item: (item[0] == AUTH_REVISION, item))
+        values = {id_: inventory.get(item) for id_, inventory in first.items()}
+
+        async def describe(usual: MemberView, odd: MemberView) -> str:
+            expected, found = values[usual.id], values[odd.id]
+            if kind == AUTH_REVISION:
+                return f"{odd.label} has the {kind} {found}, and {usual.label} {expected}"
+            sides = ([] if one is None else [(name.encode(), one)] for one in (expected, found))
+            return first_difference(kind, next(sides), next(sides), (usual.label, odd.label)).reason
+
+        return await self._judge(values, describe)
+
+    async def _judge(
+        self,
+        values: Mapping[int, Hashable],
+        describe: Callable[[MemberView, MemberView], Awaitable[str]],
+    ) -> Comparison | None:
+        """Describe each member whose value is not the most common one; None if all are equal."""
+        ((common, count),) = Counter(values.values()).most_common(1)
+        usual = next(member for member in self.members if values[member.id] == common)
+        outliers = {
+            member.id: await describe(usual, member)
+            for member in self.members
+            if values[member.id] != common
+        }
+        if not outliers:
+            return None
+        verdict = Verdict.diverged("; ".join(outliers.values()))
+        return Comparison(verdict=verdict, outliers=outliers if 2 * count > len(values) else {})
+
+    async def _each(self, read: Callable[[MemberView], Awaitable[T]]) -> dict[int, T]:
+        results = await asyncio.gather(*map(read, self.members))
+        return {member.id: result for member, result in zip(self.members, results, strict=True)}

@@ -1,0 +1,202 @@
+"""The journal of a rolling operation: what a later run needs to verify or undo an unfinished step.
+
+It holds key names and members' environment variables, so only its owner can read it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import json
+import os
+from collections.abc import Collection, Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict, dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from kvorum.durable import replace_file
+from kvorum.ops.baseline import Baseline
+from kvorum.ops.cluster_status import ClusterView
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.key_digest import KeyDigest
+from kvorum.ops.state import state_dir
+from kvorum.ops.upgrade.target import Target
+from kvorum.proto.versions import parse_version
+
+FORMAT: Final = 2
+"""Format 1 has no digest of the keys, and keeps the entries of verified restarts."""
+_PREFIX: Final = "kvorum-journal-"
+
+
+@dataclass(kw_only=True)
+class Entry:
+    """A member that is being restarted."""
+
+    id: int
+    label: str
+    old: Target
+    new: Target
+    swap: dict[str, Any]
+    """The `record` of its `BinarySwap`."""
+    is_restarting: bool = True
+    """False once it is being rolled back."""
+
+
+@dataclass
+class Journal:
+    """The journal of one kind of operation on one cluster."""
+
+    path: Path | None
+    """None if there is no place for it."""
+    cluster_id: int = 0
+    endpoints: list[str] = field(default_factory=list)
+    baseline: Baseline | None = None
+    entries: list[Entry] = field(default_factory=list)
+    backup: str = ""
+    """The path of the snapshot that the run has saved."""
+    loss: str = ""
+    """When which data was lost."""
+    others: list[Journal] = field(default_factory=list)
+    """The cluster's journals of other operations that record a loss."""
+
+    @property
+    def remedy(self) -> str:
+        """What to do about lost data."""
+        backup = f"{self.backup}, the snapshot from before the run" if self.backup else "a backup"
+        return f"start the members on their earlier data directories, or restore {backup}"
+
+    @contextmanager
+    def locked(self) -> Iterator[None]:
+        """Raise RefusedError if another run has the journal: it might stop a second member."""
+        assert self.path is not None
+        path = self.path.with_suffix(".lock")
+        try:
+            fd = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as error:
+            reason = f"the journal cannot be written to {path.parent}: {error.strerror}"
+            raise RefusedError(reason, "set XDG_STATE_HOME to a writable directory") from None
+        with open(fd, "rb"):
+            try:
+                fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            except BlockingIOError:
+                reason = f"another run is restarting this cluster's members (journal {self.path})"
+                raise RefusedError(reason, "wait for it, or interrupt it") from None
+            try:
+                yield
+            finally:
+                path.unlink(missing_ok=True)
+
+    def record(self, view: ClusterView, baseline: Baseline | None) -> None:
+        """Save the state before a step."""
+        self.cluster_id, self.baseline = view.id, baseline
+        urls = (url for member in view.members for url in member.client_urls)
+        self.endpoints = [*dict.fromkeys([*self.endpoints, *urls])]
+        self.save()
+
+    def save(self) -> None:
+        if self.path is None:
+            return
+        document = {
+            "format": FORMAT,
+            "cluster_id": self.cluster_id,
+            "endpoints": self.endpoints,
+            "baseline": self.baseline and asdict(self.baseline),
+            "backup": {"path": self.backup},
+            "loss": self.loss,
+            "members": [
+                vars(entry) | {"old": _target_json(entry.old), "new": _target_json(entry.new)}
+                for entry in self.entries
+            ],
+        }
+        replace_file(self.path, json.dumps(document, default=_plain).encode(), mode=0o600)
+
+    def delete(self) -> None:
+        self.baseline, self.entries, self.loss = None, [], ""
+        if self.path is not None:
+            self.path.unlink(missing_ok=True)
+
+
+def open_journal(
+    kind: str, cluster_id: int, endpoints: Collection[str], fallback: Path | None = None
+) -> Journal:
+    """Return a cluster's journal, or an empty one. It creates no file.
+
+    Args:
+        kind: the operation; empty for a restart.
+        cluster_id: 0 if the cluster is unreachable.
+        endpoints: the client's. A journal that matters while the cluster is down, or back with
+            another ID, is found by them.
+        fallback: the directory to use if the user has no writable home.
+
+    Raises:
+        RefusedError: the journal is unreadable, or another user's.
+    """
+    directory = fallback
+    with suppress(OSError, RuntimeError):
+        if os.access(own := state_dir("journals"), os.W_OK):
+            directory = own
+    if directory is None:
+        return Journal(None)
+    path = directory / f"{_PREFIX}{cluster_id:x}{kind and f'-{kind}'}.json"
+    journal, others = _read(path), []
+    for other_path in sorted({*directory.glob(f"{_PREFIX}*.json")} - {path}):
+        with suppress(RefusedError):  # it is not known to be this cluster's
+            other = _read(other_path)
+            if other.cluster_id == cluster_id or {*other.endpoints} & {*endpoints}:
+                others.append(other)
+    if not (kind or journal.entries):
+        journal = next((other for other in others if other.entries), journal)
+    journal.others = [other for other in others if other.loss and other is not journal]
+    journal.endpoints += endpoints
+    return journal
+
+
+def _read(path: Path) -> Journal:
+    try:
+        with path.open("rb") as file:
+            if os.fstat(file.fileno()).st_uid != os.geteuid():  # it names programs to run
+                raise ValueError("it belongs to another user")
+            document = json.load(file)
+        if document["format"] > FORMAT:
+            raise ValueError("a later release has written it")
+        baseline = document["baseline"] and _baseline(document["baseline"])
+        return Journal(
+            path,
+            document.get("cluster_id") or baseline.cluster_id,
+            document["endpoints"],
+            baseline,
+            [_entry(member) for member in document["members"]],
+            document["backup"].get("path", ""),
+            "in an earlier run" if document.get("has_lost_data") else document.get("loss", ""),
+        )
+    except FileNotFoundError:
+        return Journal(path)
+    except (OSError, ValueError, LookupError, TypeError, AttributeError) as error:
+        reason = f"the journal {path} of an interrupted run cannot be read: {error}"
+        raise RefusedError(reason, "check the cluster with `kvorum doctor`; delete it") from None
+
+
+def _baseline(document: dict[str, Any]) -> Baseline:
+    fields = {name: document[name] for name in document.keys() - {"method", "compact_revision"}}
+    if keys := document.get("keys"):
+        blocks = tuple((bytes.fromhex(key), crc) for key, crc in keys["blocks"])
+        fields["keys"] = KeyDigest(keys["block_keys"], blocks)
+    fields["member_ids"] = frozenset(document["member_ids"])
+    return Baseline(**fields)
+
+
+def _entry(document: dict[str, Any]) -> Entry:
+    fields = {name: document[name] for name in ("id", "label", "swap", "is_restarting")}
+    return Entry(**fields, old=_target(document["old"]), new=_target(document["new"]))
+
+
+def _plain(value: bytes | frozenset[int]) -> object:
+    return value.hex() if isinstance(value, bytes) else sorted(value)
+
+
+def _target_json(target: Target) -> dict[str, str]:
+    return {"version": target.version.short, "implementation": target.implementation}
+
+
+def _target(document: dict[str, str]) -> Target:
+    return Target(parse_version(document["version"]).cluster, document["implementation"])

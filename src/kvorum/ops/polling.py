@@ -1,0 +1,39 @@
+"""Waiting for a condition, up to a deadline."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from typing import Final, TypeVar
+
+from kvorum.clock import monotonic_s
+from kvorum.ops.errors import OperationError, ProgressCallback
+
+POLL_INTERVAL_S: Final = 0.25
+
+T = TypeVar("T")
+
+
+class WaitTimeoutError(OperationError):
+    """A condition has not come true in time."""
+
+
+async def poll_until(
+    look: Callable[[], Awaitable[T | str]],
+    timeout_s: float,
+    failure: str,
+    on_change: ProgressCallback | None = None,
+) -> T:
+    """Return the first result of `look` that is not a string.
+
+    A string says why the wait goes on. `on_change` gets each new one, and the last follows
+    `failure` in the WaitTimeoutError.
+    """
+    deadline_s, reported = monotonic_s() + timeout_s, ""
+    while isinstance(seen := await look(), str):
+        if monotonic_s() > deadline_s:
+            raise WaitTimeoutError(f"{failure} in {timeout_s:g} s ({seen})")
+        if on_change and seen != reported:
+            on_change(reported := seen)
+        await asyncio.sleep(POLL_INTERVAL_S)
+    return seen

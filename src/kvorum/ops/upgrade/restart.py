@@ -1,0 +1,227 @@
+"""One step of an upgrade or migration: the restart of a member, and its rollback.
+
+The binary may be replaced by `replace_binary`, a shell command or the operator. This module waits
+until the member reports the target, and otherwise starts it as before.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final, NoReturn
+
+from kvorum.client.background import race
+from kvorum.errors import ConfigError, WireError
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
+from kvorum.ops.errors import OperationError
+from kvorum.ops.journal import Entry
+from kvorum.ops.polling import poll_until
+from kvorum.ops.quota import disarm_nospace, read_quota, sizes_of
+from kvorum.ops.rolling import RollingOperation
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
+from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
+from kvorum.ops.upgrade.target import Target
+from kvorum.proto.versions import parse_version
+
+CHECK_INTERVAL_S: Final = 0.5
+QUOTA: Final = "quota"
+USAGE_MAX: Final = 0.95
+"""A conversion may not grow a database to this part of its quota."""
+EXPORT_FIRST: Final = (
+    "Kvorum starts on its data directory as it is, and stock etcd after `etcdutl migrate"
+    " --data-dir=DIR --format=etcd`"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberRestart:
+    """The restart of one member, which `entry` records in the journal."""
+
+    rolling: RollingOperation
+    entry: Entry
+    swap: BinarySwap
+
+    @classmethod
+    def resumed(cls, rolling: RollingOperation, entry: Entry, *, local: bool) -> MemberRestart:
+        """Rebuild the restart of an interrupted run. Only with `local` can it start the member."""
+        journal = rolling.journal
+        assert journal.path is not None
+        log = journal.path.with_name(f"member-{entry.id:x}.log")
+        swap = resume_swap(entry.swap, (journal.cluster_id, entry.id), log, local=local)
+        return cls(rolling, entry, swap.with_pod_watch())
+
+    async def run(self, view: ClusterView) -> ClusterView:
+        """Restart the member as a step, and return the verified status.
+
+        Raises:
+            OperationError: it did not come back, or the verification failed.
+        """
+        rolling, entry, failures = self.rolling, self.entry, []
+
+        async def act() -> None:
+            try:
+                self.swap.apply()
+                rolling.journal.save()  # the record now names the process that `apply` has started
+                await self._wait_command()
+                await self._check_size(view, await self._wait_for(entry.new, self.swap.check))
+            except (OperationError, OSError) as error:
+                failures.append(error)
+                if obstacle := await self._rollback_obstacle():
+                    await self._give_up(error, obstacle)
+                self._report(f"{error}: rolling it back")
+                await self._roll_back()
+
+        rolling.journal.entries = [entry]
+        after = await rolling.step(view, f"restart {entry.label}", act)
+        if after.nospace_alarms and entry.new.implementation:  # a conversion may have caused it
+            await disarm_nospace(rolling.invocation, after, after.members, USAGE_MAX)
+        if failures:
+            raise OperationError(f"{failures[0]}. It was rolled back. {self._where_to_look()}")
+        return after
+
+    async def resume(self, *, is_up: bool, is_wanted: bool) -> None:
+        """Finish an interrupted restart if its target is still wanted, or else roll it back."""
+        entry = self.entry
+        if self.swap.roll_back is None:
+            if entry.is_restarting:
+                await self._wait_command()
+                if not is_up:
+                    self._report(f"  waiting for it. If needed, start it: {self._advice()}")
+                await self.rolling.wait(f"{entry.label} did not come back")
+            return
+        if entry.is_restarting and (is_up or is_wanted):
+            # If it is over, the process that the swap would watch may have been replaced since.
+            if not (is_over := await self._runs(entry.new)):
+                self.swap.apply()
+            try:
+                await self._wait_for(entry.new, None if is_over else self.swap.check)
+            except OperationError as error:
+                self._report(f"  {error}")
+            else:
+                return
+            if await self._runs(entry.old):  # the restart had not begun
+                return
+        if obstacle := await self._rollback_obstacle():
+            raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
+        self._report(f"  restarting it with {entry.old}, as before that run")
+        await self._roll_back()
+
+    async def _check_size(self, before: ClusterView, after: ClusterView) -> None:
+        old, new = before.member(self.entry.id), after.member(self.entry.id)
+        if not (self.entry.new.implementation and old and old.status and new and new.status):
+            return
+        invocation = self.rolling.invocation
+        sizes = sizes_of(new.status, await read_quota(invocation, new))
+        if sizes.usage >= USAGE_MAX and sizes.size > old.status.dbSize:
+            reason = f"converted, the database of {new.label} takes {sizes.usage:.0%} of its quota"
+            if QUOTA not in invocation.checks.skipped:
+                raise OperationError(f"{reason}; raise its --quota-backend-bytes first")
+            invocation.checks.report_skipped(QUOTA, reason)
+
+    async def _roll_back(self) -> None:
+        entry, swap, journal = self.entry, self.swap, self.rolling.journal
+        assert swap.roll_back is not None
+        entry.is_restarting = False
+        journal.save()
+        swap.roll_back()
+        journal.save()
+        wait_s = self.rolling.wait_s
+        if swap.is_pod:
+            # A short --wait only hastens the rollback. To leave before the kubelet has acted would
+            # omit the repair, without which stock etcd does not start.
+            wait_s = max(wait_s, KUBEADM_WAIT_S)
+            self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
+        await self._wait_for(entry.old, swap.repair, wait_s)
+
+    async def _rollback_obstacle(self) -> str:
+        """Return why a rollback is impossible or would do harm; empty if it is neither."""
+        old = self.entry.old
+        if self.swap.roll_back is None:
+            return "this command has not started it"
+        for endpoint in self.rolling.journal.endpoints:
+            with suppress(ValueError, LookupError, TypeError, ConfigError):
+                document = json.loads(await self.rolling.invocation.http_get(endpoint, "/version"))
+                if (version := parse_version(document["etcdcluster"]).cluster) > old.version:
+                    return f"the cluster version is {version.short}, so {old} would not start"
+        view = await self.status()
+        member = view and view.member(self.entry.id)
+        if view and member is None:
+            return "it is no longer a member"
+        if view and member in view.healthy and len(view.healthy) < len(view.voters):
+            return "the cluster needs it while another member is unhealthy"
+        return ""
+
+    async def _give_up(self, error: Exception, obstacle: str) -> NoReturn:
+        label = self.entry.label
+        if await self._runs(self.entry.new):
+            state = f"{label} is up, with {self.entry.new}; `kvorum doctor` names the remedy"
+        else:
+            state = f"{label} may be down. {self._where_to_look()}; {self._advice()}"
+        raise OperationError(
+            f"{error}. It is not rolled back: {obstacle}. {state}. Then run the same command again"
+        ) from None
+
+    def _advice(self) -> str:
+        if self.entry.new.implementation:
+            return EXPORT_FIRST
+        return "its old binary still starts on its data as long as another member is not upgraded"
+
+    def _where_to_look(self) -> str:
+        return "Check its server log" + ", or the kubelet's if it has none" * self.swap.is_pod
+
+    def _report(self, text: str) -> None:
+        self.rolling.invocation.report_progress(text)
+
+    async def status(self) -> ClusterView | None:
+        """Return the cluster's status; None if no endpoint responds."""
+        try:
+            return await fetch_cluster_status(self.rolling.invocation.client)
+        except WireError:
+            return None
+
+    async def _runs(self, target: Target) -> bool:
+        view = await self.status()
+        member = view.member(self.entry.id) if view else None
+        return member is not None and await target.is_run_by(self.rolling.invocation.client, member)
+
+    async def _wait_command(self) -> None:
+        async def look() -> str | None:
+            return "it still runs" if self.swap.is_running() else None
+
+        await poll_until(look, self.rolling.wait_s, "--restart-command has not ended")
+
+    async def _wait_for(
+        self, target: Target, check: Callable[[], str | None] | None, wait_s: float = 0
+    ) -> ClusterView:
+        """Return the cluster once it is healthy, and the member runs `target`.
+
+        It also returns a healthy cluster without that member, for the verification to report.
+        Meanwhile `check` may raise OperationError, or return what is being waited for. It runs
+        beside the polls, each of which takes a timeout while the member is down.
+        """
+        failure, awaited = f"{self.entry.label} did not come back with {target}", ""
+
+        async def look() -> ClusterView | str:
+            if isinstance(view := await self.rolling.look(), str):
+                return f"it was waiting for {awaited}; {view}" if awaited else view
+            member = view.member(self.entry.id)
+            if member and not await target.is_run_by(self.rolling.invocation.client, member):
+                return (
+                    f"it was waiting for {awaited}" if awaited else "it still runs another binary"
+                )
+            return view
+
+        async def keep_checking() -> NoReturn:
+            nonlocal awaited
+            while True:
+                try:
+                    if check and (now := check()) and now != awaited:
+                        self._report(f"  waiting for {(awaited := now)}")
+                except OperationError as error:
+                    raise OperationError(f"{failure} ({error})") from None
+                await asyncio.sleep(CHECK_INTERVAL_S)
+
+        return await race(poll_until(look, wait_s or self.rolling.wait_s, failure), keep_checking())

@@ -1,0 +1,290 @@
+"""What an upgrade and a migration share: resume, preflight, snapshot, and a restart per member."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Awaitable, Callable, Sequence
+from contextlib import nullcontext
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+from typing import ClassVar
+
+from kvorum.clock import unix_ms
+from kvorum.errors import ConfigError, WireError
+from kvorum.golang.text import format_duration
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.errors import RefusedError
+from kvorum.ops.implementation import implementation_of
+from kvorum.ops.invocation import Invocation
+from kvorum.ops.journal import Entry, Journal, open_journal
+from kvorum.ops.rolling import RollingOperation
+from kvorum.ops.upgrade.image import check_image
+from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
+from kvorum.ops.upgrade.preflight import Finding, Unchecked, minor_version, named
+from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.ops.upgrade.replace_binary import MANIFEST, TargetBinary, prepare
+from kvorum.ops.upgrade.restart import MemberRestart
+from kvorum.ops.upgrade.restart_safety import Need, check_disk_space, check_restarts
+from kvorum.ops.upgrade.swaps import BinarySwap, command_swap
+from kvorum.ops.upgrade.target import Target, pending_members
+
+
+@dataclass(frozen=True, kw_only=True)
+class RolloutOptions:
+    """The flags of `kvorum upgrade run` and `kvorum migrate`. An empty string is the default."""
+
+    to: str
+    local: bool
+    restart_command: str
+    binary: str
+    image: str
+    manifest: str
+    backup: str
+    wait_s: float
+    save_snapshot: Callable[[MemberView, Path], Awaitable[None]]
+
+
+@dataclass(frozen=True, kw_only=True)
+class RolloutResult:
+    """What a run has done or, in a dry run, would do."""
+
+    target: Target
+    view: ClusterView
+    members: list[str]
+    local_steps: dict[str, str]
+    """By member: how --local restarts it."""
+    elsewhere: list[str]
+    """The members that are left for a run on their own machines."""
+
+
+@dataclass
+class Rollout(ABC):
+    """Restarts a cluster's members with another binary, one at a time."""
+
+    invocation: Invocation
+    options: RolloutOptions
+    is_migration: ClassVar[bool]
+
+    @abstractmethod
+    async def choose_target(self, view: ClusterView, journal: Journal) -> Target:
+        """Return what the members are to run."""
+
+    @abstractmethod
+    async def check(
+        self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
+    ) -> list[Finding]:
+        """Return this operation's own findings, and add the disk space that it takes to `needs`."""
+
+    @abstractmethod
+    async def prepare(
+        self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None
+    ) -> tuple[BinarySwap | None, str]:
+        """Get a member ready. Return its local swap, and a hint for a restart by hand."""
+
+    async def execute(self) -> RolloutResult:
+        """Finish an interrupted restart, and then restart the members that this run can.
+
+        Raises:
+            RefusedError: the preflight has failed.
+            OperationError: a member did not come back, or the verification failed.
+        """
+        invocation, client = self.invocation, self.invocation.client
+        cluster_id, unreachable = 0, None
+        try:
+            cluster_id = (await client.cluster.member_list(linearizable=False)).header.cluster_id
+        except WireError as error:
+            unreachable = error
+        journal = open_journal("", cluster_id, client.endpoints, self._backup_path("").parent)
+        if unreachable is not None and (invocation.dry_run or not journal.entries):
+            raise unreachable
+        rolling = RollingOperation(
+            invocation, journal, self.options.wait_s, lambda view: view.find_problems(nospace=False)
+        )
+        with nullcontext() if invocation.dry_run else journal.locked():
+            for entry in journal.entries:
+                await self._resume(rolling, entry)
+            return await self._run(rolling)
+
+    async def _resume(self, rolling: RollingOperation, entry: Entry) -> None:
+        restart = MemberRestart.resumed(rolling, entry, local=self.options.local)
+        view = await restart.status()
+        member = view and view.member(entry.id)
+        is_up = bool(member and member.status)
+        if (view and not member) or (is_up and not entry.is_restarting):
+            return
+        command = "migrate" if entry.new.implementation else "upgrade run"
+        self.invocation.report_progress(
+            f"{entry.label} is {'up' if is_up else 'down'} after an interrupted run of"
+            f" `kvorum {command}` (journal {rolling.journal.path})"
+        )
+        # The old command line of another operation may be long out of date.
+        if bool(entry.new.implementation) == self.is_migration and not self.invocation.dry_run:
+            to, new = self.options.to, entry.new
+            is_wanted = to in {"", new.implementation} or to.startswith(new.version.short)
+            with rolling.interruptible(f"restart {entry.label}"):
+                await restart.resume(is_up=is_up, is_wanted=is_wanted)
+
+    async def _run(self, rolling: RollingOperation) -> RolloutResult:
+        invocation, client = self.invocation, self.invocation.client
+        view = await fetch_cluster_status(client)
+        view.require_one_cluster()
+        target = await self.choose_target(view, rolling.journal)
+        pending = await pending_members(client, view, target)
+        elsewhere = [member.label for member in pending if self._is_elsewhere(view, member)]
+        own = [member for member in pending if member.label not in elsewhere]
+        local_steps = await self._preflight(view, target, pending, own)
+        await rolling.begin(view, needs_keys=await self._is_sole_witness(view, rolling.journal))
+        if invocation.checks.unchecked:
+            invocation.report_progress("the preflight found no blocker, but is incomplete")
+        elif own:
+            invocation.report_progress(f"the preflight checks passed for {target}")
+        if own and not invocation.dry_run:
+            rolling.journal.backup = await self._back_up(pending, target)
+            while members := [
+                member
+                for member in await pending_members(client, view, target)
+                if member.label not in elsewhere
+            ]:
+                view = await self._restart(rolling, view, target, members[0])
+        labels = [member.label for member in own]
+        return RolloutResult(
+            target=target, view=view, members=labels, local_steps=local_steps, elsewhere=elsewhere
+        )
+
+    def _is_elsewhere(self, view: ClusterView, member: MemberView) -> bool:
+        options = self.options
+        return options.local and not (options.restart_command or find_process(view.id, member.id))
+
+    async def _is_sole_witness(self, view: ClusterView, journal: Journal) -> bool:
+        """Return whether the only voter was restarted unverified, so that none vouches for it."""
+        return len(view.voters) == 1 and any(
+            [
+                await entry.new.is_run_by(self.invocation.client, view.voters[0])
+                for entry in journal.entries
+                if entry.is_restarting and entry.id == view.voters[0].id
+            ]
+        )
+
+    async def _preflight(
+        self,
+        view: ClusterView,
+        target: Target,
+        pending: Sequence[MemberView],
+        own: Sequence[MemberView],
+    ) -> dict[str, str]:
+        """Run the checks, and return how --local would restart each member.
+
+        The members of other machines are checked as far as possible from here. What is left is for
+        their own runs.
+        """
+        invocation, options = self.invocation, self.options
+        needs: list[Need] = []
+        findings = await self.check(view, target, pending, needs)
+        findings += await check_restarts(invocation, view, pending, local=options.local)
+        if sizes := [member.status.dbSize for member in own if member.status]:
+            needs.append(Need("--backup", self._backup_path("").parent, max(sizes)))
+        findings += named("disk-space", check_disk_space(needs))
+        labels = {"", *(member.label for member in own)}
+        self._review(
+            target, [one for one in findings if one.member in labels or type(one) is not Unchecked]
+        )
+        swaps = {one.label: swap for one in own if (swap := self._local_swap(view, target, one))}
+        if options.local and pending and not swaps:
+            raise ConfigError(
+                f"--local found no process of {', '.join(one.label for one in pending)}; run the "
+                f"command on the machine of {pending[0].label}, as root or as the member's user"
+            )
+        if options.wait_s < KUBEADM_WAIT_S and any(swap.is_pod for swap in swaps.values()):
+            invocation.report_progress(
+                f"note: a --wait of {options.wait_s:g} s may roll back a good Pod; kubeadm gives"
+                f" the kubelet {KUBEADM_WAIT_S:g} s"
+            )
+        pull_s_max = None if invocation.dry_run else options.wait_s
+        for label, swap in swaps.items():
+            if swap.image:
+                found = check_image(label, swap.image, invocation.report_progress, pull_s_max)
+                self._review(target, named("image", found))
+        return {label: swap.text for label, swap in swaps.items()}
+
+    def _review(self, target: Target, findings: Sequence[Finding]) -> None:
+        """Print the findings. Raise RefusedError if one blocks, and its check is not skipped."""
+        checks, failed = self.invocation.checks, set()
+        for finding in dict.fromkeys(findings):
+            if isinstance(finding, Unchecked):
+                checks.not_checked(finding.description)
+            elif finding.blocks and finding.check in checks.skipped:
+                checks.report_skipped(finding.check, finding.description)
+            else:
+                checks.report_progress(finding.text)
+                failed |= {finding.check} if finding.blocks else set()
+        if failed:
+            instead = "resolve the blockers above"
+            if all(failed):
+                flags = " ".join(f"--skip-check={name}" for name in sorted(failed))
+                instead += f". To go on regardless, add {flags}"
+            verb = "migrated" if self.is_migration else "upgraded"
+            raise RefusedError(f"the cluster cannot be {verb} to {target} now", instead)
+
+    def _local_swap(
+        self, view: ClusterView, target: Target, member: MemberView
+    ) -> BinarySwap | None:
+        options = self.options
+        if not options.local or (process := find_process(view.id, member.id)) is None:
+            return None
+        manifest = Path(options.manifest or MANIFEST)
+        binary = TargetBinary(
+            target.version, options.binary, options.image, manifest, target.implementation
+        )
+        return prepare(process, binary)
+
+    async def _restart(
+        self, rolling: RollingOperation, view: ClusterView, target: Target, member: MemberView
+    ) -> ClusterView:
+        report, command = self.invocation.report_progress, self.options.restart_command
+        await rolling.move_leader(view, member)  # if that fails, the others elect one
+        old = Target(minor_version(member) or target.version)
+        if self.is_migration:
+            old = Target(
+                old.version, await implementation_of(self.invocation.client, member.endpoint)
+            )
+        # Prepared again, because the member may have restarted since the preflight.
+        swap, hint = await self.prepare(
+            view, target, member, self._local_swap(view, target, member)
+        )
+        if swap or command:
+            report(f"{member.label}: restarting it with {target} on the same data")
+        if swap:
+            report(f"  local member: will {swap.text}")
+        elif command:
+            variables = {"MEMBER": member.name, "VERSION": target.version.short}
+            swap = command_swap(command, member.name, variables)
+        else:
+            # The prompt waits for the baseline and the journal, as any restart does.
+            prompt = f"{member.label}: stop it, and start {target} on the same data"
+            swap = BinarySwap("", partial(report, f"{prompt}\n  {hint}".rstrip()))
+        entry = Entry(id=member.id, label=member.label, old=old, new=target, swap=swap.record)
+        view = await MemberRestart(rolling, entry, swap.with_pod_watch()).run(view)
+        report(f"{member.label} runs {target}, and the cluster is healthy")
+        return view
+
+    async def _back_up(self, pending: Sequence[MemberView], target: Target) -> str:
+        """Save a snapshot from a member that still runs the old binary, which can then restore it.
+
+        Every run saves its own: an existing file may be unrelated or stale.
+        """
+        requested = path = self._backup_path(target.implementation or target.version.short)
+        count = 1
+        while path.exists():
+            count += 1
+            path = requested.with_name(f"{requested.stem}-{count}{requested.suffix}")
+        if path != requested:
+            age = format_duration((unix_ms() // 1000 - int(requested.stat().st_mtime)) * 10**9)
+            self.invocation.report_progress(f"{requested} already exists ({age} old) and is kept")
+        source = min(pending, key=lambda member: member.is_learner)  # the leader comes last
+        self.invocation.report_progress(f"saving a snapshot of {source.label} to {path}")
+        await self.options.save_snapshot(source, path)
+        return str(path)
+
+    def _backup_path(self, to: str) -> Path:
+        return Path(self.options.backup or f"before-{to}.db").absolute()

@@ -1,0 +1,147 @@
+"""What all rolling operations share: a loss stays reported, and `migrate` respects the quota."""
+
+import os
+import re
+import shlex
+import shutil
+
+import grpc
+import pytest
+
+from kvorum.cli.kvorum.program import run as run_kvorum
+from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.upgrade import rollout
+from kvorum.proto.rpc_pb2 import AlarmRequest, DeleteRangeRequest
+from tests.cluster import start_cluster
+from tests.robustness.bad_states import subject_of
+from tests.robustness.calls import Calls
+from tests.runbook.background import background_runs
+from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
+from tests.servers import free_port, server_command
+from tests.stock import require_stock
+
+pytestmark = pytest.mark.integration
+QUOTA_BYTES = 4_000_000
+
+
+def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
+    with subject_of(["stock3.6"]) as subject, background_runs(tmp_path) as begin:
+        cluster = subject.cluster
+        at = f"--endpoints={cluster.endpoints[0]}"
+        run = begin("member", "add", "m2", "--peer-url=http://127.0.0.1:1", at)
+        assert run.wait_for_output("waiting for it to start"), run.text
+        run.kill()
+        cluster.kill(0)
+        shutil.rmtree(cluster.members[0].data_dir)
+        cluster.restart(0)
+
+        first = kvorum("member", "scale", "1", at)
+        assert (first.returncode, "the key 'key/0'" in first.stderr) == (REFUSED, True)
+        subject.outgrow(0)  # no evidence is left but the journal
+        for line in ("member scale 1", "defrag", "defrag --dry-run", "migrate --local --dry-run"):
+            done = kvorum(*line.split(), at)
+            assert (done.returncode, "the key 'key/0'" in done.stderr) == (REFUSED, True), line
+        assert "data was lost" in kvorum("doctor", at).stdout
+
+        (flag,) = re.findall(r"--skip-check=\S+", done.stderr)
+        assert kvorum("defrag", "--dry-run", flag, at).returncode == DONE
+        assert kvorum("defrag", at).returncode == REFUSED
+        done = kvorum("defrag", flag, at)
+        assert (done.returncode, "skipped the check 'data-loss'" in done.stderr) == (DONE, True)
+        assert kvorum("doctor", at).returncode == DONE
+
+
+@pytest.fixture
+def nearly_full():
+    """A stock member with values of the size that takes most space in LMDB."""
+    with subject_of(["stock3.6"], [f"--quota-backend-bytes={QUOTA_BYTES}"]) as subject:
+        with Calls(subject.cluster.targets[0]) as calls:
+            for put in [calls.put_async(b"pod/%d" % n, os.urandom(4200)) for n in range(520)]:
+                put.result()
+        assert kvorum("defrag", f"--endpoints={subject.cluster.endpoints[0]}").returncode == DONE
+        yield subject
+
+
+def migrate(subject, *flags):
+    cluster = subject.cluster
+    at, backup = f"--endpoints={cluster.endpoints[0]}", f"--backup={cluster.folder / 'backup.db'}"
+    return kvorum("migrate", at, backup, *flags)
+
+
+def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospace(nearly_full):
+    subject = nearly_full
+    refused = migrate(subject, "--local")
+    assert (refused.returncode, "--skip-check=quota" in refused.stderr) == (REFUSED, True)
+    assert migrate(subject, "--local", "--skip-check=quota").returncode == DONE
+    estimate = int(re.search(r"(\d+)% of its quota", refused.stderr)[1]) / 100
+    assert subject.cluster.status(0).dbSize / QUOTA_BYTES == pytest.approx(estimate, rel=0.05)
+    with Calls(subject.cluster.targets[0]) as calls, pytest.raises(grpc.RpcError, match="space"):
+        calls.put(b"one more")
+
+    back = migrate(subject, "--local", "--to=etcd", f"--binary={require_stock('3.6').etcd}")
+    assert (back.returncode, "disarmed the NOSPACE alarm" in back.stderr) == (DONE, True)
+    assert subject.flaw() == ""
+
+
+def test_member_that_outgrows_its_quota_during_the_migration_is_rolled_back(nearly_full, tmp_path):
+    """The estimate is right, but the new binary is given a smaller quota."""
+    subject, wrapper = nearly_full, tmp_path / "etcd"
+    with Calls(subject.cluster.targets[0]) as calls:
+        calls.delete_call(DeleteRangeRequest(key=b"pod/1", range_end=b"pod/3"))
+    assert kvorum("defrag", f"--endpoints={subject.cluster.endpoints[0]}").returncode == DONE
+    command = shlex.join(server_command())
+    wrapper.write_text(f'#!/bin/sh\nexec {command} "$@" --quota-backend-bytes={QUOTA_BYTES // 2}\n')
+    wrapper.chmod(0o755)
+    done = migrate(subject, "--local", f"--binary={wrapper}")
+    assert (done.returncode, "of its quota" in done.stderr) == (FAILED, True), done.stderr
+    assert "It was rolled back" in done.stderr
+    assert not is_kvorum(subject.process(0).args())
+    assert subject.flaw() == ""
+
+
+def test_members_out_of_reach_are_not_checked_and_the_quorum_works():
+    def hidden(index, kind):
+        return [f"--advertise-client-urls=http://127.0.0.1:{free_port()}"]
+
+    with start_cluster(["stock3.6"] * 3, flags_of=hidden) as cluster:
+        at = f"--endpoints={cluster.endpoints[0]}"
+        report = answer_of("doctor", at, "--sample-time=0", code=NOT_CHECKED)
+        assert (report["verdict"], report["summary"]["problem"]) == ("unverified", 0)
+        assert answer_of("member", "list", at, code=NOT_CHECKED)["leader"]
+        refused = kvorum("member", "remove", "m3", at)
+        assert (refused.returncode, "the quorum works" in refused.stderr) == (REFUSED, True)
+        assert kvorum("recover-quorum", at).returncode == REFUSED
+        assert kvorum("defrag", "--skip-healthcheck-cluster-endpoints", at).returncode == DONE
+        assert kvorum("doctor", f"--endpoints={','.join(cluster.endpoints)}").returncode == DONE
+
+
+def test_removal_disarms_the_alarm_of_the_removed_member():
+    with subject_of(["stock3.6"] * 3, proxied=False) as subject:
+        member_id = subject.headers[2].member_id
+        with Calls(subject.cluster.targets[0]) as calls:
+            calls.alarm_call(AlarmRequest(action="ACTIVATE", alarm="CORRUPT", memberID=member_id))
+        subject.cluster.kill(2)
+        at = f"--endpoints={','.join(subject.cluster.endpoints)}"
+        assert kvorum("member", "remove", "m3", at).returncode == DONE
+        subject.intended.remove(2)
+        assert subject.flaw() == ""
+
+
+def test_local_run_ends_when_the_other_members_are_on_other_machines(monkeypatch, capfd):
+    with subject_of(["stock3.6"] * 3, proxied=False) as subject:
+        cluster, find_process = subject.cluster, rollout.find_process
+        words = ["migrate", "--local", f"--endpoints={','.join(cluster.endpoints)}"]
+        monkeypatch.setenv("XDG_STATE_HOME", str(cluster.folder))
+        monkeypatch.chdir(cluster.folder)
+        for here, last in (([1], "on the machine of m"), ([0, 2], "All members run Kvorum")):
+            ids = {subject.headers[index].member_id for index in here}
+            monkeypatch.setattr(
+                rollout,
+                "find_process",
+                lambda *both, ids=ids: both[1] in ids and find_process(*both),
+            )
+            assert run_kvorum(words) == DONE
+            assert last in capfd.readouterr().out
+            assert all(is_kvorum(subject.process(index).args()) for index in here)
+            assert list(cluster.folder.glob("kvorum/journals/*")) == []
+        assert subject.flaw() == ""

@@ -1,0 +1,145 @@
+"""The comparison of members, and of a member with its baseline, on real servers."""
+
+from contextlib import AsyncExitStack, ExitStack, suppress
+from dataclasses import replace
+from random import Random
+
+import pytest
+
+from kvorum.client import Client, ConnectDeadlineError
+from kvorum.client.calls.endpoint import MemberUrl
+from kvorum.errors import CompactedError
+from kvorum.ops import key_digest
+from kvorum.ops.baseline import check_continuity, take_baseline
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.comparison import compare_members
+from kvorum.ops.http_probes import probe_member
+from kvorum.ops.verdict import SAME, Outcome
+from tests.cluster import start_cluster, start_member
+from tests.seeds import seeds
+
+pytestmark = pytest.mark.integration
+KINDS = ["kvorum3.6", "stock3.6", pytest.param("stock3.5", marks=pytest.mark.extended)]
+
+
+async def compare(client, view):
+    return await compare_members(client, view, view.members, 60)
+
+
+async def baseline_of(client):
+    view = await fetch_cluster_status(client)
+    return view, await take_baseline(client, view, view.members, await compare(client, view))
+
+
+@pytest.fixture
+async def twins():
+    """Three single members, which the comparison takes for one cluster, and their clients."""
+    with ExitStack() as servers:
+        kinds = ("kvorum3.6", "stock3.6", "stock3.6")
+        urls = [servers.enter_context(start_member(kind)).client_url for kind in kinds]
+        async with AsyncExitStack() as stack:
+            clients = [await stack.enter_async_context(Client([url])) for url in urls]
+            views = [await fetch_cluster_status(client) for client in clients]
+            members = (
+                replace(view.members[0], id=number, name=f"m{number}")
+                for number, view in enumerate(views, 1)
+            )
+            yield replace(views[0], members=tuple(members)), clients
+
+
+async def test_each_kind_of_difference_is_named_and_its_repair_is_seen(twins, monkeypatch):
+    monkeypatch.setattr(key_digest, "BLOCKS_MAX", 4)
+    view, clients = twins
+
+    async def on_all(change):
+        for client in clients:
+            await change(client)
+
+    for number in range(20):
+        await on_all(lambda client, number=number: client.kv.put(b"k%02d" % number, b"v"))
+    changes = {
+        "key 'k07'": lambda client, odd: client.kv.put(b"k07", b"odd" if odd else b"usual"),
+        "key 'k19'": lambda client, odd: client.kv.put(b"k19", b"odd" if odd else b"usual"),
+        "lease '00000000000000": lambda client, odd: client.leases.grant(600, lease_id=7 + odd),
+        "user 'user": lambda client, odd: client.auth.user_add(f"user{odd}", "secret"),
+        "role 'role": lambda client, odd: client.auth.role_add(f"role{odd}"),
+    }
+    for seed in seeds(1):
+        for name, change in changes.items():
+            victim = Random(f"{seed}{name}").randrange(3)
+            for index, client in enumerate(clients):
+                await change(client, index == victim)
+            comparison = await compare(clients[0], view)
+            assert comparison.verdict.outcome is Outcome.DIVERGED
+            assert list(comparison.outliers) == [victim + 1]
+            assert name in comparison.verdict.reason
+            # The keys' histories differ from now on, and with them the members' HashKV.
+            await on_all(remove_all_but_the_keys)
+            await on_all(lambda client: client.kv.put(b"k07", b"v"))
+            await on_all(lambda client: client.kv.put(b"k19", b"v"))
+            assert (await compare(clients[0], view)).verdict == SAME
+
+
+async def remove_all_but_the_keys(client):
+    for lease in (await client.leases.list()).leases:
+        await client.leases.revoke(lease.ID)
+    for user in (await client.auth.user_list()).users:
+        await client.auth.user_delete(user)
+    for role in (await client.auth.role_list()).roles:
+        await client.auth.role_delete(role)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_baseline_holds_across_compactions_and_restarts(kind):
+    with start_cluster([kind]) as cluster:
+        async with Client(cluster.endpoints) as client:
+            for seed in seeds(1):
+                random, (_, before) = Random(seed), await baseline_of(client)
+                for step in random.sample(("put", "compact", "restart", "empty") * 3, 12):
+                    if step == "put":
+                        await client.kv.put(b"k%d" % random.randrange(3), b"v")
+                    elif step == "empty":
+                        await client.kv.delete(b"\0", b"\0")
+                    elif step == "restart":
+                        cluster.restart(0)
+                    else:
+                        with suppress(CompactedError):
+                            await client.kv.compact(before.revision, physical=True)
+                    view, now = await baseline_of(client)
+                    assert (
+                        await check_continuity(client, view, view.members[0], before, now) == SAME
+                    )
+                    before = now
+
+
+async def test_changed_value_of_an_idle_compacted_member_is_named():
+    with start_cluster(["stock3.6"]) as cluster:
+        async with Client(cluster.endpoints) as client:
+            response = await client.kv.put(b"balance", b"correct-value")
+            await client.kv.compact(response.header.revision, physical=True)
+            _, before = await baseline_of(client)
+            cluster.stop(0)
+            path = cluster.members[0].data_dir / "member/snap/db"
+            path.write_bytes(path.read_bytes().replace(b"correct-value", b"damaged-value"))
+            cluster.restart(0)
+            view, now = await baseline_of(client)
+            verdict = await check_continuity(client, view, view.members[0], before, now)
+            assert (verdict.outcome, "'balance'" in verdict.reason) == (Outcome.DIVERGED, True)
+
+            await client.kv.compact((await client.kv.put(b"other", b"")).header.revision)
+            view, now = await baseline_of(client)
+            verdict = await check_continuity(client, view, view.members[0], before, now)
+            assert verdict.outcome is Outcome.UNKNOWN
+
+
+async def test_request_for_one_member_is_not_sent_to_another():
+    with start_member("stock3.6") as server:
+        async with Client([server.client_url]) as client:
+            (member,) = (await fetch_cluster_status(client)).members
+            other = MemberUrl.of(member.endpoint, member.id ^ 1)
+            with pytest.raises(ConnectDeadlineError, match="does not lead to member"):
+                await client.maintenance.defragment(other, timeout_s=0.5)
+            assert "starting defragment" not in server.log_text()
+            assert "another member responds" in probe_member(other, None).problem
+            await client.maintenance.defragment(member.endpoint)
+            assert probe_member(member.endpoint, None).problem == ""
