@@ -102,6 +102,7 @@ nav:
           - internals/watches.md
           - internals/peer-protocol.md
           - internals/operations.md
+          - internals/client.md
           - internals/console.md
           - internals/simulation.md
           - internals/etcd-fixes.md

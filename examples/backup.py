@@ -14,20 +14,20 @@ import sys
 from datetime import UTC, datetime
 from pathlib import Path
 
-from kvorum.client import Client
+from kvorum import AsyncEtcd
 
 ENDPOINTS = os.environ.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379")
 KEEP = 24
 SHA256_BYTES = 32
 
 
-async def save(client: Client, path: Path) -> None:
+async def save(etcd: AsyncEtcd, path: Path) -> None:
     """Write the snapshot atomically: rename it once it is complete, verified and fsynced."""
     part = path.with_suffix(".part")
     digest, tail = hashlib.sha256(), b""
     try:
         with part.open("wb") as file:
-            async for chunk in client.maintenance.snapshot():
+            async for chunk in etcd.client.maintenance.snapshot():
                 file.write(chunk.blob)
                 data = tail + chunk.blob
                 digest.update(data[:-SHA256_BYTES])
@@ -47,8 +47,8 @@ def remove_old(directory: Path) -> None:
 
 async def main(directory: str, endpoints: str = ENDPOINTS) -> None:
     path = Path(directory) / f"etcd-{datetime.now(UTC):%Y%m%d-%H%M%S-%f}.db"
-    async with Client(endpoints) as client:
-        await save(client, path)
+    async with AsyncEtcd(endpoints) as etcd:
+        await save(etcd, path)
     print(path, flush=True)
     remove_old(Path(directory))
 

@@ -11,17 +11,8 @@ import asyncio
 import signal
 import sys
 
-from kvorum.client import Client
+from kvorum import AsyncEtcd
 from kvorum.embed import Config, Member
-
-KEY = b"starts"
-
-
-async def count_starts(client: Client) -> int:
-    kvs = (await client.kv.get(KEY)).kvs
-    count = int(kvs[0].value) + 1 if kvs else 1
-    await client.kv.put(KEY, b"%d" % count)
-    return count
 
 
 async def main(data_dir: str) -> None:
@@ -34,8 +25,9 @@ async def main(data_dir: str) -> None:
     for number in (signal.SIGINT, signal.SIGTERM):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     async with Member(config) as member:
-        async with Client(member.client_urls) as client:
-            print("start", await count_starts(client), "at", *member.client_urls, flush=True)
+        async with AsyncEtcd(member.client_urls) as etcd:
+            count = await etcd.update("starts", lambda old: str(int(old or 0) + 1))
+            print("start", count, "at", *member.client_urls, flush=True)
         failed = asyncio.create_task(member.wait_failed())
         stopped = asyncio.create_task(stop.wait())
         await asyncio.wait({failed, stopped}, return_when=asyncio.FIRST_COMPLETED)

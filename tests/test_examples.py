@@ -3,19 +3,23 @@
 from __future__ import annotations
 
 import contextlib
+import json
 import signal
 import subprocess
 import sys
 import threading
 from collections.abc import Iterator
+from http.client import HTTPConnection
 from pathlib import Path
 from queue import Empty, Queue
 
 import pytest
 
+from kvorum import Etcd
 from kvorum.client import Client, prefix_range
 from tests.cluster import start_cluster
-from tests.servers import Server, server_environment, start_server
+from tests.servers import Server, free_port, server_environment, start_server
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.integration
 
@@ -97,8 +101,7 @@ async def test_watch_example_survives_member_failures() -> None:
             await client.kv.delete(b"jobs/0", timeout_s=DEADLINE_S)
         expected.append("delete jobs/0")
         printed = program.lines_until(expected[-1])
-        notices = {"watching", "no leader: trying again"}
-        assert [line for line in printed if line not in notices] == expected
+        assert [line for line in printed if "has no leader" not in line] == expected
 
 
 async def test_list_and_watch_example_relists_after_compaction(tmp_path: Path) -> None:
@@ -106,24 +109,22 @@ async def test_list_and_watch_example_relists_after_compaction(tmp_path: Path) -
         start_server(data_dir=tmp_path / "data") as member,
         started("list_and_watch.py", "pods/", member.target) as program,
     ):
-        assert program.line() == "listed 0 keys"
+        assert program.line() == "watching"
         async with Client([member.target]) as client:
             created = await client.kv.put(b"pods/a", b"1")
-            assert program.line() == f"revision {created.header.revision}: 1 keys"
+            assert program.line() == f"revision {created.header.revision}: pods/a"
             # Away while things change: without the program's connection, and with no time to run.
             program.process.send_signal(signal.SIGSTOP)
             member.kill9()
             member.restart()
+            await client.kv.delete(b"pods/a")
             await client.kv.put(b"pods/b", b"2")
-            last = await client.kv.put(b"pods/c", b"3")
-            await client.kv.compact(last.header.revision)
+            last = (await client.kv.put(b"pods/c", b"3")).header.revision
+            await client.kv.compact(last)
             program.process.send_signal(signal.SIGCONT)
-            assert program.lines_until("listed 3 keys") == [
-                "compacted: listing again",
-                "listed 3 keys",
-            ]
-            deleted = await client.kv.delete(b"pods/a")
-            assert program.line() == f"revision {deleted.header.revision}: 2 keys"
+            program.lines_until(f"revision {last}: pods/b pods/c")
+            deleted = await client.kv.delete(b"pods/b")
+            assert program.line() == f"revision {deleted.header.revision}: pods/c"
 
 
 async def test_lock_example_loses_no_increment(server: Server) -> None:
@@ -141,6 +142,36 @@ def test_election_example_fails_over_when_leader_is_killed(server: Server) -> No
         with started("election.py", "two", server.target) as two:
             one.process.kill()
             assert two.line() == "two leads"
+
+
+def test_election_example_campaigns_again_after_a_loss(server: Server) -> None:
+    with Etcd(server.target) as etcd:
+        etcd.delete_prefix("elections/")
+        with started("election.py", "one", server.target) as one:
+            assert one.line() == "one leads"
+            etcd.delete_prefix("elections/")
+            assert one.line().startswith("one campaigns again: the lock was lost")
+            assert one.line() == "one leads"
+            assert etcd.leader("elections/workers") == "one"
+        etcd.delete_prefix("elections/")
+
+
+def test_web_example_follows_flags_and_deregisters(server: Server) -> None:
+    def flags() -> dict[str, str]:
+        with contextlib.closing(HTTPConnection("127.0.0.1", port)) as connection:
+            connection.request("GET", "/")
+            return json.load(connection.getresponse())
+
+    port = free_port()
+    with Etcd(server.target) as etcd, started("web.py", str(port), server.target) as program:
+        while "running on" not in program.line():
+            pass
+        assert (flags(), etcd.get_keys("servers/")) == ({}, [f"servers/{port}"])
+        etcd.put("flags/dark", "on")
+        wait_until(lambda: flags() == {"flags/dark": "on"})
+        program.process.terminate()
+        program.process.wait(DEADLINE_S)
+        assert not etcd.count("servers/")
 
 
 async def test_embedded_example_keeps_data_across_restarts(tmp_path: Path) -> None:

@@ -21,7 +21,7 @@ def test_the_programs_of_the_readme_run(tmp_path: Path) -> None:
     client, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)
     with start_server() as server:
         assert output_of(client, tmp_path, ETCDCTL_ENDPOINTS=server.client_url) == "hello\n"
-    assert output_of(embedding, tmp_path) == "b'hello'\n"
+    assert output_of(embedding, tmp_path) == "hello\n"
 
 
 def output_of(program: str, tmp_path: Path, **variables: str) -> str:
