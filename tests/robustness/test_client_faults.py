@@ -8,19 +8,24 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator, Callable, Iterable
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from dataclasses import dataclass, replace
+from functools import partial
 
 import pytest
 
 from kvorum import AsyncEtcd, Etcd
 from tests.cluster import Cluster, start_cluster
+from tests.interop.proxy_processes import start_proxy
+from tests.network.network import Network
 from tests.proxy import PIECE_BYTES, Link, Proxy, _Flow
 from tests.robustness.client_history import History, read_history
 from tests.robustness.client_users import DATA, Record, User, recording_cache
 from tests.seeds import seeds
+from tests.servers import free_port
+from tests.stock import require_stock_36
 from tests.waiting import async_wait_until
 
 MEMBERS = (0, 1, 2)
@@ -47,6 +52,26 @@ class ClientProxy(Proxy):
             yield data, flow.there
 
 
+class ClientPackets:
+    """The faults of `ClientProxy`, done to the packets between this host and the members."""
+
+    def __init__(self, network: Network) -> None:
+        self._network = network
+        self.pairs, self.heal = network.client_pairs, network.heal
+        self.delay, self.lose = network.delay, network.lose
+
+    def cut(self, some: Iterable[int], others: Iterable[int], *, both_ways: bool = True) -> None:
+        host = self._network.host
+        ends = ([host if node == CLIENTS else node for node in side] for side in (some, others))
+        self._network.cut(*ends, both_ways=both_ways)
+
+    def reset_all(self) -> None:
+        """Do nothing: a network that loses packets tells nobody."""
+
+
+ClientLinks = ClientProxy | ClientPackets
+
+
 @dataclass(frozen=True, slots=True)
 class Plan:
     repeats: int
@@ -61,11 +86,14 @@ class Plan:
 SHORT = Plan(repeats=1, lengths_s=(0.3, 0.6), pause_s=0.03)
 # Some faults outlast a lease (2 s), a request (5 s) and the detection of a hung member (16 s).
 LONG = Plan(repeats=3, lengths_s=(0.3, 0.6, 1, 1, 3, 3, 7, 20), pause_s=0.3)
+MEDIUM = Plan(repeats=1, lengths_s=(0.6, 1, 3, 7), pause_s=0.1, faults=FAULTS + PAUSES)
 STOCK = Plan(1, (0.6,), 0.03, PAUSES, "stock3.6")
 STOCK_LONG = Plan(3, (1, 5, 5), 0.1, (*PAUSES, "stall", "kill leader"), "stock3.6")
 
 
-def inject(fault: str, rng: random.Random, cluster: Cluster, proxy: Proxy) -> Callable[[], object]:
+def inject(
+    fault: str, rng: random.Random, cluster: Cluster, proxy: ClientLinks
+) -> Callable[[], object]:
     """Start a fault, and return the function that ends it."""
     some = rng.sample(MEMBERS, rng.randint(1, len(MEMBERS)))
     match fault:
@@ -101,7 +129,9 @@ async def wait_for_more(record: Record, *names: str) -> None:
     )
 
 
-async def inject_all(cluster: Cluster, proxy: Proxy, record: Record, plan: Plan, seed: int) -> None:
+async def inject_all(
+    cluster: Cluster, proxy: ClientLinks, record: Record, plan: Plan, seed: int
+) -> None:
     rng = random.Random(seed)
     faults = list(plan.faults * plan.repeats)
     rng.shuffle(faults)
@@ -114,10 +144,12 @@ async def inject_all(cluster: Cluster, proxy: Proxy, record: Record, plan: Plan,
     await wait_for_more(record, "Etcd guarded writes", "AsyncEtcd guarded writes", "overstays")
 
 
-async def run(cluster: Cluster, proxy: Proxy, plan: Plan, seed: int) -> tuple[Record, int]:
+async def run(
+    cluster: Cluster, proxy: ClientLinks, endpoints: list[str], plan: Plan, seed: int
+) -> tuple[Record, int]:
     """Return what the users saw, and the revision of the last write."""
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS_MAX))
-    record, endpoints = Record(), [f"127.0.0.1:{port}" for port in proxy.ports]
+    record = Record()
     with Etcd(endpoints) as blocking:
         async with AsyncEtcd(endpoints) as etcd, recording_cache(etcd.client, record) as cache:
             users = [User(client, record, seed, plan.pause_s) for client in (blocking, etcd)]
@@ -156,6 +188,20 @@ async def catch_up(users: list[User], record: Record) -> int:
     return last
 
 
+def run_and_check(
+    cluster: Cluster, proxy: ClientLinks, endpoints: list[str], plan: Plan, seed: int
+) -> None:
+    record, last = asyncio.run(run(cluster, proxy, endpoints, plan, seed))
+    history = History(read_history(cluster.targets[0], last))
+    history.check(record)
+    record.counts["events"] = len(history.events)
+    record.counts["short watches"] = len(record.short_watches)
+    record.counts["cache states"] = sum(
+        map(len, [record.exact_snapshots, *record.snapshots.values()])
+    )
+    print(dict(record.counts))
+
+
 @pytest.mark.parametrize(
     "plan",
     [
@@ -171,12 +217,30 @@ def test_clients_under_faults_agree_with_the_history(plan: Plan) -> None:
             start_cluster([plan.kind] * len(MEMBERS), proxied=True) as cluster,
             closing(ClientProxy([member.client_port for member in cluster.members], seed)) as proxy,
         ):
-            record, last = asyncio.run(run(cluster, proxy, plan, seed))
-            history = History(read_history(cluster.targets[0], last))
-        history.check(record)
-        record.counts["events"] = len(history.events)
-        record.counts["short watches"] = len(record.short_watches)
-        record.counts["cache states"] = sum(
-            map(len, [record.exact_snapshots, *record.snapshots.values()])
-        )
-        print(dict(record.counts))
+            run_and_check(cluster, proxy, [f"127.0.0.1:{port}" for port in proxy.ports], plan, seed)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_clients_under_faults_in_the_realistic_environment(kind: str) -> None:
+    for seed in seeds(1):
+        with start_cluster([kind] * len(MEMBERS), realistic=True) as cluster:
+            links = ClientPackets(cluster.packets)
+            cluster.hosts.run(
+                partial(run_and_check, cluster, links, cluster.endpoints, MEDIUM, seed)
+            )
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+def test_clients_under_faults_through_stocks_grpc_proxies(kind: str) -> None:
+    for seed in seeds(1):
+        with ExitStack() as stack:
+            cluster = stack.enter_context(start_cluster([kind] * len(MEMBERS), proxied=True))
+            ports, stock = [free_port() for _ in MEMBERS], str(require_stock_36().etcd)
+            for port, target in zip(ports, cluster.targets, strict=True):
+                flags = f"--endpoints={target}", f"--advertise-client-url=127.0.0.1:{port}"
+                stack.enter_context(start_proxy("grpc-proxy", *flags, kind=stock, port=port))
+            proxy = stack.enter_context(closing(ClientProxy(ports, seed)))
+            endpoints = [f"127.0.0.1:{port}" for port in proxy.ports]
+            run_and_check(cluster, proxy, endpoints, MEDIUM, seed)
