@@ -12,10 +12,11 @@ from pathlib import Path
 
 import google_crc32c
 
-from kvorum.datadir.inputs import check_readable, open_input
+from kvorum.datadir.inputs import HASH_BYTES, check_readable, has_hash, open_input
+from kvorum.datadir.sha import ChecksumVerifier
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.mvcc.keyvalue import key_of
-from kvorum.mvcc.revision import is_tombstone, main_of
+from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.revision import check_row, is_tombstone, main_of
 from kvorum.storage.buckets import KEY, META, STORAGE_VERSION
 from kvorum.storage.files import DatabaseFile, Progress, Row
 
@@ -51,8 +52,10 @@ class IntegrityError(ConfigError):
 def snapshot_status(path: Path, *, progress: Progress | None = None) -> SnapshotStatus:
     """Verify a database file of any format and return its status. Read-only.
 
+    It checks the pages, each revision and key-value pair, and a snapshot's SHA-256.
+
     Raises:
-        ConfigError: The file is missing or is not a database.
+        ConfigError: The file is missing, is not a database, or has a wrong SHA-256.
         IntegrityError: The file is corrupt.
         CorruptionError: The file is too corrupt to open.
     """
@@ -61,10 +64,14 @@ def snapshot_status(path: Path, *, progress: Progress | None = None) -> Snapshot
         problems = database.check()
         if problems:
             raise IntegrityError(problems)
-        try:
-            return _summed(database, progress)
-        except CorruptionError as error:
-            raise IntegrityError([str(error)]) from error
+        is_hashed = database.kind == "bbolt" and has_hash(path)
+        with ChecksumVerifier(path, skip_last=HASH_BYTES if is_hashed else None) as checksum:
+            try:
+                status = _summed(database, progress)
+            except CorruptionError as error:
+                raise IntegrityError([str(error)]) from error
+            checksum.check()
+    return status
 
 
 def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus:
@@ -91,9 +98,10 @@ def _summed(database: DatabaseFile, progress: Progress | None) -> SnapshotStatus
 
 
 def _follow(living: set[bytes], rows: list[Row]) -> None:
-    """Update the set of live keys with `rows`, which are in revision order."""
+    """Validate `rows`, which are in revision order, and update the set of live keys."""
     for row, stored in rows:
-        key = key_of(stored)
+        check_row(row)
+        key = parse(stored).key
         if is_tombstone(row):
             living.discard(key)
         elif key:  # the row that `restore --bump-revision` writes has no key

@@ -12,8 +12,9 @@ import pytest
 
 from kvorum.datadir.status import IntegrityError, snapshot_status
 from kvorum.errors import ConfigError, CorruptionError
+from kvorum.mvcc.revision import row_key
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH_USERS
+from kvorum.storage.buckets import AUTH_USERS, KEY
 from tests.rows import hash_all
 from tests.servers import server_environment
 from tests.unit.datadir.files import LONG_NAME, make_snapshot
@@ -128,3 +129,27 @@ def test_corruption_is_listed_as_in_stock(database: Path, tmp_path: Path) -> Non
         match=r"(?s)^snapshot file integrity check failed\. 1 errors found\.\npage 2|.*page 2",
     ):
         snapshot_status(path)
+
+
+@pytest.mark.parametrize(
+    ("row", "stored", "reason"),
+    [
+        (row_key(10**6)[:8] + b"^" + bytes(8), b"", "is not a revision"),
+        (row_key(10**6), b"\x0a\x01k\x2a\x48short", "KeyValue"),
+    ],
+)
+def test_invalid_row_is_rejected(
+    database: Path, tmp_path: Path, row: bytes, stored: bytes, reason: str
+) -> None:
+    with Backend.open(database) as backend:
+        backend.put(KEY, row, stored)
+    for path in (database, make_snapshot(database, tmp_path / "invalid.db")):
+        with pytest.raises(IntegrityError, match=reason):
+            snapshot_status(path)
+
+
+def test_wrong_sha256_is_rejected(snapshot: Path, tmp_path: Path) -> None:
+    content = snapshot.read_bytes()
+    (tmp_path / "flipped").write_bytes(content[:-1] + bytes([content[-1] ^ 1]))
+    with pytest.raises(ConfigError, match="expected sha256"):
+        snapshot_status(tmp_path / "flipped")
