@@ -139,3 +139,19 @@ async def test_object_with_unknown_fields_is_not_rewritten(client: Client) -> No
     await client.kv.delete(SECRETS + b"db")
     with pytest.raises(RefusedError, match="fields that this release of Kvorum does not know"):
         await adjust_for_kubernetes(client, await plan_undelete(client, prefix_range(SECRETS)))
+
+
+@pytest.mark.parametrize("packed", ["object", "namespace", "owner", "earlier value"])
+async def test_each_value_that_cannot_be_decoded_gets_a_note(client: Client, packed: str) -> None:
+    pod, owner = b"/registry/pods/shop/a", b"/registry/jobs/shop/b"
+    key = {"namespace": NAMESPACE, "owner": owner}.get(packed, pod)
+    await put(client, NAMESPACE)
+    await put(client, owner, uid="b")
+    await put(client, pod, ownerReferences=[{"kind": "Job", "name": "b", "uid": "b"}])
+    await client.kv.put(key, b"\x28\xb5\x2f\xfd compressed")
+    if packed == "earlier value":
+        await put(client, pod, deletionTimestamp="now")
+    await client.kv.delete(pod)
+    plan = await adjust_for_kubernetes(client, await plan_undelete(client, (pod, b"")))
+    (note,) = (note for note in plan.notes if "cannot decode" in note)
+    assert key.decode() in note

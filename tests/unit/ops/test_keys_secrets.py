@@ -61,3 +61,11 @@ def test_truncated_json_secret_is_hidden() -> None:
 def test_annotations_of_other_kinds_are_shown() -> None:
     pod = {"kind": "Pod", "metadata": {"annotations": {"note": "Secret"}}}
     assert decode(json.dumps(pod).encode()) == pod
+
+
+def test_value_without_a_kind_is_hidden_by_a_secrets_key() -> None:
+    for value in (b"packed " + TEXT.encode(), json.dumps({"data": TEXT}).encode(), b'["sesame"]'):
+        document = decode(value, b"/any/prefix/secrets/shop/db")
+        assert TEXT not in json.dumps(to_serializable(document, secrets=False))
+        assert TEXT in json.dumps(to_serializable(document, secrets=True))
+        assert TEXT in json.dumps(decode(value, b"/registry/pods/shop/db"))

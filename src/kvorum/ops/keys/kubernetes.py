@@ -111,17 +111,17 @@ def is_secret(value: bytes) -> bool:
     return value.startswith(MAGIC) or (value.startswith(b"{") and bool(_SECRET_KIND.search(value)))
 
 
-def decode(value: bytes) -> dict[str, Any]:
-    """Decode a value as far as possible for display, with secrets wrapped in `Hidden`."""
-    document = _parse(value)
-    if document is not None:
-        return _without_secrets(_bytes_as_text(document))
+def decode(value: bytes, key: bytes = b"") -> dict[str, Any]:
+    """Decode a value for display, with secrets in `Hidden`. Without a kind, `key` decides that."""
+    may_be_secret = b"/secrets/" in key
+    if (document := _parse(value)) is not None:
+        return _without_secrets(_bytes_as_text(document), "Secret" if may_be_secret else "")
     if value.startswith(ENCRYPTED):
         provider, version, key = (value.split(b":", 5) + [b""] * 3)[2:5]
         return {"encrypted": b" ".join((provider, version, key)).decode(errors="replace")}
     if value.startswith((MAGIC, b"{")):
         return {"unreadable": pluralize(len(value), "byte")}
-    return {"value": _bytes_as_text(value)}
+    return {"value": Hidden(_bytes_as_text(value)) if may_be_secret else _bytes_as_text(value)}
 
 
 def _parse(value: bytes) -> dict[str, Any] | None:
@@ -142,14 +142,12 @@ def _is_too_deep(value: Any, depth: int) -> bool:
     return depth == 0 or any(_is_too_deep(child, depth - 1) for child in children)
 
 
-def _without_secrets(document: dict[str, Any]) -> dict[str, Any]:
+def _without_secrets(document: dict[str, Any], default_kind: str) -> dict[str, Any]:
     """Hide a Secret's data, unknown fields and annotations, where tools keep copies of the data."""
     metadata = document.get("metadata")
-    if isinstance(metadata, dict) and isinstance(metadata.get("managedFields"), list):
-        for entry in metadata["managedFields"]:
-            if isinstance(entry, dict):
-                entry.pop("fieldsV1", None)  # long and unreadable
-    if document.get("kind") != "Secret":
+    for entry in mappings(_at(metadata, "managedFields")):
+        entry.pop("fieldsV1", None)  # long and unreadable
+    if document.get("kind", default_kind) != "Secret":
         return document
     for name in document.keys() - _SHOWN_OF_SECRET:
         document[name] = _hide_values(document[name])
@@ -237,9 +235,9 @@ def _convert_definition(spec: dict[str, Any]) -> None:
     _drop(spec, "version")
     if spec.get("preserveUnknownFields") is False:
         del spec["preserveUnknownFields"]
-    for version in _mappings(spec.get("versions")):
+    for version in mappings(spec.get("versions")):
         version.update(copy.deepcopy(shared))
-        for column in _mappings(version.get("additionalPrinterColumns")):
+        for column in mappings(version.get("additionalPrinterColumns")):
             column["jsonPath"] = column.pop("JSONPath", "")
     if _at(spec, "conversion", "webhookClientConfig"):
         conversion = spec["conversion"]
@@ -249,7 +247,7 @@ def _convert_definition(spec: dict[str, Any]) -> None:
         }
 
 
-def _mappings(value: Any) -> list[dict[str, Any]]:
+def mappings(value: Any) -> list[dict[str, Any]]:
     return [item for item in value if isinstance(item, dict)] if isinstance(value, list) else []
 
 

@@ -24,6 +24,7 @@ from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
     has_unknown_fields,
     is_terminating,
+    mappings,
     object_prefix,
     parse_object,
     remove_deletion_mark,
@@ -70,10 +71,7 @@ def _parent_keys(key: bytes) -> list[bytes]:
 
 
 def _owners(document: dict[str, Any] | None) -> list[dict[str, Any]]:
-    references = document["metadata"].get("ownerReferences") if document else None
-    if not isinstance(references, list):
-        return []
-    return [reference for reference in references if isinstance(reference, dict)]
+    return mappings(document["metadata"].get("ownerReferences") if document else None)
 
 
 def _with_value(old: KeyValue, value: bytes) -> KeyValue:
@@ -104,13 +102,11 @@ class _Restore:
             or (change.before.value, change.before.lease)
             != (change.after.value, change.after.lease)
         ]
-        return replace(self._plan, changes=tuple(changed), notes=tuple(self._notes))
+        return replace(self._plan, changes=tuple(changed), notes=tuple(dict.fromkeys(self._notes)))
 
     async def choose_live_value(self, restored: KeyValue) -> None:
         """Restore the value from before the deletion began, or else remove the mark."""
-        if restored.value.startswith(ENCRYPTED):
-            self._note(restored.key, "it is encrypted, so it may be terminating or lack its owner")
-        document = parse_object(restored.value)
+        document = self._parse(restored)
         if document is None or not is_terminating(document):
             return
         live = None
@@ -124,6 +120,7 @@ class _Restore:
             self._rewrite(restored, document)
             self._note(restored.key, "it was terminating; its deletion timestamp is removed")
         else:
+            self._parse(live)
             self._set(_with_value(restored, live.value))
             text = f"it was terminating; this is its value of revision {live.mod_revision}"
             self._note(restored.key, text)
@@ -136,7 +133,7 @@ class _Restore:
         needs = f"{quote(child)} needs {quote(parent)}"
         current = await self._after_plan(parent)
         if current is not None:
-            if is_terminating(parse_object(current.value)):
+            if is_terminating(self._parse(current)):
                 instead = "wait until it is gone, and run the command again"
                 raise RefusedError(f"{needs}, which is being deleted", instead)
             return
@@ -203,9 +200,10 @@ class _Restore:
                 continue
             document = parse_object(candidate.value)
             if document is None:
-                # An encrypted value hides its UID, so its resource has to do.
+                # Its UID cannot be read, so its resource has to do.
                 resource = object_prefix(key, 1).decode(errors="replace")
                 if resource.startswith(str(owner.get("kind")).lower().removesuffix("y")):
+                    self._parse(candidate)
                     return True
             elif document["metadata"].get("uid") == owner.get("uid"):
                 return not is_terminating(document)
@@ -227,6 +225,14 @@ class _Restore:
             if event.kv.version:
                 versions.append(event.kv)
         return versions
+
+    def _parse(self, stored: KeyValue) -> dict[str, Any] | None:
+        """Return an object that the restore relies on, or warn that it cannot be checked."""
+        if (document := parse_object(stored.value)) is None:
+            is_encrypted = stored.value.startswith(ENCRYPTED)
+            cause = "it is encrypted" if is_encrypted else "Kvorum cannot decode it"
+            self._note(stored.key, f"{cause}, so it may be terminating or lack its owner")
+        return document
 
     def _rewrite(self, restored: KeyValue, document: dict[str, Any]) -> None:
         """Store an edited object as JSON, which the API server reads for every kind."""

@@ -21,6 +21,7 @@ from kvorum.ops.keys.kubernetes import (
     flatten,
     has_unknown_fields,
     manifest_of,
+    mappings,
     parse_object,
     to_serializable,
 )
@@ -64,21 +65,21 @@ class ObjectFormatter:
         head = f"{mark} {format_key(change.key)}  {_title(decode(there.value))}".rstrip()
         if change.before is None or change.after is None:
             return head
-        return "\n".join([head, *self._changes(change.before.value, change.after.value)])
+        return "\n".join([head, *self._changes(change.before, change.after)])
 
     def history(self, history: History) -> str:
         """Format a key's versions: the first in full, the others as field diffs."""
         lines: list[str] = []
-        before = b""
+        before = None
         for kv in history.versions:
             head = f"revision {kv.mod_revision}"
             if not kv.version:
                 lines.append(f"{head}: deleted")
-                before = b""
+                before = None
                 continue
             lines.append(f"{head}, version {kv.version}: {_title(decode(kv.value))}")
-            lines += self._changes(before, kv.value)
-            before = kv.value
+            lines += self._changes(before, kv)
+            before = kv
         return "\n".join(lines)
 
     def manifests(self, values: Iterable[KeyValue]) -> str:
@@ -112,15 +113,15 @@ class ObjectFormatter:
             return None
         return {
             "key": format_key(kv.key),
-            "object": to_serializable(decode(kv.value), secrets=self._secrets),
+            "object": to_serializable(decode(kv.value, kv.key), secrets=self._secrets),
             "create_revision": kv.create_revision,
             "mod_revision": kv.mod_revision,
             "version": kv.version,
             "lease": kv.lease,
         }
 
-    def _changes(self, before: bytes, after: bytes) -> Iterator[str]:
-        documents = decode(before) if before else {}, decode(after)
+    def _changes(self, before: KeyValue | None, after: KeyValue) -> Iterator[str]:
+        documents = [decode(kv.value, kv.key) if kv else {} for kv in (before, after)]
         old_writers, new_writers = map(_pop_managed_fields, documents)
         if writers := {
             str(writer.get("manager")) for writer in new_writers if writer not in old_writers
@@ -150,10 +151,7 @@ class ObjectFormatter:
 def _pop_managed_fields(document: dict[str, Any]) -> list[dict[str, Any]]:
     """Remove and return managedFields, which are reordered on each write and would bury a diff."""
     metadata = document.get("metadata")
-    entries = metadata.pop("managedFields", None) if isinstance(metadata, dict) else None
-    return (
-        [entry for entry in entries if isinstance(entry, dict)] if isinstance(entries, list) else []
-    )
+    return mappings(metadata.pop("managedFields", None) if isinstance(metadata, dict) else None)
 
 
 def _title(document: dict[str, Any]) -> str:
