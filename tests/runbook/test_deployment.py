@@ -127,3 +127,25 @@ def test_emulated_version_flag_overrides_the_images_variable() -> None:
     flags, env = ["--emulated-version=3.5"], {"ETCD_EMULATED_VERSION": "3.6"}
     with start_server(extra_flags=flags, env=env) as member:
         assert '"etcdserver":"3.5.' in get(member.host, "/version", member.client_port)[1]
+
+
+@pytest.mark.parametrize(
+    ("words", "has_password"),
+    [
+        ("kvorum-backup.service --endpoints=http://a:1 -- --user root:sesame", True),
+        ("kvorum-backup.yaml --store=sftp://me:sesame@host/dir", True),
+        ("kvorum-defrag.yaml -- --user=root --password=sesame", True),
+        ("etcd.service m1=10.0.0.1 -- --discovery-password=sesame", True),
+        ("kvorum-defrag.yaml --endpoints=http://a:1,http://b:2 -- --user=root", False),
+    ],
+)
+def test_file_with_a_password_is_private_and_warned_of(
+    tmp_path: Path, words: str, has_password: bool
+) -> None:
+    name, *rest = words.split()
+    done = kvorum("deploy", name, f"--file={tmp_path}", *rest)
+    assert done.returncode == 0, done.stderr
+    assert "sesame" not in done.stdout + done.stderr
+    assert ("contains a password" in done.stderr) == has_password
+    assert (tmp_path / name).stat().st_mode & 0o777 == (0o600 if has_password else 0o644)
+    assert has_password or "secretRef" in (tmp_path / name).read_text()

@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
+from kvorum.ops.command_line import flags_of
+
 STORE_FLAGS = ("store", "secondary-store", "second-store")  # the last is an alias
 _DIRECTORY_FLAGS = ("data-dir", "wal-dir", "work-dir", *STORE_FLAGS)
 _FILE_FLAGS = ("cacert", "cert", "key")
@@ -33,7 +35,7 @@ class FlagPath:
 def flag_paths(args: Sequence[str]) -> list[FlagPath]:
     """Return the paths in the flags of `etcd`, `kvorum backup` or `kvorum defrag`."""
     paths = []
-    for flag, value in _flag_values(args).items():
+    for flag, value in flags_of(args).items():
         if flag in _DIRECTORY_FLAGS and not _is_remote(value):
             paths.append(FlagPath(flag, value.removeprefix("file://")))
         elif flag in _FILE_FLAGS or flag.endswith("-file"):
@@ -55,19 +57,9 @@ def flag_paths(args: Sequence[str]) -> list[FlagPath]:
 
 def has_remote_store(args: Sequence[str]) -> bool:
     """Return whether `kvorum backup` is given a store that it reaches over the network."""
-    values = _flag_values(args)
+    values = flags_of(args)
     return any(_is_remote(values.get(flag, "")) for flag in STORE_FLAGS)
 
 
 def _is_remote(store: str) -> bool:
     return "://" in store and not store.startswith("file://")
-
-
-def _flag_values(args: Sequence[str]) -> dict[str, str]:
-    """Parse `--flag=value` and `--flag value`; the last occurrence wins."""
-    values = {}
-    for word, following in zip(args, [*args[1:], ""], strict=True):
-        if word.startswith("-"):
-            flag, has_value, value = word.lstrip("-").partition("=")
-            values[flag] = value if has_value else following
-    return values

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from kvorum.errors import ConfigError
+from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.paths import flag_paths, has_remote_store
 
 KUBEADM_PKI = "/etc/kubernetes/pki/etcd"
@@ -119,7 +120,7 @@ class CronJob:
         }
         if self.state_dir:
             container["env"] = [{"name": "XDG_STATE_HOME", "value": self.state_dir}]
-        if has_remote_store(self.args):  # its credentials
+        if has_remote_store(self.args) or "user" in flags_of(self.args):  # their credentials
             container["envFrom"] = [{"secretRef": {"name": self.name, "optional": True}}]
         return {
             "restartPolicy": "Never",

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
+from functools import reduce
 from pathlib import Path
+from typing import Any
 
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import FORMS, Outcome, OwnerT, show_result
@@ -14,35 +17,37 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
+from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
 IMAGE = image_name(DEFAULT_SERVER_VERSION)
+_PASSWORD = re.compile(r"^[\w-]*(password=.|user=[^:]*:.)|://[^/]*:[^/]*@", re.DOTALL)
+"""Matches `NAME=VALUE` of a password flag, of `--user=NAME:PASSWORD`, and of a URL with one."""
+_PASSWORD_WARNING = """\
+Warning: this file contains a password (--{}), and every user of the machine can see it in the
+process list. Pass it in a variable instead: see "Passwords" in docs/deploying.md.
+"""
 
 image_flag = flag("image", STRING, IMAGE, f"the Kvorum container image  [default: {IMAGE}]")
 
 
-def file_flags(owner: OwnerT) -> OwnerT:
-    """Add the flags that select the output."""
-    for add in (
-        flag("file", PATH, "", "write to this file or directory  [default: stdout]"),
-        flag("overwrite", BOOL, False, "replace an existing file with different content"),
-        flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS),
-    ):
-        owner = add(owner)
-    return owner
+def flag_group(*flags: Callable[[Any], Any]) -> Callable[[OwnerT], OwnerT]:
+    """Return one decorator that adds all of `flags`."""
+    return lambda owner: reduce(lambda flagged, add: add(flagged), flags, owner)
 
 
-def unit_flags(owner: OwnerT) -> OwnerT:
-    """Add the flags of a systemd unit: the binaries' directory and the user."""
-    for add in (
-        flag("bin", PATH, BIN, f"directory of Kvorum's executables  [default: {BIN}]"),
-        flag("user", STRING, USER, f"the user that runs the unit  [default: {USER}]"),
-    ):
-        owner = add(owner)
-    return owner
+file_flags = flag_group(
+    flag("file", PATH, "", "write to this file or directory  [default: stdout]"),
+    flag("overwrite", BOOL, False, "replace an existing file with different content"),
+    flag("output", STRING, FORMS[0], "output: text, json", choices=FORMS),
+)
+unit_flags = flag_group(
+    flag("bin", PATH, BIN, f"directory of Kvorum's executables  [default: {BIN}]"),
+    flag("user", STRING, USER, f"the user that runs the unit  [default: {USER}]"),
+)
 
 
 @contextmanager
@@ -77,6 +82,9 @@ def emit_file(call: Context, name: str, text: str, *, following: str, example_of
     """
     if call.get_str("output") not in FORMS:
         raise CommandError(Outcome.WRONG_USE, f"--output must be one of {', '.join(FORMS)}")
+    given = [*call.flag_set.values.items(), *flags_of(call.passthrough_args).items()]
+    if secrets := [name for name, value in given if _PASSWORD.search(f"{name}={value}")]:
+        write_error(_PASSWORD_WARNING.format(", --".join(secrets)))
     if not call.get_str("file"):
         show_result(call, {"name": name, "text": text}, text)
         if example_of:
@@ -97,6 +105,6 @@ def emit_file(call: Context, name: str, text: str, *, following: str, example_of
                 f"refused: {path} already exists with different content\nInstead: compare them; "
                 "--overwrite replaces it",
             )
-        replace_file(path, text.encode())
+        replace_file(path, text.encode(), mode=0o600 if secrets else 0o644)
     document = {"name": name, "text": text, "file": str(path), "next": following}
     show_result(call, document, f"Wrote {path}.\nNext: {following}")

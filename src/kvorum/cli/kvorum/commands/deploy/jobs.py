@@ -6,22 +6,25 @@ from kvorum.cli.kvorum.commands.deploy.flags import (
     check_absolute_paths,
     emit_file,
     file_flags,
+    flag_group,
     image_flag,
     unit_flags,
     usage_errors,
 )
-from kvorum.cli.kvorum.runner import Outcome, OwnerT
+from kvorum.cli.kvorum.runner import Outcome
 from kvorum.cli.shared.cobra import Context, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import INT64, PATH, STRING, FlagError
 from kvorum.cli.shared.stdio import write_error
 from kvorum.ops.deploy.jobs import BACKUP, DEFRAG, SPREAD, Access, Job
+from kvorum.ops.deploy.pods import KUBEADM_PKI
 from kvorum.ops.deploy.systemd import timer
 from kvorum.rules.defrag import Rule
 from kvorum.rules.schedule import Schedule
 
 MEMBERS = "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379"
 LOCALHOST = "https://127.0.0.1:2379"
+API_SERVER_CLIENT = "/etc/kubernetes/pki/apiserver-etcd-client"
 STORE = "/var/lib/kvorum-backup"
 EVERY_SIX_HOURS, EVERY_NIGHT = "0 */6 * * *", "30 3 * * *"
 KEEP = 28
@@ -29,39 +32,22 @@ RULE = "dbQuotaUsage > 0.7 || dbSizeFree > 500*1024*1024"
 
 _EXTRA_FLAGS_HELP = "Arguments after -- are passed to `kvorum {}`.\n"
 
-
-def _unit_job_flags(owner: OwnerT) -> OwnerT:
-    """Add the connection flags of a systemd unit."""
-    for add in (
-        flag("endpoints", STRING, MEMBERS, "the members' client URLs; http:// disables TLS"),
-        flag("cacert", PATH, "/etc/etcd/ca.crt", "CA certificate  [default: /etc/etcd/ca.crt]"),
-        flag(
-            "cert", PATH, "/etc/etcd/root.crt", "client certificate  [default: /etc/etcd/root.crt]"
-        ),
-        flag("key", PATH, "/etc/etcd/root.key", "client key  [default: /etc/etcd/root.key]"),
-        unit_flags,
-        file_flags,
-    ):
-        owner = add(owner)
-    return owner
-
-
-def _cron_job_flags(owner: OwnerT) -> OwnerT:
-    """Add the connection flags of a CronJob, with kubeadm's paths as defaults."""
-    pki = "/etc/kubernetes/pki"
-    client = f"{pki}/apiserver-etcd-client"
-    for add in (
-        flag("endpoints", STRING, LOCALHOST, f"the members' client URLs  [default: {LOCALHOST}]"),
-        flag("cacert", PATH, f"{pki}/etcd/ca.crt", "CA certificate  [default: kubeadm's]"),
-        flag("cert", PATH, f"{client}.crt", "client certificate  [default: kubeadm's]"),
-        flag("key", PATH, f"{client}.key", "client key  [default: kubeadm's]"),
-        image_flag,
-        file_flags,
-    ):
-        owner = add(owner)
-    return owner
-
-
+_unit_job_flags = flag_group(
+    flag("endpoints", STRING, MEMBERS, "the members' client URLs; http:// disables TLS"),
+    flag("cacert", PATH, "/etc/etcd/ca.crt", "CA certificate  [default: /etc/etcd/ca.crt]"),
+    flag("cert", PATH, "/etc/etcd/root.crt", "client certificate  [default: /etc/etcd/root.crt]"),
+    flag("key", PATH, "/etc/etcd/root.key", "client key  [default: /etc/etcd/root.key]"),
+    unit_flags,
+    file_flags,
+)
+_cron_job_flags = flag_group(
+    flag("endpoints", STRING, LOCALHOST, f"the members' client URLs  [default: {LOCALHOST}]"),
+    flag("cacert", PATH, f"{KUBEADM_PKI}/ca.crt", "CA certificate  [default: kubeadm's]"),
+    flag("cert", PATH, f"{API_SERVER_CLIENT}.crt", "client certificate  [default: kubeadm's]"),
+    flag("key", PATH, f"{API_SERVER_CLIENT}.key", "client key  [default: kubeadm's]"),
+    image_flag,
+    file_flags,
+)
 _store_flag = flag(
     "store", STRING, STORE, f"the backup store: a directory or a URL  [default: {STORE}]"
 )

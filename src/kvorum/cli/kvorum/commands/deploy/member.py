@@ -9,11 +9,12 @@ from kvorum.cli.kvorum.commands.deploy.flags import (
     check_absolute_paths,
     emit_file,
     file_flags,
+    flag_group,
     image_flag,
     unit_flags,
     usage_errors,
 )
-from kvorum.cli.kvorum.runner import Outcome, OwnerT
+from kvorum.cli.kvorum.runner import Outcome
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING
@@ -42,16 +43,12 @@ List all initial members of the cluster, each as NAME=ADDRESS. The file is for t
 for --name. Arguments after -- are passed to `etcd`.
 """
 
-
-def _member_flags(owner: OwnerT) -> OwnerT:
-    """Add the flags that select the member and its data directory."""
-    for add in (
-        flag("name", STRING, "", "the member that this file is for  [default: the first]"),
-        flag("data-dir", PATH, DATA_DIR, f"its data directory  [default: {DATA_DIR}]"),
-        flag("insecure", BOOL, False, "use plain HTTP, without TLS or client authentication"),
-    ):
-        owner = add(owner)
-    return file_flags(owner)
+_member_flags = flag_group(
+    flag("name", STRING, "", "the member that this file is for  [default: the first]"),
+    flag("data-dir", PATH, DATA_DIR, f"its data directory  [default: {DATA_DIR}]"),
+    flag("insecure", BOOL, False, "use plain HTTP, without TLS or client authentication"),
+    file_flags,
+)
 
 
 @command(
