@@ -65,7 +65,7 @@ class Tab:
                     const box = document.querySelector(selector).getBoundingClientRect();
                     return box.width > 0 && box.left >= 0 && box.right <= innerWidth;
                 })""",
-            arg=["#health", "#theme", *selectors],
+            arg=["#cluster-id", "#health", "#theme", *selectors],
         )
         self.page.set_viewport_size(wide)
 

@@ -307,7 +307,7 @@ def test_secret_is_in_no_response_until_revealed(site: Site) -> None:
     third = value.replace(PASSWORD, "b3RoZXI=")
     site.root.call("put", key=key, value=third, mod_revision=second)
     changed = site.root.call("history", key=key)["versions"][0]["changes"]
-    assert changed == ["data.password: (hidden) → (hidden)"]
+    assert changed == ["data.password: changed (hidden)"]
     seen += site.root.post("diff", key=key, before=first, after=second).body
     assert PASSWORD.encode() not in seen
     assert not any(

@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import json
+import re
 import shlex
 from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 from random import Random
 
+from kvorum.client import Client
+from kvorum.client.calls.methods import ALARM
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import row_key
 from kvorum.ops.backup.catalog.coverage import read_first_row
@@ -17,6 +20,10 @@ from kvorum.ops.backup.catalog.lineage import witness_of
 from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.keys.sizes import Usage
 from kvorum.ops.keys.usage_tree import LARGEST_MAX
+from kvorum.proto.auth_pb2 import Permission
+from kvorum.proto.ranges import prefix_range
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
+from kvorum.testing import EtcdCluster
 from tests.cluster import start_cluster
 from tests.console.conftest import Site, put_many
 from tests.console.running import start_console
@@ -27,6 +34,8 @@ from tests.servers import free_port
 
 def test_restore_command_restores_the_chosen_revision(site: Site, tmp_path: Path) -> None:
     assert site.root.post("restore-command", point=str(site.gap)).error == (400, "invalid")
+    latest = [site.root.call("restore-command", point=point) for point in ("", "latest")]
+    assert latest[0] == latest[1]
     time = site.root.call("backups")["backups"][0]["time"]
     for point in (str(site.gap - 1), time):
         words = shlex.split(site.root.call("restore-command", point=point)["command"])
@@ -100,3 +109,50 @@ def test_members_that_only_the_console_cannot_reach_are_no_loss_of_quorum() -> N
         status = console.call("status")
     assert (status["has_quorum"], status["alarms"], bool(status["leader"])) == (True, [], True)
     assert status["problems"] == ["m2 is unreachable: connection refused"]
+
+
+def test_console_follows_the_permissions_and_the_deletion_of_its_user(tmp_path: Path) -> None:
+    async def add_bob(client: Client) -> None:
+        await client.auth.user_add("bob", "password")
+        await client.auth.role_add("bob")
+        await client.auth.user_grant_role("bob", "bob")
+        for kind, prefix in ((Permission.READ, b"/a/"), (Permission.READWRITE, b"/b/")):
+            await client.auth.role_grant_permission("bob", kind, *prefix_range(prefix))
+
+    with EtcdCluster(tmp_path, auth=True) as cluster, cluster.client() as etcd:
+        etcd.call(add_bob)
+        for key in ("/a/1", "/b/1", "/c/1"):
+            etcd.put(key, "v")
+        with start_console(f"--endpoints={cluster.endpoint}", "--user=bob:password") as bob:
+            assert bob.call("access", key="/a/1") == {"can_read": True, "can_write": False}
+            assert bob.call("access", prefix="/b/") == {"can_read": True, "can_write": True}
+            assert bob.call("access", prefix="/") == {"can_read": False, "can_write": False}
+            everything = bob.call("space", reuse=True)
+            assert (everything["usage"]["keys"], everything["is_partial"]) == (2, True)
+            assert not bob.call("space", prefix="/a/", reuse=True)["is_partial"]
+
+            keys = prefix_range(b"/a/")
+            etcd.call(lambda client: client.auth.role_revoke_permission("bob", *keys))
+            assert bob.post("space", prefix="/a/", reuse=True).error == (403, "denied")
+            assert bob.call("space", reuse=True)["usage"]["keys"] == 1
+
+            etcd.call(lambda client: client.auth.user_delete("bob"))
+            for name in ("status", "children"):
+                assert bob.post(name).error == (403, "credentials")
+
+
+def test_advised_commands_address_the_consoles_cluster(site: Site) -> None:
+    member_id = site.etcd.call(lambda client: client.maintenance.status()).header.member_id
+
+    def alarm(action: int) -> None:
+        request = AlarmRequest(action=action, memberID=member_id, alarm=NOSPACE)
+        site.etcd.call(lambda client: client.transport.unary(ALARM, request, timeout_s=60))
+
+    alarm(AlarmRequest.ACTIVATE)
+    try:
+        advice = " ".join(one["remediation"] for one in site.root.call("doctor")["findings"])
+    finally:
+        alarm(AlarmRequest.DEACTIVATE)
+    commands = re.findall(r"`(kvorum (?:defrag|keys)[^`]*)`", advice)
+    assert commands
+    assert all(site.flags[0] in shlex.split(command) for command in commands)

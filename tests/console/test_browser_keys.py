@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kvorum import Etcd
 from tests.cluster import start_cluster
-from tests.console.conftest import MARKUP, PASSWORD, SECRET_KEY, Site, put_many
+from tests.console.conftest import MARKUP, PASSWORD, SECRET, SECRET_KEY, Site, put_many
 from tests.console.running import start_console
 from tests.console.shell import run_commands
 from tests.console.tab import Tab, audit, expect, shared_tab, tab
@@ -416,3 +416,22 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
                 tab.sees("button", "Edit")
                 tab.lists("#session", ["writes allowed"])
                 expect(tab.page.locator(".stale")).to_be_empty()
+
+
+def test_limited_user_is_told_that_a_list_is_partial(site: Site, tab: Tab) -> None:
+    for view in ("keys", "space"):
+        tab.open(site.alice, view, prefix="/team/")
+        tab.sees(".note", "may read only some of the keys")
+
+
+def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore(
+    site: Site, tab: Tab
+) -> None:
+    key = "/kubernetes.io/secrets/shop/rotated"
+    for password in ("YQ==", "Yg=="):
+        site.etcd.put(key, json.dumps(SECRET | {"data": {"password": password}}))
+    tab.open(site.root, "keys", key=key, tab="history")
+    tab.sees(".empty", "Only hidden data differs.")
+    tab.sees(".note", "undelete --kubernetes")
+    tab.lists(".versions button", [])
+    site.etcd.delete(key)

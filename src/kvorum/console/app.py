@@ -20,11 +20,12 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import Receive, Scope, Send
 
 from kvorum.client import ConnectDeadlineError, DeadlineExceededError
-from kvorum.console.api import backups, cluster, edit, key, keys, space, table, usage
+from kvorum.console.api import access, backups, cluster, edit, key, keys, space, table, usage
 from kvorum.console.api.call import Call, Console, Document, Documents
 from kvorum.console.guard import error_response
 from kvorum.console.stale import with_serializable_reads
 from kvorum.errors import (
+    AuthFailedError,
     CompactedError,
     ConfigError,
     KeyNotFoundError,
@@ -48,6 +49,7 @@ STALE_READS: dict[str, Handler] = {**key.READS, **keys.READS, **table.READS}
 """With the argument `stale`, these need no quorum."""
 READS: dict[str, Handler] = {
     **STALE_READS,
+    **access.READS,
     **backups.READS,
     **cluster.READS,
     **edit.READS,
@@ -163,6 +165,8 @@ def _classify(error: KvorumError) -> tuple[int, str, str]:
     message = reason_of(error)
     if is_denied(error) or isinstance(error, UserEmptyError | UserNotFoundError):
         return 403, "denied", message
+    if isinstance(error, AuthFailedError):
+        return 403, "credentials", message
     if isinstance(error, CompactedError):
         return 410, "compacted", message
     if isinstance(error, KeyNotFoundError):

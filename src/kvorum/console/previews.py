@@ -13,6 +13,7 @@ from kvorum.console.values import is_hidden
 from kvorum.golang.quote import quote
 from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
+    Hidden,
     decode,
     flatten,
     is_secret,
@@ -87,7 +88,7 @@ def changes(before: KeyValue | None, after: KeyValue) -> list[str]:
         return [] if is_masked else _changed_line(before.value, after.value)
     paths = [path for path in new | old if old.get(path, _ABSENT) != new.get(path, _ABSENT)]
     lines = [
-        _clip(f"{path}: {_shown(old.get(path, _ABSENT))} → {_shown(new.get(path, _ABSENT))}")
+        _clip(f"{path}: {_change(old.get(path, _ABSENT), new.get(path, _ABSENT))}")
         for path in paths[:CHANGES_MAX]
     ]
     return lines + [f"and {len(paths) - CHANGES_MAX} more"] * (len(paths) > CHANGES_MAX)
@@ -103,6 +104,12 @@ def _fields(kv: KeyValue) -> dict[str, Any] | None:
         if not is_hidden(kv) and isinstance(document := json.loads(kv.value), dict | list):
             return dict(flatten(document))
     return None
+
+
+def _change(old: object, new: object) -> str:
+    if isinstance(old, Hidden) and isinstance(new, Hidden):
+        return "changed (hidden)"
+    return f"{_shown(old)} → {_shown(new)}"
 
 
 def _shown(leaf: object) -> str:

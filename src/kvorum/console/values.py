@@ -11,6 +11,7 @@ from itertools import takewhile, zip_longest
 from operator import eq
 from typing import Any
 
+from kvorum.console.json_yaml import json_as_yaml
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.keys.kubernetes import ENCRYPTED, decode, is_secret, parse_object, to_serializable
 from kvorum.ops.keys.kubernetes_schema import MAGIC
@@ -106,7 +107,7 @@ class Value:
         if form == "json":
             return indented(self.data.decode())
         if form == "yaml":
-            return as_yaml(self._json)
+            return json_as_yaml(self.data.decode())
         if form == "text":
             return self.data.decode(errors="backslashreplace")
         rows = ((at, self.data[at : at + 16]) for at in range(0, len(self.data), 16))

@@ -87,8 +87,9 @@ async def _coverage(client: Client, lineages: list[Lineage]) -> Document:
 
 
 async def restore_command(call: Call) -> Documents:
-    """Return the command that restores `point`: a revision, a time, or empty for the latest."""
+    """Return the command that restores `point`: a revision, a time, `latest` or nothing."""
     point, lineage = call.text("point").strip(), call.text("lineage")
+    point = "" if point.lower() == "latest" else point
     revision = int(point) if point.isdecimal() and len(point) < 20 else None
     time_ms = parse_time(point) if point and revision is None else None
     url, found = await _read(call)

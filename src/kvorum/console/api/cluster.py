@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import math
-from dataclasses import asdict
+import re
+from dataclasses import asdict, replace
 
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
@@ -19,6 +20,7 @@ from kvorum.ops.quota import reported_quota
 from kvorum.proto.alarms import alarm_name
 
 HASH_S_MAX = 60.0
+_CLUSTER_COMMAND = re.compile(r"`((?:etcdctl |kvorum (?!pki|deploy|restore))[^`]+)`")
 
 
 async def session(call: Call) -> Documents:
@@ -119,7 +121,10 @@ async def doctor(call: Call) -> Documents:
         call.client, tls, hashes=hashes, hash_s_max=HASH_S_MAX, busy_s=0
     )
     _checked(evidence.view)
-    findings = worst_first([*run_checks(evidence), *check_own_certificates(tls)])
+    findings = [
+        replace(finding, remediation=_addressed(call, finding.remediation))
+        for finding in worst_first([*run_checks(evidence), *check_own_certificates(tls)])
+    ]
     yield {"verdict": overall_verdict(findings), "findings": [one.to_json() for one in findings]}
 
 
@@ -128,6 +133,17 @@ def _checked(view: ClusterView) -> ClusterView:
     if any(member.error.endswith("permission denied") for member in view.members):
         raise PermissionDeniedError
     return view
+
+
+def _addressed(call: Call, advice: str) -> str:
+    """Add the connection flags to the commands in `advice`, so that they reach this cluster."""
+
+    def with_flags(command: re.Match[str]) -> str:
+        is_help = command[1].endswith("--help")
+        flags = "" if is_help else call.console.command_line().removeprefix("kvorum")
+        return f"`{command[1]}{flags}`"
+
+    return _CLUSTER_COMMAND.sub(with_flags, advice)
 
 
 READS = {"session": session, "status": status, "doctor": doctor}

@@ -150,6 +150,7 @@ def _versions(kvs: tuple[KeyValue, ...]) -> list[Document]:
             "changes": changes(before, kv),
             "writer": writer(before, kv),
             "digest": digest_of(kv),
+            "is_object": bool(kubectl_edit(kv)),
         }
         for before, kv in pairwise([None, *kvs])
         if kv is not None
@@ -179,7 +180,13 @@ def compare(values: list[Value | None]) -> Document:
         rows.append((is_changed, left, right))
         size += json_size(rows[-1])
     is_hidden = any(one.is_hidden for one in present)
-    return {"rows": rows, "is_truncated": is_truncated, "is_hidden": is_hidden}
+    is_equal = len({one and one.data for one in values}) == 1
+    return {
+        "rows": rows,
+        "is_truncated": is_truncated,
+        "is_hidden": is_hidden,
+        "is_equal": is_equal,
+    }
 
 
 def clip(text: str) -> str:

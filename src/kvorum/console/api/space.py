@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import asdict
 
 from kvorum.clock import since_boot_s
 from kvorum.console.api.call import RESPONSE_BYTES, Call, Document, Documents, json_size
-from kvorum.ops.keys.browse import prefix_below, readable_ranges
+from kvorum.errors import UnavailableError
+from kvorum.ops.keys.browse import intersect, prefix_below, readable_ranges
 from kvorum.ops.keys.kubernetes import object_prefix
 from kvorum.ops.keys.measurement import Measurement
 from kvorum.ops.keys.names import format_key
@@ -34,7 +36,7 @@ async def space(call: Call) -> Documents:
     history, is_paused, is_partial, is_fast = map(
         call.flag, ("history", "paused", "partial", "fast")
     )
-    found = kept.find(prefix) if call.flag("reuse") else None
+    found = await _reusable(call, prefix) if call.flag("reuse") else None
     while True:
         if found is None:
             ranges = await readable_ranges(call.client, call.console.user, prefix_range(prefix))
@@ -62,6 +64,18 @@ async def space(call: Call) -> Documents:
         found = None  # the scan has pruned this prefix, which gets one of its own
 
 
+async def _reusable(call: Call, prefix: bytes) -> Measurement | None:
+    """Return a kept measurement of `prefix`, unless the user's permissions there have changed."""
+    if (found := call.console.measurements.find(prefix)) is None:
+        return None
+    keys = prefix_range(prefix)
+    with suppress(UnavailableError):  # without a quorum, no permission changes either
+        ranges = await readable_ranges(call.client, call.console.user, keys)
+        if intersect(ranges, keys) != intersect(found.ranges, keys):
+            return None
+    return found
+
+
 def _report(found: Measurement, node: Node, by_resource: bool) -> Document:
     """Describe a prefix. The last row, of that prefix itself, has what the others do not."""
     resources = dict(_resources(node))
@@ -77,7 +91,7 @@ def _report(found: Measurement, node: Node, by_resource: bool) -> Document:
         rest = {name: value - row[name] for name, value in rest.items()}
     if any(rest.values()):
         rows.append({"prefix": _format(node.prefix), "name": None, "children": [], **rest})
-    status = found.status
+    status, keys = found.status, prefix_range(node.prefix)
     return {
         "is_done": found.is_done,
         "has_keys": found.has_keys,
@@ -85,6 +99,7 @@ def _report(found: Measurement, node: Node, by_resource: bool) -> Document:
         "age_s": since_boot_s() - found.begun_s,
         "has_resources": bool(resources),
         "is_everything": not node.prefix and found.ranges == [prefix_range(b"")],
+        "is_partial": intersect(found.ranges, keys) != intersect([keys], keys),
         "file": status and {"size": status.dbSize, "in_use": status.dbSizeInUse or None},
         "trail": list(_trail(node.prefix)),
         "usage": asdict(node.usage),

@@ -194,7 +194,7 @@ function lineageCard(id, signal) {
   });
   const choose = (point) => {
     input.value = point;
-    if (/^\d*$/.test(point)) slider.value = point || newest;
+    if (/^(\d*|latest)$/i.test(point)) slider.value = Number(point) || newest;
     load(command, async () => {
       const found = await call("restore-command", { lineage: id, point }, signal);
       return h("div.command", h("pre", found.command), copyButton(found.command));

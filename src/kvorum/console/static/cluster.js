@@ -13,6 +13,7 @@ import {
   fill,
   h,
   load,
+  note,
   number,
   patch,
   percent,
@@ -114,7 +115,12 @@ function overview(status) {
     h(
       "div.charts",
       lineChart("Requests per second", samples, "requests_per_s", number),
-      lineChart("WAL fsync p99", samples, "fsync_p99_s", (time) => `≤ ${number(1000 * time)} ms`),
+      lineChart(
+        "WAL fsync p99, between samples",
+        samples,
+        "fsync_p99_s",
+        (time) => `≤ ${number(1000 * time)} ms`,
+      ),
       lineChart(
         "Database size",
         samples,
@@ -168,9 +174,23 @@ function findings({ verdict, findings }) {
   const others = findings.filter(
     ({ severity, text }) => severity !== "ok" && !text.endsWith(": not requested"),
   );
+  // The header's "Healthy" is about serving requests, so the findings do not use such words.
+  const count = (severity) =>
+    plural(findings.filter((finding) => finding.severity === severity).length, severity);
+  const label = {
+    healthy: "no warning",
+    degraded: count("warning"),
+    unverified: "not everything was checked",
+    unhealthy: count("problem"),
+  }[verdict];
   return [
-    h("p", toned(verdict), h("span.note", " Checked ", ago(0), ".")),
+    h("p", badge(label, TONES[verdict]), h("span.note", " Checked ", ago(0), ".")),
     others.length && list(others),
+    others.some(({ check }) => check.endsWith("p99")) &&
+      note(
+        "These latencies cover the time since each member started; the chart covers seconds. " +
+          "A member reports them in buckets: “<= 32 ms” means between 16 and 32 ms.",
+      ),
     h("details", h("summary", `${plural(passed.length, "check")} passed`), list(passed)),
   ];
 }

@@ -82,7 +82,8 @@ function dialog(title, prepare) {
     dismiss();
   };
   const cross = h("button.quiet", { "aria-label": "Close", onclick: dismiss }, "✕");
-  const heading = h("div.bar", h("h2", title), cross);
+  const cluster = document.querySelector("#cluster-id").textContent;
+  const heading = h("div.bar", h("h2", title), h("span.note.mono", cluster), cross);
   const element = h("dialog.writing", { "aria-label": title, onkeydown, onclose }, heading, body);
   addEventListener("popstate", onpopstate, { signal: open.signal });
   addEventListener("beforeunload", (event) => isDirty() && event.preventDefault(), {

@@ -12,6 +12,7 @@ const LATE = new ApiError({ kind: "stopped", message: "the request has timed out
 const OUTAGES = {
   stopped: ["Console offline", "The console is not responding."],
   token: ["Token outdated", "The console has restarted: open the URL that it printed."],
+  credentials: ["Login failed", "The login fails: restart the console with other credentials."],
   unreachable: ["Cluster unreachable", "No member is reachable."],
   unavailable: ["Cluster unreachable", "No member responds."],
 };

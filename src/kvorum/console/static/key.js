@@ -2,7 +2,7 @@
 
 import { restoreKey, undoNotice } from "./edit.js";
 import { diff, heading } from "./parts.js";
-import { canWrite, follow, read } from "./reads.js";
+import { follow, mayWrite, read } from "./reads.js";
 import {
   badge,
   button,
@@ -38,8 +38,13 @@ export function keyPane(params, signal) {
 }
 
 async function history({ key, until = 0 }, signal) {
-  const found = await read("history", { key, until: Number(until) }, signal);
+  const [found, isWritable] = await Promise.all([
+    read("history", { key, until: Number(until) }, signal),
+    mayWrite({ key }, signal),
+  ]);
   const { versions, omitted, mod_revision, digest } = found;
+  const isObject = versions.some((one) => one.is_object);
+  const canRestore = isWritable && !isObject;
   // Reading the history replays revisions, which is too much work to repeat at every write.
   const outdated = h("div", { role: "status" });
   const onState = (state) => {
@@ -94,7 +99,7 @@ async function history({ key, until = 0 }, signal) {
     version && [h("span.narrow", "version "), number(version)],
     version && size(bytes),
     ...(canCompare ? [radio("before", revision), radio("after", revision)] : []),
-    ...(canWrite() ? [version && revision !== mod_revision && restore(revision, digest)] : []),
+    ...(canRestore ? [version && revision !== mod_revision && restore(revision, digest)] : []),
   ];
   const restore = (revision, restored_digest) => {
     const seen = { mod_revision, digest, restored_digest };
@@ -104,7 +109,7 @@ async function history({ key, until = 0 }, signal) {
   const list = table(
     [
       ...["Revision", "Change", ">Version", ">Size"],
-      ...[canCompare && "Before", canCompare && "After", canWrite() && "Action"],
+      ...[canCompare && "Before", canCompare && "After", canRestore && "Action"],
     ].filter(Boolean),
     versions.map(row),
   );
@@ -113,6 +118,15 @@ async function history({ key, until = 0 }, signal) {
   return [
     outdated,
     list,
+    isWritable &&
+      isObject &&
+      note(
+        "Restore a Kubernetes object with ",
+        h("code", "kvorum keys undelete --kubernetes"),
+        " or ",
+        h("code", "rollback --kubernetes"),
+        ", or the API server may delete it again.",
+      ),
     omitted ? note(h("a", { href: older }, `${number(omitted)} older`)) : compacted,
     changes,
   ];

@@ -28,6 +28,9 @@ export function heading(path, isKey) {
 
 export const remaining = (lease) => (lease.ttl === null ? "time unknown" : countdown(lease.ttl));
 
+export const partialNote = () =>
+  note("This user may read only some of the keys here. Lists and figures leave the others out.");
+
 export const secretNote = (reveal) =>
   h(
     "div.notice",
@@ -36,7 +39,7 @@ export const secretNote = (reveal) =>
   );
 
 /** Two columns; on a narrow screen, one. */
-export function diff({ rows, is_truncated, is_hidden }, titles, reveal) {
+export function diff({ rows, is_truncated, is_hidden, is_equal }, titles, reveal) {
   const side = (line, tone) => [
     h(line ? "td.line" : "td.line.none", line && `${line[0]}`),
     h(!line ? "td.none" : tone ? `td.${tone}` : "td", line?.[1]),
@@ -62,7 +65,7 @@ export function diff({ rows, is_truncated, is_hidden }, titles, reveal) {
           h("thead", head),
           h("tbody.mono", rows.map(row)),
         )
-      : empty("No visible difference."),
+      : empty(is_hidden && !is_equal ? "Only hidden data differs." : "No visible difference."),
     is_truncated && note("The rest of the diff is too long to show."),
   ];
 }

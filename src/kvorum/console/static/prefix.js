@@ -1,8 +1,8 @@
 // The pane of a prefix, with its table, search and the live tail; and the pane of the leases.
 
 import { deleteKeys, undoNotice } from "./edit.js";
-import { heading, remaining } from "./parts.js";
-import { RECONNECT_MS, canWrite, isOutage, read, reading } from "./reads.js";
+import { heading, partialNote, remaining } from "./parts.js";
+import { RECONNECT_MS, access, canWrite, isOutage, read, reading } from "./reads.js";
 import { prefixTable } from "./table.js";
 import {
   badge,
@@ -41,13 +41,20 @@ export function prefixPane(params, signal) {
     live: ["Live", href("keys", { prefix, tab: "live" })],
   };
   const current = Object.hasOwn(links, tab) ? tab : "table";
+  const remove = button("Delete prefix", () => deleteKeys({ prefix }), "danger");
+  const partial = partialNote();
+  remove.hidden = partial.hidden = true;
+  access({ prefix }, signal).then(({ can_read, can_write }) => {
+    [partial.hidden, remove.hidden] = [can_read, !can_write];
+  });
   return [
     h(
       "div.bar",
       prefix ? heading(prefix, false) : h("h2", "All keys"),
       h("a.button", { href: href("space", { prefix }) }, "Space usage"),
-      canWrite() && prefix && button("Delete prefix", () => deleteKeys({ prefix }), "danger"),
+      canWrite() && prefix && remove,
     ),
+    partial,
     deleted && undoNotice({ prefix }, deleted, signal),
     tabs("Prefix", links, current),
     { table: prefixTable, search, live: tail }[current](params, signal),

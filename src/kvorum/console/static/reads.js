@@ -13,6 +13,16 @@ export const isStale = () => stale;
 export const canWrite = () => session.allow_writes && !stale;
 export const isOutage = (error) => ["unavailable", "unreachable"].includes(error.kind);
 
+/** What the user may do with `{key}` or `{prefix}`. In doubt the server decides each request. */
+export async function access(target, signal) {
+  const everything = { can_read: true, can_write: true };
+  if (!session.user || stale) return everything;
+  return call("access", target, signal).catch(() => everything);
+}
+
+export const mayWrite = async (target, signal) =>
+  canWrite() && (await access(target, signal)).can_write;
+
 export async function* reading(name, args, signal) {
   try {
     yield* stream(name, { ...args, stale }, signal);

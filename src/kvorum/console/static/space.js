@@ -2,6 +2,7 @@
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
+import { partialNote } from "./parts.js";
 import {
   ago,
   button,
@@ -90,8 +91,9 @@ export function space(main, params, signal) {
       if (last.is_done) pace.fast = false;
     } catch (error) {
       if (stop.aborted) return;
+      if (error.kind === "denied") last = undefined;
       if (last) draw(false);
-      else fill(result);
+      else for (const part of [result, text, below]) fill(part);
       fill(
         problem,
         failure(error, () => measure(change, more)),
@@ -180,6 +182,7 @@ function treemap(rows, report, prefix, by, width) {
   if (!rows.length) return empty(report.is_done ? "There are no keys here." : "No keys yet.");
   const shown = rows.filter((row) => row.link);
   return [
+    h("div", report.is_partial && partialNote()),
     h("div", report.has_resources && tabs("Grouping", groupings, by)),
     // The table has the same data, and leads to the same places.
     h("div.treemap", { "aria-hidden": "true" }, tiles(shown, width, innerWidth < 720 ? 300 : 380)),

@@ -184,7 +184,16 @@ export const sleep = (ms) => new Promise((resolve) => setTimeout(resolve, ms));
 const ERRORS = {
   token: ["The token is missing or outdated", "Each start of the console prints a new one."],
   stopped: ["The console is not responding", "Check that `kvorum console` is still running."],
-  denied: ["Permission denied", "The console's etcd user has no role that allows this."],
+  denied: [
+    "Permission denied",
+    "The console's etcd user has no role that allows this, or has been deleted. " +
+      "To act as another user, start `kvorum console` again with other credentials.",
+  ],
+  credentials: [
+    "The console cannot log in",
+    "Its etcd user has been deleted, or has a new password. " +
+      "Start `kvorum console` again with other credentials.",
+  ],
   compacted: ["Compacted", "etcd no longer has this revision. A backup may."],
   missing: ["No such key", "Its history may have earlier versions."],
   unavailable: [

@@ -3,7 +3,7 @@
 import { call } from "./api.js";
 import { createKey, deleteKeys, editKey } from "./edit.js";
 import { lines, remaining, secretNote } from "./parts.js";
-import { canWrite, follow, isStale, joined, read, reading } from "./reads.js";
+import { follow, isStale, joined, mayWrite, read, reading } from "./reads.js";
 import {
   badge,
   button,
@@ -35,13 +35,17 @@ export function valuePane({ key, revision = 0 }, status, signal) {
   /** What is shown; null if the key does not exist, and undefined if that is not known. */
   let found;
   let [turn, toolsFor] = [new AbortController(), ""];
+  let isWritable = false;
+  const permitted = args.revision || mayWrite({ key }, signal).then((may) => (isWritable = may));
 
   const show = async (options) => {
     turn.abort();
     turn = new AbortController();
     const own = AbortSignal.any([signal, turn.signal]);
     try {
-      const next = await read("value", { ...Object.assign(args, options), ...CHUNK }, own);
+      const reply = read("value", { ...Object.assign(args, options), ...CHUNK }, own);
+      await Promise.allSettled([reply, permitted]);
+      const next = await reply;
       const language = LANGUAGES[next.format];
       const colored =
         language !== undefined &&
@@ -56,7 +60,10 @@ export function valuePane({ key, revision = 0 }, status, signal) {
     } catch (error) {
       if (own.aborted) return;
       const isMissing = error.kind === "missing";
-      fill(problem, isMissing ? missing(args, Boolean(found)) : failure(error, () => show()));
+      fill(
+        problem,
+        isMissing ? missing(args, Boolean(found), isWritable) : failure(error, () => show()),
+      );
       [found, toolsFor] = [isMissing ? null : undefined, ""];
       for (const part of [summary, tools, notices, content]) fill(part);
     }
@@ -104,7 +111,6 @@ export function valuePane({ key, revision = 0 }, status, signal) {
       await sleep(1500);
       target.textContent = "Copy value";
     };
-    const mayWrite = canWrite() && !args.revision;
     fill(
       tools,
       h("div.segments", { role: "group", "aria-label": "Format" }, found.formats.map(choice)),
@@ -115,8 +121,8 @@ export function valuePane({ key, revision = 0 }, status, signal) {
             .then((source) => download(key, source))
             .catch(report),
         ),
-      mayWrite && !found.is_hidden && !found.kubectl && button("Edit", () => editKey(args)),
-      mayWrite && button("Delete", () => deleteKeys({ key }), "danger"),
+      isWritable && !found.is_hidden && !found.kubectl && button("Edit", () => editKey(args)),
+      isWritable && button("Delete", () => deleteKeys({ key }), "danger"),
     );
     fill(
       notices,
@@ -186,7 +192,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
   ];
 }
 
-const missing = ({ key, revision }, wasShown) =>
+const missing = ({ key, revision }, wasShown, isWritable) =>
   h(
     "div.empty",
     h(
@@ -195,7 +201,7 @@ const missing = ({ key, revision }, wasShown) =>
       !revision && (wasShown ? "This key has been deleted. " : "This key does not exist. "),
       h("a", { href: href("keys", { key, tab: "history" }) }, "Look for earlier versions"),
     ),
-    canWrite() && !revision && button("Create it", () => createKey(key)),
+    isWritable && button("Create it", () => createKey(key)),
   );
 
 /** Save the stored bytes, whatever format is shown. */

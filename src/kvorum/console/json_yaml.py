@@ -1,0 +1,88 @@
+"""JSON in YAML's block style, with every number and duplicate name as it was written.
+
+A YAML library would round numbers and drop duplicates, and takes ten times as long.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any
+
+_PLAIN = re.compile(
+    r"(?!(?i:[yn]|yes|no|on|off|true|false|null)\Z)[A-Za-z_/][\w./@-]*( [\w./@-]+)*"
+)
+"""The strings that no version of YAML takes for anything else."""
+_NAME_CHARS_MAX = 1000
+"""YAML allows 1,024 characters before the colon."""
+
+
+class _Literal(str):
+    """A number, as it was written."""
+
+
+def json_as_yaml(document: str) -> str:
+    """Convert a valid JSON object or array.
+
+    Raises:
+        RecursionError: It is nested too deeply.
+    """
+    value = json.loads(
+        document,
+        object_pairs_hook=tuple,
+        parse_int=_Literal,
+        parse_float=_Literal,
+        parse_constant=_Literal,
+    )
+    return "".join(f"{line}\n" for line in _lines(value))
+
+
+def _lines(value: Any) -> list[str]:
+    """Return the lines of a value. An object is a tuple of pairs."""
+    lines = []
+    if isinstance(value, list) and value:
+        for item in value:
+            first, *rest = _lines(item)
+            lines += [f"- {first}", *_indented(rest)]
+    elif isinstance(value, tuple) and value:
+        for name, child in value:
+            lines += _entry(_scalar(name), child)
+    elif _is_block(value):
+        lines = ["|" if value.endswith("\n") else "|-", *value.removesuffix("\n").split("\n")]
+    else:
+        lines = [_scalar(value)]
+    return lines
+
+
+def _entry(name: str, value: Any) -> list[str]:
+    lines = _lines(value)
+    *before, head = [f"{name}:"] if len(name) <= _NAME_CHARS_MAX else [f"? {name}", ":"]
+    if value and isinstance(value, list | tuple):
+        return [*before, head, *(lines if isinstance(value, list) else _indented(lines))]
+    return [*before, f"{head} {lines[0]}", *_indented(lines[1:])]
+
+
+def _indented(lines: list[str]) -> list[str]:
+    return [line and f"  {line}" for line in lines]
+
+
+def _is_block(value: Any) -> bool:
+    """Return whether a value is a text of several lines that a literal block preserves."""
+    return (
+        isinstance(value, str)
+        and "\n" in value
+        and not value[0].isspace()
+        and not value.endswith("\n\n")
+        and value.replace("\n", "").isprintable()
+    )
+
+
+def _scalar(value: Any) -> str:
+    if not isinstance(value, str):
+        return "{}" if value == () else json.dumps(value)
+    if isinstance(value, _Literal) or _PLAIN.fullmatch(value):
+        return value
+    quoted = json.dumps(value, ensure_ascii=False)
+    if quoted.isprintable():
+        return quoted
+    return "".join(char if char.isprintable() else f"\\U{ord(char):08x}" for char in quoted)
