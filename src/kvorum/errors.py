@@ -18,6 +18,8 @@ from __future__ import annotations
 from kvorum.codes import Code as Code  # noqa: PLC0414 - a public name of this module
 from kvorum.static import ClassVar
 
+Code.__module__ = __name__  # where programs, pickles and the reference find it
+
 
 class KvorumError(Exception):
     """The base class of Kvorum's exceptions. All of them can be pickled."""
