@@ -98,6 +98,8 @@ class Watcher:
 
         If the member rejects the watch, the error is raised on the first iteration.
         """
+        if self.closed:
+            raise RuntimeError("this watch was cancelled: create a new one")
         try:
             await self._created.wait()
         except BaseException:

@@ -148,3 +148,10 @@ async def test_failed_start_can_be_tried_again_but_an_end_is_final(etcd, endpoin
             assert (await in_time(anext(watch), 30)).value == "1"
         with pytest.raises(RuntimeError, match="has ended"):
             await watch
+
+
+async def test_watcher_whose_start_was_cancelled_cannot_be_entered(client: AsyncEtcd) -> None:
+    watcher = client.client.watch(b"a")
+    assert await is_cancelled_at(watcher.__aenter__(), 1, "once")
+    with pytest.raises(RuntimeError, match="was cancelled"):
+        await watcher.__aenter__()
