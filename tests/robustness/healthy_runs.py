@@ -117,6 +117,7 @@ class _Operator:
         if case.command == "defrag":
             return ["defrag", "--cluster", "--move-leader", "--auto-disalarm"]
         if case.command == "backup":
+            (folder / "store").mkdir()
             return ["backup", "--once", f"--store={folder / 'store'}"]
         is_stock, flags = (
             case.kind == "stock3.6",

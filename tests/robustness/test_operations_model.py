@@ -5,6 +5,7 @@ the exit code must be 0. The seed fixes the case, but not its timing.
 """
 
 import re
+import shlex
 import shutil
 import signal
 from dataclasses import dataclass
@@ -35,6 +36,8 @@ CUES = {"defrag": "defragmenting", "member add": "add m4", "member remove": "rem
 """The output at which a command is interrupted."""
 HARMLESS_STATES = ("healthy", "force_new_cluster", "moved_data_dir")
 """Harmless until a restart."""
+LOST_STATES = ("killed", "paused")
+"""The member does not come back by itself, so a refusal must lead to its replacement."""
 
 
 @dataclass(frozen=True)
@@ -153,6 +156,29 @@ class Trial:
         self.cluster.restart(self.case.victim)
         self.subject.write(3)
 
+    def follow_advice(self, refusal):
+        """Run the commands that a refusal leads to. The refused command must then succeed."""
+        victim, member = self.case.victim, self.cluster.members[self.case.victim]
+        self.cluster.kill(victim)
+        if "`kvorum doctor`" in refusal:
+            assert self.finish(doctor := self.begin("doctor", "--sample-time=0")) == FAILED
+            refusal = doctor.text
+        words = shlex.split(re.search("`kvorum (member (?:replace|remove) [^`]*)`", refusal)[1])
+        run = self.begin(*words)
+        if run.wait_for_output("with an empty data directory"):
+            shutil.rmtree(member.data_dir)
+            member.extra_flags.append("--initial-cluster-state=existing")
+            self.cluster.start(victim)
+        else:
+            self.subject.intended.remove(victim)
+        assert self.finish(run) == DONE
+        self.subject.intend(self.subject.intended)
+        assert self.finish(self.begin(*self.words())) == DONE
+        if self.case.command == "member remove":
+            self.subject.intended.remove(2)
+        self.subject.intend(self.subject.intended + [self.added] * (self.added is not None))
+        assert self.subject.flaw() == ""
+
     def interrupt(self, run):
         case, subject = self.case, self.subject
         before = [subject.process(index) for index in subject.intended]
@@ -195,11 +221,11 @@ def check(case, tmp_path):
             subject.intended.remove(2)
         if trial.added is not None and code == DONE:
             subject.intend([*subject.intended, trial.added])
-        _check_outcome(trial, code if not is_gone else None, before)
+        _check_outcome(trial, code if not is_gone else None, before, run.text)
         return run.text
 
 
-def _check_outcome(trial, code, before):
+def _check_outcome(trial, code, before, text):
     case, subject = trial.case, trial.subject
     is_safe = case.state == "healthy" or (
         case.state in HARMLESS_STATES and case.command not in ROLLING
@@ -213,6 +239,9 @@ def _check_outcome(trial, code, before):
             assert kinds == {trial.to != "stock3.6"}
     elif code == REFUSED and case.state != "wiped":  # a wiped member exits on its own
         assert [subject.process(index) for index in subject.intended] == before
+        if case.state in LOST_STATES and not case.sabotage:
+            trial.follow_advice(text)
+            return
     if case.state in HARMLESS_STATES and not trial.is_sabotaged:
         wait_until(lambda: not subject.flaw(), subject.flaw)
     if code == FAILED and trial.is_sabotaged:  # nor may a second try report success
@@ -266,6 +295,9 @@ def extended(*values):
             "restarting it with stock etcd 3.6, as before that run",
         ),
         extended(Case("migrate", interruption="kill_member_too"), "as before that run"),
+        extended(Case("defrag", state="killed"), "m1 is unreachable"),
+        extended(Case("member add", state="killed"), "m1 must be healthy"),
+        extended(Case("member remove", state="paused"), "no quorum"),
     ],
     ids=lambda value: "-".join(map(str, vars(value).values())) if isinstance(value, Case) else "",
 )

@@ -10,7 +10,6 @@ from collections import Counter
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Any
 
 from kvorum.client import Client
 from kvorum.client.calls.endpoint import MemberUrl
@@ -231,8 +230,8 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
     Raises:
         WireError: no endpoint is reachable.
     """
-    listed, responses = await _list_members(client)
-    view, responses = await _poll_members(client, listed, responses)
+    listed = await client.cluster.member_list(linearizable=False, timeout_s=2 * REQUEST_TIMEOUT_S)
+    view, responses = await _poll_members(client, listed, {})
     if (source := _closest_to_leader(view)) is None:
         view = replace(view, alarms_error="there is no leader")
     else:
@@ -251,52 +250,6 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
             view = await _with_reads(client, view)
     foreign = await find_foreign_endpoints(client, listed, view.leader_id, responses)
     return replace(view, foreign_endpoints=foreign)
-
-
-async def _list_members(
-    client: Client,
-) -> tuple[MemberListResponse, dict[str, StatusResponse | str]]:
-    """Return the member list of the first endpoint that responds, and any Status known by then.
-
-    While an endpoint hangs, the members are already polled, so that its timeouts do not add up.
-    """
-    call = client.cluster.member_list(linearizable=False, timeout_s=2 * REQUEST_TIMEOUT_S)
-    tasks: list[asyncio.Future[Any]] = [listing := asyncio.ensure_future(call)]
-    try:
-        await asyncio.wait(tasks, timeout=POLL_S)
-        if listing.done() or len(client.endpoints) == 1:
-            return await listing, {}
-        tasks.append(polling := asyncio.ensure_future(_poll_any_list(client)))
-        lists, responses = await polling
-        return lists[0] if lists and not listing.done() else await listing, responses
-    finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
-
-
-async def _poll_any_list(
-    client: Client,
-) -> tuple[list[MemberListResponse], dict[str, StatusResponse | str]]:
-    """Return the endpoints' member lists, in order, and the Status of every member in them."""
-    lists: dict[str, MemberListResponse] = {}
-    polls: dict[str, asyncio.Task[tuple[str, StatusResponse | str]]] = {}
-
-    def poll(urls: Iterable[str]) -> None:
-        for url in {*urls} - polls.keys():
-            polls[url] = group.create_task(_fetch_status(client, url))
-
-    async def poll_list_of(endpoint: str) -> None:
-        with suppress(WireError):
-            listed = lists[endpoint] = await list_members(client, endpoint)
-            poll(url for member in listed.members for url in member.clientURLs)
-
-    async with asyncio.TaskGroup() as group:
-        poll(client.endpoints)
-        for endpoint in client.endpoints:
-            group.create_task(poll_list_of(endpoint))
-    ordered = [lists[endpoint] for endpoint in client.endpoints if endpoint in lists]
-    return ordered, dict(task.result() for task in polls.values())
 
 
 async def _poll_members(

@@ -306,7 +306,7 @@ def check_can_remove(view: ClusterView, leaving: Sequence[MemberView]) -> None:
             f"without {names}, only {len(healthy)} of {len(voters)} voting members would be "
             "healthy: "
             "no quorum",
-            f"first remove or replace the unhealthy members: {unhealthy}",
+            f"first remove or replace the unhealthy members: {unhealthy}; see `kvorum doctor`",
         )
 
 

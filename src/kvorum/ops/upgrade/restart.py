@@ -78,6 +78,7 @@ class MemberRestart:
         after = await rolling.step(view, f"restart {entry.label}", act)
         if after.nospace_alarms and entry.new.implementation:  # a conversion may have caused it
             await disarm_nospace(rolling.invocation, after, after.members, USAGE_MAX)
+            after = await self.status() or after
         if failures:
             raise OperationError(f"{failures[0]}. It was rolled back. {self._where_to_look()}")
         return after
