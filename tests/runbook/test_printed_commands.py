@@ -192,19 +192,23 @@ def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) 
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         endpoint = cluster.endpoints[0]
         at = f"--endpoints={endpoint}"
-        (other,) = quoted(run("kvorum recover-quorum", endpoint, REFUSED))
+        _, other = quoted(run("kvorum recover-quorum", endpoint, REFUSED))
         run(filled(other, OLD="m3", NEW="m4", URL="http://127.0.0.1:1") + " --dry-run", endpoint)
         member_id = cluster.status(2).header.member_id
         alarm = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=CORRUPT)
         with Calls(cluster.targets[0]) as calls:
             calls._unary("Maintenance/Alarm", AlarmRequest, AlarmResponse)(alarm, DEADLINE_S)
-            replace, disarm = cures(endpoint, "alarms")
+            (replace,) = cures(endpoint, "alarms")
             cluster.stop(2)
             shutil.rmtree(cluster.members[2].data_dir)
             replacing = begin(*shlex.split(replace)[1:], at)
             third = start_with_printed_flags(cluster, "kvorum", replacing.command_of("m3"))
-            assert replacing.process.wait(DEADLINE_S) == FAILED
-            assert replacing.text.endswith(" has an active CORRUPT alarm\n")
+            replacing.wait_done()
+            calls.put(b"key")
+
+            # The alarm of a member that is gone, as after a restore or `etcdctl member remove`.
+            calls.alarm_call(alarm, DEADLINE_S)
+            (disarm,) = cures(endpoint, "alarms")
             run(disarm, endpoint)
             calls.put(b"key")
 

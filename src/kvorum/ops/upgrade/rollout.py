@@ -116,7 +116,7 @@ class Rollout(ABC):
         command = "migrate" if entry.new.implementation else "upgrade run"
         self.invocation.report_progress(
             f"{entry.label} is {'up' if is_up else 'down'} after an interrupted run of"
-            f" `kvorum {command}` (journal {rolling.journal.path})"
+            f" kvorum {command} (journal {rolling.journal.path})"
         )
         # The old command line of another operation may be long out of date.
         if bool(entry.new.implementation) == self.is_migration and not self.invocation.dry_run:
