@@ -30,7 +30,8 @@ from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.verification import verify_store
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
+from kvorum.ops.recovery.point_in_time import RestoreTarget
+from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member
 from tests.random_requests import Connection
@@ -336,11 +337,10 @@ class World:
 
     def restored(self, goal):
         with tempfile.TemporaryDirectory(dir=self.folder) as place:
-            backups = choose_backups(read_catalog(self.store), goal)
-            snapshot, revision, backup = build_snapshot(
-                self.store, backups, goal, Unpacker(), Path(place), quiet
-            )
-            reached, keys, ttls = contents_of(snapshot)
+            snapshot = StoreSource(self.store, goal, Unpacker(), quiet).snapshot(Path(place))
+            reached, keys, ttls = contents_of(snapshot.path)
+        revision, backups = snapshot.baseline.revision, read_catalog(self.store).backups
+        (backup,) = (one for one in backups if one.directory == snapshot.origin)
         history = self.history_of(backup)
         assert reached == revision == (goal.revision or revision)
         assert keys == history.states[revision], (backup.directory, revision)

@@ -9,16 +9,20 @@ import random
 import subprocess
 import sys
 import threading
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
 
+from kvorum.client import Client
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import KvorumError
 from kvorum.mvcc.keyvalue import parse
 from kvorum.mvcc.revision import is_tombstone
+from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.layout import Backup, read_catalog
-from kvorum.ops.backup.stores.store import open_store
+from kvorum.ops.backup.full.backup import BackupJob
+from kvorum.ops.backup.full.retention import Retention
+from kvorum.ops.backup.stores.store import Store, open_store
 from kvorum.proto.rpc_pb2 import (
     DeleteRangeRequest,
     LeaseGrantRequest,
@@ -114,6 +118,10 @@ def backup_service(
         if process.poll() is None:
             process.kill()
         process.wait(DEADLINE_S)
+
+
+def job_of(client: Client, stores: Sequence[Store], work_dir: Path) -> BackupJob:
+    return BackupJob(client, stores, Packer(), work_dir, print, Retention())
 
 
 def backups_of(store: str) -> list[Backup]:

@@ -22,20 +22,19 @@ import pytest
 from kvorum.client import Client
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.fetch import revisions_of
 from kvorum.ops.backup.catalog.timeline import Timestamp
 from kvorum.ops.backup.full import backup as full
 from kvorum.ops.backup.full.backup import VerificationError, take_backup
-from kvorum.ops.backup.full.retention import Retention
-from kvorum.ops.backup.full.sources import matches_hash, member_hash
+from kvorum.ops.backup.full.sources import compare_hash, member_hash
 from kvorum.ops.backup.service import service as service_module
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.service import Service, ServiceOptions
+from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import WorkDir
 from kvorum.ops.errors import OperationError
+from kvorum.ops.verdict import Verdict
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
 from tests.interop.params import extended
@@ -46,6 +45,7 @@ from tests.runbook.backups import (
     History,
     backup_service,
     backups_of,
+    job_of,
     keys_in,
     newest_of,
 )
@@ -55,9 +55,9 @@ from tests.unit.cli.kvorum.test_kvorum_interface import BACKUP
 from tests.waiting import async_wait_until, in_time, wait_until
 
 
-async def has_hash_of(member: Client, snapshot: Path) -> bool | None:
+async def has_hash_of(member: Client, snapshot: Path) -> Verdict:
     compacted, revision = revisions_of(snapshot)
-    return await matches_hash(
+    return await compare_hash(
         await member_hash(member, revision, compacted), snapshot, None, revision
     )
 
@@ -166,13 +166,13 @@ async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Pa
             wait_until(lambda: history.newest > 150, "some changes")
         async with Client([server.target]) as client:
             stores = [DirectoryStore(tmp_path)]
-            taken = await take_backup(client, stores, Packer(), place, lambda _: None)
+            taken = await take_backup(job_of(client, stores, place))
             newest = history.newest
             assert taken.backup.revision == newest
             await full.receive_snapshot(client, place / "copy")
             for revision in (*range(newest - 40, newest - 20), newest - 1):
                 await client.kv.compact(revision, physical=revision % 2 == 0)
-                assert await has_hash_of(client, place / "copy")
+                assert (await has_hash_of(client, place / "copy")).is_same
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
@@ -188,7 +188,7 @@ async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path:
             newest = (await client.kv.delete(b"nosuch")).header.revision
             await client.kv.compact(newest, physical=True)
             stores = [DirectoryStore(tmp_path)]
-            taken = await take_backup(client, stores, Packer(), place, lambda _: None)
+            taken = await take_backup(job_of(client, stores, place))
             assert taken.backup.revision == newest
             assert taken.backup.hash_kv is not None
 
@@ -200,9 +200,7 @@ async def test_backup_of_fully_compacted_keyspace_succeeds(kind: str, tmp_path: 
             await client.kv.put(b"key", b"value")
             await client.kv.delete(b"key")
             await client.kv.compact(3, physical=True)
-            taken = await take_backup(
-                client, [DirectoryStore(tmp_path)], Packer(), place.directory, print
-            )
+            taken = await take_backup(job_of(client, [DirectoryStore(tmp_path)], place.directory))
     assert taken.backup.revision == 3
 
 
@@ -224,9 +222,9 @@ async def test_backup_overtaken_by_compaction_is_retried_or_dropped(
     with start_server() as server, WorkDir() as place:
         async with Client([server.target]) as client:
             with pytest.raises(VerificationError, match="nothing was stored"):
-                await take_backup(client, [store], Packer(), place.directory, print)
+                await take_backup(job_of(client, [store], place.directory))
             assert store.names() == []
-            taken = await take_backup(client, [store], Packer(), place.directory, print)
+            taken = await take_backup(job_of(client, [store], place.directory))
             assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
 
 
@@ -256,25 +254,25 @@ async def test_backup_hash_check_detects_different_data(tmp_path: Path) -> None:
                 calls.put(b"key", value)
         async with Client([one.target]) as client:
             await full.receive_snapshot(client, tmp_path / "copy")
-            assert await has_hash_of(client, tmp_path / "copy") is True
+            assert (await has_hash_of(client, tmp_path / "copy")).is_same
         async with Client([other.target]) as client:
-            assert await has_hash_of(client, tmp_path / "copy") is False
+            assert (await has_hash_of(client, tmp_path / "copy")).is_diverged
 
 
 async def test_backup_schedule_survives_clock_going_back(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     now = datetime(2026, 12, 17, 13, 45, tzinfo=UTC)
-    monkeypatch.setattr(service_module, "unix_ms", lambda: int(now.timestamp() * 1000))
+    monkeypatch.setattr(service_module, "utc_now", lambda: now)
     place = tmp_path / "place"
     place.mkdir()
     figures, ending = ServiceMetrics(healthy_s_max=10), asyncio.Event()
     pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1000, verify_interval_s=1)
-    plan = ServiceOptions(schedule=Schedule("@hourly"), incremental=pace, retention=Retention())
+    schedule = Schedule("@hourly")
     store = DirectoryStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
-            service = Service(client, [store], Packer(), plan, place, figures)
+            service = Service(job_of(client, [store], place), schedule, pace, figures)
             running = asyncio.create_task(service.run(ending))
             await async_wait_until(lambda: figures.next_full == "2026-12-17T14:00:00Z")
             now -= timedelta(days=1)
@@ -308,11 +306,11 @@ async def test_backup_service_stops_despite_hanging_store(
     place.mkdir()
     figures, ending = ServiceMetrics(healthy_s_max=10), asyncio.Event()
     pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1000, verify_interval_s=1)
-    plan = ServiceOptions(schedule=Schedule("@hourly"), incremental=pace, retention=Retention())
+    schedule = Schedule("@hourly")
     store = HangingStore(tmp_path)
     with start_server() as server:
         async with Client([server.target]) as client:
-            service = Service(client, [store], Packer(), plan, place, figures)
+            service = Service(job_of(client, [store], place), schedule, pace, figures)
             running = asyncio.create_task(service.run(ending))
             await async_wait_until(lambda: figures.full_backups_total == 1)
             store.well.clear()
@@ -327,7 +325,7 @@ async def test_backup_service_stops_despite_hanging_store(
 def test_daemon_thread_call_does_not_block_exit() -> None:
     code = (
         "import asyncio, time\n"
-        "from kvorum.ops.backup.threads import to_daemon_thread\n"
+        "from kvorum.ops.backup.stores.fanout import to_daemon_thread\n"
         "asyncio.run(asyncio.wait_for(to_daemon_thread(time.sleep, 1000), 0.1))\n"
     )
     done = subprocess.run(

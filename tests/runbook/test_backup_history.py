@@ -14,17 +14,18 @@ from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.datadir.inputs import open_input
 from kvorum.ops.backup.catalog import timeline
-from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.full import backup as full
 from kvorum.ops.backup.stores import fanout
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
+from kvorum.ops.recovery.point_in_time import RestoreTarget
+from kvorum.ops.recovery.sources import StoreSource
 from kvorum.storage.buckets import AUTH_USERS
 from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of
+from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import answer_of
 from tests.runbook.test_backup_failures import STORE_BYTES, small_disk
@@ -38,9 +39,8 @@ DAY_MS = 86_400_000
 def built(store, work_dir, **target):
     """Return the snapshot, its revision, and what the restore printed."""
     goal, lines = RestoreTarget(**target), []
-    backups = choose_backups(read_catalog(store), goal)
-    snapshot, revision, _ = build_snapshot(store, backups, goal, Unpacker(), work_dir, lines.append)
-    return snapshot, revision, "\n".join(lines)
+    snapshot = StoreSource(store, goal, Unpacker(), lines.append).snapshot(work_dir)
+    return snapshot.path, snapshot.baseline.revision, "\n".join(lines)
 
 
 def users_in(snapshot):
@@ -152,7 +152,7 @@ async def test_slow_store_finishes_its_upload_after_the_backup_has_returned(tmp_
         store.directory.mkdir()
     with start_server() as server:
         async with Client([server.target]) as client:
-            taken = await full.take_backup(client, stores, Packer(), tmp_path, print)
+            taken = await full.take_backup(job_of(client, stores, tmp_path))
     assert (taken.stores, fanout.is_busy(stores[1])) == ({stores[0]}, True)
     stores[1].released.set()
     await asyncio.to_thread(fanout.wait_until_idle, stores[1])

@@ -11,25 +11,25 @@ from kvorum.client import Client, op_put
 from kvorum.clock import since_boot_s, unix_ms
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog import timeline
-from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import read_catalog
-from kvorum.ops.backup.full.retention import Retention
 from kvorum.ops.backup.service import recording
 from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.service import Service, ServiceOptions
+from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import WorkDir
-from kvorum.ops.recovery.point_in_time import RestoreTarget, build_snapshot, choose_backups
+from kvorum.ops.recovery.point_in_time import RestoreTarget
+from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.rpc_pb2 import TxnRequest
 from kvorum.rules.schedule import Schedule
-from tests.cluster import start_cluster
+from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended
 from tests.random_requests import Connection
 from tests.robustness.calls import Calls
 from tests.robustness.test_backup_model import contents_of
-from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, keys_in, newest_of
+from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of, keys_in, newest_of
 from tests.runbook.ops_cli import FAILED, answer_of, kvorum
 from tests.servers import start_server
 from tests.waiting import async_wait_until, wait_until
@@ -42,11 +42,11 @@ async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
     pace = IncrementalOptions(
         interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=verify_interval_s
     )
-    plan = ServiceOptions(schedule=Schedule("0 0 29 2 *"), incremental=pace, retention=Retention())
+    schedule = Schedule("0 0 29 2 *")
     with start_server() as server, WorkDir() as place:
         before(server)
         async with Client([server.target]) as client:
-            service = Service(client, stores, Packer(), plan, place.directory, figures)
+            service = Service(job_of(client, stores, place.directory), schedule, pace, figures)
             running = asyncio.create_task(service.run(ending))
             try:
                 await async_wait_until(lambda: figures.healthy or running.done())
@@ -142,8 +142,8 @@ async def test_time_at_which_the_service_was_cut_off_is_refused(tmp_path, monkey
 
     def revision_at(time_ms):
         goal = RestoreTarget(time_ms=time_ms)
-        found = choose_backups(catalog, goal)
-        return build_snapshot(DirectoryStore(tmp_path), found, goal, Unpacker(), tmp_path, print)[1]
+        source = StoreSource(DirectoryStore(tmp_path), goal, Unpacker(), print)
+        return source.snapshot(tmp_path).baseline.revision
 
     assert (revision_at(seen.end_ms), revision_at(late.end_ms)) == (known, known + 1)
     with pytest.raises(ConfigError, match=f"disconnected.*Nearest: --to-revision={known}"):
@@ -212,6 +212,16 @@ async def test_once_removes_nothing_from_the_store_of_a_service(tmp_path):
         await stored(client, figures)
     assert len({one.lineage for one in backups_of(str(tmp_path))}) == 1
     assert keys_in(restore(tmp_path)) == {b"key": b"value"}
+
+
+async def test_once_prunes_its_own_cluster_beside_the_service_of_another(tmp_path):
+    async with serving(DirectoryStore(tmp_path)):
+        with start_member("stock3.5", "--initial-cluster-token=other") as other:
+            flags = [f"--store={tmp_path}", f"--endpoints={other.target}", "--keep=1"]
+            for _ in range(2):
+                done = await asyncio.to_thread(kvorum, "backup", "--once", *flags)
+    assert (done.returncode, "removed" in done.stderr) == (0, True)
+    assert len(backups_of(str(tmp_path))) == 2
 
 
 async def test_damaged_segment_names_the_nearest_point_that_restores(tmp_path):

@@ -164,7 +164,9 @@ def test_backup_and_restore_dry_runs_change_nothing(tmp_path: Path) -> None:
         name = answer_of(*words, "--once")["name"]
         before = set(tmp_path.rglob("*"))
         assert answer_of(*words, "--once", "--dry-run")["would_remove"] == {str(tmp_path): [name]}
-        assert "would store an incremental segment every 5 s" in kvorum(*words, "--dry-run").stdout
+        preview = kvorum(*words, "--dry-run")
+        assert "would store an incremental segment every 5 s" in preview.stdout
+        assert "not checked: locking, writing" in preview.stderr
     told = answer_of("restore", store, f"--data-dir={data_dir}", "--dry-run")
     planned = {"would_create": [data_dir], "would_make": [data_dir]}
     assert told == {"from": name, "revision": 1, **planned, "steps": []}

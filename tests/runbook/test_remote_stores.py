@@ -11,7 +11,7 @@ from shutil import which
 import pytest
 
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import put_marker, put_verified
+from kvorum.ops.backup.stores.fanout import put_bytes, put_verified
 from kvorum.ops.backup.stores.store import digest_of, open_store
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
@@ -86,7 +86,7 @@ def test_remote_store_behaves_as_the_backups_assume(
         for content in (b"first", b"replaced" * 100_000):
             source.write_bytes(content)
             put_verified(store, "a/file", source)
-        put_marker(store, "ab/marker")
+        put_bytes(store, "ab/marker")
         assert (store.names(), store.names("a")) == (["a/file", "ab/marker"], ["a/file"])
         assert digest_of(store, "ab/marker") == sha256(b"").hexdigest()
         for _ in range(2):

@@ -9,11 +9,13 @@ from collections.abc import Callable, Iterable, Iterator
 from hashlib import sha256
 from pathlib import Path
 from typing import Any
+from urllib.parse import unquote
 
 import pytest
 
-from kvorum.ops.backup.stores import remote
+from kvorum.ops.backup.stores import lock, remote
 from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.fanout import put_bytes
 from kvorum.ops.backup.stores.store import Store, digest_of, open_store
 from tests.interop.packages import needs
 from tests.seeds import SEED
@@ -37,6 +39,8 @@ class FaultyS3:
         self.authorization = ""
         self.faults: list[tuple[str, str]] = []
         self.stopping = threading.Event()
+        self.denies: Callable[[str], bool] = lambda _: False
+        """The bucket's policy, given a request's line."""
 
     def fail(self, fault: str, request: str, times: int = 1) -> None:
         """Spoil the next requests with `request` in their line: by "500", "stall" or "cut"."""
@@ -46,6 +50,10 @@ class FaultyS3:
         line = f"{environ['REQUEST_METHOD']} {environ['PATH_INFO']}?{environ['QUERY_STRING']}"
         self.requests.append(line)
         self.authorization = environ.get("HTTP_AUTHORIZATION", "")
+        if self.denies(line):
+            environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
+            respond("403 Forbidden", [("Content-Type", "application/xml")])
+            return [b"<Error><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"]
         due = next((fault for fault in self.faults if fault[1] in line), None)
         if due is None:
             return self._moto(environ, respond)
@@ -180,6 +188,39 @@ def test_s3_store_reads_its_credentials_again_after_a_failure(
     credentials.write_text(credentials.read_text().replace("dummy", "rotated"))
     assert store.names() == []
     assert "Credential=rotated/" in s3.authorization
+
+
+async def test_s3_credentials_for_one_prefix_list_and_lock_an_empty_store(
+    s3: FaultyS3, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """With a listing that is limited to a prefix, a missing key is forbidden too."""
+
+    def denies(line: str) -> bool:
+        key = line.partition("?")[0].partition("/backups/")[2]
+        if not key:
+            return "prefix=of/etcd/" not in unquote(line)
+        is_missing = key not in s3.backend.get_bucket("backups").keys
+        return not key.startswith("of/etcd/") or (is_missing and not line.startswith("PUT"))
+
+    s3.denies, store = denies, open_store(URL)
+    monkeypatch.setattr(lock, "HEARTBEAT_S", 0)
+    assert store.names() == []
+    await lock.StoreLock(store, store, print).renew("a")
+    assert store.names() == ["owner-a"]
+    with pytest.raises(StoreError, match="of/etcd: cannot read a/file: Forbidden"):
+        store.open("a/file")
+
+
+def test_s3_without_overwrites_accepts_only_the_same_content_again(s3: FaultyS3) -> None:
+    """That is what the retry of an upload is, if only its response was lost."""
+    store = open_store(URL)
+    put_bytes(store, "a/segment", b"content")
+    put_bytes(store, "a/marker")
+    s3.denies = lambda line: line.startswith(("PUT", "DELETE"))
+    put_bytes(store, "a/segment", b"content")
+    put_bytes(store, "a/marker")
+    with pytest.raises(StoreError, match="cannot write a/segment: Access Denied"):
+        put_bytes(store, "a/segment", b"other")
 
 
 def test_s3_missing_bucket_is_not_an_empty_store(s3: FaultyS3) -> None:

@@ -16,7 +16,7 @@ from kvorum.ops.backup.catalog.layout import Catalog, format_time, parse_time, r
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.listing import catalog_document
 from kvorum.ops.backup.catalog.position import read_position
-from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.backup.stores.fanout import to_daemon_thread
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups

@@ -1,4 +1,4 @@
-"""Point-in-time restore: builds a snapshot at a revision or a time from a backup store.
+"""Point-in-time restore: chooses the backups in a store that have a revision or a time.
 
 The result is exactly the requested point, or an error that names the nearest available ones.
 """
@@ -7,25 +7,13 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from math import ceil
-from pathlib import Path
 from typing import Final
 
-from kvorum.datadir.hashkv import compact_revision
-from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
-from kvorum.datadir.inputs import open_input
-from kvorum.errors import ConfigError, CorruptionError
-from kvorum.golang.text import duration_text
-from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments, revisions_of
-from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, format_time, sequence_number
+from kvorum.errors import ConfigError
+from kvorum.ops.backup.catalog.layout import Backup, Catalog, format_time, sequence_number
 from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
-from kvorum.ops.backup.catalog.timeline import Window, conflicting_revisions, windows_at, windows_of
-from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.store import Store, open_private
-from kvorum.ops.errors import OperationError, ProgressCallback
-from kvorum.ops.plural import pluralize
-from kvorum.storage.snapshot_stream import SnapshotStream
+from kvorum.ops.backup.catalog.timeline import conflicting_revisions, windows_at, windows_of
+from kvorum.ops.errors import OperationError
 
 NAMED_MAX: Final = 5
 """The most other lineages that one error lists."""
@@ -193,123 +181,3 @@ def _describe_missing(
         for entry in catalog.unusable[-NAMED_MAX:]
     ]
     return "\n".join(lines)
-
-
-def build_snapshot(
-    store: Store,
-    backups: Sequence[Backup],
-    target: RestoreTarget,
-    unpacker: Unpacker,
-    directory: Path,
-    report_progress: ProgressCallback,
-) -> tuple[Path, Backup]:
-    """Build a snapshot file of the target in `directory`, from the first intact one of `backups`.
-
-    Returns:
-        The file, and the backup that it came from.
-
-    Raises:
-        StoreError: a file cannot be read.
-        CorruptionError: a file's checksum or content is wrong.
-        ConfigError: the backup is encrypted to another key.
-    """
-    for backup in backups[:-1]:
-        try:
-            return _build_from(store, backup, target, unpacker, directory, report_progress), backup
-        except (StoreError, CorruptionError) as error:
-            report_progress(f"{error}\ntrying another backup that has the same state")
-    last = backups[-1]
-    return _build_from(store, last, target, unpacker, directory, report_progress), last
-
-
-def _build_from(
-    store: Store,
-    backup: Backup,
-    target: RestoreTarget,
-    unpacker: Unpacker,
-    directory: Path,
-    report_progress: ProgressCallback,
-) -> Path:
-    windows = [] if target.time_ms is None else windows_at([backup], target.time_ms)
-    revision = target.revision or backup.newest
-    if windows and target.time_ms is not None:
-        revision = _revision_at(store, windows[-1], target.time_ms, unpacker, directory)
-    segments = [one for one in backup.segments if max(one.first, backup.revision + 1) <= revision]
-    report_progress(
-        f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
-        f"{pluralize(len(segments), 'segment')}"
-    )
-    full, changes = directory / "full.db", directory / "changes"
-    fetch_full(store, backup, unpacker, full)
-    fetch_segments(store, backup, segments, unpacker, changes, until=revision)
-    report_progress(_describe_users(backup, revision, segments))
-    if backup.without_quorum:
-        report_progress(
-            f"warning: {backup.directory} was taken without a quorum, so the cluster may have "
-            f"acknowledged writes after revision {backup.revision}"
-        )
-    if revision == backup.revision:
-        return full
-    return snapshot_at_revision(full, changes, revision, report_progress)
-
-
-def _revision_at(
-    store: Store, window: Window, time_ms: int, unpacker: Unpacker, directory: Path
-) -> int:
-    """Return the revision at a time in a window, from the one segment that decides it."""
-    revision, highest = window.bounds(time_ms)
-    segment, changes = window.segment_at(time_ms), directory / "changes"
-    if segment is None or revision == highest:
-        return revision
-    fetch_segments(store, window.backup, [segment], unpacker, changes)
-    revision = max(revision_at(changes, time_ms), revision)
-    known_ms = unobserved_since(changes, revision, time_ms)
-    if known_ms is not None:
-        raise ConfigError(
-            f"the service was disconnected from the cluster at {format_time(time_ms)}, so the "
-            f"times of the revisions after {revision} are unknown. Nearest: "
-            f"--to-revision={revision}, the state at {format_time(known_ms)}, or a later revision"
-        )
-    return revision
-
-
-def _describe_users(backup: Backup, revision: int, segments: Sequence[Segment]) -> str:
-    """Say how old the state is that only full backups have."""
-    later = "the later " * (revision < backup.revision)
-    text = (
-        f"users, roles and alarms are those of {later}revision {backup.revision}, at "
-        f"{format_time(backup.time_ms)}"
-    )
-    if not segments:
-        return text
-    age_ms = segments[-1].end_ms - backup.time_ms - sum(segment.step_ms for segment in segments)
-    return f"{text}: up to {duration_text(ceil(age_ms / 1000))} older than the keys"
-
-
-def snapshot_at_revision(
-    full: Path, changes: Path | None, revision: int, report_progress: ProgressCallback
-) -> Path:
-    """Replace `full` with a snapshot file at an earlier revision, or a later one in `changes`.
-
-    Raises:
-        ConfigError: the revision has been compacted.
-    """
-    snapshot = full.with_name("snapshot.db")
-    snapshot.unlink(missing_ok=True)
-    with open_input(full) as source:
-        compacted = compact_revision(source)
-        if revision < compacted:
-            raise ConfigError(f"revision {revision} was compacted; the oldest is {compacted}")
-        continued = PointInTimeView(source, changes, revision)
-        if unknown := continued.add_missing_leases():
-            report_progress(
-                f"{pluralize(unknown, 'lease')} expired before the TTL was recorded; restored with "
-                f"a TTL of {LEASE_TTL_S} s"
-            )
-        with open(snapshot, "xb", opener=open_private) as file:
-            file.writelines(SnapshotStream(continued).chunks())
-    if (reached := revisions_of(snapshot)[1]) != revision:
-        advice = "choose another revision, or another backup with --backup"
-        raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)
-    full.unlink()
-    return snapshot

@@ -5,22 +5,29 @@ from __future__ import annotations
 import shutil
 from collections.abc import Sequence
 from dataclasses import dataclass, replace
+from math import ceil
 from pathlib import Path
 
 from kvorum.datadir.baseline import Baseline, differences
+from kvorum.datadir.hashkv import compact_revision
+from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
+from kvorum.errors import ConfigError, CorruptionError
+from kvorum.golang.text import duration_text
 from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.layout import Backup, read_catalog
+from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments, revisions_of
+from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
-from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.catalog.timeline import windows_at
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import Store, open_private
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.plural import pluralize
 from kvorum.ops.recovery.comparison import replay_survivors
 from kvorum.ops.recovery.point_in_time import (
     RestoreTarget,
-    build_snapshot,
     choose_backups,
-    snapshot_at_revision,
 )
 from kvorum.ops.recovery.survivor import read_survivors
 from kvorum.proto.alarms import alarm_name
@@ -66,10 +73,72 @@ class StoreSource:
         self._backups = choose_backups(read_catalog(self._store), target)
 
     def snapshot(self, work_dir: Path) -> Snapshot:
-        path, used = build_snapshot(
-            self._store, self._backups, self._target, self._unpacker, work_dir, self._report
+        """Build the snapshot from the first intact backup that has the target.
+
+        Raises:
+            StoreError: a file cannot be read.
+            CorruptionError: a file's checksum or content is wrong.
+            ConfigError: the backup is encrypted to another key.
+        """
+        for backup in self._backups[:-1]:
+            try:
+                return self._build(backup, work_dir)
+            except (StoreError, CorruptionError) as error:
+                self._report(f"{error}\ntrying another backup that has the same state")
+        return self._build(self._backups[-1], work_dir)
+
+    def _build(self, backup: Backup, work_dir: Path) -> Snapshot:
+        path, changes = work_dir / "full.db", work_dir / "changes"
+        revision = self._revision_in(backup, changes)
+        later = backup.segments if revision > backup.revision else ()
+        segments = [segment for segment in later if segment.first <= revision]
+        self._report(
+            f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
+            f"{pluralize(len(segments), 'segment')}"
         )
-        return Snapshot(path, _baseline(path), used.directory, used.cluster_id, used.without_quorum)
+        fetch_full(self._store, backup, self._unpacker, path)
+        fetch_segments(self._store, backup, segments, self._unpacker, changes, until=revision)
+        self._report(_describe_users(backup, revision, segments))
+        if backup.without_quorum:
+            self._report(
+                f"warning: {backup.directory} was taken without a quorum, so the cluster may have "
+                f"acknowledged writes after revision {backup.revision}"
+            )
+        if revision != backup.revision:
+            path = _at_revision(path, changes, revision, self._report)
+        origin = backup.directory
+        return Snapshot(path, _baseline(path), origin, backup.cluster_id, backup.without_quorum)
+
+    def _revision_in(self, backup: Backup, changes: Path) -> int:
+        """Return the target's revision. For a time, fetch the one segment that decides it."""
+        time_ms = self._target.time_ms
+        if time_ms is None or not (windows := windows_at([backup], time_ms)):
+            return self._target.revision or backup.newest
+        (revision, highest), segment = windows[-1].bounds(time_ms), windows[-1].segment_at(time_ms)
+        if segment is None or revision == highest:
+            return revision
+        fetch_segments(self._store, backup, [segment], self._unpacker, changes)
+        revision = max(revision_at(changes, time_ms), revision)
+        if (known_ms := unobserved_since(changes, revision, time_ms)) is not None:
+            raise ConfigError(
+                f"the service was disconnected from the cluster at {format_time(time_ms)}, so the "
+                f"times of the revisions after {revision} are unknown. Nearest: --to-revision="
+                f"{revision}, the state at {format_time(known_ms)}, or a later revision"
+            )
+        return revision
+
+
+def _describe_users(backup: Backup, revision: int, segments: Sequence[Segment]) -> str:
+    """Say how old the state is that only full backups have."""
+    later = "the later " * (revision < backup.revision)
+    text = (
+        f"users, roles and alarms are those of {later}revision {backup.revision}, at "
+        f"{format_time(backup.time_ms)}"
+    )
+    if not segments:
+        return text
+    age_ms = segments[-1].end_ms - backup.time_ms - sum(segment.step_ms for segment in segments)
+    return f"{text}: up to {duration_text(ceil(age_ms / 1000))} older than the keys"
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,9 +162,38 @@ class DataDirSource:
             raise OperationError(f"the snapshot differs from its source: {'; '.join(problems)}")
         shutil.rmtree(replayed.parent)
         if self.revision is not None:
-            path = snapshot_at_revision(path, None, self.revision, self.checks.report_progress)
+            path = _at_revision(path, None, self.revision, self.checks.report_progress)
             baseline = _baseline(path)
         return Snapshot(path, baseline, "data directory", f"{survivors[0].cluster_id:x}")
+
+
+def _at_revision(
+    full: Path, changes: Path | None, revision: int, report_progress: ProgressCallback
+) -> Path:
+    """Replace `full` with a snapshot file at an earlier revision, or a later one in `changes`.
+
+    Raises:
+        ConfigError: the revision has been compacted.
+    """
+    snapshot = full.with_name("snapshot.db")
+    snapshot.unlink(missing_ok=True)
+    with open_input(full) as source:
+        compacted = compact_revision(source)
+        if revision < compacted:
+            raise ConfigError(f"revision {revision} was compacted; the oldest is {compacted}")
+        continued = PointInTimeView(source, changes, revision)
+        if unknown := continued.add_missing_leases():
+            report_progress(
+                f"{pluralize(unknown, 'lease')} expired before the TTL was recorded; restored with "
+                f"a TTL of {LEASE_TTL_S} s"
+            )
+        with open(snapshot, "xb", opener=open_private) as file:
+            file.writelines(SnapshotStream(continued).chunks())
+    if (reached := revisions_of(snapshot)[1]) != revision:
+        advice = "choose another revision, or another backup with --backup"
+        raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)
+    full.unlink()
+    return snapshot
 
 
 def _baseline(path: Path) -> Baseline:

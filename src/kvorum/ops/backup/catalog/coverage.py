@@ -15,7 +15,7 @@ from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.mvcc.keyvalue import encode_tombstone
 from kvorum.mvcc.revision import main_of, row_key
-from kvorum.ops.backup.catalog.lineage import Lineage, witness_of
+from kvorum.ops.backup.catalog.lineage import Lineage, check_continuity
 from kvorum.ops.backup.catalog.position import Position
 from kvorum.ops.keys.reader import changes
 from kvorum.proto.kv_pb2 import Event
@@ -47,37 +47,18 @@ async def find_coverage(
     """Compare lineages, the most recent last, with a position that was read after them."""
     reasons = []
     for lineage in reversed(lineages):
-        last = lineage.last
-        if last.cluster_id != position.cluster_id:
+        if lineage.last.cluster_id != position.cluster_id:
             continue
-        # Format 1 has no Raft offset.
-        offset = last.raft_offset if last.format > 1 else position.raft_offset_max
-        reason = position.divergence(last.cluster_id, lineage.newest_known, offset)
-        row = None
-        if not reason and (witness := _last_witness(lineage)):
-            revision, checksum, file = witness
-            row = await read_row(revision)
-            if row is not None and witness_of(row, file) != checksum:
-                reason = f"revision {revision} is not the one that was backed up"
-        if not reason:
-            return Coverage(lineage, position.revision - lineage.newest, row is not None)
-        reasons.append(reason)
+        # A watch can fetch the first row of a revision. The others count as compacted.
+        revisions = [main_of(row) for row in lineage.witnesses if row == row_key(main_of(row))]
+        rows = {}
+        if revisions and (newest := max(revisions)) <= position.revision:
+            rows[row_key(newest)] = await read_row(newest)
+        verdict = check_continuity(lineage, position, rows.get, compacted=position.revision)
+        if not verdict.is_diverged:
+            return Coverage(lineage, position.revision - lineage.newest, verdict.is_same)
+        reasons.append(verdict.reason)
     return Coverage(None, reason=reasons[0] if reasons else "")
-
-
-def _last_witness(lineage: Lineage) -> tuple[int, int, str] | None:
-    """Return the revision, checksum and file of the newest witness that is a first row."""
-    witnesses = [
-        (segment.last, segment.witness, segment.name)
-        for backup in lineage.backups
-        for segment in backup.segments[-1:]
-        if segment.predecessor
-    ]
-    for text, checksum in lineage.last.witnesses.items():
-        row = bytes.fromhex(text)
-        if row == row_key(main_of(row)):
-            witnesses.append((main_of(row), checksum, lineage.last.file))
-    return max(witnesses, default=None)
 
 
 async def read_first_row(client: Client, revision: int) -> bytes | None:

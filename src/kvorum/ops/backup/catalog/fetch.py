@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from hashlib import sha256
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
@@ -14,8 +13,7 @@ from kvorum.datadir.inputs import open_input
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import Backup, Segment
-from kvorum.ops.backup.stores.errors import translate_store_errors
-from kvorum.ops.backup.stores.store import READ_BYTES, Store
+from kvorum.ops.backup.stores.store import Store, digest_of
 
 
 def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | None) -> None:
@@ -25,19 +23,7 @@ def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | N
         StoreError
         CorruptionError: its checksum does not start with `expected_sha256`.
     """
-    total = sha256()
-    with translate_store_errors(store.url):
-        source = store.open(name)
-    with source:
-        while True:
-            with translate_store_errors(store.url):
-                block = source.read(READ_BYTES)
-            if not block:
-                break
-            total.update(block)
-            if target is not None:
-                target.write(block)
-    if not total.hexdigest().startswith(expected_sha256):
+    if not digest_of(store, name, target).startswith(expected_sha256):
         raise _damaged(store, name, "SHA-256 mismatch")
 
 

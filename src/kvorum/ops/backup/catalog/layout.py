@@ -327,7 +327,8 @@ def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup
     """Read and validate a manifest. Raises ValueError or StoreError."""
     if MANIFEST not in files:
         raise ValueError(f"{MANIFEST} is missing")
-    with translate_store_errors(store.url), store.open(f"{directory}/{MANIFEST}") as file:
+    name = f"{directory}/{MANIFEST}"
+    with translate_store_errors(store.url, f"read {name}"), store.open(name) as file:
         content = file.read(MANIFEST_BYTES_MAX)
     try:
         document = dict(json.loads(content))

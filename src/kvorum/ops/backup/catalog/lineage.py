@@ -11,17 +11,18 @@ revision must be there: the history may have forked among them.
 from __future__ import annotations
 
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
 from itertools import chain, islice
 from typing import Final
 
 from kvorum.datadir.hashkv import live_rows
 from kvorum.mvcc.keyvalue import key_of, without_value
-from kvorum.mvcc.revision import TOMBSTONE_MARK, first_row, is_tombstone, main_of, row_key
+from kvorum.mvcc.revision import first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
-from kvorum.ops.backup.catalog.layout import FORMAT, Backup
+from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.position import Position
+from kvorum.ops.verdict import SAME, Verdict
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile
 
@@ -68,6 +69,17 @@ class Lineage:
         """The latest revision in any file, restorable or not."""
         stranded = (segment.last for backup in self.backups for segment in backup.stranded)
         return max(self.newest, *stranded, 0)
+
+    @property
+    def witnesses(self) -> dict[bytes, tuple[int, str]]:
+        """The checksum and file of each witness of its last snapshot and later segment, by row."""
+        last = self.last
+        witnesses = {bytes.fromhex(row): (crc, last.file) for row, crc in last.witnesses.items()}
+        segments = (one for backup in self.backups for one in (*backup.segments, *backup.stranded))
+        tail = max(segments, key=lambda segment: segment.last, default=None)
+        if tail and tail.predecessor and tail.last > last.revision:  # format 1 has neither
+            witnesses[row_key(tail.last)] = tail.witness, tail.name
+        return witnesses
 
     @property
     def ranges(self) -> list[Span]:
@@ -142,8 +154,8 @@ def witnesses_of(snapshot: DatabaseFile, backup: Backup) -> dict[str, int]:
     if rows:
         first = max(backup.revision - WITNESSES_MAX, backup.compact_revision, 0) + 1
         rows += map(row_key, range(first, backup.revision + 1))
-    checksums = ((row, _witness(snapshot, row, backup)) for row in rows)
-    return {row.hex(): checksum for row, checksum in checksums if checksum is not None}
+    stored = ((row, snapshot.get(KEY.name, row)) for row in rows)
+    return {row.hex(): witness_of(value, backup.file) for row, value in stored if value is not None}
 
 
 def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
@@ -162,45 +174,32 @@ def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
     return list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
 
 
-def _witness(snapshot: DatabaseFile, row: bytes, backup: Backup) -> int | None:
-    stored = snapshot.get(KEY.name, row)
-    return None if stored is None else witness_of(stored, backup.file)
-
-
 def witness_of(stored: bytes, file: str) -> int:
     """Return a short checksum of a row. For an encrypted file it must not reveal the value."""
     return zlib.crc32(without_value(stored) if file.endswith(ENCRYPTED) else stored) & 0xFFFF
 
 
-def divergence(
-    lineage: Lineage, position: Position, new: Backup, snapshot: DatabaseFile, is_watched: bool
-) -> str:
-    """Return why a new full backup does not continue a lineage; empty if it does.
+def check_continuity(
+    lineage: Lineage, position: Position, read_row: Callable[[bytes], bytes | None], compacted: int
+) -> Verdict:
+    """Return whether a cluster's history continues a lineage.
 
-    With `is_watched`, a watch has seen every revision since, so no witness has to survive.
+    `read_row` returns the cluster's stored row. One that it lacks counts as a difference only after
+    the revision `compacted`.
     """
     last = lineage.last
-    if last.format < FORMAT:
-        return "its backups have format 1, which records too little to verify continuity"
-    if reason := position.divergence(last.cluster_id, lineage.newest_known, last.raft_offset):
-        return reason
-    if new.compact_revision < last.compact_revision:
-        return "the compaction revision went back"
-    is_confirmed = is_watched or not last.witnesses
-    for text, expected in last.witnesses.items():
-        row = bytes.fromhex(text)
-        checksum = _witness(snapshot, row, last)
-        if checksum != expected and (checksum is not None or main_of(row) > new.compact_revision):
-            return f"revision {main_of(row)} is not the one that was backed up"
-        is_confirmed |= checksum == expected
-    segments = (
-        segment for backup in lineage.backups for segment in (*backup.segments, *backup.stranded)
-    )
-    tail = max(segments, key=lambda segment: segment.last, default=None)
-    if tail is not None and tail.last > last.revision and not is_watched:
-        row = row_key(tail.last)
-        stored = snapshot.get(KEY.name, row) or snapshot.get(KEY.name, row + TOMBSTONE_MARK)
-        is_confirmed = stored is not None and witness_of(stored, tail.name) == tail.witness
-        if not is_confirmed and (stored is not None or tail.last > new.compact_revision):
-            return f"revision {tail.last} is not the one that was backed up"
-    return "" if is_confirmed else "the keys that could verify continuity have all been compacted"
+    offset = last.raft_offset if last.format > 1 else None
+    if (verdict := position.follows(last.cluster_id, lineage.newest_known, offset)).is_diverged:
+        return verdict
+    witnesses, matched = lineage.witnesses, []
+    for row, (checksum, file) in witnesses.items():
+        stored = read_row(row)
+        if stored is None and main_of(row) <= compacted:
+            continue
+        if stored is None or witness_of(stored, file) != checksum:
+            return Verdict.diverged(f"revision {main_of(row)} is not the one that was backed up")
+        matched.append(row)
+    # The history may have forked among the segments, after every witness of the snapshot.
+    if matched and (max(witnesses) in matched or main_of(max(witnesses)) <= last.revision):
+        return SAME
+    return Verdict.unknown("the keys that could verify continuity have all been compacted")

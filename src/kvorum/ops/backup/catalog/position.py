@@ -6,6 +6,7 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.clock import monotonic_s
+from kvorum.ops.verdict import Verdict
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 
@@ -28,15 +29,17 @@ class Position:
     raft_offset_max: int
     status: StatusResponse
 
-    def divergence(self, cluster_id: str, revision: int, raft_offset: int) -> str:
-        """Return why this cannot follow an earlier point of the same history; empty if it can."""
+    def follows(self, cluster_id: str, revision: int, raft_offset: int | None) -> Verdict:
+        """Compare with an earlier point. Counters can show a divergence, but never rule one out."""
         if self.cluster_id != cluster_id:
-            return f"the cluster id changed from {cluster_id} to {self.cluster_id}"
+            reason = f"the cluster id changed from {cluster_id} to {self.cluster_id}"
+            return Verdict.diverged(reason)
         if self.revision < revision:
-            return f"the revision went back from {revision} to {self.revision}"
-        if self.raft_offset_max < raft_offset:
-            return "the Raft log restarted: the cluster was restored or lost its data"
-        return ""
+            return Verdict.diverged(f"the revision went back from {revision} to {self.revision}")
+        if raft_offset is not None and self.raft_offset_max < raft_offset:
+            reason = "the Raft log restarted: the cluster was restored or lost its data"
+            return Verdict.diverged(reason)
+        return Verdict.unknown("the position alone does not confirm continuity")
 
 
 async def read_position(member: Client, *, serializable: bool = False) -> Position:

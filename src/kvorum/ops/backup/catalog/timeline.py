@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass
+from datetime import UTC, datetime
 from itertools import permutations
 from typing import Final, NamedTuple
 
@@ -28,6 +29,10 @@ class Timestamp(NamedTuple):
     unix_ms: int
     boot_ms: int
     """The Unix time of the boot by that clock. Only a step changes it."""
+
+
+def utc_now() -> datetime:
+    return datetime.fromtimestamp(unix_ms() / 1000, UTC)
 
 
 def read_clock() -> Timestamp:

@@ -28,6 +28,17 @@ class VerificationResult:
     uploads: list[str]
     """Unfinished uploads; empty if the store does not list them."""
 
+    @property
+    def problems(self) -> list[str]:
+        catalog = self.catalog
+        unusable = [f"{entry.directory}: {entry.reason}" for entry in catalog.unusable]
+        gaps = [
+            f"{backup.directory}: its segments have a gap after revision {backup.newest}"
+            for backup in catalog.backups
+            if backup.stranded
+        ]
+        return self.damage + unusable + gaps + ([] if catalog.backups else ["no complete backup"])
+
 
 def verify_store(
     store: Store, unpacker: Unpacker, directory: Path, report_progress: ProgressCallback

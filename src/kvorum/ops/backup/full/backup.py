@@ -20,16 +20,16 @@ from contextlib import aclosing, suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from tempfile import NamedTemporaryFile, TemporaryDirectory
+from tempfile import TemporaryDirectory
 from typing import Any, BinaryIO, Final, cast
 
 from kvorum.client import Client
 from kvorum.clock import unix_ms
-from kvorum.datadir.hashkv import has_keys, hash_at
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.errors import WireError
 from kvorum.logs.logger import NO_LOG
+from kvorum.mvcc.revision import TOMBSTONE_MARK
 from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.fetch import revisions_of
 from kvorum.ops.backup.catalog.layout import (
@@ -43,25 +43,31 @@ from kvorum.ops.backup.catalog.layout import (
 )
 from kvorum.ops.backup.catalog.lineage import (
     Lineage,
-    divergence,
+    check_continuity,
     group_lineages,
     superseded_by,
     witnesses_of,
 )
 from kvorum.ops.backup.catalog.position import Position, read_position
 from kvorum.ops.backup.catalog.timeline import Timestamp, read_clock
+from kvorum.ops.backup.full.retention import Retention
 from kvorum.ops.backup.full.sources import (
     choose_members,
+    compare_hash,
     current_members,
     fetch_hash,
-    matches_hash,
     member_hash,
 )
 from kvorum.ops.backup.offline_member import run_offline_member
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
-from kvorum.ops.backup.stores.fanout import put_verified, run_on_stores, sha256_of
+from kvorum.ops.backup.stores.fanout import (
+    put_bytes,
+    put_verified,
+    run_on_stores,
+    sha256_of,
+    to_daemon_thread,
+)
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.cluster_status import (
     ClusterView,
     MemberView,
@@ -70,7 +76,10 @@ from kvorum.ops.cluster_status import (
 )
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import implementation_of
+from kvorum.ops.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import HashKVResponse
+from kvorum.storage.buckets import KEY
+from kvorum.storage.files import DatabaseFile
 
 SILENCE_S_MAX: Final = 900.0
 """The timeout for each snapshot chunk.
@@ -92,6 +101,20 @@ class HashMismatchError(VerificationError):
 
 
 @dataclass(frozen=True, slots=True)
+class BackupJob:
+    """The cluster to back up, and where and how its backups are kept."""
+
+    client: Client
+    stores: Sequence[Store]
+    """The primary store comes first."""
+    packer: Packer
+    work_dir: Path
+    """It needs disk space for three databases."""
+    report_progress: ProgressCallback
+    retention: Retention
+
+
+@dataclass(frozen=True, slots=True)
 class StoredBackup:
     """A full backup that was just taken."""
 
@@ -107,11 +130,7 @@ class StoredBackup:
 
 
 async def take_backup(
-    client: Client,
-    stores: Sequence[Store],
-    packer: Packer,
-    work_dir: Path,
-    report_progress: ProgressCallback,
+    job: BackupJob,
     *,
     new_lineage: str = "",
     watched_lineage: str = "",
@@ -120,10 +139,9 @@ async def take_backup(
 ) -> StoredBackup:
     """Take a full backup of the cluster, verify it, and store it in at least one store.
 
-    `work_dir` needs disk space for three databases. The caller may know more of the cluster's
-    history than the snapshots show: `new_lineage` is the reason to start a new lineage, and
-    `watched_lineage` names the lineage whose every revision the caller has seen. If no store takes
-    the backup, `make_room` is called; if that frees anything, the upload is repeated.
+    The caller may know more of the cluster's history than the snapshots show: `new_lineage` is the
+    reason to start a new lineage, and `watched_lineage` names the lineage whose every revision it
+    has seen. If no store takes the backup and `make_room` frees anything, the upload is repeated.
 
     Raises:
         WireError: the Snapshot RPC failed.
@@ -131,23 +149,28 @@ async def take_backup(
         StoreError: no store accepted the backup.
         KvorumError, OSError: the test restore failed.
     """
+    stores, report_progress = job.stores, job.report_progress
     # List first, so that everything listed is older than the snapshot.
     names, lineages, primary = await to_daemon_thread(_read_stores, stores, report_progress)
-    view = await fetch_cluster_status(client)
+    view = await fetch_cluster_status(job.client)
     for warning in view.foreign_endpoints:
         report_progress(f"warning: {warning}")
-    with TemporaryDirectory(dir=work_dir, ignore_cleanup_errors=True) as temp_dir:
+    with TemporaryDirectory(dir=job.work_dir, ignore_cleanup_errors=True) as temp_dir:
         snapshot = Path(temp_dir, FULL)
-        download = _Download(client, view, choose_members(view), packer, snapshot, report_progress)
-        backup, position, boot_ms = await download.run()
+        backup, position, boot_ms = await _Download(job, view, choose_members(view), snapshot).run()
         backup = replace(backup, directory=new_directory_name(names, unix_ms()))
         backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
         watched = "" if backup.without_quorum else watched_lineage
         candidates = _candidates(backup, own, primary, watched)
-        backup = _with_lineage(
-            backup, candidates, position, snapshot, report_progress, new_lineage, watched
-        )
+        with open_input(snapshot) as database:
+            verdicts = [
+                Verdict.diverged(new_lineage)
+                if new_lineage
+                else _continues(lineage, backup, position, database, watched)
+                for lineage in candidates
+            ]
+        backup = _with_lineage(backup, candidates, verdicts, watched, report_progress)
         backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
         packed = Path(temp_dir, backup.file)
         owners = {backup.owner, *(owner for owner in primary if owner[0] == backup.cluster_id)}
@@ -198,72 +221,82 @@ def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
     return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
 
 
+def _continues(
+    lineage: Lineage, backup: Backup, position: Position, snapshot: DatabaseFile, watched: str
+) -> Verdict:
+    """Return whether a new full backup continues a lineage."""
+
+    def read_row(row: bytes) -> bytes | None:
+        return snapshot.get(KEY.name, row) or snapshot.get(KEY.name, row + TOMBSTONE_MARK)
+
+    if lineage.last.format < FORMAT:
+        return Verdict.unknown("its backups have format 1, which records too little to compare")
+    verdict = check_continuity(lineage, position, read_row, backup.compact_revision)
+    if verdict.is_diverged:
+        return verdict
+    if backup.compact_revision < lineage.last.compact_revision:
+        return Verdict.diverged("the compaction revision went back")
+    # No witness is needed if a watch has seen every revision since, or if no key was alive.
+    return SAME if lineage.id == watched or not lineage.witnesses else verdict
+
+
 def _with_lineage(
     backup: Backup,
     candidates: Sequence[Lineage],
-    position: Position,
-    snapshot: Path,
-    report_progress: ProgressCallback,
-    new_lineage: str,
+    verdicts: Sequence[Verdict],
     watched: str,
+    report_progress: ProgressCallback,
 ) -> Backup:
-    """Add the backup to the lineage that it continues, if any."""
-    reasons = []
-    with open_input(snapshot) as database:
-        for lineage in candidates:
-            is_watched = lineage.id == watched
-            reason = new_lineage or divergence(lineage, position, backup, database, is_watched)
-            if not reason:  # a watch has the revisions in between, even if they are not stored yet
-                gap = [] if is_watched else _gap(lineage, backup, report_progress)
-                return replace(backup, lineage=lineage.id, gap=gap)
-            reasons.append(f"this starts a new lineage, after {lineage.id}: {reason}")
-    if reasons and not backup.without_quorum:
-        report_progress(reasons[0])
-    elif reasons:
+    """Add the backup to the first lineage that it is known to continue, if any."""
+    for lineage, verdict in zip(candidates, verdicts, strict=True):
+        if verdict.is_same:
+            first, last = lineage.newest + 1, backup.oldest - 1
+            # A watch has the revisions in between, even if they are not stored yet.
+            gap = [first, last] if first <= last and lineage.id != watched else []
+            if gap:
+                report_progress(
+                    f"gap: revisions {first} to {last} were compacted, and are in no backup yet"
+                )
+            return replace(backup, lineage=lineage.id, gap=gap)
+    if candidates and not backup.without_quorum:
+        report_progress(
+            f"this starts a new lineage, after {candidates[0].id}: {verdicts[0].reason}"
+        )
+    elif candidates:
         newest = candidates[0].newest
         report_progress(f"this starts a separate lineage; the store has revision {newest}")
     return backup
-
-
-def _gap(lineage: Lineage, backup: Backup, report_progress: ProgressCallback) -> list[int]:
-    first, last = lineage.newest + 1, backup.oldest - 1
-    if first > last:
-        return []
-    report_progress(f"gap: revisions {first} to {last} were compacted, and are in no backup yet")
-    return [first, last]
 
 
 @dataclass(frozen=True, slots=True)
 class _Download:
     """Leaves a verified `snapshot`, and its packed form beside it."""
 
-    client: Client
+    job: BackupJob
     view: ClusterView
     members: Sequence[MemberView]
-    packer: Packer
     snapshot: Path
-    report_progress: ProgressCallback
 
     async def run(self) -> tuple[Backup, Position, int]:
         """Use the best member whose hash a second one confirms. The number is `boot_ms`."""
         sources: Sequence[tuple[MemberView, Position | None]] = await current_members(
-            self.client, self.view, self.members
+            self.job.client, self.view, self.members
         ) or [(one, None) for one in sorted(self.members, key=lambda one: -one.applied_index)]
         for source in sources[:-1]:
             try:
                 return await self._from(*source)
             except HashMismatchError as error:
-                self.report_progress(str(error))
+                self.job.report_progress(str(error))
         return await self._from(*sources[-1])
 
     async def _from(
         self, member: MemberView, position: Position | None
     ) -> tuple[Backup, Position, int]:
         """Use one member. `position` is None if it serves no linearizable read."""
-        client, view, snapshot = self.client, self.view, self.snapshot
+        client, view, snapshot = self.job.client, self.view, self.snapshot
         without_quorum = position is None
         role = ", which has no quorum" if without_quorum else _role(view, member)
-        self.report_progress(f"taking a backup from {member.label}{role}")
+        self.job.report_progress(f"taking a backup from {member.label}{role}")
         others = [other for other in self.members if other is not member and not other.is_learner]
         async with member_client(client, member) as source:
             position = position or await read_position(source, serializable=True)
@@ -286,7 +319,7 @@ class _Download:
                 )
                 if response is not None and (verified := await self._verify(backup, response)):
                     break
-                self.report_progress(
+                self.job.report_progress(
                     f"the member compacted revision {revision} before the copy was compared"
                 )
             else:
@@ -296,7 +329,7 @@ class _Download:
                 )
         witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
         if not witness and len(view.members) > 1:
-            self.report_progress(f"no second member could confirm the hash of {member.label}")
+            self.job.report_progress(f"no second member could confirm the hash of {member.label}")
         return replace(verified, cross_checked_with=witness), position, started.boot_ms
 
     def _describe(self, member: MemberView, position: Position) -> Backup:
@@ -304,7 +337,7 @@ class _Download:
         voters = [f"{voter.label}={url}" for voter in self.view.voters for url in voter.peer_urls]
         return Backup(
             directory="",
-            file=FULL + self.packer.suffix,
+            file=FULL + self.job.packer.suffix,
             cluster_id=position.cluster_id,
             member=member.label,
             revision=0,
@@ -325,15 +358,15 @@ class _Download:
         cluster_id = f"{response.header.cluster_id:x}"
         backup = replace(backup, cluster_id=cluster_id, hash_kv=response.hash)
         packed, is_equal = await asyncio.gather(
-            asyncio.to_thread(_pack, self.packer, self.snapshot, backup),
+            asyncio.to_thread(_pack, self.job.packer, self.snapshot, backup),
             self._restore(backup),
             return_exceptions=True,  # both must have ended before the files are reused
         )
         # If the restored member has the hash, so has the file, which saves a pass over it.
-        verdict = is_equal is True or await matches_hash(
-            response, self.snapshot, None, backup.revision
-        )
-        if verdict is False:
+        verdict = SAME
+        if is_equal is not True:
+            verdict = await compare_hash(response, self.snapshot, None, backup.revision)
+        if verdict.is_diverged:
             raise HashMismatchError(
                 f"the snapshot of {backup.member} does not match that member's hash"
             )
@@ -341,7 +374,7 @@ class _Download:
             raise packed
         if isinstance(is_equal, BaseException):
             raise is_equal
-        return packed if verdict else None
+        return packed if verdict.is_same else None
 
     async def _restore(self, backup: Backup) -> bool:
         with TemporaryDirectory(dir=self.snapshot.parent, ignore_cleanup_errors=True) as temp_dir:
@@ -380,10 +413,10 @@ async def _cross_check(
             response.compact_revision,
         ):
             return other.label
-        verdict = await matches_hash(other_hash, snapshot, None, revision)
-        if verdict:
+        verdict = await compare_hash(other_hash, snapshot, None, revision)
+        if verdict.is_same:
             return other.label
-        differing += [other.label] if verdict is False else []
+        differing += [other.label] if verdict.is_diverged else []
     if differing:
         raise HashMismatchError(
             f"{member.label} differs from {', '.join(differing)} at revision {revision}, so it is"
@@ -393,13 +426,9 @@ async def _cross_check(
 
 
 def _role(view: ClusterView, member: MemberView) -> str:
-    if member.id == view.leader_id:
-        return (
-            ", the leader: no follower is healthy and free of alarms"
-            if len(view.members) > 1
-            else ""
-        )
-    return ", a follower"
+    if member.id != view.leader_id:
+        return ", a follower"
+    return ", the leader: no follower is healthy and free of alarms" if view.members[1:] else ""
 
 
 async def receive_snapshot(source: Client, path: Path) -> Timestamp:
@@ -434,23 +463,15 @@ async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool
         OperationError: it does not start.
         VerificationError: the hashes differ.
     """
-    compacted, revision = backup.compact_revision, backup.revision
+    revision = backup.revision
     start = partial(run_offline_member, "hash", data_dir, str(revision), timeout_s=START_S_MAX)
     restored_hash = int(await to_daemon_thread(start))
     # They differ, for one, if the source member had compacted further than its snapshot.
     if restored_hash == backup.hash_kv:
         return True
-
-    def agrees() -> bool:
-        with open_input(snapshot) as copy:
-            # With no live key, the hash changes while the member finishes a compaction.
-            same = hash_at(copy, revision, compacted) == restored_hash
-            return same or (compacted > 0 and not has_keys(copy, revision))
-
-    if not await asyncio.to_thread(agrees):
-        raise VerificationError(
-            f"a member on the restored copy has different keys at revision {revision}"
-        )
+    response = HashKVResponse(hash=restored_hash, compact_revision=backup.compact_revision)
+    if (verdict := await compare_hash(response, snapshot, None, revision)).is_diverged:
+        raise VerificationError(f"a member on the restored copy has {verdict.reason}")
     return False
 
 
@@ -482,9 +503,7 @@ def _put(backup: Backup, packed: Path, store: Store) -> None:
     snapshot, manifest = (f"{backup.directory}/{file}" for file in (backup.file, MANIFEST))
     try:
         put_verified(store, snapshot, packed, backup.sha256)
-        with NamedTemporaryFile(buffering=0) as file:  # a slow store outlives the directory
-            file.write(backup.manifest())
-            put_verified(store, manifest, Path(file.name))
+        put_bytes(store, manifest, backup.manifest())
     except StoreError:
         with suppress(StoreError):  # on a full store, the snapshot would block the next one
             store.remove(manifest)

@@ -9,12 +9,10 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
-from kvorum.client import Client
-from kvorum.clock import unix_ms
 from kvorum.ops.backup.catalog.fetch import check_files
 from kvorum.ops.backup.catalog.layout import (
     FULL,
@@ -28,14 +26,9 @@ from kvorum.ops.backup.catalog.layout import (
     time_of,
 )
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
-from kvorum.ops.backup.full.backup import StoredBackup
-from kvorum.ops.backup.full.sources import is_corrupt
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError, Upload
-from kvorum.ops.backup.stores.fanout import put_marker
+from kvorum.ops.backup.stores.fanout import put_bytes
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.backup.threads import to_daemon_thread
-from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import ProgressCallback
 
 ALWAYS_KEPT: Final = 3
 """Tiered retention always keeps this many recent backups, even if the clock jumps ahead."""
@@ -116,50 +109,6 @@ def is_abandoned(upload: Upload, now: datetime, *, needs_room: bool) -> bool:
     )
 
 
-async def apply_retention(
-    client: Client,
-    store: Store,
-    retention: Retention,
-    taken: StoredBackup,
-    in_use: Collection[str],
-    report_progress: ProgressCallback,
-) -> bool:
-    """Clean a store up after a full backup, even if that did not fit. The caller has the lock.
-
-    Returns:
-        Whether anything was removed.
-
-    Raises:
-        WireError, StoreError, CorruptionError: not everything was removed.
-    """
-    now, needs_room = datetime.fromtimestamp(unix_ms() / 1000, UTC), store not in taken.stores
-    has_aborted = await to_daemon_thread(_abort_uploads, store, now, needs_room, report_progress)
-    if is_corrupt(await fetch_cluster_status(client)):
-        report_progress(f"retention skipped for {store.url}: the CORRUPT alarm is active")
-        return has_aborted
-    expired = await to_daemon_thread(
-        remove_expired, store, retention, taken.backup, in_use, now, taken.owners
-    )
-    for directory in expired:
-        report_progress(f"removed {directory} from {store.url}")
-    return has_aborted or bool(expired)
-
-
-def _abort_uploads(
-    store: Store, now: datetime, needs_room: bool, report_progress: ProgressCallback
-) -> bool:
-    has_aborted = False
-    try:
-        for upload in store.uploads():
-            if is_abandoned(upload, now, needs_room=needs_room):
-                store.abort(upload)
-                has_aborted = True
-                report_progress(f"removed the abandoned upload {upload.name} from {store.url}")
-    except StoreError as error:  # this takes permissions that a backup does not need
-        report_progress(f"warning: abandoned uploads were not cleaned up: {error}")
-    return has_aborted
-
-
 def remove_expired(
     store: Store,
     retention: Retention,
@@ -203,14 +152,21 @@ def remove_expired(
     ]
     with suppress(StoreError):  # a full store may take them only afterwards
         while markers:
-            put_marker(store, markers[-1])
+            put_bytes(store, markers[-1])
             markers.pop()
-    for directory in (*expired, *incomplete):
-        # Latest segment first, snapshot last: after an interruption the rest is still valid.
-        segments = [segment.name for segment in reversed(parse_segments(files[directory]))]
-        rest = sorted(set(files[directory]).difference(segments), key=lambda one: one != MANIFEST)
-        for file in (*segments, *rest):
-            store.remove(f"{directory}/{file}")
+    for directory in expired:
+        _remove_backup(store, directory, files[directory])
+    with suppress(StoreError):  # a store without deletes is no reason to fail
+        for directory in incomplete:
+            _remove_backup(store, directory, files[directory])
     for marker in markers:
-        put_marker(store, marker)
+        put_bytes(store, marker)
     return expired
+
+
+def _remove_backup(store: Store, directory: str, files: Sequence[str]) -> None:
+    """Remove the latest segment first, the snapshot last: what an interruption leaves is valid."""
+    segments = [segment.name for segment in reversed(parse_segments(files))]
+    rest = sorted(set(files).difference(segments), key=lambda one: one != MANIFEST)
+    for file in (*segments, *rest):
+        store.remove(f"{directory}/{file}")

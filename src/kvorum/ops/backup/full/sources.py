@@ -16,6 +16,7 @@ from kvorum.errors import CompactedError, WireError
 from kvorum.ops.backup.catalog.position import Position, read_position
 from kvorum.ops.cluster_status import NO_QUORUM, ClusterView, MemberView, member_client
 from kvorum.ops.errors import OperationError
+from kvorum.ops.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import CORRUPT, HashKVResponse, StatusResponse
 from kvorum.proto.versions import Version
 
@@ -122,18 +123,19 @@ async def fetch_hash(
     return None
 
 
-async def matches_hash(
+async def compare_hash(
     response: HashKVResponse | None, database: Path, changes: Path | None, revision: int
-) -> bool | None:
-    """Return whether a snapshot plus `changes` has a member's hash; None if undecidable."""
+) -> Verdict:
+    """Compare a snapshot plus `changes` with a member's hash."""
     if response is None:
-        return None
+        return Verdict.unknown(f"the member has no hash of revision {revision}")
 
-    def compare() -> bool | None:
+    def compare() -> Verdict:
         with open_input(database) as base, PointInTimeView(base, changes, revision) as copy:
             if hash_at(copy, revision, response.compact_revision) == response.hash:
-                return True
-            # With no live key, the hash depends on what a compaction has not removed yet.
-            return None if response.compact_revision > 0 and not has_keys(copy, revision) else False
+                return SAME
+            if response.compact_revision > 0 and not has_keys(copy, revision):
+                return Verdict.unknown("with no live key, the hash changes during a compaction")
+            return Verdict.diverged(f"different keys at revision {revision}")
 
     return await asyncio.to_thread(compare)

@@ -7,12 +7,10 @@ from __future__ import annotations
 
 from collections.abc import Collection, Sequence
 from contextlib import suppress
-from datetime import UTC, datetime
 from itertools import permutations
 from pathlib import Path
 from tempfile import NamedTemporaryFile
 
-from kvorum.clock import unix_ms
 from kvorum.errors import CorruptionError, KvorumError
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.fetch import download
@@ -27,6 +25,7 @@ from kvorum.ops.backup.catalog.layout import (
     removed_through,
 )
 from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage, retention_time
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
 from kvorum.ops.backup.stores.fanout import put_verified
@@ -73,7 +72,7 @@ class StoreSync:
                 known = backups.get(backup.directory, backup)
                 if backup.owner in owners and backup.newest >= known.newest:
                     backups[backup.directory] = backup
-        now = retention_time(backups.values(), datetime.fromtimestamp(unix_ms() / 1000, UTC))
+        now = retention_time(backups.values(), utc_now())
         lineages = group_lineages(sorted(backups.values(), key=lambda backup: backup.order))
         errors: list[KvorumError] = []
         for source, target in permutations(self._stores, 2):

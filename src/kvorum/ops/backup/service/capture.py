@@ -193,8 +193,9 @@ class Capture:
         position = await read_position(source)
         if known is not None:
             reached = max(captured, known.revision)
-            if reason := position.divergence(known.cluster_id, reached, known.raft_offset_min):
-                raise DivergedError(reason)
+            verdict = position.follows(known.cluster_id, reached, known.raft_offset_min)
+            if verdict.is_diverged:  # otherwise the watch verifies it
+                raise DivergedError(verdict.reason)
         if has_corrupt_alarm(position.status, position.status.header.member_id):
             raise OperationError("the member has a CORRUPT alarm")
         if self.polls and (self.polls[-1][1] == position.revision or len(self.polls) >= POLLS_MAX):

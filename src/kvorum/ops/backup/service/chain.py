@@ -22,15 +22,21 @@ from kvorum.ops.backup.catalog.layout import (
 )
 from kvorum.ops.backup.catalog.timeline import clock_step_ms
 from kvorum.ops.backup.full.backup import StoredBackup
-from kvorum.ops.backup.full.sources import choose_members, fetch_hash, matches_hash
+from kvorum.ops.backup.full.sources import choose_members, compare_hash, fetch_hash
 from kvorum.ops.backup.service.incremental import SpooledSegment
 from kvorum.ops.backup.service.mirror import Mirror
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import Work, put_marker, put_verified, run_on_stores
+from kvorum.ops.backup.stores.fanout import (
+    Work,
+    put_bytes,
+    put_verified,
+    run_on_stores,
+    to_daemon_thread,
+)
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.backup.threads import to_daemon_thread
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.verdict import SAME
 
 
 class Chain:
@@ -75,7 +81,7 @@ class Chain:
 
         def put(store: Store) -> None:
             if step_ms:  # first, because the segment's times are wrong without it
-                put_marker(store, f"{self.backup.directory}/{clock_step_name(segment)}")
+                put_bytes(store, f"{self.backup.directory}/{clock_step_name(segment)}")
             put_verified(store, f"{self.backup.directory}/{name}", spooled.path)
 
         self.complete &= await self._run(put)
@@ -132,13 +138,15 @@ class Chain:
             full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
             if not await self._read_back(stored, unpacker, mirror, full, changes):
                 return True
-            verdict = await matches_hash(response, full, changes, revision)
-            for member in others if verdict is False else ():
-                response = await fetch_hash(client, member, revision, compacted)
-                verdict = verdict or bool(await matches_hash(response, full, changes, revision))
-        if verdict:
+            verdict = await compare_hash(response, full, changes, revision)
+            for member in others:
+                if verdict.is_diverged:  # that member may be the one at fault
+                    response = await fetch_hash(client, member, revision, compacted)
+                    if (await compare_hash(response, full, changes, revision)).is_same:
+                        verdict = SAME
+        if verdict.is_same:
             self.verified = revision
-        return verdict is not False
+        return not verdict.is_diverged
 
     async def _read_back(
         self,
@@ -181,4 +189,4 @@ class Chain:
     async def refute(self) -> None:
         """Mark the segments that no hash has confirmed, so that they are never restored."""
         name = f"{self.backup.directory}/{REFUTED}{self.verified}"
-        await self._run(lambda store: put_marker(store, name))
+        await self._run(lambda store: put_bytes(store, name))

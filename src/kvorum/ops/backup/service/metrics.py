@@ -25,8 +25,8 @@ _TEXTS: Final = {
     "stores_differ": "1 while the primary and secondary stores are out of sync.",
     "healthy": "1 while a store can restore a recent revision of the cluster.",
 }
-
-
+_DETAILS: Final = ("next_full", "lineage", "last_error")
+"""What only the JSON form has."""
 _LEGACY_NAMES: Final = {
     "lag_seconds": "seconds_behind",
     "segments_total": "pieces_total",
@@ -39,17 +39,13 @@ _TEXTS.update(
 )
 
 
-def _silence(_: str) -> None:
-    return
-
-
 @dataclass(slots=True)
 class ServiceMetrics:
     """The metrics and the pending errors of one run of the service."""
 
     healthy_s_max: float
     """The largest lag at which the service is still healthy."""
-    log: ProgressCallback = _silence
+    log: ProgressCallback = lambda _: None
     covered_revision: int = 0
     full_revision: int = 0
     full_time_seconds: float = 0.0
@@ -107,25 +103,8 @@ class ServiceMetrics:
 
     def document(self) -> dict[str, Any]:
         """Return the status page's JSON form."""
-        document = {
-            "covered_revision": self.covered_revision,
-            "lag_seconds": self.lag_seconds,
-            "full_revision": self.full_revision,
-            "full_time_seconds": self.full_time_seconds,
-            "full_due_time_seconds": self.full_due_time_seconds,
-            "full_size_bytes": self.full_size_bytes,
-            "full_backups_total": self.full_backups_total,
-            "segments_total": self.segments_total,
-            "segments_size_bytes_total": self.segments_size_bytes_total,
-            "verified_revision": self.verified_revision,
-            "failures_total": self.failures_total,
-            "gaps_total": self.gaps_total,
-            "stores_differ": self.stores_differ,
-            "healthy": self.healthy,
-            "next_full": self.next_full,
-            "lineage": self.lineage,
-            "last_error": self.last_error,
-        }
+        names = [name for name in _TEXTS if name not in _LEGACY_NAMES.values()]
+        document = {name: getattr(self, name) for name in (*names, *_DETAILS)}
         return with_legacy_fields(document, **_LEGACY_NAMES)
 
     def to_prometheus(self) -> str:

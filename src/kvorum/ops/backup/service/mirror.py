@@ -56,5 +56,5 @@ def _version(store: Store, name: str) -> int:
     """Return a number that changes when a local file is written. Asking a remote store costs."""
     if not isinstance(store, DirectoryStore):
         return 0
-    with translate_store_errors(store.url):
+    with translate_store_errors(store.url, f"read {name}"):
         return (store.directory / name).stat().st_ctime_ns

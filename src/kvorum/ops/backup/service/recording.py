@@ -8,17 +8,15 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Iterator, Sequence
+from collections.abc import Awaitable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import mkdtemp
 from typing import Final
 
-from kvorum.client import Client
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError, WireError
-from kvorum.ops.backup.catalog.codec import Packer
-from kvorum.ops.backup.full.backup import StoredBackup
+from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.service.auth_state import AuthState, has_auth_changed, read_auth_state
 from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.service.chain import Chain
@@ -27,7 +25,6 @@ from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.mirror import Mirror
 from kvorum.ops.backup.service.tasks import Backoff, race
-from kvorum.ops.backup.stores.store import Store
 
 OPEN_S_MAX: Final = 10.0
 """How long a full backup waits for the watch. Without quorum it is taken anyway."""
@@ -50,22 +47,16 @@ class Recording:
     """
 
     def __init__(
-        self,
-        client: Client,
-        stores: Sequence[Store],
-        packer: Packer,
-        incremental: IncrementalOptions,
-        work_dir: Path,
-        metrics: ServiceMetrics,
+        self, job: BackupJob, incremental: IncrementalOptions, metrics: ServiceMetrics
     ) -> None:
-        self._client, self._stores, self._packer = client, stores, packer
+        self._client, self._stores, self._packer = job.client, job.stores, job.packer
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
-        self._directory = Path(mkdtemp(dir=work_dir))
+        self._directory = Path(mkdtemp(dir=job.work_dir))
         self._mirror = Mirror(self._directory / "mirror")
-        self._leases = LeaseTtls(client, metrics)
-        self._spool = Spool(self._directory, packer, self._leases, incremental, metrics)
-        self._capture = Capture(client, self._spool, incremental.interval_s, metrics)
+        self._leases = LeaseTtls(job.client, metrics)
+        self._spool = Spool(self._directory, job.packer, self._leases, incremental, metrics)
+        self._capture = Capture(job.client, self._spool, incremental.interval_s, metrics)
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
         self.has_auth_changed = False
@@ -207,10 +198,9 @@ class Recording:
         if self.broken or not capture.first or not self._is_polled_since(chain.taken_s):
             return
         assert capture.position is not None
-        if reason := capture.position.divergence(
-            backup.cluster_id, backup.revision, backup.raft_offset
-        ):
-            self._break(DivergedError(reason))
+        verdict = capture.position.follows(backup.cluster_id, backup.revision, backup.raft_offset)
+        if verdict.is_diverged:
+            self._break(DivergedError(verdict.reason))
         elif max(self._spool.released, capture.first - 1) > backup.revision:
             self._break(BrokenChainError(f"revision {backup.revision + 1} was not captured"))
         else:

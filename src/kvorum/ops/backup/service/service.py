@@ -5,30 +5,26 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Coroutine, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
-from datetime import UTC, datetime
-from itertools import filterfalse
-from pathlib import Path
+from dataclasses import replace
 from typing import Any, Final
 
-from kvorum.client import Client
-from kvorum.clock import monotonic_s, unix_ms
+from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
-from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.layout import Owner
-from kvorum.ops.backup.full.backup import StoredBackup, take_backup
-from kvorum.ops.backup.full.retention import Retention, apply_retention
-from kvorum.ops.backup.full.sync_stores import StoreSync
+from kvorum.ops.backup.catalog.timeline import utc_now
+from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
+from kvorum.ops.backup.full.upkeep import Upkeep
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.recording import Recording
 from kvorum.ops.backup.service.tasks import Backoff, race
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import is_busy, wait_until_idle
+from kvorum.ops.backup.stores.fanout import to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.lock import StoreLock
 from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.errors import RefusedError
 from kvorum.rules.schedule import Schedule
 
 POLL_S: Final = 0.1
@@ -46,30 +42,18 @@ STEADY_S: Final = 60.0
 """Unscheduled full backups back off to one per this many seconds."""
 
 
-@dataclass(frozen=True, slots=True, kw_only=True)
-class ServiceOptions:
-    """The service's schedule, incremental options and retention."""
-
-    schedule: Schedule
-    incremental: IncrementalOptions
-    retention: Retention
-
-
 class Service:
     """The backup service. After it stops, `metrics.last_error` says what was not stored."""
 
     def __init__(
-        self,
-        client: Client,
-        stores: Sequence[Store],
-        packer: Packer,
-        plan: ServiceOptions,
-        work_dir: Path,
-        metrics: ServiceMetrics,
+        self, job: BackupJob, schedule: Schedule, pace: IncrementalOptions, metrics: ServiceMetrics
     ) -> None:
-        self._client, self._stores, self._packer = client, stores, packer
-        self._plan, self._work_dir, self._metrics = plan, work_dir, metrics
-        self._locks = [StoreLock(store, work_dir, metrics.report_progress) for store in stores]
+        self._job = replace(job, report_progress=metrics.report_progress)
+        self._stores, self._metrics = job.stores, metrics
+        self._schedule, self._pace = schedule, pace
+        self._upkeep = Upkeep(self._job, keeps_locks=True)
+        self._locks = list(self._upkeep.locks.values())
+        self._cluster_id = ""
         self._recording: Recording | None = None
         self._newest: StoredBackup | None = None
         self._divergence = ""
@@ -79,9 +63,6 @@ class Service:
         self._has_store, self._has_new_full = asyncio.Event(), asyncio.Event()
         self._owners: set[Owner] = set()
         """The lineages to synchronize, including those from before a change of the cluster ID."""
-        self._sync = StoreSync(
-            stores, plan.retention, work_dir, metrics.report_progress, is_encrypted=packer.encrypts
-        )
 
     async def run(self, ending: asyncio.Event) -> None:
         """Take backups until `ending` is set, then store the remaining changes and return.
@@ -106,12 +87,15 @@ class Service:
         activity = f"claim {lock.store.url}"
         while True:
             try:
-                await lock.renew()
-            except StoreError as error:
+                if not self._cluster_id:
+                    self._cluster_id = f"{(await fetch_cluster_status(self._job.client)).id:x}"
+                await lock.renew(self._cluster_id)
+            except RefusedError:
+                raise
+            except (KvorumError, OSError) as error:
                 self._metrics.failed(activity, str(error))
             else:
                 self._metrics.succeeded(activity)
-            if lock.is_uncontested:
                 self._has_store.set()
             await asyncio.sleep(lock.interval_s)
 
@@ -121,14 +105,7 @@ class Service:
         self._metrics.errors.setdefault("full", "no full backup was stored yet")
         await race(self._has_store.wait(), ending.wait())
         while not ending.is_set():
-            recording = self._recording = Recording(
-                self._client,
-                self._stores,
-                self._packer,
-                self._plan.incremental,
-                self._work_dir,
-                self._metrics,
-            )
+            recording = self._recording = Recording(self._job, self._pace, self._metrics)
             await race(recording.run(), self._record(recording, ending))
 
     async def _record(self, recording: Recording, ending: asyncio.Event) -> None:
@@ -162,12 +139,7 @@ class Service:
         if self._metrics.stores_differ:
             await self._sync_stores()
         await recording.audit()
-        for activity in (
-            "watch",
-            "leases",
-            "audit",
-            "check",
-        ):  # what they missed was stored after all
+        for activity in ("watch", "leases", "audit", "check"):  # what they missed is stored now
             self._metrics.succeeded(activity)
 
     async def _take_all(self, recording: Recording) -> None:
@@ -188,21 +160,17 @@ class Service:
         metrics, auth = self._metrics, await recording.read_auth()
         with recording.pinned():
             taken = await take_backup(
-                self._client,
-                self._stores,
-                self._packer,
-                self._work_dir,
-                metrics.report_progress,
+                self._job,
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,
-                make_room=self._make_room,
+                make_room=lambda taken: self._upkeep.make_room(self._stores, taken, self._in_use()),
             )
             recording.attach(taken, auth)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
             metrics.gaps_total += 1
         backup, self._newest = taken.backup, taken
-        self._owners = self._owners | taken.owners
+        self._owners, self._cluster_id = self._owners | taken.owners, backup.cluster_id
         self._unpruned = set(self._stores)
         self._has_new_full.set()
         if backup.without_quorum:
@@ -217,12 +185,12 @@ class Service:
 
     async def _wait_until_due(self, recording: Recording) -> bool:
         """Wait until a full backup is due. Return whether only users and roles call for it."""
-        started_s, started = monotonic_s(), _now()
-        due = self._plan.schedule.next(started)
+        started_s, started = monotonic_s(), utc_now()
+        due = self._schedule.next(started)
         while not (recording.broken or recording.wants_full or recording.has_auth_changed):
-            now = _now()
+            now = utc_now()
             if now < started:  # the clock was set back
-                started, due = now, self._plan.schedule.next(now)
+                started, due = now, self._schedule.next(now)
             self._metrics.next_full = f"{due:%Y-%m-%dT%H:%M:%SZ}"
             self._metrics.full_due_time_seconds = due.timestamp()
             if now >= due:
@@ -230,11 +198,11 @@ class Service:
             await asyncio.sleep(POLL_S)
         if recording.has_auth_changed and recording.broken is None:
             self._metrics.report_progress("users or roles have changed; taking a full backup")
-        self._metrics.full_due_time_seconds = _now().timestamp()
+        self._metrics.full_due_time_seconds = utc_now().timestamp()
         if monotonic_s() - started_s >= STEADY_S:
             self._unscheduled.reset()
         await self._unscheduled.wait()
-        return not recording.wants_full and _now() < due
+        return not recording.wants_full and utc_now() < due
 
     # The stores.
 
@@ -252,25 +220,24 @@ class Service:
             idle = await self._wait_for_stores()
             if self._metrics.stores_differ or has_new_full:
                 await self._sync_stores(idle)
-            for store in self._unpruned.intersection(idle, self._prunable()):
+            for store in self._unpruned.intersection(idle):
                 await self._apply_retention(store, self._newest)
 
     async def _apply_retention(self, store: Store, taken: StoredBackup) -> None:
         # Repeat while the previous backup receives segments, or the store lacks the new one.
-        is_final = len(self._in_use(taken)) == 1 and (
+        is_final = self._in_use() <= {taken.backup.directory} and (
             store in taken.stores or not self._metrics.stores_differ
         )
-        is_done = await self._attempt(f"retention {store.url}", self._prune(store, taken))
+        pruning = self._upkeep.prune(store, taken, self._in_use())
+        is_done = await self._attempt(f"retention {store.url}", pruning)
         if is_done and is_final and taken is self._newest:
             self._unpruned.discard(store)
 
     async def _retry_retention(self) -> None:
         """Keep an outage that is over from deciding the exit code."""
-        for lock in self._locks:
-            if f"retention {lock.store.url}" in self._metrics.errors and self._newest is not None:
-                with suppress(KvorumError):
-                    await lock.renew()
-                    await self._apply_retention(lock.store, self._newest)
+        for store in self._stores:
+            if f"retention {store.url}" in self._metrics.errors and self._newest is not None:
+                await self._apply_retention(store, self._newest)
 
     async def _wait_for_stores(self) -> list[Store]:
         """Return the stores that have finished what the others did not wait for."""
@@ -283,37 +250,16 @@ class Service:
     async def _sync_stores(self, idle: Sequence[Store] = ()) -> None:
         if len(idle or await self._wait_for_stores()) < len(self._stores):
             self._metrics.stores_differ = 1  # a copy would repeat its upload
-        elif await self._attempt("copy", to_daemon_thread(self._sync.run, self._owners)):
+        elif await self._attempt("copy", self._upkeep.sync(self._owners)):
             if self._recording is not None:
                 await self._attempt("audit", self._recording.audit())
             self._metrics.stores_differ = 0
         else:
             self._metrics.stores_differ = 1
 
-    def _prunable(self) -> list[Store]:
-        return [one.store for one in self._locks if one.is_uncontested]
-
-    def _in_use(self, taken: StoredBackup) -> set[str]:
+    def _in_use(self) -> set[str]:
         assert self._recording is not None
-        return {
-            taken.backup.directory,
-            *(chain.backup.directory for chain in self._recording.chains),
-        }
-
-    async def _prune(self, store: Store, taken: StoredBackup) -> bool:
-        retention, report_progress = self._plan.retention, self._metrics.report_progress
-        return await apply_retention(
-            self._client, store, retention, taken, self._in_use(taken), report_progress
-        )
-
-    async def _make_room(self, taken: StoredBackup) -> bool:
-        has_room = False
-        for store in filterfalse(is_busy, self._prunable()):
-            try:
-                has_room |= await self._prune(store, taken)
-            except KvorumError as error:
-                self._metrics.report_progress(f"retention failed: {error}")
-        return has_room
+        return {chain.backup.directory for chain in self._recording.chains}
 
     async def _attempt(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
         try:
@@ -343,7 +289,3 @@ class Service:
 
 async def _release_all(locks: Sequence[StoreLock]) -> None:
     await asyncio.gather(*(lock.release() for lock in locks))
-
-
-def _now() -> datetime:
-    return datetime.fromtimestamp(unix_ms() / 1000, UTC)

@@ -32,15 +32,16 @@ class StoreError(KvorumError):
 
 
 @contextmanager
-def translate_store_errors(url: str) -> Iterator[None]:
-    """Translate the errors of a store's library into StoreError."""
+def translate_store_errors(url: str, request: str) -> Iterator[None]:
+    """Translate the errors of a store's library into StoreError. `request` is like `read NAME`."""
     try:
         yield
     except (KvorumError, AssertionError, AttributeError, NameError):
         raise  # the last three are bugs, which retrying would hide forever
     except Exception as error:  # each library has errors of its own
         reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-        raise StoreError(f"the store {url}: {reason or type(error).__name__}") from error
+        reason = reason or type(error).__name__
+        raise StoreError(f"the store {url}: cannot {request}: {reason}") from error
 
 
 def temp_name(name: str) -> str:

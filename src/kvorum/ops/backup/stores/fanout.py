@@ -7,28 +7,36 @@ until that returns: whether it is slow or dead is for its transport's timeouts t
 
 from __future__ import annotations
 
+import asyncio
 import hashlib
 from collections.abc import Callable, Sequence
+from concurrent.futures import Future, as_completed, wait
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from tempfile import NamedTemporaryFile
-from threading import Thread
-from typing import Final
+from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
-from kvorum.clock import monotonic_s
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.store import Store, digest_of
+from kvorum.ops.backup.stores.store import DirectoryStore, Store, digest_of
 from kvorum.ops.errors import ProgressCallback
+from kvorum.threads import start_call
+
+T = TypeVar("T")
 
 GRACE_S: Final = 10.0
 """How long to wait for the other stores after the first success."""
 
 Work = Callable[[Store], object]
-Results = SimpleQueue[tuple[Store, Exception | None]]
 
-_behind: WeakKeyDictionary[Store, Thread] = WeakKeyDictionary()
-"""The thread of each store that fell behind."""
+_behind: WeakKeyDictionary[Store, Future[object]] = WeakKeyDictionary()
+"""The call of each store that fell behind."""
+
+
+async def to_daemon_thread(work: Callable[..., T], *arguments: object) -> T:
+    """Run a blocking call in a daemon thread, so that a hung store cannot block process exit."""
+    return await asyncio.wrap_future(start_call(partial(work, *arguments)))
 
 
 def run_on_stores(
@@ -46,42 +54,24 @@ def run_on_stores(
     Raises:
         StoreError: it failed on all of them.
     """
-    if len(stores) == 1:
-        work(stores[0])
-        return set(stores)
-    errors, waiting, done, results = [], dict[Store, Thread](), set[Store](), Results()
+    calls = {store: start_call(partial(work, store)) for store in stores if not is_busy(store)}
+    for call in as_completed(calls.values()):
+        if call.exception() is None:
+            wait(calls.values(), grace_s)
+            break
+    done, errors = set(), []
     for store in stores:
-        if is_busy(store):
-            errors.append(
-                StoreError(
+        try:
+            if store not in calls or not calls[store].done():
+                _behind[store] = calls.get(store) or _behind[store]
+                raise StoreError(
                     f"the store {store.url} is not responding in time; it will be synced later"
                 )
-            )
-            continue
-        waiting[store] = Thread(target=_run, args=(store, work, results), daemon=True)
-        waiting[store].start()
-    deadline_s: float | None = None
-    while waiting:
-        try:
-            store, error = results.get(
-                timeout=None if deadline_s is None else max(deadline_s - monotonic_s(), 0)
-            )
-        except Empty:
-            break
-        del waiting[store]
-        if error is None:
+            calls[store].result()
             done.add(store)
-            deadline_s = deadline_s or monotonic_s() + grace_s
-        elif isinstance(error, StoreError):
+        except StoreError as error:
             errors.append(error)
-        else:
-            raise error
-    _behind.update(waiting)
-    errors += [
-        StoreError(f"the store {item.url} is not responding in time; it will be synced later")
-        for item in waiting
-    ]
-    if deadline_s is None:
+    if not done:
         raise errors[0]
     for failure in errors:
         report_progress(str(failure))
@@ -90,23 +80,12 @@ def run_on_stores(
 
 def is_busy(store: Store) -> bool:
     """Return whether a store is still at work that `run_on_stores` did not wait for."""
-    return store in _behind and _behind[store].is_alive()
+    return not wait_until_idle(store, 0)
 
 
 def wait_until_idle(store: Store, timeout_s: float | None = None) -> bool:
     """Wait for the work that a store is busy with now. Return whether it has ended."""
-    if (thread := _behind.get(store)) is not None:
-        thread.join(timeout_s)
-    return thread is None or not thread.is_alive()
-
-
-def _run(store: Store, work: Work, results: Results) -> None:
-    try:
-        work(store)
-    except Exception as error:  # re-raised by the caller
-        results.put((store, error))
-    else:
-        results.put((store, None))
+    return store not in _behind or bool(wait([_behind[store]], timeout_s).done)
 
 
 def sha256_of(path: Path) -> str:
@@ -121,7 +100,15 @@ def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
         StoreError: the write failed, or the checksum differs; the file is then removed.
     """
     expected = sha256 or sha256_of(path)  # first: a hung store may outlive the file
-    store.put(name, path)
+    try:
+        store.put(name, path)
+    except StoreError:
+        # An earlier attempt may have arrived and lost only its response. A store without overwrites
+        # then denies every retry. In a directory, though, it may be the fsync that failed.
+        with suppress(StoreError):
+            if not isinstance(store, DirectoryStore) and digest_of(store, name) == expected:
+                return
+        raise
     if digest_of(store, name) != expected:
         store.remove(name)
         raise StoreError(
@@ -129,7 +116,8 @@ def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
         )
 
 
-def put_marker(store: Store, name: str) -> None:
-    """Store an empty file, whose name is the information. It fits on a full disk."""
-    with NamedTemporaryFile() as empty:
-        store.put(name, Path(empty.name))
+def put_bytes(store: Store, name: str, content: bytes = b"") -> None:
+    """Store and verify a small file. An empty one is a marker, which fits on a full disk."""
+    with NamedTemporaryFile(buffering=0) as file:
+        file.write(content)
+        put_verified(store, name, Path(file.name))

@@ -1,8 +1,15 @@
-"""The store lock: only one service uses a store, and only the holder applies retention.
+"""The lock of one cluster in a store. It admits one service, and only its holder applies retention.
 
-For a directory it is a file lock, released when the process exits. For a remote store it is an
-object that the holder rewrites every `HEARTBEAT_S`; a contender watches whether it changes. No
-clocks are compared, and the lock of a killed service is taken over after `EXPIRY_S`.
+A lock has a scope, which is a path. Two locks conflict if one's scope starts with the other's:
+
+    ()                  the whole store, as release 0.3.0 and older lock it
+    (cluster,)          all lineages with a cluster ID, in the cluster's primary store
+    (cluster, primary)  in a secondary store, those that come from one primary store. Clusters that
+                        were started with the same flags have the same ID, and may share it.
+
+In a directory these are file locks, which end with the process: an exclusive one for the scope, and
+a shared one for each scope above. In a remote store a lock is an object that the holder rewrites
+every `HEARTBEAT_S`, and a contender watches whether it changes. So no clocks are compared.
 """
 
 from __future__ import annotations
@@ -12,20 +19,21 @@ import errno
 import secrets
 import socket
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
+from kvorum.ops.backup.stores.fanout import to_daemon_thread
+from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
-from kvorum.ops.backup.stores.store import DirectoryStore, RemoteStore, Store
-from kvorum.ops.backup.threads import to_daemon_thread
+from kvorum.ops.backup.stores.store import DirectoryStore, Store, place_of
 from kvorum.ops.errors import ProgressCallback, RefusedError
 from kvorum.storage.dirlock import FileLock
 
-NAME: Final = "owner"
-LOCK: Final = ".lock"
 HEARTBEAT_S: Final = 5.0
 EXPIRY_S: Final = 20.0
 """A holder that has not written for this long is considered dead."""
@@ -34,114 +42,127 @@ LOCK_WAIT_S: Final = 2.0
 """How long to wait for a directory's lock, which `--once` holds while it applies retention."""
 
 
-class _NotRecordedError(StoreError):
-    """The lock is free, but cannot be written."""
-
-
 class StoreLock:
-    """One process's handle on the lock of one store."""
+    """One process's handle on a cluster's lock in `store`. `primary` is that cluster's --store."""
 
-    def __init__(self, store: Store, work_dir: Path, report_progress: ProgressCallback) -> None:
+    def __init__(self, store: Store, primary: Store, report_progress: ProgressCallback) -> None:
         self.store, self._report_progress = store, report_progress
-        self.is_uncontested = False
-        """It is held; or nobody holds it, but the store is too full to record that."""
         self.interval_s = 1.0 if isinstance(store, DirectoryStore) else HEARTBEAT_S
         """How often `renew` must be called."""
         self._me = f"{socket.gethostname()} {secrets.token_hex(8)}"
-        self._file = work_dir / f"{NAME}-{secrets.token_hex(4)}"
-        self._beats = 0
-        self._lock: FileLock | None = None
+        self._origin = [] if store is primary else [sha256(place_of(primary)).hexdigest()[:8]]
+        self._scope: list[str] = []
+        self._turn = asyncio.Lock()
+        self._files: list[FileLock] = []
+        self._objects: set[str] | None = None
+        """The lock objects in the scope that are known to exist; None before the takeover."""
+        self._expired: set[str] = set()
+        """What dead holders wrote last. In a store without overwrites it stays there."""
+        self._has_warned = False
 
-    async def renew(self) -> None:
-        """Acquire or renew the lock.
+    async def renew(self, cluster_id: str) -> None:
+        """Acquire or renew the lock. If it is free but cannot be written, warn and go on.
 
         Raises:
             RefusedError: another process holds it.
             StoreError
         """
-        try:
-            await self._renew()
-        except BaseException as error:
-            self.is_uncontested = isinstance(error, _NotRecordedError)
-            raise
-        self.is_uncontested = True
+        async with self._turn:
+            if self._scope[:1] != [cluster_id]:  # a restore gives the cluster a new ID
+                await self.release()
+                self._scope = [cluster_id, *self._origin]
+            if isinstance(self.store, DirectoryStore):
+                await to_daemon_thread(self._lock_directory, self.store)
+            elif self._objects is None:
+                await self._take_over()
+            else:
+                await to_daemon_thread(self._check, self._objects)
+                await to_daemon_thread(self._write, self._objects)
 
-    async def _renew(self) -> None:
-        if isinstance(self.store, DirectoryStore):
-            await to_daemon_thread(self._lock_directory, self.store)
-        elif self._beats:
-            await self._check()
-            await to_daemon_thread(self._write)
-        else:
-            await self._take_over()
+    async def release(self) -> None:
+        self._unlock_directory()
+        objects, self._objects = self._objects, None
+        if objects:
+            with suppress(StoreError, RefusedError):
+                await to_daemon_thread(self._check, objects)
+                await to_daemon_thread(self.store.remove, "-".join(["owner", *self._scope]))
 
     def _lock_directory(self, store: DirectoryStore) -> None:
-        with translate_store_errors(store.url):
+        with translate_store_errors(store.url, "lock"):
             store.check_present()
-            if self._lock is not None and not self._lock.has_name():  # another disk was mounted
-                self._unlock()
+            if not all(file.has_name() for file in self._files):  # another disk was mounted
+                self._unlock_directory()
             try:
-                self._lock = self._lock or FileLock(store.directory / LOCK, wait_s=LOCK_WAIT_S)
+                for depth in range(len(self._files), len(self._scope) + 1):
+                    path = store.directory / "-".join([".lock", *self._scope[:depth]])
+                    is_above = depth < len(self._scope)
+                    self._files.append(FileLock(path, wait_s=LOCK_WAIT_S, shared=is_above))
             except ConfigError:
                 raise self._refusal(socket.gethostname()) from None
             except OSError as error:
                 if error.errno not in {errno.ENOSPC, errno.EDQUOT}:
                     raise
-                raise _NotRecordedError(f"the store {store.url}: {error.strerror}") from error
+                self._warn(error)
 
-    def _unlock(self) -> None:
-        lock, self._lock = self._lock, None
-        if lock is not None:
-            lock.release()
+    def _unlock_directory(self) -> None:
+        while self._files:
+            self._files.pop().release()
 
     async def _take_over(self) -> None:
-        before = await to_daemon_thread(self._read)
-        if before and not before.startswith(self._me):
+        objects = await to_daemon_thread(self._list)
+        self._expired = set(await to_daemon_thread(self._read_others, objects))
+        if self._expired:
             self._report_progress(
                 f"checking for {EXPIRY_S:g} s whether another service uses {self.store.url}"
             )
-            deadline_s = monotonic_s() + EXPIRY_S
-            while monotonic_s() < deadline_s and (holder := await to_daemon_thread(self._read)):
-                if holder != before:
-                    raise self._refusal(before)
-                await asyncio.sleep(HEARTBEAT_S / 5)
-        await to_daemon_thread(self._write)
+        deadline_s = monotonic_s() + EXPIRY_S
+        while monotonic_s() < deadline_s and await to_daemon_thread(self._check, objects):  # noqa: ASYNC110
+            await asyncio.sleep(HEARTBEAT_S / 5)
+        for name in objects:
+            with suppress(StoreError):  # then every takeover has to wait for it
+                await to_daemon_thread(self.store.remove, name)
+        await to_daemon_thread(self._write, set())
         await asyncio.sleep(HEARTBEAT_S / 5)  # if two start together, the later writer wins
-        await self._check()
+        objects = await to_daemon_thread(self._list)
+        await to_daemon_thread(self._check, objects)
+        self._objects = objects
 
-    async def release(self) -> None:
-        self.is_uncontested = False
-        if self._lock is not None:
-            self._unlock()
-        elif self._beats:
-            with suppress(StoreError, RefusedError):
-                await self._check()
-                await to_daemon_thread(self.store.remove, NAME)
+    def _list(self) -> set[str]:
+        """Find the locks by a listing: S3 may answer 403 for a key that does not exist."""
+        own = ["owner", *self._scope]
+        paths = (name.split("-") for name in self.store.names() if "/" not in name)
+        return {"-".join(path) for path in paths if path[: len(own)] == own[: len(path)]}
 
-    async def _check(self) -> None:
-        holder = await to_daemon_thread(self._read)
-        if holder and not holder.startswith(self._me):
+    def _read_others(self, objects: set[str]) -> list[str]:
+        assert isinstance(self.store, RemoteStore | SftpStore)
+        holders = (self.store.read_head(name, OWNER_BYTES_MAX) for name in objects)
+        texts = (holder.decode(errors="replace") for holder in holders if holder)
+        return [text for text in texts if not text.startswith(self._me)]
+
+    def _check(self, objects: set[str]) -> bool:
+        """Refuse if another holder has written since the takeover began. Return if any is left."""
+        holders = self._read_others(objects)
+        for holder in set(holders) - self._expired:
             raise self._refusal(holder)
+        return bool(holders)
+
+    def _write(self, objects: set[str]) -> None:
+        name = "-".join(["owner", *self._scope])
+        try:
+            with NamedTemporaryFile(buffering=0) as file:
+                file.write(f"{self._me} {secrets.token_hex(4)}".encode())
+                self.store.put(name, Path(file.name))
+            objects.add(name)
+        except StoreError as error:  # it is full, or allows no overwrites
+            self._warn(error)
+
+    def _warn(self, error: Exception) -> None:
+        if not self._has_warned:
+            self._report_progress(f"warning: a second service would not see the lock: {error}")
+        self._has_warned = True
 
     def _refusal(self, other: str) -> RefusedError:
         return RefusedError(
             f"another backup service uses {self.store.url}, on {other.partition(' ')[0]}",
             "stop that one, or give this one a store of its own",
         )
-
-    def _read(self) -> str:
-        assert isinstance(self.store, RemoteStore | SftpStore)
-        try:
-            return self.store.read_head(NAME, OWNER_BYTES_MAX).decode(errors="replace")
-        except StoreError as error:
-            if isinstance(error.__cause__, FileNotFoundError):
-                return ""
-            raise
-
-    def _write(self) -> None:
-        self._file.write_text(f"{self._me} {secrets.token_hex(4)}")
-        try:
-            self.store.put(NAME, self._file)
-        except StoreError as error:  # servers have no common error for being full
-            raise _NotRecordedError(str(error)) from error
-        self._beats += 1

@@ -118,19 +118,23 @@ class RemoteStore:
         self._library: Any = fsspec
         self._client: tuple[Any, str] | None = None
         if not may_be_down:
-            with translate_store_errors(url):
+            with translate_store_errors(url, "connect"):
                 try:
                     self._client = self._connect()
                 except ValueError as error:
                     raise ConfigError(f"{url}: {error}") from None
 
     def names(self, directory: str = "") -> list[str]:
-        with self._session() as (files, root):
+        with self._session(f"list {directory}/") as (files, root):
             files.invalidate_cache()
-            if directory and self._protocol in S3:
-                paths = files.find(root, prefix=f"{directory}/")  # one request, even if it is empty
+            path = f"{root}/{directory}" if directory else root
+            if self._protocol in S3:
+                # For an empty path s3fs would also ask for the object of that name, which
+                # credentials for one prefix may not.
+                bucket, _, prefix = f"{path}/".partition("/")
+                paths = files.find(bucket, prefix=prefix)
             else:
-                paths = files.find(f"{root}/{directory}" if directory else root)
+                paths = files.find(path)
             # adlfs lists a missing container as an empty one.
             if not paths and self._protocol in AZURE and not files.exists(root.partition("/")[0]):
                 raise StoreError(f"the store {self.url}: the container does not exist")
@@ -140,7 +144,7 @@ class RemoteStore:
         return sorted(name for name in names if name and not name.endswith((PART, "/")))
 
     def put(self, name: str, source: Path) -> None:
-        with self._session() as (files, root):
+        with self._session(f"write {name}") as (files, root):
             final = f"{root}/{name}"
             if self._protocol in S3:
                 part_bytes = max(S3_PART_BYTES, source.stat().st_size // S3_PARTS_MAX + 1)
@@ -154,17 +158,18 @@ class RemoteStore:
                 files.mv(part, final)
 
     def open(self, name: str) -> BinaryIO:
-        with self._session() as (files, root):
+        with self._session(f"read {name}") as (files, root):
             return cast(BinaryIO, files.open(f"{root}/{name}", "rb"))
 
     def read_head(self, name: str, size_bytes: int) -> bytes:
-        """Return a file's first bytes in one request, because it may be replaced at any time."""
-        with self._session() as (files, root):
+        """Return a file's first bytes in one request, as it may be replaced; none if it is gone."""
+        with self._session(f"read {name}") as (files, root), suppress(FileNotFoundError):
             # Keyword arguments: their positions differ between libraries.
             return cast(bytes, files.cat_file(f"{root}/{name}", start=0, end=size_bytes))
+        return b""
 
     def remove(self, name: str) -> None:
-        with self._session() as (files, root), suppress(FileNotFoundError):
+        with self._session(f"delete {name}") as (files, root), suppress(FileNotFoundError):
             files.rm_file(f"{root}/{name}")
 
     def uploads(self) -> list[Upload]:
@@ -172,7 +177,7 @@ class RemoteStore:
         if self._protocol not in S3:
             return []
         uploads = []
-        with self._session() as (files, root):
+        with self._session("list uploads") as (files, root):
             bucket, _, prefix = f"{root}/".partition("/")
             listed = files.call_s3("list_multipart_uploads", Bucket=bucket, Prefix=prefix)
             for entry in listed.get("Uploads", ()):  # the first 1,000; the next run gets more
@@ -185,17 +190,20 @@ class RemoteStore:
         return uploads
 
     def abort(self, upload: Upload) -> None:
-        with self._session() as (files, root), suppress(FileNotFoundError):
+        with (
+            self._session(f"abort the upload of {upload.name}") as (files, root),
+            suppress(FileNotFoundError),
+        ):
             bucket, _, key = f"{root}/{upload.name}".partition("/")
             files.call_s3(
                 "abort_multipart_upload", Bucket=bucket, Key=key, UploadId=upload.multipart_id
             )
 
     @contextmanager
-    def _session(self) -> Iterator[tuple[Any, str]]:
+    def _session(self, request: str) -> Iterator[tuple[Any, str]]:
         """Yield the file system and the store's path in it."""
         try:
-            with translate_store_errors(self.url):
+            with translate_store_errors(self.url, request):
                 client = self._client = self._client or self._connect()
                 yield client
         except StoreError as error:

@@ -71,7 +71,7 @@ class SftpStore:
     def uploads(self) -> list[Upload]:
         names, uploads = [name for name in self._list("") if name.endswith(PART)], []
         for name in names:
-            with self._session() as ftp, suppress(FileNotFoundError):
+            with self._session("list uploads") as ftp, suppress(FileNotFoundError):
                 uploads.append(Upload(name, ftp.stat(join(self._root, name)).st_mtime))
         return uploads
 
@@ -79,7 +79,7 @@ class SftpStore:
         self.remove(upload.name)
 
     def _list(self, directory: str) -> list[str]:
-        with self._session() as ftp:
+        with self._session(f"list {directory}/") as ftp:
             try:
                 if directory:
                     names = self._list_directory(ftp, directory)
@@ -104,7 +104,7 @@ class SftpStore:
     def put(self, name: str, source: Path) -> None:
         final = join(self._root, name)
         part = temp_name(final)
-        with self._session() as ftp:
+        with self._session(f"write {name}") as ftp:
             if "/" in name:
                 with suppress(OSError):  # it exists, or the upload fails and says why
                     ftp.mkdir(dirname(final), 0o700)
@@ -149,27 +149,29 @@ class SftpStore:
 
     def open(self, name: str) -> BinaryIO:
         with ExitStack() as stack:
-            ftp = stack.enter_context(self._session())
+            ftp = stack.enter_context(self._session(f"read {name}"))
             file = stack.enter_context(ftp.open(join(self._root, name), "rb"))
             return cast(BinaryIO, _RemoteFile(file, stack.pop_all()))
 
     def read_head(self, name: str, size_bytes: int) -> bytes:
-        """Return a file's first bytes."""
-        with self._session() as ftp, ftp.open(join(self._root, name), "rb") as file:
+        """Return a file's first bytes; none if it is gone."""
+        path, session = join(self._root, name), self._session(f"read {name}")
+        with session as ftp, suppress(FileNotFoundError), ftp.open(path, "rb") as file:
             return cast(bytes, file.read(size_bytes))
+        return b""
 
     def remove(self, name: str) -> None:
         path = join(self._root, name)
-        with self._session() as ftp, suppress(FileNotFoundError):
+        with self._session(f"delete {name}") as ftp, suppress(FileNotFoundError):
             ftp.remove(path)
             if "/" in name:
                 with suppress(OSError):  # not empty
                     ftp.rmdir(path.rpartition("/")[0])
 
     @contextmanager
-    def _session(self) -> Iterator[Any]:
+    def _session(self, request: str) -> Iterator[Any]:
         """Lend a pooled connection to one thread. A broken one is never reused."""
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, request):
             ftp = self._take_idle() or self._connect()
             is_reusable = False
             try:

@@ -9,6 +9,8 @@ from __future__ import annotations
 import fcntl
 import os
 import shutil
+import socket
+from collections.abc import Iterator
 from contextlib import suppress
 from hashlib import sha256
 from pathlib import Path
@@ -26,16 +28,6 @@ from kvorum.ops.backup.stores.errors import (
 )
 from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
-
-__all__ = [
-    "READ_BYTES",
-    "DirectoryStore",
-    "RemoteStore",
-    "Store",
-    "digest_of",
-    "open_private",
-    "open_store",
-]
 
 READ_BYTES: Final = 1 << 20
 
@@ -91,13 +83,27 @@ def open_store(url: str, *, may_be_down: bool = False) -> Store:
     return RemoteStore(url, may_be_down=may_be_down)
 
 
-def digest_of(store: Store, name: str) -> str:
-    """Return the SHA-256 of a file as read back from the store."""
+def place_of(store: Store) -> bytes:
+    """Return what identifies a store, however its URL or path is spelled."""
+    if isinstance(store, DirectoryStore):
+        return os.fsencode(f"{socket.gethostname()}:{store.directory.resolve()}")
+    return os.fsencode(store.url.rstrip("/"))
+
+
+def digest_of(store: Store, name: str, target: BinaryIO | None = None) -> str:
+    """Read a stored file, into `target` if that is given, and return its SHA-256."""
     total = sha256()
-    with translate_store_errors(store.url), store.open(name) as file:
-        while chunk := file.read(READ_BYTES):
-            total.update(chunk)
+    for block in _blocks(store, name):
+        total.update(block)
+        if target is not None:
+            target.write(block)
     return total.hexdigest()
+
+
+def _blocks(store: Store, name: str) -> Iterator[bytes]:
+    with translate_store_errors(store.url, f"read {name}"), store.open(name) as file:
+        while block := file.read(READ_BYTES):
+            yield block
 
 
 class DirectoryStore:
@@ -117,7 +123,7 @@ class DirectoryStore:
 
     def uploads(self) -> list[Upload]:
         uploads = []
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, "list uploads"):
             for name in self._list(""):
                 path = self.directory / name
                 if "/" in name and name.endswith(PART) and not path.parent.is_symlink():
@@ -127,13 +133,13 @@ class DirectoryStore:
 
     def abort(self, upload: Upload) -> None:
         path = self.directory / upload.name
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, f"delete {upload.name}"):
             path.unlink(missing_ok=True)
         with suppress(OSError):  # not empty
             path.parent.rmdir()
 
     def _list(self, directory: str) -> list[str]:
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, f"list {directory}/"):
             self.check_present()
             names = []
             for entry in [directory] if directory else os.listdir(self.directory):
@@ -150,7 +156,7 @@ class DirectoryStore:
     def put(self, name: str, source: Path) -> None:
         final = self.directory / name
         part = final.with_name(temp_name(final.name))
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, f"write {name}"):
             self.check_present()
             if not final.parent.is_dir():
                 final.parent.mkdir(mode=0o700)
@@ -173,12 +179,12 @@ class DirectoryStore:
             fsync_directory(final.parent)
 
     def open(self, name: str) -> BinaryIO:
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, f"read {name}"):
             return (self.directory / name).open("rb")
 
     def remove(self, name: str) -> None:
         path = self.directory / name
-        with translate_store_errors(self.url):
+        with translate_store_errors(self.url, f"delete {name}"):
             if path.parent != self.directory and path.parent.is_symlink():
                 path.parent.unlink()  # its target is outside the store
             path.unlink(missing_ok=True)

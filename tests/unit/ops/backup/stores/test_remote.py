@@ -56,5 +56,5 @@ def test_rejected_settings_are_usage_error_unless_store_may_be_down(
 
 
 def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
-    with pytest.raises(AttributeError), translate_store_errors("store"):
+    with pytest.raises(AttributeError), translate_store_errors("store", "list"):
         raise AttributeError

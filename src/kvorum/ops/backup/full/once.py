@@ -1,0 +1,84 @@
+"""`kvorum backup --once`, and the dry run of a full backup."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+from contextlib import aclosing
+from dataclasses import replace
+from functools import partial
+
+from kvorum.clock import unix_ms
+from kvorum.errors import KvorumError
+from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name, read_catalog
+from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.timeline import utc_now
+from kvorum.ops.backup.full.backup import BackupJob, take_backup
+from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
+from kvorum.ops.backup.full.sources import choose_members, is_corrupt
+from kvorum.ops.backup.full.upkeep import Upkeep
+from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
+from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, member_client
+from kvorum.ops.errors import OperationError
+
+
+async def back_up_once(job: BackupJob) -> Backup:
+    """Take a full backup, apply retention to every store, and synchronize them.
+
+    Raises:
+        OperationError: the backup is stored, but a later step failed. Also see `take_backup`.
+    """
+    upkeep, failures = Upkeep(job, keeps_locks=False), []
+
+    async def attempt(step: Awaitable[object]) -> None:
+        try:
+            await step
+        except (KvorumError, OSError) as error:
+            failures.append(str(error))
+
+    taken = await take_backup(job, make_room=partial(upkeep.make_room, job.stores))
+    behind = [store for store in job.stores if store not in taken.stores]  # slow, full or down
+    for store in (store for store in job.stores if store in taken.stores):
+        await attempt(upkeep.prune(store, taken))
+    for store in filter(is_busy, behind):
+        job.report_progress(f"waiting for {store.url}")
+        await to_daemon_thread(wait_until_idle, store)
+    await upkeep.make_room(behind, taken)
+    await attempt(upkeep.sync(taken.owners))
+    for store in () if failures else behind:
+        await attempt(upkeep.prune(store, taken))
+    if failures:
+        having = " and ".join(sorted(store.url for store in taken.stores))
+        raise OperationError(f"{taken.backup.directory} is in {having}, but {'; '.join(failures)}")
+    return taken.backup
+
+
+async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]]:
+    """Return the next backup's member and revision, and what it would remove from each store."""
+    view = await fetch_cluster_status(job.client)
+    chosen = choose_members(view)[0]
+    async with (
+        member_client(job.client, chosen) as source,
+        aclosing(source.maintenance.snapshot()) as parts,
+    ):
+        await anext(parts)  # fails if the user is not permitted to take a snapshot
+    expired = {}
+    for store in job.stores:
+        expired[store.url] = await to_daemon_thread(_would_remove, store, view, job.retention)
+        job.report_progress(f"not checked: locking, writing, reading and deleting in {store.url}")
+    return chosen.label, view.revision, expired
+
+
+def _would_remove(store: Store, view: ClusterView, rules: Retention) -> list[str]:
+    """Return the most that retention removes after the next backup; a new lineage removes less."""
+    names = store.names()
+    lineages = group_lineages(read_catalog(store, names).backups)
+    own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
+    if not own or is_corrupt(view):
+        return []
+    if own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
+        directory = new_directory_name(names, unix_ms())
+        coming = replace(own[-1].last, directory=directory, revision=view.revision, segments=())
+        coming = replace(coming, without_quorum=False, is_for_auth=False)
+        own[-1] = Lineage([*own[-1].backups, coming])
+    return [name for lineage in own for name in expired_in_lineage(lineage, rules, utc_now())]
