@@ -108,7 +108,7 @@ def test_members_that_only_the_console_cannot_reach_are_no_loss_of_quorum() -> N
     ):
         status = console.call("status")
     assert (status["has_quorum"], status["alarms"], bool(status["leader"])) == (True, [], True)
-    assert status["problems"] == ["m2 is unreachable: connection refused"]
+    assert status["problems"] == ["m2 cannot be checked from here: connection refused"]
 
 
 def test_console_follows_the_permissions_and_the_deletion_of_its_user(tmp_path: Path) -> None:

@@ -161,7 +161,8 @@ class Trial:
         victim, member = self.case.victim, self.cluster.members[self.case.victim]
         self.cluster.kill(victim)
         if "`kvorum doctor`" in refusal:
-            assert self.finish(doctor := self.begin("doctor", "--sample-time=0")) == FAILED
+            doctor = self.begin("doctor", "--sample-time=0")
+            assert self.finish(doctor) == FAILED
             refusal = doctor.text
         words = shlex.split(re.search("`kvorum (member (?:replace|remove) [^`]*)`", refusal)[1])
         run = self.begin(*words)

@@ -45,7 +45,7 @@ def test_doctor_passes_healthy_cluster_and_reports_dead_members(kinds: Sequence[
         assert not told(report, "problem")
         well = told(report, "well")
         assert "3 of 3 voting members are healthy; quorum is 2" in well
-        assert "equal on 3 members (HashKV)" in well
+        assert "keys, leases, users and roles are equal on 3 members" in well
         assert "the members' clocks agree" in well
         assert "m1 has no slow watchers" in well
         assert any(text.startswith("no key gets") for text in well)
@@ -92,7 +92,7 @@ def test_doctor_reports_nospace_online_and_offline(tmp_path: Path) -> None:
         assert list(told(report, "problem").values()) == [cure]
 
 
-def test_doctor_names_member_with_different_data() -> None:
+def test_doctor_names_member_with_different_data(tmp_path: Path) -> None:
     with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
             for number in range(10):
@@ -100,8 +100,12 @@ def test_doctor_names_member_with_different_data() -> None:
         cluster.stop(2)
         damage(cluster.members[2], b"key7")
         cluster.restart(2)
-        report = answer_of("doctor", f"--endpoints={cluster.endpoints[0]}", code=FAILED)
-        assert list(told(report, "problem")) == ["the data of m3 differs from the majority's"]
+        at, bundle = f"--endpoints={cluster.endpoints[0]}", tmp_path / "report.tar.gz"
+        report = answer_of("doctor", at, f"--bundle={bundle}", code=FAILED)
+        assert list(told(report, "problem")) == [
+            "the data of m3 differs from the majority's: the key 'key7' differs between m1 and m3"
+        ]
+        assert b"key7" not in gzip.decompress(bundle.read_bytes())
 
 
 each_program = pytest.mark.parametrize(

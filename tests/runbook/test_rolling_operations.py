@@ -79,7 +79,9 @@ def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospa
         calls.put(b"one more")
 
     back = migrate(subject, "--local", "--to=etcd", f"--binary={require_stock('3.6').etcd}")
-    assert (back.returncode, "disarmed the NOSPACE alarm" in back.stderr) == (DONE, True), back.stderr
+    assert (back.returncode, "disarmed the NOSPACE alarm" in back.stderr) == (DONE, True), (
+        back.stderr
+    )
     assert subject.flaw() == ""
 
 
