@@ -252,13 +252,13 @@ def test_prefix_is_not_deleted_where_etcd_would_ignore_the_guard() -> None:
 
 
 def test_any_value_where_secrets_are_stored_is_hidden(site: Site) -> None:
-    key = "/registry/secrets/odd/one"
+    key = "/kubernetes.io/secrets/odd/one"
     for value in (b"\xd9\xd9\xf7open sesame", b'{"data": "open sesame"}', b"open sesame"):
         site.etcd.put(key, value)
         replies = [site.root.post("value", key=key, format=form) for form in ("", "source", "hex")]
         replies += [site.root.post(name, key=key) for name in ("history", "conflict")]
         replies.append(site.root.post("whole", key=key, format="source"))
-        replies.append(site.root.post("table", prefix="/registry/secrets/odd/"))
+        replies.append(site.root.post("table", prefix="/kubernetes.io/secrets/odd/"))
         replies.append(
             site.root.post("search", prefix=key, text="E", values=True, ignore_case=True)
         )

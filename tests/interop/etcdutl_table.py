@@ -44,7 +44,6 @@ STATUS = (
     Run("snapshot status nosuch -w xml"),
     Run("snapshot status folder"),
     Run("snapshot status cut.db", worded=True),
-    Run("snapshot status flipped.db"),
     Run("snapshot status s.db", env={"ETCDUTL_WRITE_OUT": "json"}),
     Run("snapshot status empty", worded=True),
     Run("snapshot status s.db --bogus", usage=True),

@@ -129,6 +129,16 @@ def test_etcdutl_matches_stock(run: Run, stock: BinDir, files: Path, tmp_path: P
         assert (tmp_path / "ours" / path).exists(), path
 
 
+def test_status_rejects_the_wrong_hash_that_stock_overlooks(
+    stock: BinDir, files: Path, tmp_path: Path
+) -> None:
+    run = Run("snapshot status flipped.db")
+    assert execute((str(stock / run.program),), run, files, tmp_path / "stock").returncode == 0
+    ours = execute(OURS[run.program], run, files, tmp_path / "ours")
+    assert ours.returncode == 1
+    assert ours.stderr[0].startswith("Error: expected sha256")
+
+
 def test_failed_restore_leaves_no_files(files: Path, tmp_path: Path) -> None:
     run = Run("snapshot restore flipped.db --data-dir r --wal-dir w")
     outcome = execute(OURS["etcdutl"], run, files, tmp_path / "ours")

@@ -5,6 +5,8 @@ Source: docs/facts/flags.md, "Flags".
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from kvorum.aliases import Alias
 from kvorum.option import Kind, Options, Section, option, part, unsupported
 
@@ -147,7 +149,10 @@ class ProcessOptions(Options):
         Section.KVORUM,
         choices=STOP_FORMATS,
     )
-    leave_format = Alias("format_on_stop")
+    if TYPE_CHECKING:  # a type checker takes only a field for a keyword
+        leave_format: str = FORMAT_KVORUM
+    else:
+        leave_format = Alias("format_on_stop")
 
 
 @part

@@ -5,6 +5,8 @@ Source: docs/facts/flags.md, "Flags".
 
 from __future__ import annotations
 
+from typing import TYPE_CHECKING
+
 from kvorum.aliases import Alias
 from kvorum.option import Kind, Options, Section, option, part
 from kvorum.server.options import ServerOptions
@@ -46,7 +48,10 @@ class ConnectionOptions(Options):
         kind=Kind.INT,
         least=-1,
     )
-    front_processes = Alias("frontend_workers")
+    if TYPE_CHECKING:  # a type checker takes only a field for a keyword
+        front_processes: int = 0
+    else:
+        front_processes = Alias("frontend_workers")
     max_concurrent_streams: int = option(
         2**32 - 1,
         "Maximum number of concurrent streams per client connection.",

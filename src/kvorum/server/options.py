@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from functools import cached_property
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from kvorum.aliases import Alias
 from kvorum.auth.options import AuthOptions
@@ -386,7 +386,10 @@ class StorageOptions(Options):
         "disarm the alarm if enough space was freed.",
         Section.KVORUM,
     )
-    kvorum_nospace_cure = Alias("kvorum_nospace_auto_recovery")
+    if TYPE_CHECKING:  # a type checker takes only a field for a keyword
+        kvorum_nospace_cure: bool = False
+    else:
+        kvorum_nospace_cure = Alias("kvorum_nospace_auto_recovery")
 
     @cached_property
     def defrag_schedule(self) -> Schedule | None:

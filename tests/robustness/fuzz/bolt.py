@@ -8,6 +8,7 @@ from random import Random
 
 from kvorum.errors import CorruptionError
 from kvorum.mvcc.keyvalue import encode_put, mod_field
+from kvorum.mvcc.revision import row_key
 from kvorum.storage.bbolt import BoltFile
 from kvorum.storage.bbolt.format import (
     BRANCH,
@@ -174,9 +175,9 @@ def _fix_checksums(data: bytearray, page_size: int) -> None:
 
 
 def keys_of(count: int, size: int = 8) -> list[tuple[bytes, bytes]]:
-    """Rows whose values are those of the bucket `key`."""
+    """Valid rows of the bucket `key`."""
     mod = mod_field(2)
     return [
-        (row, encode_put(b"%d" % number, 2, mod, 1, value, 0))
-        for number, (row, value) in enumerate(rows_of(count, size))
+        (row_key(2, number), encode_put(b"%d" % number, 2, mod, 1, value, 0))
+        for number, (_, value) in enumerate(rows_of(count, size))
     ]
