@@ -18,7 +18,16 @@ from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, Memb
 from tests.cluster import Cluster, start_cluster
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
-from tests.runbook.ops_cli import DEADLINE_S, DONE, KVORUM, REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import (
+    DEADLINE_S,
+    DONE,
+    FAILED,
+    KVORUM,
+    REFUSED,
+    WRONG_USE,
+    answer_of,
+    kvorum,
+)
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.writer import Writer
 from tests.servers import free_port, server_environment, start_server
@@ -69,7 +78,8 @@ def test_defrag_auto_disalarm_allows_writes_again() -> None:
                 DeleteRangeRequest(key=b"big/", range_end=b"big0"), timeout=DEADLINE_S
             )
         at = f"--endpoints={cluster.endpoints[0]}"
-        kept = answer_of("defrag", at, "--cluster", "--compaction=false", "--auto-disalarm")
+        flags = ("--cluster", "--compaction=false", "--auto-disalarm")
+        kept = answer_of("defrag", at, *flags, code=FAILED)
         assert (kept["alarms_disarmed"], kept["alarms_left"] > 0) == (0, True), "still full"
         told = answer_of("defrag", at, "--cluster", env={"ETCD_DEFRAG_AUTO_DISALARM": "true"})
         assert told["alarms_remaining"] == told["alarms_left"] == 0

@@ -88,7 +88,7 @@ def test_member_replace_of_leader_loses_no_writes(tmp_path: Path) -> None:
         for run in runs:
             run.wait_done()
             assert run.text.index("promote m4") < run.text.index(f"remove {leader.name}")
-        assert any(f"transferring leadership from {leader.name} to " in run.text for run in runs)
+        assert any(f"transferred leadership from {leader.name} to " in run.text for run in runs)
         writer.close()
         assert not writer.missing(cluster.targets[fourth])
 
@@ -104,7 +104,7 @@ def test_member_replace_reuses_name_and_urls(tmp_path: Path) -> None:
         assert run.wait_for_output(f"Also written to {unit}")
         run.process.send_signal(signal.SIGINT)
         run.process.wait()
-        assert "interrupted: the membership change is unfinished" in run.text
+        assert "interrupted: the step 'wait until m3 is started" in run.text
         run = begin(*words)
         lines = unit.read_text().replace("\\\n", "").splitlines()
         (line,) = [one for one in lines if one.startswith("ExecStart=")]
