@@ -32,7 +32,7 @@ from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
 from kvorum.ops.verdict import Verdict
 from kvorum.rules.schedule import Schedule
@@ -195,12 +195,12 @@ async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path:
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_backup_of_fully_compacted_keyspace_succeeds(kind: str, tmp_path: Path) -> None:
-    with start_member(kind) as server, WorkDir(tmp_path) as place:
+    with start_member(kind) as server, work_directory(tmp_path) as place:
         async with Client([server.target]) as client:
             await client.kv.put(b"key", b"value")
             await client.kv.delete(b"key")
             await client.kv.compact(3, physical=True)
-            taken = await take_backup(job_of(client, [DirectoryStore(tmp_path)], place.directory))
+            taken = await take_backup(job_of(client, [DirectoryStore(tmp_path)], place))
     assert taken.backup.revision == 3
 
 
@@ -219,12 +219,12 @@ async def test_backup_overtaken_by_compaction_is_retried_or_dropped(
 
     monkeypatch.setattr(full, "receive_snapshot", overtaken)
     store = DirectoryStore(tmp_path)
-    with start_server() as server, WorkDir() as place:
+    with start_server() as server, work_directory() as place:
         async with Client([server.target]) as client:
             with pytest.raises(VerificationError, match="nothing was stored"):
-                await take_backup(job_of(client, [store], place.directory))
+                await take_backup(job_of(client, [store], place))
             assert store.names() == []
-            taken = await take_backup(job_of(client, [store], place.directory))
+            taken = await take_backup(job_of(client, [store], place))
             assert taken.backup.hash_kv == (await client.maintenance.hash_kv()).hash
 
 

@@ -19,7 +19,7 @@ from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.rpc_pb2 import TxnRequest
@@ -43,10 +43,10 @@ async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
         interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=verify_interval_s
     )
     schedule = Schedule("0 0 29 2 *")
-    with start_server() as server, WorkDir() as place:
+    with start_server() as server, work_directory() as place:
         before(server)
         async with Client([server.target]) as client:
-            service = Service(job_of(client, stores, place.directory), schedule, pace, figures)
+            service = Service(job_of(client, stores, place), schedule, pace, figures)
             running = asyncio.create_task(service.run(ending))
             try:
                 await async_wait_until(lambda: figures.healthy or running.done())

@@ -11,8 +11,7 @@ from shutil import which
 import pytest
 
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import put_bytes, put_verified
-from kvorum.ops.backup.stores.store import digest_of, open_store
+from kvorum.ops.backup.stores.store import digest_of, open_store, put_bytes, put_verified
 from tests.interop.packages import needs
 from tests.robustness.calls import Calls
 from tests.runbook.backups import (

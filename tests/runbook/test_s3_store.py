@@ -15,8 +15,7 @@ import pytest
 
 from kvorum.ops.backup.stores import lock, remote
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import put_bytes
-from kvorum.ops.backup.stores.store import Store, digest_of, open_store
+from kvorum.ops.backup.stores.store import Store, digest_of, open_store, put_bytes
 from tests.interop.packages import needs
 from tests.seeds import SEED
 

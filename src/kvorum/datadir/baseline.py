@@ -16,6 +16,7 @@ from pathlib import Path
 
 from kvorum.cluster.member import Member
 from kvorum.datadir.hashkv import compact_revision, newest_revision
+from kvorum.datadir.inputs import open_input
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import index_of
 from kvorum.datadir.verify import summarize_wal, verify_data_dir
@@ -118,6 +119,12 @@ class Identity:
             members={f"{member.id:x}": sorted(member.peer_urls) for member in members},
             database_format=kind,
         )
+
+
+def read_baseline(path: Path, hash_until: int | None = None) -> Baseline:
+    """Return the baseline of a database file."""
+    with open_input(path) as database:
+        return Baseline.read(database, hash_until)
 
 
 def differences(expected: Baseline | Identity, found: Baseline | Identity) -> list[str]:

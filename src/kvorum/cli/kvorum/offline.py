@@ -4,15 +4,12 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from pathlib import Path
 
 from kvorum.cli.etcdutl.file_work import describe
 from kvorum.cli.kvorum.runner import Outcome
-from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.errors import ConfigError, KvorumError
-from kvorum.ops.backup.workdir import WorkDir
 
 
 @contextmanager
@@ -29,9 +26,3 @@ def offline() -> Iterator[None]:
             is_usage_error = isinstance(error, ConfigError)
             code = Outcome.WRONG_USE if is_usage_error else Outcome.FAILED
             raise CommandError(code, describe(error)) from None
-
-
-def work_dir(call: Context) -> WorkDir:
-    """Return a new directory under --work-dir."""
-    parent = call.get_str("work-dir")
-    return WorkDir(Path(parent) if parent else None)

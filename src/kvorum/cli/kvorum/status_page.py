@@ -40,10 +40,9 @@ def status_page(url: str, metrics: ServiceMetrics) -> Iterator[None]:
         parts = urlsplit(url)
         if parts.scheme != "http" or not parts.hostname or parts.port is None:
             raise ValueError("expected a URL like http://127.0.0.1:2390")
-        server = _Server(parts.hostname, parts.port, _handler(metrics))
+        server = _Server(parts.hostname, parts.port, metrics)
     except (OSError, ValueError) as error:
         raise ConfigError(f"--listen-status-url {url}: {error}") from None
-    server.daemon_threads = True
     thread = Thread(target=server.serve_forever, name="status-page", daemon=True)
     thread.start()
     try:
@@ -57,8 +56,9 @@ def status_page(url: str, metrics: ServiceMetrics) -> Iterator[None]:
 class _Server(ThreadingHTTPServer):
     """Binds as a member does: a host name to its IPv4 address, a wildcard to both families."""
 
-    def __init__(self, host: str, port: int, handler: type[BaseHTTPRequestHandler]) -> None:
-        super().__init__((host, port), handler, bind_and_activate=False)
+    def __init__(self, host: str, port: int, metrics: ServiceMetrics) -> None:
+        super().__init__((host, port), _Handler, bind_and_activate=False)
+        self.metrics = metrics
         self.socket.close()
         self.socket, address = listening_socket(split_host_port(resolve(host, port))[0])
         self.server_address = address, port
@@ -70,29 +70,27 @@ class _Server(ThreadingHTTPServer):
             raise
 
 
-def _handler(metrics: ServiceMetrics) -> type[BaseHTTPRequestHandler]:
-    class Handler(BaseHTTPRequestHandler):
-        timeout = CLIENT_S_MAX
+class _Handler(BaseHTTPRequestHandler):
+    server: _Server
+    timeout = CLIENT_S_MAX
 
-        def do_GET(self) -> None:
-            status, kind = 200, "application/json"
-            if self.path == "/metrics":
-                kind, text = "text/plain; version=0.0.4; charset=utf-8", metrics.to_prometheus()
-            elif self.path == "/health":
-                status = 200 if metrics.healthy else 503
-                text = json.dumps({"healthy": metrics.healthy, "reason": metrics.last_error})
-            elif self.path == "/":
-                text = json.dumps(metrics.document(), indent=1)
-            else:
-                status, text = 404, json.dumps({"paths": ["/", "/metrics", "/health"]})
-            body = text.encode()
-            self.send_response(status)
-            self.send_header("Content-Type", kind)
-            self.send_header("Content-Length", str(len(body)))
-            self.end_headers()
-            self.wfile.write(body)
+    def do_GET(self) -> None:
+        metrics, status, kind = self.server.metrics, 200, "application/json"
+        if self.path == "/metrics":
+            kind, text = "text/plain; version=0.0.4; charset=utf-8", metrics.to_prometheus()
+        elif self.path == "/health":
+            status = 200 if metrics.healthy else 503
+            text = json.dumps({"healthy": metrics.healthy, "reason": metrics.last_error})
+        elif self.path == "/":
+            text = json.dumps(metrics.document(), indent=1)
+        else:
+            status, text = 404, json.dumps({"paths": ["/", "/metrics", "/health"]})
+        body = text.encode()
+        self.send_response(status)
+        self.send_header("Content-Type", kind)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
 
-        def log_message(self, format: str, *args: object) -> None:
-            """Suppress the access log: stderr is the service's log."""
-
-    return Handler
+    def log_message(self, format: str, *args: object) -> None:
+        """Suppress the access log: stderr is the service's log."""

@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import shutil
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
-from typing import Final, Self
+from typing import Final
 
 from kvorum.errors import ConfigError
 from kvorum.storage.dirlock import FileLock
@@ -18,28 +20,21 @@ PREFIX: Final = "kvorum-backup-"
 _LOCK: Final = "lock"
 
 
-class WorkDir:
-    """A context manager that creates a directory under `parent` and removes it on exit.
-
-    Raises:
-        ConfigError: it cannot be created.
-    """
-
-    def __init__(self, parent: Path | None = None) -> None:
-        parent = parent or Path(tempfile.gettempdir())
-        try:
-            _remove_stale(parent)
-            self.directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
-            self._lock = FileLock(self.directory / _LOCK, wait_s=0)
-        except OSError as error:
-            raise ConfigError(f"--work-dir {parent}: {(error.strerror or '').lower()}") from None
-
-    def __enter__(self) -> Self:
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        shutil.rmtree(self.directory, ignore_errors=True)
-        self._lock.release()
+@contextmanager
+def work_directory(parent: str | Path = "") -> Iterator[Path]:
+    """Create a directory under `parent` or $TMPDIR, and remove it on exit. Raises ConfigError."""
+    parent = Path(parent or tempfile.gettempdir())
+    try:
+        _remove_stale(parent)
+        directory = Path(tempfile.mkdtemp(prefix=PREFIX, dir=parent))
+        lock = FileLock(directory / _LOCK, wait_s=0)
+    except OSError as error:
+        raise ConfigError(f"--work-dir {parent}: {(error.strerror or '').lower()}") from None
+    try:
+        yield directory
+    finally:
+        shutil.rmtree(directory, ignore_errors=True)
+        lock.release()
 
 
 def _remove_stale(parent: Path) -> None:

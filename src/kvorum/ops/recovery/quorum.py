@@ -27,10 +27,9 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvorum.cluster.member import Member
-from kvorum.datadir.baseline import Baseline, Identity, verify_result
+from kvorum.datadir.baseline import Baseline, Identity, read_baseline, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.force_new_cluster import members_after
-from kvorum.datadir.inputs import open_input
 from kvorum.datadir.member_id import replace_member_id
 from kvorum.datadir.ownership import WAL_SUFFIXES, chown_to_member
 from kvorum.dialing import dial_tcp
@@ -38,7 +37,7 @@ from kvorum.durable import fsync_directory
 from kvorum.errors import KvorumError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import NO_LOG
-from kvorum.ops.backup.workdir import WorkDir
+from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.recovery.comparison import replay_survivors
@@ -81,8 +80,8 @@ async def check_recovery(survivors: Sequence[Survivor], copy_dir: Path, checks: 
             "choose another directory with --copy-dir",
         )
     if len(survivors) > 1:
-        with WorkDir(copy_dir) as work_dir:
-            replay_survivors(survivors, work_dir.directory, checks)
+        with work_directory(copy_dir) as work_dir:
+            replay_survivors(survivors, work_dir, checks)
 
 
 def _find_obstacle(survivor: Survivor) -> tuple[str, str] | None:
@@ -190,8 +189,7 @@ def _recover(
     apply_wal(survivor, data_dir, wal_dir)
     result = data_dir / "member" / "snap" / "db"
     verify_replay(original, result, last_index, has_entries=last_index > original.applied_index)
-    with open_input(result) as database:
-        baseline = Baseline.read(database)
+    baseline = read_baseline(result)
     member = replace_member_id(data_dir, wal_dir, 1 + secrets.randbits(63))
     apply_wal(survivor, data_dir, wal_dir)
     if is_stock:

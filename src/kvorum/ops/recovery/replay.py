@@ -5,8 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from pathlib import Path
 
-from kvorum.datadir.baseline import Baseline, differences
-from kvorum.datadir.inputs import open_input
+from kvorum.datadir.baseline import differences, read_baseline
 from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.logs.logger import NO_LOG
@@ -57,10 +56,8 @@ def apply_wal(survivor: Survivor, data_dir: Path, wal_dir: Path) -> None:
 
 def verify_replay(original: Survivor, result: Path, index: int, *, has_entries: bool) -> None:
     """Raise OperationError unless `result` is at the Raft `index`, and has lost no data."""
-    with open_input(original.database) as database:
-        before = Baseline.read(database)
-    with open_input(result) as database:
-        after = Baseline.read(database, hash_until=before.revision)
+    before = read_baseline(original.database)
+    after = read_baseline(result, hash_until=before.revision)
     problems = differences(before.advanced_to(after) if has_entries else before, after)
     if (applied := applied_index(result)) < index:
         problems.append(f"Raft index: expected {index}, found {applied}")

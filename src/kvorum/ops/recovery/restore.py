@@ -6,9 +6,8 @@ that missed the restore would be accepted with its old data: Raft compares only 
 
 from __future__ import annotations
 
-import filecmp
+import glob
 import secrets
-import shutil
 from collections.abc import Set
 from dataclasses import astuple, dataclass, replace
 from hashlib import sha256
@@ -22,13 +21,12 @@ from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, check_disk_space, check_options, restore
 from kvorum.datadir.staging import Staging
-from kvorum.durable import fsync_directory, fsync_file
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.revision import main_of
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.stores.errors import PART
-from kvorum.ops.backup.stores.store import open_private
+from kvorum.ops.backup.stores.store import DirectoryStore, put_verified
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import STOCK
 from kvorum.ops.recovery.sources import Snapshot
@@ -249,15 +247,6 @@ def check_new_file(path: Path) -> None:
 def save_snapshot(snapshot: Snapshot, path: Path) -> None:
     """Copy the snapshot atomically to its destination, which may be on another file system."""
     check_new_file(path)
-    part = path.with_name(path.name + PART)
-    part.unlink(missing_ok=True)  # a leftover may have another mode
-    try:
-        with snapshot.path.open("rb") as source, open(part, "xb", opener=open_private) as target:
-            shutil.copyfileobj(source, target)
-        fsync_file(part)
-        if not filecmp.cmp(snapshot.path, part, shallow=False):
-            raise OperationError(f"{path} was not created: it reads back with other content")
-        part.rename(path)
-    finally:
-        part.unlink(missing_ok=True)
-    fsync_directory(path.parent)
+    for leftover in path.parent.glob(f"{glob.escape(path.name)}.????????{PART}"):
+        leftover.unlink()  # of a killed run
+    put_verified(DirectoryStore(path.parent), path.name, snapshot.path)

@@ -8,14 +8,14 @@ from dataclasses import dataclass, replace
 from math import ceil
 from pathlib import Path
 
-from kvorum.datadir.baseline import Baseline, differences
+from kvorum.datadir.baseline import Baseline, differences, read_baseline
 from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.golang.text import duration_text
 from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments, revisions_of
+from kvorum.ops.backup.catalog.fetch import ChainReader, revisions_of
 from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.timeline import windows_at
@@ -89,15 +89,16 @@ class StoreSource:
 
     def _build(self, backup: Backup, work_dir: Path) -> Snapshot:
         path, changes = work_dir / "full.db", work_dir / "changes"
-        revision = self._revision_in(backup, changes)
+        reader = ChainReader(self._store, backup, self._unpacker)
+        revision = self._revision_in(reader, changes)
         later = backup.segments if revision > backup.revision else ()
         segments = [segment for segment in later if segment.first <= revision]
         self._report(
             f"fetching {backup.directory} of {format_time(backup.time_ms)}, and "
             f"{pluralize(len(segments), 'segment')}"
         )
-        fetch_full(self._store, backup, self._unpacker, path)
-        fetch_segments(self._store, backup, segments, self._unpacker, changes, until=revision)
+        reader.fetch_full(path)
+        reader.fetch_segments(segments, changes, until=revision)
         self._report(_describe_users(backup, revision, segments))
         if backup.without_quorum:
             self._report(
@@ -107,17 +108,17 @@ class StoreSource:
         if revision != backup.revision:
             path = _at_revision(path, changes, revision, self._report)
         origin = backup.directory
-        return Snapshot(path, _baseline(path), origin, backup.cluster_id, backup.without_quorum)
+        return Snapshot(path, read_baseline(path), origin, backup.cluster_id, backup.without_quorum)
 
-    def _revision_in(self, backup: Backup, changes: Path) -> int:
+    def _revision_in(self, reader: ChainReader, changes: Path) -> int:
         """Return the target's revision. For a time, fetch the one segment that decides it."""
-        time_ms = self._target.time_ms
+        time_ms, backup = self._target.time_ms, reader.backup
         if time_ms is None or not (windows := windows_at([backup], time_ms)):
             return self._target.revision or backup.newest
         (revision, highest), segment = windows[-1].bounds(time_ms), windows[-1].segment_at(time_ms)
         if segment is None or revision == highest:
             return revision
-        fetch_segments(self._store, backup, [segment], self._unpacker, changes)
+        reader.fetch_segments([segment], changes)
         revision = max(revision_at(changes, time_ms), revision)
         if (known_ms := unobserved_since(changes, revision, time_ms)) is not None:
             raise ConfigError(
@@ -157,13 +158,13 @@ class DataDirSource:
         replayed, path = replay_survivors(survivors, work_dir, self.checks), work_dir / "latest.db"
         with open_input(replayed) as database, path.open("xb") as file:
             file.writelines(SnapshotStream(database).chunks())
-        baseline = _baseline(path)
-        if problems := differences(_baseline(replayed), baseline):
+        baseline = read_baseline(path)
+        if problems := differences(read_baseline(replayed), baseline):
             raise OperationError(f"the snapshot differs from its source: {'; '.join(problems)}")
         shutil.rmtree(replayed.parent)
         if self.revision is not None:
             path = _at_revision(path, None, self.revision, self.checks.report_progress)
-            baseline = _baseline(path)
+            baseline = read_baseline(path)
         return Snapshot(path, baseline, "data directory", f"{survivors[0].cluster_id:x}")
 
 
@@ -194,11 +195,6 @@ def _at_revision(
         raise CorruptionError(full, None, f"it gives revision {reached} for {revision}", advice)
     full.unlink()
     return snapshot
-
-
-def _baseline(path: Path) -> Baseline:
-    with open_input(path) as database:
-        return Baseline.read(database)
 
 
 def warn_of_alarms(path: Path, report_progress: ProgressCallback) -> None:

@@ -8,9 +8,10 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.cli.kvorum.backup_listing import catalog_text
-from kvorum.cli.kvorum.offline import offline, work_dir
+from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import (
     Operation,
+    Outcome,
     connection_flags,
     dry_run_flag,
     report_progress,
@@ -35,6 +36,7 @@ from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import open_store, place_of
+from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
 from kvorum.ops.plural import pluralize
 from kvorum.rules.schedule import Schedule
@@ -43,8 +45,6 @@ SECOND_NS: Final = 10**9
 HEALTHY_PERIODS: Final = 6
 """The service is unhealthy when it lags by more than this many incremental intervals."""
 HEALTHY_S_MIN: Final = 30.0
-WITHOUT_QUORUM: Final = 4
-"""The exit code of a backup that is stored and verified, but may not be the cluster's state."""
 
 _TEXT = """\
 Without --once it runs as a service: a full backup at startup and on --schedule, and every \
@@ -133,8 +133,8 @@ def _verify(call: Context) -> None:
         raise ConfigError("--verify reads one store: run it with each as --store")
     store = open_store(call.get_str("store"))
     unpacker = Unpacker(map(Path, call.get_strings("age-identity")))
-    with work_dir(call) as scratch:
-        result = verify_store(store, unpacker, scratch.directory, report_progress)
+    with work_directory(call.get_str("work-dir")) as work_dir:
+        result = verify_store(store, unpacker, work_dir, report_progress)
     catalog, problems = result.catalog, result.problems
     text = catalog_text(catalog)
     if result.not_decrypted:
@@ -178,7 +178,7 @@ async def _once(operation: Operation) -> None:
     operation.result(backup_document(stored), f"{stored.directory}  revision {stored.revision}")
     if stored.without_quorum:
         raise CommandError(
-            WITHOUT_QUORUM,
+            Outcome.NOT_CHECKED,
             f"{stored.directory} is stored, but {stored.member} has no quorum, so it may lack "
             "acknowledged writes; check the cluster with `kvorum doctor`",
         )
@@ -221,5 +221,5 @@ def _job(operation: Operation, *, may_be_down: bool) -> Iterator[BackupJob]:
     if len(set(map(place_of, stores))) < len(stores):
         raise ConfigError("--secondary-store is the same as --store")
     client, packer = operation.client, Packer(call.get_strings("age-recipient"))
-    with work_dir(call) as scratch:
-        yield BackupJob(client, stores, packer, scratch.directory, report_progress, retention)
+    with work_directory(call.get_str("work-dir")) as work_dir:
+        yield BackupJob(client, stores, packer, work_dir, report_progress, retention)

@@ -10,7 +10,7 @@ from typing import Final, TypeVar
 
 from kvorum.cli.etcdutl.commands.snapshot import restore as restore_command
 from kvorum.cli.kvorum import checklist
-from kvorum.cli.kvorum.offline import offline, work_dir
+from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import (
     FORMS,
     checks_of,
@@ -27,6 +27,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import parse_time
 from kvorum.ops.backup.stores.store import open_store
+from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.restore import (
@@ -132,10 +133,10 @@ def _restore(call: Context) -> None:
                 f"second restore of that data repeats the IDs. To avoid this: {advice}"
             )
     steps = checklist.prompt_steps() if kubernetes and not dry_run else nullcontext()
-    with work_dir(call) as scratch, steps:
+    with work_directory(call.get_str("work-dir")) as work_dir, steps:
         if kubernetes and isinstance(source, StoreSource):
             source.refresh()  # more segments were stored while the operator stopped the cluster
-        snapshot = source.snapshot(scratch.directory)
+        snapshot = source.snapshot(work_dir)
         warn_of_alarms(snapshot.path, report_progress)
         revision = snapshot.baseline.revision
         document: dict[str, object] = {"from": snapshot.origin, "revision": revision}

@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import io
 from collections.abc import Iterable
+from importlib import import_module
 from pathlib import Path
 from typing import Any, BinaryIO, Final
 
@@ -25,7 +26,6 @@ COMPRESSED: Final = ".zst"
 ENCRYPTED: Final = ".age"
 PRIVATE: Final = "AGE-SECRET-KEY-"
 """The prefix of age private keys."""
-_INSTALL: Final = install_hint("backup")
 
 
 class Packer:
@@ -41,9 +41,9 @@ class Packer:
     """
 
     def __init__(self, recipients: Iterable[str] = ()) -> None:
-        self._zstd = _zstd()
+        self._zstd = _extra("zstandard")
         self._recipients = [_recipient(recipient) for recipient in recipients]
-        self._own_keys = [_age().x25519.Identity.generate()] if self._recipients else []
+        self._own_keys = [_extra("pyrage").x25519.Identity.generate()] if self._recipients else []
         self._recipients += [key.to_public() for key in self._own_keys]
         self.encrypts = bool(self._recipients)
         self.suffix = COMPRESSED + (ENCRYPTED if self.encrypts else "")
@@ -56,7 +56,7 @@ class Packer:
             compressor.copy_stream(source, target, read_size=BLOCK_BYTES, write_size=BLOCK_BYTES)
             return
         with compressor.stream_reader(source, closefd=False) as compressed:
-            _age().encrypt_io(compressed, target, self._recipients)
+            _extra("pyrage").encrypt_io(compressed, target, self._recipients)
 
     def unpacker(self) -> Unpacker:
         """Return an unpacker for this packer's output."""
@@ -80,7 +80,7 @@ class Unpacker:
     """
 
     def __init__(self, identities: Iterable[Path] = (), *, keys: Iterable[Any] = ()) -> None:
-        self._zstd = _zstd()
+        self._zstd = _extra("zstandard")
         self._identities = [*keys, *(key for path in identities for key in _identities(path))]
 
     def can_try(self, name: str) -> bool:
@@ -103,7 +103,7 @@ class Unpacker:
                     f"{name} is encrypted; pass the private key file with --age-identity"
                 )
             writer = self._zstd.ZstdDecompressor().stream_writer(target, closefd=False)
-            _age().decrypt_io(source, writer, self._identities)
+            _extra("pyrage").decrypt_io(source, writer, self._identities)
             writer.flush()
         except self._zstd.ZstdError as error:
             raise _damaged(name, error) from None
@@ -121,24 +121,15 @@ def _damaged(name: str, error: Exception) -> CorruptionError:
     return CorruptionError(name, None, str(error), "restore from another backup or store")
 
 
-def _zstd() -> Any:
+def _extra(name: str) -> Any:
     try:
-        import zstandard  # noqa: PLC0415 - an extra
+        return import_module(name)
     except ImportError:
-        raise ConfigError(f"zstandard is missing; {_INSTALL}") from None
-    return zstandard
-
-
-def _age() -> Any:
-    try:
-        import pyrage  # noqa: PLC0415 - an extra
-    except ImportError:
-        raise ConfigError(f"pyrage is missing; {_INSTALL}") from None
-    return pyrage
+        raise ConfigError(f"{name} is missing; {install_hint('backup')}") from None
 
 
 def _recipient(text: str) -> Any:
-    age = _age()
+    age = _extra("pyrage")
     if PRIVATE in text or "PRIVATE KEY" in text:  # also a whole key file
         raise ConfigError(  # never echo the private key
             "--age-recipient has a private key; pass the public one: `age-keygen -y KEY-FILE`"
@@ -154,7 +145,7 @@ def _recipient(text: str) -> Any:
 
 
 def _identities(path: Path) -> list[Any]:
-    age = _age()
+    age = _extra("pyrage")
     try:
         content = path.read_bytes()
     except OSError as error:

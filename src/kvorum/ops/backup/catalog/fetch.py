@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import BinaryIO
@@ -27,56 +28,50 @@ def download(store: Store, name: str, expected_sha256: str, target: BinaryIO | N
         raise _damaged(store, name, "SHA-256 mismatch")
 
 
-def check_files(store: Store, backup: Backup) -> None:
-    """Verify the checksum of every file of a chain. Raises StoreError or CorruptionError."""
-    download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
-    for segment in backup.segments:
-        download(store, f"{backup.directory}/{segment.name}", segment.sha256, None)
+@dataclass(frozen=True, slots=True)
+class ChainReader:
+    """Reads the files of one backup and checks them; without an unpacker, only their checksums.
 
-
-def fetch_full(store: Store, backup: Backup, unpacker: Unpacker, path: Path) -> None:
-    """Unpack a full backup into a file, and check that it has the revisions of its manifest.
-
-    Raises:
-        StoreError, CorruptionError
-        ConfigError: it is encrypted for another key.
+    Its methods raise StoreError, CorruptionError, or ConfigError for a file with another key.
     """
-    name = f"{backup.directory}/{backup.file}"
-    _fetch(store, name, backup.sha256, unpacker, path, "wb")
-    if revisions_of(path) != (backup.compact_revision, backup.revision):
-        raise _damaged(store, name, "its revisions do not match its manifest")
 
+    store: Store
+    backup: Backup
+    unpacker: Unpacker | None
 
-def fetch_segments(
-    store: Store,
-    backup: Backup,
-    segments: Sequence[Segment],
-    unpacker: Unpacker,
-    path: Path,
-    *,
-    until: int | None = None,
-) -> None:
-    """Unpack consecutive segments into one file, and check that no revision is missing.
+    def fetch_full(self, path: Path) -> None:
+        """Unpack the snapshot into a file, and check that it has the revisions of its manifest."""
+        backup = self.backup
+        path.write_bytes(b"")
+        self._append(backup.file, backup.sha256, path)
+        if self.unpacker and revisions_of(path) != (backup.compact_revision, backup.revision):
+            name = f"{backup.directory}/{backup.file}"
+            raise _damaged(self.store, name, "its revisions do not match its manifest")
 
-    `until` is the last revision that is needed; by default that of the last segment.
+    def fetch_segments(self, segments: Sequence[Segment], path: Path, until: int = 0) -> None:
+        """Unpack consecutive segments into one file. No revision up to `until` may be missing."""
+        directory, base = self.backup.directory, self.backup.revision
+        path.write_bytes(b"")
+        for segment in segments:
+            try:
+                self._append(segment.name, segment.sha256, path)
+            except CorruptionError as error:
+                intact = max(segment.first - 1, base)
+                advice = f"the nearest point is --backup={directory} --to-revision={intact}"
+                raise CorruptionError(error.path, error.offset, error.reason, advice) from error
+        if segments and self.unpacker:
+            reached = last_contiguous(path, max(segments[0].first - 1, base))
+            if reached < (until or segments[-1].last):
+                raise _damaged(self.store, directory, f"its segments lack revision {reached + 1}")
 
-    Raises:
-        StoreError, CorruptionError
-        ConfigError: a segment is encrypted to another key.
-    """
-    path.write_bytes(b"")
-    for segment in segments:
-        name = f"{backup.directory}/{segment.name}"
-        try:
-            _fetch(store, name, segment.sha256, unpacker, path, "ab")
-        except CorruptionError as error:
-            intact = max(segment.first - 1, backup.revision)
-            advice = f"the nearest point is --backup={backup.directory} --to-revision={intact}"
-            raise CorruptionError(error.path, error.offset, error.reason, advice) from error
-    if segments:
-        reached = last_contiguous(path, max(segments[0].first - 1, backup.revision))
-        if reached < (segments[-1].last if until is None else until):
-            raise _damaged(store, backup.directory, f"its segments lack revision {reached + 1}")
+    def _append(self, file: str, sha256: str, path: Path) -> None:
+        """Unpack a file, but only after its checksum has been checked."""
+        name = f"{self.backup.directory}/{file}"
+        with TemporaryFile(dir=path.parent) as packed, path.open("ab") as target:
+            download(self.store, name, sha256, packed if self.unpacker else None)
+            if self.unpacker:
+                packed.seek(0)
+                self.unpacker.unpack(name, packed, target)
 
 
 def revisions_of(snapshot: Path) -> tuple[int, int]:
@@ -84,14 +79,6 @@ def revisions_of(snapshot: Path) -> tuple[int, int]:
     with open_input(snapshot) as database:
         compacted = compact_revision(database)
         return compacted, newest_revision(database, compacted)
-
-
-def _fetch(store: Store, name: str, sha: str, unpacker: Unpacker, path: Path, mode: str) -> None:
-    """Unpack a file, but only after its checksum has been checked."""
-    with TemporaryFile(dir=path.parent) as packed, path.open(mode) as target:
-        download(store, name, sha, packed)
-        packed.seek(0)
-        unpacker.unpack(name, packed, target)  # type: ignore[arg-type]
 
 
 def _damaged(store: Store, name: str, reason: str) -> CorruptionError:

@@ -174,6 +174,12 @@ class Backup:
             return self.segments[-1].end_ms
         return max(self.time_ms, self.segments[-1].end_ms if self.segments else 0)
 
+    @property
+    def checksums(self) -> dict[str, str]:
+        """The checksum of each file of the chain, by its name in the store."""
+        files = {self.file: self.sha256} | {one.name: one.sha256 for one in self.segments}
+        return {f"{self.directory}/{file}": sha256 for file, sha256 in files.items()}
+
     def ending_before(self, segment: Segment) -> Backup:
         """Return the backup with its chain truncated before `segment`."""
         at = self.segments.index(segment)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog.codec import Unpacker
-from kvorum.ops.backup.catalog.fetch import download, fetch_full, fetch_segments
+from kvorum.ops.backup.catalog.fetch import ChainReader
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Unusable, read_catalog
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
@@ -55,8 +55,9 @@ def verify_store(
         report_progress(
             f"verifying {backup.directory} and {pluralize(len(backup.segments), 'segment')}"
         )
+        reader = ChainReader(store, backup, unpacker if unpacker.can_try(backup.file) else None)
         try:
-            backups.append(_verify(store, backup, unpacker, directory / "file", damage))
+            backups.append(_verify(reader, directory / "file", damage))
         except (StoreError, CorruptionError) as error:
             unusable.append(Unusable(backup.directory, str(error), backup.newest_ms))
     not_decrypted = [backup.directory for backup in backups if not unpacker.can_try(backup.file)]
@@ -68,22 +69,13 @@ def verify_store(
     return VerificationResult(Catalog(backups, unusable), damage, not_decrypted, uploads)
 
 
-def _verify(
-    store: Store, backup: Backup, unpacker: Unpacker, path: Path, damage: list[str]
-) -> Backup:
+def _verify(reader: ChainReader, path: Path, damage: list[str]) -> Backup:
     """Return the backup up to its first corrupt segment."""
-    unpacks = unpacker.can_try(backup.file)
-    if unpacks:
-        fetch_full(store, backup, unpacker, path)
-    else:
-        download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
-    for segment in backup.segments:
+    reader.fetch_full(path)
+    for segment in reader.backup.segments:
         try:
-            if unpacks:
-                fetch_segments(store, backup, [segment], unpacker, path)
-            else:
-                download(store, f"{backup.directory}/{segment.name}", segment.sha256, None)
+            reader.fetch_segments([segment], path)
         except (StoreError, CorruptionError) as error:
             damage.append(str(error))
-            return backup.ending_before(segment)
-    return backup
+            return reader.backup.ending_before(segment)
+    return reader.backup

@@ -27,7 +27,6 @@ from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, restore
-from kvorum.errors import WireError
 from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.revision import TOMBSTONE_MARK
 from kvorum.ops.backup.catalog.codec import Packer
@@ -60,14 +59,8 @@ from kvorum.ops.backup.full.sources import (
 )
 from kvorum.ops.backup.offline_member import run_offline_member
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
-from kvorum.ops.backup.stores.fanout import (
-    put_bytes,
-    put_verified,
-    run_on_stores,
-    sha256_of,
-    to_daemon_thread,
-)
-from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.stores.fanout import run_on_stores, to_daemon_thread
+from kvorum.ops.backup.stores.store import Store, put_bytes, put_verified, sha256_of
 from kvorum.ops.cluster_status import (
     ClusterView,
     MemberView,
@@ -159,18 +152,14 @@ async def take_backup(
         snapshot = Path(temp_dir, FULL)
         backup, position, boot_ms = await _Download(job, view, choose_members(view), snapshot).run()
         backup = replace(backup, directory=new_directory_name(names, unix_ms()))
-        backup = await asyncio.to_thread(_with_witnesses, backup, snapshot)
         own = [lineage for lineage in lineages if lineage.last.cluster_id == backup.cluster_id]
         watched = "" if backup.without_quorum else watched_lineage
         candidates = _candidates(backup, own, primary, watched)
-        with open_input(snapshot) as database:
-            verdicts = [
-                Verdict.diverged(new_lineage)
-                if new_lineage
-                else _continues(lineage, backup, position, database, watched)
-                for lineage in candidates
-            ]
-        backup = _with_lineage(backup, candidates, verdicts, watched, report_progress)
+        backup, note = await asyncio.to_thread(
+            _with_lineage, backup, candidates, position, snapshot, new_lineage, watched
+        )
+        if note:
+            report_progress(note)
         backup = replace(backup, supersedes=superseded_by(backup, own), is_for_auth=is_for_auth)
         packed = Path(temp_dir, backup.file)
         owners = {backup.owner, *(owner for owner in primary if owner[0] == backup.cluster_id)}
@@ -214,13 +203,6 @@ def _candidates(
     return [lineage for lineage in own if lineage.id == watched] or [*own[-1:], *in_primary[-1:]]
 
 
-def _with_witnesses(backup: Backup, snapshot: Path) -> Backup:
-    """Return the backup as the first of a new lineage."""
-    with open_input(snapshot) as database:
-        witnesses = witnesses_of(database, backup)
-    return replace(backup, witnesses=witnesses, lineage=secrets.token_hex(4))
-
-
 def _continues(
     lineage: Lineage, backup: Backup, position: Position, snapshot: DatabaseFile, watched: str
 ) -> Verdict:
@@ -243,29 +225,29 @@ def _continues(
 def _with_lineage(
     backup: Backup,
     candidates: Sequence[Lineage],
-    verdicts: Sequence[Verdict],
+    position: Position,
+    snapshot: Path,
+    new_lineage: str,
     watched: str,
-    report_progress: ProgressCallback,
-) -> Backup:
-    """Add the backup to the first lineage that it is known to continue, if any."""
+) -> tuple[Backup, str]:
+    """Add the backup to the lineage that it is known to continue, or a new one. Return a note."""
+    with open_input(snapshot) as database:
+        backup = replace(backup, witnesses=witnesses_of(database, backup))
+        verdicts = [_continues(one, backup, position, database, watched) for one in candidates]
     for lineage, verdict in zip(candidates, verdicts, strict=True):
-        if verdict.is_same:
+        if verdict.is_same and not new_lineage:
             first, last = lineage.newest + 1, backup.oldest - 1
-            # A watch has the revisions in between, even if they are not stored yet.
-            gap = [first, last] if first <= last and lineage.id != watched else []
-            if gap:
-                report_progress(
-                    f"gap: revisions {first} to {last} were compacted, and are in no backup yet"
-                )
-            return replace(backup, lineage=lineage.id, gap=gap)
-    if candidates and not backup.without_quorum:
-        report_progress(
-            f"this starts a new lineage, after {candidates[0].id}: {verdicts[0].reason}"
-        )
+            if first > last or lineage.id == watched:  # a watch has them, even if not stored yet
+                return replace(backup, lineage=lineage.id), ""
+            note = f"gap: revisions {first} to {last} were compacted, and are in no backup yet"
+            return replace(backup, lineage=lineage.id, gap=[first, last]), note
+    note = ""
+    if candidates and backup.without_quorum:
+        note = f"this starts a separate lineage; the store has revision {candidates[0].newest}"
     elif candidates:
-        newest = candidates[0].newest
-        report_progress(f"this starts a separate lineage; the store has revision {newest}")
-    return backup
+        reason = new_lineage or verdicts[0].reason
+        note = f"this starts a new lineage, after {candidates[0].id}: {reason}"
+    return replace(backup, lineage=secrets.token_hex(4)), note
 
 
 @dataclass(frozen=True, slots=True)
@@ -293,10 +275,10 @@ class _Download:
         self, member: MemberView, position: Position | None
     ) -> tuple[Backup, Position, int]:
         """Use one member. `position` is None if it serves no linearizable read."""
-        client, view, snapshot = self.job.client, self.view, self.snapshot
+        client, snapshot, report_progress = self.job.client, self.snapshot, self.job.report_progress
         without_quorum = position is None
-        role = ", which has no quorum" if without_quorum else _role(view, member)
-        self.job.report_progress(f"taking a backup from {member.label}{role}")
+        role = ", which has no quorum" if without_quorum else _role(self.view, member)
+        report_progress(f"taking a backup from {member.label}{role}")
         others = [other for other in self.members if other is not member and not other.is_learner]
         async with member_client(client, member) as source:
             position = position or await read_position(source, serializable=True)
@@ -308,7 +290,7 @@ class _Download:
             for _ in range(ATTEMPTS_MAX):
                 await asyncio.to_thread(snapshot.unlink, missing_ok=True)
                 started = await receive_snapshot(source, snapshot)
-                revisions = compacted, revision = revisions_of(snapshot)
+                compacted, revision = revisions_of(snapshot)
                 # Concurrently, so that no compaction comes between the two.
                 response, *second = await asyncio.gather(
                     member_hash(source, revision, compacted),
@@ -319,17 +301,15 @@ class _Download:
                 )
                 if response is not None and (verified := await self._verify(backup, response)):
                     break
-                self.job.report_progress(
-                    f"the member compacted revision {revision} before the copy was compared"
-                )
+                report_progress(f"the member compacted revision {revision} before the comparison")
             else:
                 raise VerificationError(
                     f"a compaction overtook the verification {ATTEMPTS_MAX} times, so nothing was "
                     "stored. Set the compaction retention to more than a snapshot takes"
                 )
-        witness = await _cross_check(client, member, others, second, response, snapshot, revisions)
-        if not witness and len(view.members) > 1:
-            self.job.report_progress(f"no second member could confirm the hash of {member.label}")
+        witness = await self._cross_check(verified, others, second)
+        if not witness and len(self.view.members) > 1:
+            report_progress(f"no second member could confirm the hash of {member.label}")
         return replace(verified, cross_checked_with=witness), position, started.boot_ms
 
     def _describe(self, member: MemberView, position: Position) -> Backup:
@@ -384,45 +364,30 @@ class _Download:
             await asyncio.to_thread(shutil.rmtree, options.data_dir)
         return is_equal
 
+    async def _cross_check(
+        self, backup: Backup, others: Sequence[MemberView], fetched: Sequence[HashKVResponse | None]
+    ) -> str:
+        """Return a second member that has the snapshot's hash; empty if none can be compared.
 
-async def _cross_check(
-    client: Client,
-    member: MemberView,
-    others: Sequence[MemberView],
-    known: Sequence[HashKVResponse | None],
-    response: HashKVResponse,
-    snapshot: Path,
-    revisions: tuple[int, int],
-) -> str:
-    """Return a second member that has the snapshot's hash; empty if none can be compared.
-
-    `known` has the hashes already fetched for the first of `others`. `revisions` are the snapshot's
-    compaction revision and latest revision.
-
-    Raises:
-        HashMismatchError: all comparable members differ.
-    """
-    (compacted, revision), differing = revisions, []
-    for number, other in enumerate(others):
-        is_known = number < len(known)
-        other_hash = (
-            known[number] if is_known else await fetch_hash(client, other, revision, compacted)
-        )
-        if other_hash and (other_hash.hash, other_hash.compact_revision) == (
-            response.hash,
-            response.compact_revision,
-        ):
-            return other.label
-        verdict = await compare_hash(other_hash, snapshot, None, revision)
-        if verdict.is_same:
-            return other.label
-        differing += [other.label] if verdict.is_diverged else []
-    if differing:
-        raise HashMismatchError(
-            f"{member.label} differs from {', '.join(differing)} at revision {revision}, so it is"
-            " not backed up. Compare the members with `etcdctl endpoint hashkv --cluster`"
-        )
-    return ""
+        `fetched` has the hash of the first of `others`. Raises HashMismatchError if all differ.
+        """
+        revision, compacted, differing = backup.revision, backup.compact_revision, []
+        for other in others:
+            response = fetched[0]
+            if other is not others[0]:
+                response = await fetch_hash(self.job.client, other, revision, compacted)
+            if response and response.hash == backup.hash_kv:
+                return other.label
+            verdict = await compare_hash(response, self.snapshot, None, revision)
+            if verdict.is_same:
+                return other.label
+            differing += [other.label] if verdict.is_diverged else []
+        if differing:
+            raise HashMismatchError(
+                f"{backup.member} differs from {', '.join(differing)} at revision {revision}, so "
+                "it is not backed up. `kvorum doctor` with all endpoints names what differs"
+            )
+        return ""
 
 
 def _role(view: ClusterView, member: MemberView) -> str:
@@ -433,24 +398,20 @@ def _role(view: ClusterView, member: MemberView) -> str:
 
 async def receive_snapshot(source: Client, path: Path) -> Timestamp:
     """Write a member's snapshot to a file; return the time of its first chunk."""
-    started = None
-    parts = source.maintenance.snapshot()
-    with path.open("xb") as file:
-        async with aclosing(parts):
-            while True:
-                try:
-                    async with asyncio.timeout(SILENCE_S_MAX):
-                        part = await anext(parts)
-                except StopAsyncIteration:
-                    return started or read_clock()
-                except WireError:
-                    raise  # a request's timeout is a TimeoutError too
-                except TimeoutError:
-                    raise OperationError(
-                        f"the member sent nothing for {SILENCE_S_MAX:g} s; the backup was aborted"
-                    ) from None
-                started = started or read_clock()
-                file.write(part.blob)
+    started, loop = None, asyncio.get_running_loop()
+    parts, silence = source.maintenance.snapshot(), asyncio.timeout(SILENCE_S_MAX)
+    try:
+        with path.open("xb") as file:
+            async with aclosing(parts), silence:
+                async for part in parts:
+                    silence.reschedule(loop.time() + SILENCE_S_MAX)
+                    started = started or read_clock()
+                    file.write(part.blob)
+    except TimeoutError:
+        if not silence.expired():  # a request's timeout is a TimeoutError too
+            raise
+        raise OperationError(f"the member sent nothing for {SILENCE_S_MAX:g} s") from None
+    return started or read_clock()
 
 
 async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool:

@@ -14,7 +14,7 @@ from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
-from kvorum.ops.backup.full.sources import choose_members, is_corrupt
+from kvorum.ops.backup.full.sources import choose_members, corrupt_members
 from kvorum.ops.backup.full.upkeep import Upkeep
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.store import Store
@@ -74,7 +74,7 @@ def _would_remove(store: Store, view: ClusterView, rules: Retention) -> list[str
     names = store.names()
     lineages = group_lineages(read_catalog(store, names).backups)
     own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
-    if not own or is_corrupt(view):
+    if not own or corrupt_members(view):
         return []
     if own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
         directory = new_directory_name(names, unix_ms())

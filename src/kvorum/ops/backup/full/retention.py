@@ -13,7 +13,7 @@ from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
-from kvorum.ops.backup.catalog.fetch import check_files
+from kvorum.ops.backup.catalog.fetch import download
 from kvorum.ops.backup.catalog.layout import (
     FULL,
     REMOVED,
@@ -27,8 +27,7 @@ from kvorum.ops.backup.catalog.layout import (
 )
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError, Upload
-from kvorum.ops.backup.stores.fanout import put_bytes
-from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.stores.store import Store, put_bytes
 
 ALWAYS_KEPT: Final = 3
 """Tiered retention always keeps this many recent backups, even if the clock jumps ahead."""
@@ -134,8 +133,9 @@ def remove_expired(
         directories = set(expired_in_lineage(lineage, retention, retention_time(own, now)))
         removable = [one for one in lineage.backups if one.directory in directories - {*in_use}]
         if removable:
-            if lineage.last.directory != newest.directory:
-                check_files(store, lineage.last)  # it may be all that the lineage has left
+            if lineage.last.directory != newest.directory:  # it may be all that the lineage keeps
+                for name, sha256 in lineage.last.checksums.items():
+                    download(store, name, sha256, None)
             expired += [backup.directory for backup in removable]
             # Its holder is removed only with a later marker, so they do not pile up.
             revision, number = max(backup.order for backup in removable)

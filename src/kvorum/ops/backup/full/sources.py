@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from itertools import chain
@@ -24,15 +25,16 @@ HASH_KV_SINCE = Version(3, 3)
 """Without it a backup cannot be verified."""
 
 
-def has_corrupt_alarm(status: StatusResponse, member_id: int) -> bool:
-    """Return whether a status lists a member's CORRUPT alarm. Unlike Alarm, it needs no quorum."""
-    return any(f"memberID:{member_id} alarm:CORRUPT" in error for error in status.errors)
+def corrupt_in(status: StatusResponse) -> set[int]:
+    """Return the IDs whose CORRUPT alarm a status lists. Unlike Alarm, it needs no quorum."""
+    return set(map(int, re.findall(r"memberID:(\d+)\s+alarm:CORRUPT", " ".join(status.errors))))
 
 
-def is_corrupt(view: ClusterView) -> bool:
-    """Return whether any member has a CORRUPT alarm."""
-    errors = (error for member in view.members if member.status for error in member.status.errors)
-    return any(alarm.alarm == CORRUPT for alarm in view.alarms) or "CORRUPT" in "".join(errors)
+def corrupt_members(view: ClusterView) -> set[int]:
+    """Return the IDs that have a CORRUPT alarm, also of members that are gone."""
+    statuses = (member.status for member in view.members if member.status)
+    alarmed = {alarm.memberID for alarm in view.alarms if alarm.alarm == CORRUPT}
+    return alarmed.union(*map(corrupt_in, statuses))
 
 
 def choose_members(view: ClusterView) -> list[MemberView]:
@@ -45,14 +47,10 @@ def choose_members(view: ClusterView) -> list[MemberView]:
         OperationError: no member qualifies.
     """
     view.require_version("kvorum backup", HASH_KV_SINCE, "use `etcdctl snapshot save FILE`")
-    statuses = [member.status for member in view.members if member.status is not None]
-    if not statuses:
+    reachable = [member for member in view.members if member.status is not None]
+    if not reachable:
         raise OperationError("no member is reachable; check --endpoints")
-    corrupt = {alarm.memberID for alarm in view.alarms if alarm.alarm == CORRUPT}
-    corrupt |= {
-        member.id for member in view.members for at in statuses if has_corrupt_alarm(at, member.id)
-    }
-    alarmed = {alarm.memberID for alarm in view.alarms}
+    corrupt, alarmed = corrupt_members(view), {alarm.memberID for alarm in view.alarms}
 
     def rank(member: MemberView) -> tuple[bool, bool, bool, int]:
         return (
@@ -62,9 +60,7 @@ def choose_members(view: ClusterView) -> list[MemberView]:
             member.applied_index,
         )
 
-    usable = [
-        member for member in view.members if member.status is not None and member.id not in corrupt
-    ]
+    usable = [member for member in reachable if member.id not in corrupt]
     if not usable:
         raise OperationError(
             "every reachable member has a CORRUPT alarm, so nothing was backed up; `etcdctl "

@@ -5,8 +5,7 @@ Either may be shared with other clusters, so only the lineages of this one are c
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from contextlib import suppress
+from collections.abc import Collection
 from itertools import permutations
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -26,32 +25,22 @@ from kvorum.ops.backup.catalog.layout import (
 )
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.timeline import utc_now
-from kvorum.ops.backup.full.retention import Retention, expired_in_lineage, retention_time
+from kvorum.ops.backup.full.backup import BackupJob
+from kvorum.ops.backup.full.retention import expired_in_lineage, retention_time
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError
-from kvorum.ops.backup.stores.fanout import put_verified
-from kvorum.ops.backup.stores.store import Store
-from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.backup.stores.store import Store, put_verified
 from kvorum.ops.plural import pluralize
 
 
 class StoreSync:
     """Copies the files that one store has and another lacks.
 
-    It never copies a corrupt file, a backup that retention has removed or would remove, or, with
-    `is_encrypted`, an unencrypted one. `work_dir` needs disk space for one file.
+    It never copies a corrupt file, a backup that retention has removed or would remove, or an
+    unencrypted one if the job encrypts.
     """
 
-    def __init__(
-        self,
-        stores: Sequence[Store],
-        retention: Retention,
-        work_dir: Path,
-        report_progress: ProgressCallback,
-        *,
-        is_encrypted: bool,
-    ) -> None:
-        self._stores, self._retention, self._work_dir = stores, retention, work_dir
-        self._report_progress, self._is_encrypted = report_progress, is_encrypted
+    def __init__(self, job: BackupJob) -> None:
+        self._job, self._stores, self._report_progress = job, job.stores, job.report_progress
         self._skipped: set[tuple[Store, str]] = set()
         """The corrupt and the unencrypted files that have been reported."""
 
@@ -78,7 +67,7 @@ class StoreSync:
         for source, target in permutations(self._stores, 2):
             try:
                 for lineage in lineages:
-                    expired = expired_in_lineage(lineage, self._retention, now)
+                    expired = expired_in_lineage(lineage, self._job.retention, now)
                     present = [files[target].get(one.directory, []) for one in lineage.backups]
                     removed = max(map(removed_through, present))
                     for backup, had in zip(lineage.backups, present, strict=True):
@@ -101,15 +90,15 @@ class StoreSync:
         checksums |= {segment.name: segment.sha256 for segment in parse_segments(offered)}
         checksums[MANIFEST] = ""  # last, because it commits the backup
         missing = [file for file in checksums if file in offered and file not in had]
-        if self._is_encrypted and not backup.file.endswith(ENCRYPTED):
+        if self._job.packer.encrypts and not backup.file.endswith(ENCRYPTED):
             if missing and (source, backup.directory) not in self._skipped:
                 self._skipped.add((source, backup.directory))
                 self._report_progress(
                     f"{backup.directory} is not encrypted, so it is not copied to {target.url}"
                 )
             return []
-        if MANIFEST in missing and backup.file in had and not _is_intact(target, backup):
-            missing.insert(0, backup.file)  # its writer died before it had read it back
+        if MANIFEST in missing and backup.file in had:
+            missing.insert(0, backup.file)  # its writer may have died before it had read it back
         errors, count = [], 0
         try:
             for file in missing:
@@ -133,14 +122,7 @@ class StoreSync:
         return errors
 
     def _copy(self, source: Store, target: Store, name: str, sha256: str) -> None:
-        with NamedTemporaryFile(dir=self._work_dir) as temp_file:
+        with NamedTemporaryFile(dir=self._job.work_dir) as temp_file:
             download(source, name, sha256, temp_file)  # type: ignore[arg-type]
             temp_file.flush()
             put_verified(target, name, Path(temp_file.name))
-
-
-def _is_intact(store: Store, backup: Backup) -> bool:
-    with suppress(CorruptionError):
-        download(store, f"{backup.directory}/{backup.file}", backup.sha256, None)
-        return True
-    return False

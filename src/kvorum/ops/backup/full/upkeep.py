@@ -10,7 +10,7 @@ from kvorum.ops.backup.catalog.layout import Owner
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.full.retention import Retention, is_abandoned, remove_expired
-from kvorum.ops.backup.full.sources import is_corrupt
+from kvorum.ops.backup.full.sources import corrupt_members
 from kvorum.ops.backup.full.sync_stores import StoreSync
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread
@@ -26,9 +26,7 @@ class Upkeep:
     def __init__(self, job: BackupJob, *, keeps_locks: bool) -> None:
         self._job, self._report, self._keeps_locks = job, job.report_progress, keeps_locks
         self.locks = {store: StoreLock(store, job.stores[0], self._report) for store in job.stores}
-        self._sync = StoreSync(
-            job.stores, job.retention, job.work_dir, self._report, is_encrypted=job.packer.encrypts
-        )
+        self._sync = StoreSync(job)
         self._is_left_to_service = False
 
     async def sync(self, owners: Collection[Owner]) -> None:
@@ -73,7 +71,7 @@ class Upkeep:
 
     async def _remove(self, store: Store, taken: StoredBackup, in_use: set[str]) -> bool:
         has_aborted = await to_daemon_thread(self._abort_uploads, store, store not in taken.stores)
-        if is_corrupt(await fetch_cluster_status(self._job.client)):
+        if corrupt_members(await fetch_cluster_status(self._job.client)):
             self._report(f"retention skipped for {store.url}: the CORRUPT alarm is active")
             return has_aborted
         expired = await to_daemon_thread(

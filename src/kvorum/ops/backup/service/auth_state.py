@@ -26,15 +26,11 @@ async def read_auth_state(client: Client, member_version: str) -> AuthState:
     has_status = version >= AUTH_STATUS_SINCE
     if version == AUTH_STATUS_SINCE:  # stock proposes AuthStatus, which a 3.4 peer cannot apply
         has_status = has_auth_status(await fetch_cluster_status(client))
-    return await _read(client, has_status)
+    return await read_fingerprint(client, has_status)
 
 
-async def has_auth_changed(client: Client, known: AuthState) -> bool:
-    """Return whether the users or roles may differ from `known`. Raises WireError."""
-    return await _read(client, known.has_status) != known
-
-
-async def _read(client: Client, has_status: bool) -> AuthState:
+async def read_fingerprint(client: Client, has_status: bool) -> AuthState:
+    """Read the state by the method of an earlier one, to compare the two. Raises WireError."""
     if has_status:
         try:
             status = await client.auth.status()

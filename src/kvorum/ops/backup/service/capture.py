@@ -23,7 +23,7 @@ from kvorum.client.watcher import cancel_error
 from kvorum.clock import monotonic_s, since_boot_s
 from kvorum.errors import CompactedError, KvorumError, WireError
 from kvorum.ops.backup.catalog.position import Position, read_position
-from kvorum.ops.backup.full.sources import choose_members, has_corrupt_alarm
+from kvorum.ops.backup.full.sources import choose_members, corrupt_in
 from kvorum.ops.backup.service.incremental import Spool
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.tasks import Backoff, race
@@ -196,7 +196,7 @@ class Capture:
             verdict = position.follows(known.cluster_id, reached, known.raft_offset_min)
             if verdict.is_diverged:  # otherwise the watch verifies it
                 raise DivergedError(verdict.reason)
-        if has_corrupt_alarm(position.status, position.status.header.member_id):
+        if position.status.header.member_id in corrupt_in(position.status):
             raise OperationError("the member has a CORRUPT alarm")
         if self.polls and (self.polls[-1][1] == position.revision or len(self.polls) >= POLLS_MAX):
             self.polls.pop()

@@ -2,16 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from kvorum.client import Client
 from kvorum.clock import monotonic_s
 from kvorum.errors import CorruptionError
-from kvorum.ops.backup.catalog.codec import Packer, Unpacker
-from kvorum.ops.backup.catalog.fetch import fetch_full, fetch_segments
+from kvorum.ops.backup.catalog.fetch import ChainReader
 from kvorum.ops.backup.catalog.layout import (
     PREDECESSOR_DIGITS,
     REFUTED,
@@ -21,21 +18,14 @@ from kvorum.ops.backup.catalog.layout import (
     segment_name,
 )
 from kvorum.ops.backup.catalog.timeline import clock_step_ms
-from kvorum.ops.backup.full.backup import StoredBackup
+from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.full.sources import choose_members, compare_hash, fetch_hash
 from kvorum.ops.backup.service.incremental import SpooledSegment
 from kvorum.ops.backup.service.mirror import Mirror
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.fanout import (
-    Work,
-    put_bytes,
-    put_verified,
-    run_on_stores,
-    to_daemon_thread,
-)
-from kvorum.ops.backup.stores.store import Store
+from kvorum.ops.backup.stores.fanout import Work, run_on_stores, to_daemon_thread
+from kvorum.ops.backup.stores.store import Store, put_bytes, put_verified
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.verdict import SAME
 
 
@@ -50,12 +40,9 @@ class Chain:
         verified: the last revision at which the stored chain matched a member's hash.
     """
 
-    def __init__(
-        self, taken: StoredBackup, stores: Sequence[Store], report_progress: ProgressCallback
-    ) -> None:
+    def __init__(self, taken: StoredBackup, job: BackupJob, mirror: Mirror) -> None:
         backup = taken.backup
-        self.backup, self.complete = backup, taken.stores
-        self._stores, self._report_progress = stores, report_progress
+        self.backup, self.complete, self._job, self._mirror = backup, taken.stores, job, mirror
         self.reached = self.verified = backup.revision
         self.until: int | None = None
         self.is_confirmed = False
@@ -64,7 +51,7 @@ class Chain:
         self._digest, self._end_ms, self._boot_ms = backup.sha256, backup.time_ms, taken.boot_ms
         self._damaged: set[Store] = set()
 
-    async def append(self, spooled: SpooledSegment, packer: Packer) -> None:
+    async def append(self, spooled: SpooledSegment) -> None:
         """Store the next segment. Raises StoreError."""
         # Between clock steps times increase strictly, so that each listed time is unambiguous.
         step_ms = clock_step_ms(self._boot_ms, spooled.boot_ms)
@@ -77,7 +64,7 @@ class Chain:
             step_ms=step_ms,
         )
         assert segment.first <= self.reached + 1 <= segment.last, (segment, self.reached)
-        name = segment_name(segment, packer.suffix)
+        name = segment_name(segment, self._job.packer.suffix)
 
         def put(store: Store) -> None:
             if step_ms:  # first, because the segment's times are wrong without it
@@ -90,7 +77,8 @@ class Chain:
         self.unpacked_bytes += spooled.unpacked_bytes
 
     async def _run(self, work: Work) -> set[Store]:
-        return await to_daemon_thread(run_on_stores, self._stores, work, self._report_progress)
+        job = self._job
+        return await to_daemon_thread(run_on_stores, job.stores, work, job.report_progress)
 
     async def audit(self) -> dict[Store, Backup]:
         """List the chain in each store, and return those that have all of it.
@@ -116,7 +104,7 @@ class Chain:
             self.complete = set(intact)
         return intact
 
-    async def verify(self, client: Client, unpacker: Unpacker, mirror: Mirror) -> bool:
+    async def verify(self) -> bool:
         """Read new files back from the stores, and compare the chain with the members' hashes.
 
         Returns:
@@ -128,15 +116,13 @@ class Chain:
         """
         stored = await self.audit()
         revision = min((copy.newest for copy in stored.values()), default=self.reached)
-        compacted = self.backup.compact_revision
+        client, compacted = self._job.client, self.backup.compact_revision
         first, *others = choose_members(await fetch_cluster_status(client))
         # Hash before the download: the revision may be compacted meanwhile.
         response = await fetch_hash(client, first, revision, compacted)
-        with TemporaryDirectory(
-            dir=mirror.store.directory.parent, ignore_cleanup_errors=True
-        ) as temp_dir:
+        with TemporaryDirectory(dir=self._job.work_dir, ignore_cleanup_errors=True) as temp_dir:
             full, changes = Path(temp_dir, "full.db"), Path(temp_dir, "changes")
-            if not await self._read_back(stored, unpacker, mirror, full, changes):
+            if not await self._read_back(stored, full, changes):
                 return True
             verdict = await compare_hash(response, full, changes, revision)
             for member in others:
@@ -148,36 +134,28 @@ class Chain:
             self.verified = revision
         return not verdict.is_diverged
 
-    async def _read_back(
-        self,
-        stored: dict[Store, Backup],
-        unpacker: Unpacker,
-        mirror: Mirror,
-        full: Path,
-        changes: Path,
-    ) -> bool:
+    async def _read_back(self, stored: dict[Store, Backup], full: Path, changes: Path) -> bool:
         """Check each store's files, and unpack the chain. Return whether a store has it intact."""
         intact = None
         for store, backup in stored.items():
             try:
-                await to_daemon_thread(mirror.update, store, backup)
+                await to_daemon_thread(self._mirror.update, store, backup)
                 intact = backup
             except CorruptionError as error:
                 self._set_damaged({store}, error)
         if intact is None:
             return False
+        reader = ChainReader(self._mirror.store, intact, self._job.packer.unpacker())
         try:
-            await to_daemon_thread(fetch_full, mirror.store, intact, unpacker, full)
-            await to_daemon_thread(
-                fetch_segments, mirror.store, intact, intact.segments, unpacker, changes
-            )
+            await to_daemon_thread(reader.fetch_full, full)
+            await to_daemon_thread(reader.fetch_segments, intact.segments, changes)
         except CorruptionError as error:  # every store has these same bytes
             self._set_damaged(set(stored), error)
             return False
         return True
 
     def _set_damaged(self, stores: set[Store], error: CorruptionError) -> None:
-        self._report_progress(str(error))
+        self._job.report_progress(str(error))
         self._damaged |= stores
         self.complete -= stores
 

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import KvorumError
 from kvorum.ops.errors import ProgressCallback
 from kvorum.ops.legacy import with_legacy_fields
 
@@ -86,6 +88,16 @@ class ServiceMetrics:
 
     def succeeded(self, activity: str) -> None:
         self.errors.pop(activity, None)
+
+    async def attempt(self, activity: str, work: Awaitable[object], prefix: str = "") -> bool:
+        """Run one try of an activity, record its outcome, and return whether it succeeded."""
+        try:
+            await work
+        except (KvorumError, OSError) as error:
+            self.failed(activity, f"{prefix}{error}")
+            return False
+        self.succeeded(activity)
+        return True
 
     @property
     def last_error(self) -> str:

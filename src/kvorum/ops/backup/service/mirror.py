@@ -35,13 +35,11 @@ class Mirror:
             shutil.rmtree(self.store.directory, ignore_errors=True)
             self._chain, self._checked = backup.directory, {}
         (self.store.directory / backup.directory).mkdir(parents=True, exist_ok=True)
-        files = [(backup.file, backup.sha256), *((one.name, one.sha256) for one in backup.segments)]
-        for file, sha256 in files:
-            name = f"{backup.directory}/{file}"
+        for name, sha256 in backup.checksums.items():
             path, version = self.store.directory / name, _version(store, name)
             checked_s, known = self._checked.get((store, name), (0.0, None))
             if not path.exists():
-                part = path.with_name(file + PART)
+                part = path.with_name(path.name + PART)
                 with part.open("wb") as target:
                     download(store, name, sha256, target)
                 part.rename(path)

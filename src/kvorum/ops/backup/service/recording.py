@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-from collections.abc import Awaitable, Iterator
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from tempfile import mkdtemp
@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
-from kvorum.ops.backup.service.auth_state import AuthState, has_auth_changed, read_auth_state
+from kvorum.ops.backup.service.auth_state import AuthState, read_auth_state, read_fingerprint
 from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.service.chain import Chain
 from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
@@ -35,6 +35,7 @@ AUDIT_S: Final = 10.0
 AUTH_POLL_S_MIN, AUTH_POLL_S_MAX = 1.0, 5.0
 """On stock etcd each poll of the users and roles is a Raft proposal."""
 POLL_S: Final = 0.05
+_NOT_VERIFIED: Final = "the stored backup was not verified: "
 
 
 class Recording:
@@ -49,7 +50,7 @@ class Recording:
     def __init__(
         self, job: BackupJob, incremental: IncrementalOptions, metrics: ServiceMetrics
     ) -> None:
-        self._client, self._stores, self._packer = job.client, job.stores, job.packer
+        self._job, self._client = job, job.client
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
         self._directory = Path(mkdtemp(dir=job.work_dir))
@@ -121,7 +122,7 @@ class Recording:
         chain, known, requested_s = self.chains[-1], self._auth, monotonic_s()
         if known is None:  # a full backup helps only once they can be read
             await self._client.auth.user_list()
-        if known is not None and not await has_auth_changed(self._client, known):
+        if known is not None and known == await read_fingerprint(self._client, known.has_status):
             self._metrics.auth_complete_s = max(self._metrics.auth_complete_s, requested_s)
             return
         await self.catch_up()  # they also change with a restore, which must end the lineage first
@@ -134,7 +135,7 @@ class Recording:
         if taken.backup.without_quorum:
             return
         self._auth, self._metrics.auth_complete_s = auth, taken.position.requested_s
-        chain = Chain(taken, self._stores, self._metrics.report_progress)
+        chain = Chain(taken, self._job, self._mirror)
         if self.chains:
             self.chains[-1].until = taken.backup.revision
         else:
@@ -230,7 +231,7 @@ class Recording:
             spooled = self._spool.after(chain.reached)
             assert spooled is not None
             try:
-                await chain.append(spooled, self._packer)
+                await chain.append(spooled)
             except (KvorumError, OSError) as error:
                 metrics.failed("segment", f"{error}; retrying")
                 await backoff.wait()
@@ -248,7 +249,7 @@ class Recording:
         intact = [chain for chain in self.chains if chain.complete]
         metrics.is_restorable = bool(intact) and self.broken is None
         metrics.stores_differ |= any(
-            len(chain.complete) < len(self._stores) for chain in self.chains
+            len(chain.complete) < len(self._job.stores) for chain in self.chains
         )
         if intact:
             metrics.covered_revision = max(
@@ -263,14 +264,16 @@ class Recording:
     async def _run_audits(self) -> None:
         while True:
             await asyncio.sleep(self._check_s)
-            await self._checked("audit", self.audit())
+            await self._metrics.attempt("audit", self.audit(), _NOT_VERIFIED)
+            self._spool.notify()
 
     async def _run_auth_checks(self) -> None:
         period_s = min(max(self._incremental.interval_s, AUTH_POLL_S_MIN), AUTH_POLL_S_MAX)
         while True:
             await asyncio.sleep(period_s)
             if self.chains and not self.has_auth_changed:
-                await self._checked("auth", self.check_auth(), "users and roles were not checked")
+                prefix = "users and roles were not checked: "
+                await self._metrics.attempt("auth", self.check_auth(), prefix)
 
     async def _run_verifications(self) -> None:
         verified_s, connections = monotonic_s(), 1
@@ -283,26 +286,13 @@ class Recording:
                 or monotonic_s() - verified_s >= self._incremental.verify_interval_s
             )
             chain = self.chains[-1] if is_due and self.chains else None
-            if chain and chain.is_confirmed and await self._checked("check", self._verify(chain)):
-                verified_s, connections = monotonic_s(), max(opened, 1)
-
-    async def _checked(
-        self,
-        activity: str,
-        check: Awaitable[None],
-        failure: str = "the stored backup was not verified",
-    ) -> bool:
-        try:
-            await check
-        except (KvorumError, OSError) as error:
-            self._metrics.failed(activity, f"{failure}: {error}")
-            return False
-        self._metrics.succeeded(activity)
-        self._spool.notify()
-        return True
+            if chain and chain.is_confirmed:
+                if await self._metrics.attempt("check", self._verify(chain), _NOT_VERIFIED):
+                    verified_s, connections = monotonic_s(), max(opened, 1)
+                self._spool.notify()
 
     async def _verify(self, chain: Chain) -> None:
-        if await chain.verify(self._client, self._packer.unpacker(), self._mirror):
+        if await chain.verify():
             self._metrics.verified_revision = max(self._metrics.verified_revision, chain.verified)
             if chain.is_damaged and not chain.complete:
                 self._drop(chain, f"{chain.backup.directory} is corrupt")

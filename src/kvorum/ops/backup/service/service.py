@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine, Sequence
+from collections.abc import Awaitable, Sequence
 from contextlib import suppress
 from dataclasses import replace
-from typing import Any, Final
+from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
@@ -74,7 +74,7 @@ class Service:
             await race(self._work(ending), self._maintain_stores(), *map(self._hold, self._locks))
             await self._with_timeout(self._retry_retention(), "")
         finally:
-            await self._with_timeout(_release_all(self._locks), "")
+            await self._with_timeout(asyncio.gather(*(one.release() for one in self._locks)), "")
         for lock in self._locks:  # a store that is still down fails the sync below
             self._metrics.succeeded(f"claim {lock.store.url}")
         if self._metrics.stores_differ and self._newest is not None:
@@ -115,7 +115,7 @@ class Service:
             text = "the cluster did not respond, so its last changes may be missing"
             if await self._with_timeout(recording.catch_up(), text, FINISH_S_MAX):
                 text = "the last changes of users and roles may be missing"
-                work = self._attempt("auth", self._store_auth(recording))
+                work = self._metrics.attempt("auth", self._store_auth(recording))
                 await self._with_timeout(work, text, LAST_FULL_S_MAX)
         if recording.broken is not None:
             self._metrics.gaps_total += self._newest is not None
@@ -229,7 +229,7 @@ class Service:
             store in taken.stores or not self._metrics.stores_differ
         )
         pruning = self._upkeep.prune(store, taken, self._in_use())
-        is_done = await self._attempt(f"retention {store.url}", pruning)
+        is_done = await self._metrics.attempt(f"retention {store.url}", pruning)
         if is_done and is_final and taken is self._newest:
             self._unpruned.discard(store)
 
@@ -248,30 +248,20 @@ class Service:
         ]
 
     async def _sync_stores(self, idle: Sequence[Store] = ()) -> None:
-        if len(idle or await self._wait_for_stores()) < len(self._stores):
-            self._metrics.stores_differ = 1  # a copy would repeat its upload
-        elif await self._attempt("copy", self._upkeep.sync(self._owners)):
-            if self._recording is not None:
-                await self._attempt("audit", self._recording.audit())
-            self._metrics.stores_differ = 0
-        else:
-            self._metrics.stores_differ = 1
+        metrics = self._metrics
+        # A copy to a busy store would repeat its upload.
+        are_idle = len(idle or await self._wait_for_stores()) == len(self._stores)
+        is_synced = are_idle and await metrics.attempt("copy", self._upkeep.sync(self._owners))
+        if is_synced and self._recording is not None:
+            await metrics.attempt("audit", self._recording.audit())
+        metrics.stores_differ = int(not is_synced)
 
     def _in_use(self) -> set[str]:
         assert self._recording is not None
         return {chain.backup.directory for chain in self._recording.chains}
 
-    async def _attempt(self, activity: str, work: Coroutine[Any, Any, object]) -> bool:
-        try:
-            await work
-        except (KvorumError, OSError) as error:
-            self._metrics.failed(activity, str(error))
-            return False
-        self._metrics.succeeded(activity)
-        return True
-
     async def _with_timeout(
-        self, work: Coroutine[Any, Any, object], failure: str, seconds: float | None = None
+        self, work: Awaitable[object], failure: str, seconds: float | None = None
     ) -> bool:
         """Run a shutdown step with a timeout. Return whether it finished."""
         try:
@@ -285,7 +275,3 @@ class Service:
         else:
             return True
         return False
-
-
-async def _release_all(locks: Sequence[StoreLock]) -> None:
-    await asyncio.gather(*(lock.release() for lock in locks))

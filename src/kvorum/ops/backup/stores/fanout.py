@@ -8,18 +8,14 @@ until that returns: whether it is slow or dead is for its transport's timeouts t
 from __future__ import annotations
 
 import asyncio
-import hashlib
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future, as_completed, wait
-from contextlib import suppress
 from functools import partial
-from pathlib import Path
-from tempfile import NamedTemporaryFile
 from typing import Final, TypeVar
 from weakref import WeakKeyDictionary
 
 from kvorum.ops.backup.stores.errors import StoreError
-from kvorum.ops.backup.stores.store import DirectoryStore, Store, digest_of
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import ProgressCallback
 from kvorum.threads import start_call
 
@@ -86,38 +82,3 @@ def is_busy(store: Store) -> bool:
 def wait_until_idle(store: Store, timeout_s: float | None = None) -> bool:
     """Wait for the work that a store is busy with now. Return whether it has ended."""
     return store not in _behind or bool(wait([_behind[store]], timeout_s).done)
-
-
-def sha256_of(path: Path) -> str:
-    with path.open("rb") as file:
-        return hashlib.file_digest(file, "sha256").hexdigest()
-
-
-def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
-    """Store a file and verify it by reading it back. Pass its `sha256` if it is known.
-
-    Raises:
-        StoreError: the write failed, or the checksum differs; the file is then removed.
-    """
-    expected = sha256 or sha256_of(path)  # first: a hung store may outlive the file
-    try:
-        store.put(name, path)
-    except StoreError:
-        # An earlier attempt may have arrived and lost only its response. A store without overwrites
-        # then denies every retry. In a directory, though, it may be the fsync that failed.
-        with suppress(StoreError):
-            if not isinstance(store, DirectoryStore) and digest_of(store, name) == expected:
-                return
-        raise
-    if digest_of(store, name) != expected:
-        store.remove(name)
-        raise StoreError(
-            f"the store {store.url}: {name} was corrupt when read back, and was removed"
-        )
-
-
-def put_bytes(store: Store, name: str, content: bytes = b"") -> None:
-    """Store and verify a small file. An empty one is a marker, which fits on a full disk."""
-    with NamedTemporaryFile(buffering=0) as file:
-        file.write(content)
-        put_verified(store, name, Path(file.name))

@@ -12,8 +12,9 @@ import shutil
 import socket
 from collections.abc import Iterator
 from contextlib import suppress
-from hashlib import sha256
+from hashlib import file_digest, sha256
 from pathlib import Path
+from tempfile import NamedTemporaryFile
 from typing import BinaryIO, Final, Protocol
 
 from kvorum.durable import fsync_directory
@@ -104,6 +105,41 @@ def _blocks(store: Store, name: str) -> Iterator[bytes]:
     with translate_store_errors(store.url, f"read {name}"), store.open(name) as file:
         while block := file.read(READ_BYTES):
             yield block
+
+
+def sha256_of(path: Path) -> str:
+    with path.open("rb") as file:
+        return file_digest(file, "sha256").hexdigest()
+
+
+def put_verified(store: Store, name: str, path: Path, sha256: str = "") -> None:
+    """Store a file and verify it by reading it back. Pass its `sha256` if it is known.
+
+    Raises:
+        StoreError: the write failed, or the checksum differs; the file is then removed.
+    """
+    expected = sha256 or sha256_of(path)  # first: a hung store may outlive the file
+    try:
+        store.put(name, path)
+    except StoreError:
+        # An earlier attempt may have arrived and lost only its response. A store without overwrites
+        # then denies every retry. In a directory, though, it may be the fsync that failed.
+        with suppress(StoreError):
+            if not isinstance(store, DirectoryStore) and digest_of(store, name) == expected:
+                return
+        raise
+    if digest_of(store, name) != expected:
+        store.remove(name)
+        raise StoreError(
+            f"the store {store.url}: {name} was corrupt when read back, and was removed"
+        )
+
+
+def put_bytes(store: Store, name: str, content: bytes = b"") -> None:
+    """Store and verify a small file. An empty one is a marker, which fits on a full disk."""
+    with NamedTemporaryFile(buffering=0) as file:
+        file.write(content)
+        put_verified(store, name, Path(file.name))
 
 
 class DirectoryStore:

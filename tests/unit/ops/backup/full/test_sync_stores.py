@@ -6,7 +6,9 @@ from random import Random
 
 import pytest
 
+from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.layout import Backup, read_catalog
+from kvorum.ops.backup.full.backup import BackupJob
 from kvorum.ops.backup.full.retention import Retention, remove_expired
 from kvorum.ops.backup.full.sync_stores import StoreSync
 from kvorum.ops.backup.stores.errors import MANIFEST
@@ -25,6 +27,14 @@ def _no_fsync(monkeypatch: pytest.MonkeyPatch) -> None:
 def new_store(path: Path) -> DirectoryStore:
     path.mkdir(parents=True)
     return DirectoryStore(path)
+
+
+def sync_of(
+    stores: list[DirectoryStore], rules: Retention, work_dir: Path, lines: list[str], encrypts: bool
+) -> StoreSync:
+    packer = Packer()
+    packer.encrypts = encrypts
+    return StoreSync(BackupJob(None, stores, packer, work_dir, lines.append, rules))
 
 
 def write(store: DirectoryStore, name: str, owner: tuple[str, str], is_encrypted: bool) -> Backup:
@@ -60,7 +70,7 @@ def test_sync_with_a_shared_store_copies_only_what_is_own_wanted_and_allowed(
             if random.random() < 0.3:
                 continue  # a store is down
             before, lines = [content(store) for store in stores], list[str]()
-            sync = StoreSync(stores, retention, tmp_path, lines.append, is_encrypted=is_encrypted)
+            sync = sync_of(stores, retention, tmp_path, lines, is_encrypted)
             sync.run({owner})
             for store, had in zip(stores, before, strict=True):
                 has = content(store)
@@ -77,6 +87,6 @@ def test_sync_replaces_a_snapshot_that_was_never_read_back(tmp_path: Path) -> No
     backup, _ = (write(store, name, OWNERS[0], False) for store in stores)
     (tmp_path / "b" / name / MANIFEST).unlink()
     (tmp_path / "b" / name / backup.file).write_bytes(b"corrupt")
-    StoreSync(stores, Retention(), tmp_path, print, is_encrypted=False).run({OWNERS[0]})
+    sync_of(stores, Retention(), tmp_path, [], False).run({OWNERS[0]})
     assert (tmp_path / "b" / name / backup.file).read_bytes() == b""
     assert content(stores[1]) == content(stores[0])
