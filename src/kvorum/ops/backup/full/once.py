@@ -13,9 +13,9 @@ from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name,
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
+from kvorum.ops.backup.full.maintenance import Maintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
 from kvorum.ops.backup.full.sources import choose_members, corrupt_members
-from kvorum.ops.backup.full.upkeep import Upkeep
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, member_client
@@ -28,7 +28,7 @@ async def back_up_once(job: BackupJob) -> Backup:
     Raises:
         OperationError: the backup is stored, but a later step failed. Also see `take_backup`.
     """
-    upkeep, failures = Upkeep(job, keeps_locks=False), []
+    maintenance, failures = Maintenance(job, keeps_locks=False), []
 
     async def attempt(step: Awaitable[object]) -> None:
         try:
@@ -36,17 +36,17 @@ async def back_up_once(job: BackupJob) -> Backup:
         except (KvorumError, OSError) as error:
             failures.append(str(error))
 
-    taken = await take_backup(job, make_room=partial(upkeep.make_room, job.stores))
+    taken = await take_backup(job, make_room=partial(maintenance.make_room, job.stores))
     behind = [store for store in job.stores if store not in taken.stores]  # slow, full or down
     for store in (store for store in job.stores if store in taken.stores):
-        await attempt(upkeep.prune(store, taken))
+        await attempt(maintenance.prune(store, taken))
     for store in filter(is_busy, behind):
         job.report_progress(f"waiting for {store.url}")
         await to_daemon_thread(wait_until_idle, store)
-    await upkeep.make_room(behind, taken)
-    await attempt(upkeep.sync(taken.owners))
+    await maintenance.make_room(behind, taken)
+    await attempt(maintenance.sync(taken.owners))
     for store in () if failures else behind:
-        await attempt(upkeep.prune(store, taken))
+        await attempt(maintenance.prune(store, taken))
     if failures:
         having = " and ".join(sorted(store.url for store in taken.stores))
         raise OperationError(f"{taken.backup.directory} is in {having}, but {'; '.join(failures)}")

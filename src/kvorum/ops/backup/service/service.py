@@ -13,7 +13,7 @@ from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import Owner
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
-from kvorum.ops.backup.full.upkeep import Upkeep
+from kvorum.ops.backup.full.maintenance import Maintenance
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
@@ -51,8 +51,8 @@ class Service:
         self._job = replace(job, report_progress=metrics.report_progress)
         self._stores, self._metrics = job.stores, metrics
         self._schedule, self._pace = schedule, pace
-        self._upkeep = Upkeep(self._job, keeps_locks=True)
-        self._locks = list(self._upkeep.locks.values())
+        self._maintenance = Maintenance(self._job, keeps_locks=True)
+        self._locks = list(self._maintenance.locks.values())
         self._cluster_id = ""
         self._recording: Recording | None = None
         self._newest: StoredBackup | None = None
@@ -164,7 +164,9 @@ class Service:
                 new_lineage=self._divergence,
                 watched_lineage=recording.lineage,
                 is_for_auth=is_for_auth,
-                make_room=lambda taken: self._upkeep.make_room(self._stores, taken, self._in_use()),
+                make_room=lambda taken: self._maintenance.make_room(
+                    self._stores, taken, self._in_use()
+                ),
             )
             recording.attach(taken, auth)
         if self._newest is None and taken.backup.gap:  # from before this run; later ones are breaks
@@ -228,7 +230,7 @@ class Service:
         is_final = self._in_use() <= {taken.backup.directory} and (
             store in taken.stores or not self._metrics.stores_differ
         )
-        pruning = self._upkeep.prune(store, taken, self._in_use())
+        pruning = self._maintenance.prune(store, taken, self._in_use())
         is_done = await self._metrics.attempt(f"retention {store.url}", pruning)
         if is_done and is_final and taken is self._newest:
             self._unpruned.discard(store)
@@ -251,7 +253,7 @@ class Service:
         metrics = self._metrics
         # A copy to a busy store would repeat its upload.
         are_idle = len(idle or await self._wait_for_stores()) == len(self._stores)
-        is_synced = are_idle and await metrics.attempt("copy", self._upkeep.sync(self._owners))
+        is_synced = are_idle and await metrics.attempt("copy", self._maintenance.sync(self._owners))
         if is_synced and self._recording is not None:
             await metrics.attempt("audit", self._recording.audit())
         metrics.stores_differ = int(not is_synced)

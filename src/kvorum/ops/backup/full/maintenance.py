@@ -20,8 +20,8 @@ from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import RefusedError
 
 
-class Upkeep:
-    """The upkeep of a job's stores. Unless it `keeps_locks`, it holds one only for a retention."""
+class Maintenance:
+    """Maintains a job's stores. Unless it `keeps_locks`, it holds one only during a retention."""
 
     def __init__(self, job: BackupJob, *, keeps_locks: bool) -> None:
         self._job, self._report, self._keeps_locks = job, job.report_progress, keeps_locks
