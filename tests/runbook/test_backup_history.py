@@ -9,7 +9,6 @@ from threading import Event
 
 import pytest
 
-from kvorum.cli.kvorum.commands.backup import WITHOUT_QUORUM
 from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.datadir.inputs import open_input
@@ -34,6 +33,9 @@ from tests.servers import start_server
 from tests.waiting import async_wait_until, wait_until
 
 DAY_MS = 86_400_000
+
+WITHOUT_QUORUM = 4
+"""The released exit code."""
 
 
 def built(store, work_dir, **target):
