@@ -135,7 +135,8 @@ def test_local_run_ends_when_the_other_members_are_on_other_machines(monkeypatch
         words = ["migrate", "--local", f"--endpoints={','.join(cluster.endpoints)}"]
         monkeypatch.setenv("XDG_STATE_HOME", str(cluster.folder))
         monkeypatch.chdir(cluster.folder)
-        for here, last in (([1], "on the machine of m"), ([0, 2], "All members run Kvorum")):
+        first = [1], "on the machine of m"
+        for here, last in (first, first, ([0, 2], "All members run Kvorum")):
             ids = {subject.headers[index].member_id for index in here}
             monkeypatch.setattr(
                 rollout,

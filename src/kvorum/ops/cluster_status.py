@@ -133,6 +133,10 @@ class ClusterView:
         return silent if self.has_committed and reachable < self.quorum else ()
 
     @property
+    def client_urls(self) -> list[str]:
+        return [url for member in self.members for url in member.client_urls]
+
+    @property
     def nospace_alarms(self) -> list[AlarmMember]:
         return [alarm for alarm in self.alarms if alarm.alarm == NOSPACE]
 

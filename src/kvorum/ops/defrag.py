@@ -125,7 +125,7 @@ async def defragment(invocation: Invocation, options: DefragOptions) -> Report:
         )
     rolling = RollingOperation(
         invocation,
-        open_journal("defrag", view.id, client.endpoints),
+        open_journal("defrag", view.id, view.client_urls),
         SETTLE_S_MAX,
         problems_of=partial(_problems, checked),
         witnesses_of=lambda view: [m for m in view.voters if checked is None or m.id in checked],

@@ -8,7 +8,7 @@ from __future__ import annotations
 import fcntl
 import json
 import os
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass, field
 from pathlib import Path
@@ -86,11 +86,12 @@ class Journal:
             finally:
                 path.unlink(missing_ok=True)
 
-    def record(self, view: ClusterView, baseline: Baseline | None) -> None:
+    def record(
+        self, view: ClusterView, baseline: Baseline | None, endpoints: Sequence[str]
+    ) -> None:
         """Save the state before a step."""
         self.cluster_id, self.baseline = view.id, baseline
-        urls = (url for member in view.members for url in member.client_urls)
-        self.endpoints = [*dict.fromkeys([*self.endpoints, *urls])]
+        self.endpoints = [*dict.fromkeys([*endpoints, *view.client_urls])]
         self.save()
 
     def save(self) -> None:
@@ -117,15 +118,16 @@ class Journal:
 
 
 def open_journal(
-    kind: str, cluster_id: int, endpoints: Collection[str], fallback: Path | None = None
+    kind: str, cluster_id: int, urls: Collection[str], fallback: Path | None = None
 ) -> Journal:
     """Return a cluster's journal, or an empty one. It creates no file.
 
     Args:
         kind: the operation; empty for a restart.
         cluster_id: 0 if the cluster is unreachable.
-        endpoints: the client's. A journal that matters while the cluster is down, or back with
-            another ID, is found by them.
+        urls: those that its members advertise, which find the journal of a cluster that has come
+            back with another ID. If it is unreachable, the client's endpoints. They are the second
+            choice: a forwarded port leads to another cluster each time.
         fallback: the directory to use if the user has no writable home.
 
     Raises:
@@ -142,12 +144,11 @@ def open_journal(
     for other_path in sorted({*directory.glob(f"{_PREFIX}*.json")} - {path}):
         with suppress(RefusedError):  # it is not known to be this cluster's
             other = _read(other_path)
-            if other.cluster_id == cluster_id or {*other.endpoints} & {*endpoints}:
+            if other.cluster_id == cluster_id or {*other.endpoints} & {*urls}:
                 others.append(other)
     if not (kind or journal.entries):
         journal = next((other for other in others if other.entries), journal)
     journal.others = [other for other in others if other.loss and other is not journal]
-    journal.endpoints += endpoints
     return journal
 
 

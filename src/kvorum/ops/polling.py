@@ -17,6 +17,10 @@ T = TypeVar("T")
 class WaitTimeoutError(OperationError):
     """A condition has not come true in time."""
 
+    def __init__(self, failure: str, timeout_s: float, reason: str) -> None:
+        super().__init__(f"{failure} in {timeout_s:g} s ({reason})")
+        self.reason = reason
+
 
 async def poll_until(
     look: Callable[[], Awaitable[T | str]],
@@ -32,7 +36,7 @@ async def poll_until(
     deadline_s, reported = monotonic_s() + timeout_s, ""
     while isinstance(seen := await look(), str):
         if monotonic_s() > deadline_s:
-            raise WaitTimeoutError(f"{failure} in {timeout_s:g} s ({seen})")
+            raise WaitTimeoutError(failure, timeout_s, seen)
         if on_change and seen != reported:
             on_change(reported := seen)
         await asyncio.sleep(POLL_INTERVAL_S)

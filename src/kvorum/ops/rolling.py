@@ -74,10 +74,9 @@ class RollingOperation:
                 journal.delete()
 
     async def _review(self, journal: Journal, view: ClusterView, *, needs_keys: bool) -> None:
-        try:
+        verdict = Verdict.unknown("the members' data differs, or cannot be read")
+        if self._is_verifying:
             verdict = await self._verify(view, journal.baseline)
-        except OperationError as error:
-            verdict = Verdict.unknown(str(error))
         reason = ""
         if verdict.is_diverged and not journal.loss:
             journal.loss = f"after an interrupted run: {verdict.reason}"
@@ -103,7 +102,7 @@ class RollingOperation:
         journal = self.journal
         if self._is_verifying and self._baseline is None:
             await self._verify(view, None)
-        journal.record(view, self._baseline)
+        journal.record(view, self._baseline, self.invocation.client.endpoints)
         with self.interruptible(text):
             await act()
             view = await self.wait(f"after the step '{text}', the cluster has not recovered")

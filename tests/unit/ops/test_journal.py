@@ -27,7 +27,7 @@ BASELINE = Baseline(
 def journal(tmp_path, monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path))
     journal = open_journal("", BASELINE.cluster_id, [URL], tmp_path)
-    journal.cluster_id, journal.baseline = BASELINE.cluster_id, BASELINE
+    journal.cluster_id, journal.baseline, journal.endpoints = BASELINE.cluster_id, BASELINE, [URL]
     old, new = Target(Version(3, 5), "etcd"), Target(Version(3, 5), "kvorum")
     journal.entries = [Entry(id=1, label="m", old=old, new=new, swap={"a": "\udcff"})]
     journal.save()

@@ -224,6 +224,7 @@ def _disks(evidence: Evidence) -> Findings:
             value = f"<= {p99_s * 1000:.0f} ms"
             text = f"{label}: {check.title} {value} (limit {limit_s * 1000:.0f} ms)"
             if p99_s > limit_s:
+                text = f"{label}: {check.title} is above the limit of {limit_s * 1000:.0f} ms"
                 fix = "Use a faster, dedicated disk; check for other writers on this one."
                 yield Finding(WARNING, check, label, value, text, fix)
             else:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.evidence import Evidence
@@ -161,9 +161,9 @@ def _corruption(evidence: Evidence) -> Findings:
                 yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
 
 
-def loss_findings(view: ClusterView, endpoints: Sequence[str]) -> Findings:
+def loss_findings(view: ClusterView) -> Findings:
     """Report the losses that this user's commands have found, and that nobody has acknowledged."""
-    for journal in open_journal("doctor", view.id, endpoints).others:
+    for journal in open_journal("doctor", view.id, view.client_urls).others:
         text = f"data was lost {journal.loss} ({journal.path})"
         fix = (
             f"To recover, {journal.remedy}. Then repeat the command that found it; to accept the"

@@ -107,7 +107,7 @@ class PlanExecutor:
         leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
         self._rolling = RollingOperation(
             invocation,
-            open_journal("member", view.id, self._client.endpoints),
+            open_journal("member", view.id, view.client_urls),
             SETTLE_S_MAX,
             problems_of=lambda view: (
                 [] if len(view.healthy) >= view.quorum else view.find_problems()

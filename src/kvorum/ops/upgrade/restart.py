@@ -18,7 +18,7 @@ from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.journal import Entry
-from kvorum.ops.polling import poll_until
+from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.quota import disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
@@ -119,7 +119,7 @@ class MemberRestart:
         if sizes.usage >= USAGE_MAX and sizes.size > old.status.dbSize:
             reason = f"converted, the database of {new.label} takes {sizes.usage:.0%} of its quota"
             if QUOTA not in invocation.checks.skipped:
-                raise OperationError(f"{reason}; raise its --quota-backend-bytes first")
+                raise OperationError(f"{reason}; it needs a larger --quota-backend-bytes")
             invocation.checks.report_skipped(QUOTA, reason)
 
     async def _roll_back(self) -> None:
@@ -135,7 +135,10 @@ class MemberRestart:
             # omit the repair, without which stock etcd does not start.
             wait_s = max(wait_s, KUBEADM_WAIT_S)
             self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
-        await self._wait_for(entry.old, swap.repair, wait_s)
+        try:
+            await self._wait_for(entry.old, swap.repair, wait_s)
+        except OperationError as error:
+            raise OperationError(f"the rollback failed: {error}. {self._down_advice()}") from None
 
     async def _rollback_obstacle(self) -> str:
         """Return why a rollback is impossible or would do harm; empty if it is neither."""
@@ -156,14 +159,18 @@ class MemberRestart:
         return ""
 
     async def _give_up(self, error: Exception, obstacle: str) -> NoReturn:
-        label = self.entry.label
+        label, failure, state = self.entry.label, str(error), self._down_advice()
         if await self._runs(self.entry.new):
-            state = f"{label} is up, with {self.entry.new}; `kvorum doctor` names the remedy"
-        else:
-            state = f"{label} may be down. {self._where_to_look()}; {self._advice()}"
+            state = "`kvorum doctor` names the remedy"
+            if isinstance(error, WaitTimeoutError):
+                failure = f"{label} is up, but the cluster is unhealthy: {error.reason}"
         raise OperationError(
-            f"{error}. It is not rolled back: {obstacle}. {state}. Then run the same command again"
+            f"{failure}. It is not rolled back: {obstacle}. {state}. Then run the same command"
+            " again"
         ) from None
+
+    def _down_advice(self) -> str:
+        return f"{self.entry.label} may be down. {self._where_to_look()}; {self._advice()}"
 
     def _advice(self) -> str:
         if self.entry.new.implementation:

@@ -90,14 +90,15 @@ class Rollout(ABC):
             OperationError: a member did not come back, or the verification failed.
         """
         invocation, client = self.invocation, self.invocation.client
-        cluster_id, unreachable = 0, None
+        fallback = self._backup_path("").parent
         try:
-            cluster_id = (await client.cluster.member_list(linearizable=False)).header.cluster_id
-        except WireError as error:
-            unreachable = error
-        journal = open_journal("", cluster_id, client.endpoints, self._backup_path("").parent)
-        if unreachable is not None and (invocation.dry_run or not journal.entries):
-            raise unreachable
+            listed = await client.cluster.member_list(linearizable=False)
+            urls = [url for member in listed.members for url in member.clientURLs]
+            journal = open_journal("", listed.header.cluster_id, urls, fallback)
+        except WireError:
+            journal = open_journal("", 0, client.endpoints, fallback)
+            if invocation.dry_run or not journal.entries:
+                raise
         rolling = RollingOperation(
             invocation, journal, self.options.wait_s, lambda view: view.find_problems(nospace=False)
         )
@@ -190,7 +191,8 @@ class Rollout(ABC):
             target, [one for one in findings if one.member in labels or type(one) is not Unchecked]
         )
         swaps = {one.label: swap for one in own if (swap := self._local_swap(view, target, one))}
-        if options.local and pending and not swaps:
+        is_foreign = not any(find_process(view.id, member.id) for member in view.members)
+        if options.local and pending and is_foreign:
             raise ConfigError(
                 f"--local found no process of {', '.join(one.label for one in pending)}; run the "
                 f"command on the machine of {pending[0].label}, as root or as the member's user"

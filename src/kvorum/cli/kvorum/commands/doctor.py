@@ -89,7 +89,7 @@ async def _doctor(operation: Operation) -> None:
         busy_s=call.get_int("sample-time") / NS,
     )
     findings = [*run_checks(evidence), *check_own_certificates(operation.tls)]
-    findings += loss_findings(evidence.view, operation.client.endpoints)
+    findings += loss_findings(evidence.view)
     _report(call, findings, evidence)
 
 
