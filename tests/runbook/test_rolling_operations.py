@@ -4,21 +4,29 @@ import os
 import re
 import shlex
 import shutil
+import subprocess
+import sys
+from contextlib import ExitStack
 
 import grpc
 import pytest
 
-from kvorum.cli.kvorum.program import run as run_kvorum
 from kvorum.ops.command_line import is_kvorum
-from kvorum.ops.upgrade import rollout
-from kvorum.proto.rpc_pb2 import AlarmRequest, DeleteRangeRequest
-from tests.cluster import start_cluster
+from kvorum.ops.upgrade import turn
+from kvorum.proto.rpc_pb2 import (
+    AlarmRequest,
+    DeleteRangeRequest,
+    LeaseGrantRequest,
+    LeaseRevokeRequest,
+)
+from tests.cluster import start_cluster, start_member
 from tests.robustness.bad_states import subject_of
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs
 from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
-from tests.servers import free_port, server_command
+from tests.servers import free_port, server_command, server_environment
 from tests.stock import require_stock
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.integration
 QUOTA_BYTES = 4_000_000
@@ -129,22 +137,69 @@ def test_removal_disarms_the_alarm_of_the_removed_member():
         assert subject.flaw() == ""
 
 
-def test_local_run_ends_when_the_other_members_are_on_other_machines(monkeypatch, capfd):
-    with subject_of(["stock3.6"] * 3, proxied=False) as subject:
-        cluster, find_process = subject.cluster, rollout.find_process
+ON_ONE_MACHINE = """
+import sys
+from kvorum.cli.kvorum.program import run
+from kvorum.ops.upgrade import rollout
+
+own, find = int(sys.argv[1]), rollout.find_process
+rollout.find_process = lambda cluster_id, member_id: member_id == own and find(cluster_id, own)
+sys.exit(run(sys.argv[2:]))
+"""
+
+
+def test_local_runs_end_on_their_own_machines_and_take_turns():
+    with subject_of(["stock3.6"] * 3, proxied=False) as subject, ExitStack() as stack:
+        cluster = subject.cluster
         words = ["migrate", "--local", f"--endpoints={','.join(cluster.endpoints)}"]
-        monkeypatch.setenv("XDG_STATE_HOME", str(cluster.folder))
-        monkeypatch.chdir(cluster.folder)
-        first = [1], "on the machine of m"
-        for here, last in (first, first, ([0, 2], "All members run Kvorum")):
-            ids = {subject.headers[index].member_id for index in here}
-            monkeypatch.setattr(
-                rollout,
-                "find_process",
-                lambda *both, ids=ids: both[1] in ids and find_process(*both),
+
+        def begin_on(index):
+            """Start the command as on a machine that has only this member."""
+            home = cluster.folder / f"home{index}"
+            home.mkdir(exist_ok=True)
+            member_id = str(subject.headers[index].member_id)
+            with (home / "output").open("w") as output:
+                process = subprocess.Popen(
+                    [sys.executable, "-c", ON_ONE_MACHINE, member_id, *words],
+                    env=server_environment({"XDG_STATE_HOME": str(home)}),
+                    cwd=home,
+                    stdout=output,
+                    stderr=output,
+                )
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            return process, home / "output"
+
+        def finish(process, output):
+            assert process.wait() == DONE, output.read_text()
+            assert list(output.parent.glob("kvorum/journals/*")) == []
+            return output.read_text()
+
+        leader = cluster.wait_leader()
+        for _ in range(2):
+            assert "Next, run the same command on the machine of m" in finish(*begin_on(leader))
+            assert is_kvorum(subject.process(leader).args())
+        with Calls(cluster.targets[leader]) as calls:
+            calls.grant_call(LeaseGrantRequest(ID=turn.LEASE_ID, TTL=600))
+            runs = [begin_on(index) for index in subject.intended if index != leader]
+            wait_until(
+                lambda: all("has the turn" in output.read_text() for _, output in runs), "both wait"
             )
-            assert run_kvorum(words) == DONE
-            assert last in capfd.readouterr().out
-            assert all(is_kvorum(subject.process(index).args()) for index in here)
-            assert list(cluster.folder.glob("kvorum/journals/*")) == []
+            calls.revoke_call(LeaseRevokeRequest(ID=turn.LEASE_ID))
+        assert sum("All members run Kvorum" in finish(*run) for run in runs) == 1
         assert subject.flaw() == ""
+
+
+def test_grpc_proxy_is_refused_and_not_taken_for_a_broken_cluster():
+    port = free_port()
+    with start_member("stock3.6") as server, Calls(server.target) as calls:
+        calls.put(b"key", b"value")
+        words = ["grpc-proxy", "start", f"--endpoints={server.target}"]
+        words += [f"--listen-addr=127.0.0.1:{port}", f"--data-dir={server.data_dir}.proxy"]
+        with subprocess.Popen([require_stock("3.6").etcd, *words]) as proxy, ExitStack() as stack:
+            stack.callback(proxy.kill)
+            at = f"--endpoints=127.0.0.1:{port}"
+            wait_until(lambda: "value" in kvorum("keys", "history", "key", at).stdout, "the proxy")
+            assert "(no prefix)" in kvorum("keys", "top", at).stdout
+            done = kvorum("doctor", at)
+    assert (done.returncode, "is a gRPC proxy" in done.stderr) == (REFUSED, True)

@@ -233,8 +233,14 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
 
     Raises:
         WireError: no endpoint is reachable.
+        RefusedError: the endpoint is a gRPC proxy.
     """
     listed = await client.cluster.member_list(linearizable=False, timeout_s=2 * REQUEST_TIMEOUT_S)
+    if not listed.header.cluster_id:  # it lists itself
+        reason = "the endpoint is a gRPC proxy, which hides the members"
+        raise RefusedError(
+            reason, "pass a member's own URL, or a TCP load balancer, as --endpoints"
+        )
     view, responses = await _poll_members(client, listed, {})
     if (source := _closest_to_leader(view)) is None:
         view = replace(view, alarms_error="there is no leader")

@@ -12,7 +12,7 @@ from time import monotonic
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import OperationError
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
@@ -133,12 +133,11 @@ async def _supports_progress(client: Client) -> bool:
 
     Source: etcd's changelog; server/etcdserver/api/v3rpc/watch.go of 3.5.12 and 3.5.13.
     """
-    versions = [
-        member.status.version
-        for member in (await fetch_cluster_status(client)).members
-        if member.status
-    ]
-    return all(map(_has_reliable_progress, versions))
+    try:
+        members = (await fetch_cluster_status(client)).members
+    except RefusedError:  # a proxy hides their versions
+        return False
+    return all(_has_reliable_progress(member.status.version) for member in members if member.status)
 
 
 def _has_reliable_progress(version: str) -> bool:

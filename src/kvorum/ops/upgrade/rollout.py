@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Sequence
-from contextlib import nullcontext
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, nullcontext
 from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
@@ -28,6 +28,7 @@ from kvorum.ops.upgrade.restart import MemberRestart
 from kvorum.ops.upgrade.restart_safety import Need, check_disk_space, check_restarts
 from kvorum.ops.upgrade.swaps import BinarySwap, command_swap
 from kvorum.ops.upgrade.target import Target, pending_members
+from kvorum.ops.upgrade.turn import take_turn
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -90,9 +91,12 @@ class Rollout(ABC):
             OperationError: a member did not come back, or the verification failed.
         """
         invocation, client = self.invocation, self.invocation.client
-        fallback = self._backup_path("").parent
+        fallback, is_spread = self._backup_path("").parent, False
         try:
             listed = await client.cluster.member_list(linearizable=False)
+            is_spread = not all(
+                find_process(listed.header.cluster_id, m.ID) for m in listed.members
+            )
             urls = [url for member in listed.members for url in member.clientURLs]
             journal = open_journal("", listed.header.cluster_id, urls, fallback)
         except WireError:
@@ -105,7 +109,9 @@ class Rollout(ABC):
         with nullcontext() if invocation.dry_run else journal.locked():
             for entry in journal.entries:
                 await self._resume(rolling, entry)
-            return await self._run(rolling)
+            if is_spread and self.options.local and not invocation.dry_run:
+                return await self._run(rolling, partial(take_turn, invocation, rolling.wait_s))
+            return await self._run(rolling, nullcontext)
 
     async def _resume(self, rolling: RollingOperation, entry: Entry) -> None:
         restart = MemberRestart.resumed(rolling, entry, local=self.options.local)
@@ -126,36 +132,47 @@ class Rollout(ABC):
             with rolling.interruptible(f"restart {entry.label}"):
                 await restart.resume(is_up=is_up, is_wanted=is_wanted)
 
-    async def _run(self, rolling: RollingOperation) -> RolloutResult:
-        invocation, client = self.invocation, self.invocation.client
-        view = await fetch_cluster_status(client)
-        view.require_one_cluster()
-        target = await self.choose_target(view, rolling.journal)
-        pending = await pending_members(client, view, target)
-        elsewhere = [member.label for member in pending if self._is_elsewhere(view, member)]
-        own = [member for member in pending if member.label not in elsewhere]
-        local_steps = await self._preflight(view, target, pending, own)
-        await rolling.begin(view, needs_keys=await self._is_sole_witness(view, rolling.journal))
+    async def _run(
+        self, rolling: RollingOperation, turn: Callable[[], AbstractAsyncContextManager[None]]
+    ) -> RolloutResult:
+        invocation, report = self.invocation, self.invocation.report_progress
+        async with turn():
+            view = await fetch_cluster_status(invocation.client)
+            view.require_one_cluster()
+            target = await self.choose_target(view, rolling.journal)
+            own, elsewhere = await self._pending(view, target)
+            swaps = await self._preflight(view, target, own, elsewhere)
+            await rolling.begin(view, needs_keys=await self._is_sole_witness(view, rolling.journal))
+        self._check_images(target, swaps)  # a pull may take long, so others may go first
         if invocation.checks.unchecked:
-            invocation.report_progress("the preflight found no blocker, but is incomplete")
+            report("the preflight found no blocker, but is incomplete")
         elif own:
-            invocation.report_progress(f"the preflight checks passed for {target}")
-        if own and not invocation.dry_run:
-            rolling.journal.backup = await self._back_up(pending, target)
-            while members := [
-                member
-                for member in await pending_members(client, view, target)
-                if member.label not in elsewhere
-            ]:
-                view = await self._restart(rolling, view, target, members[0])
+            report(f"the preflight checks passed for {target}")
         labels = [member.label for member in own]
+        if own and not invocation.dry_run:
+            async with turn():
+                view = await rolling.wait("the cluster has not become healthy")
+                rolling.journal.backup = await self._back_up(own, target)
+                while (pending := await self._pending(view, target))[0]:
+                    view = await self._restart(rolling, view, target, pending[0][0])
+                elsewhere = pending[1]
         return RolloutResult(
-            target=target, view=view, members=labels, local_steps=local_steps, elsewhere=elsewhere
+            target=target,
+            view=view,
+            members=labels,
+            local_steps={label: swap.text for label, swap in swaps.items()},
+            elsewhere=[member.label for member in elsewhere],
         )
 
-    def _is_elsewhere(self, view: ClusterView, member: MemberView) -> bool:
-        options = self.options
-        return options.local and not (options.restart_command or find_process(view.id, member.id))
+    async def _pending(
+        self, view: ClusterView, target: Target
+    ) -> tuple[list[MemberView], list[MemberView]]:
+        """Return the members that this run has yet to restart, and those of other machines."""
+        pending = await pending_members(self.invocation.client, view, target)
+        if not self.options.local or self.options.restart_command:
+            return pending, []
+        own = [member for member in pending if find_process(view.id, member.id)]
+        return own, [member for member in pending if member not in own]
 
     async def _is_sole_witness(self, view: ClusterView, journal: Journal) -> bool:
         """Return whether the only voter was restarted unverified, so that none vouches for it."""
@@ -171,15 +188,15 @@ class Rollout(ABC):
         self,
         view: ClusterView,
         target: Target,
-        pending: Sequence[MemberView],
         own: Sequence[MemberView],
-    ) -> dict[str, str]:
+        elsewhere: Sequence[MemberView],
+    ) -> dict[str, BinarySwap]:
         """Run the checks, and return how --local would restart each member.
 
         The members of other machines are checked as far as possible from here. What is left is for
         their own runs.
         """
-        invocation, options = self.invocation, self.options
+        invocation, options, pending = self.invocation, self.options, [*own, *elsewhere]
         needs: list[Need] = []
         findings = await self.check(view, target, pending, needs)
         findings += await check_restarts(invocation, view, pending, local=options.local)
@@ -197,6 +214,10 @@ class Rollout(ABC):
                 f"--local found no process of {', '.join(one.label for one in pending)}; run the "
                 f"command on the machine of {pending[0].label}, as root or as the member's user"
             )
+        return swaps
+
+    def _check_images(self, target: Target, swaps: Mapping[str, BinarySwap]) -> None:
+        invocation, options = self.invocation, self.options
         if options.wait_s < KUBEADM_WAIT_S and any(swap.is_pod for swap in swaps.values()):
             invocation.report_progress(
                 f"note: a --wait of {options.wait_s:g} s may roll back a good Pod; kubeadm gives"
@@ -207,7 +228,6 @@ class Rollout(ABC):
             if swap.image:
                 found = check_image(label, swap.image, invocation.report_progress, pull_s_max)
                 self._review(target, named("image", found))
-        return {label: swap.text for label, swap in swaps.items()}
 
     def _review(self, target: Target, findings: Sequence[Finding]) -> None:
         """Print the findings. Raise RefusedError if one blocks, and its check is not skipped."""
@@ -270,7 +290,7 @@ class Rollout(ABC):
         report(f"{member.label} runs {target}, and the cluster is healthy")
         return view
 
-    async def _back_up(self, pending: Sequence[MemberView], target: Target) -> str:
+    async def _back_up(self, own: Sequence[MemberView], target: Target) -> str:
         """Save a snapshot from a member that still runs the old binary, which can then restore it.
 
         Every run saves its own: an existing file may be unrelated or stale.
@@ -283,7 +303,7 @@ class Rollout(ABC):
         if path != requested:
             age = format_duration((unix_ms() // 1000 - int(requested.stat().st_mtime)) * 10**9)
             self.invocation.report_progress(f"{requested} already exists ({age} old) and is kept")
-        source = min(pending, key=lambda member: member.is_learner)  # the leader comes last
+        source = min(own, key=lambda member: member.is_learner)  # the leader comes last
         self.invocation.report_progress(f"saving a snapshot of {source.label} to {path}")
         await self.options.save_snapshot(source, path)
         return str(path)
