@@ -11,7 +11,7 @@ import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from types import FrameType
-from typing import TYPE_CHECKING, Any, Final, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from kvorum.cli import die_of, die_of_interrupts
 
@@ -23,6 +23,7 @@ if sys.platform == "win32":
     _SIGNALS: Final = _END_SIGNALS
 else:
     _SIGNALS: Final = (*_END_SIGNALS, signal.SIGHUP)
+_BLOCKED_S: Final = 0.5
 T = TypeVar("T")
 
 
@@ -42,13 +43,37 @@ def cleanup_on_signal() -> Iterator[None]:
     """Unwind the stack on SIGINT, SIGTERM or SIGHUP so that cleanup runs; then die of the signal.
 
     Without this they terminate the process at once. An ignored signal (`nohup`) stays ignored.
+
+    An exception in the middle of asyncio's own code can lose a task's wake-up. That task then never
+    ends, and `asyncio.run` waits for it for ever. So while an event loop runs, the exception comes
+    from a callback. A loop that does not get to it is in a blocking call, which a timer interrupts.
     """
+    pending: list[_InterruptedError] = []
+
+    def raise_pending(*_: object) -> None:
+        if pending:
+            raise pending.pop()
+
+    def on_signal(signal_number: int, _: FrameType | None) -> None:
+        for signum in _SIGNALS:  # while the cleanup runs
+            signal.signal(signum, signal.SIG_IGN)
+        pending.append(_InterruptedError(signal_number))
+        if sys.platform != "win32" and (loop := _running_loop()):
+            loop.call_soon_threadsafe(raise_pending)
+            signal.signal(signal.SIGALRM, raise_pending)
+            signal.setitimer(signal.ITIMER_REAL, _BLOCKED_S)
+        else:
+            raise_pending()
+
     before = {signum: signal.getsignal(signum) for signum in _SIGNALS}
     for one, handler in before.items():
         if handler is not signal.SIG_IGN:
-            signal.signal(one, _interrupt)
+            signal.signal(one, on_signal)
     try:
-        yield
+        try:
+            yield
+        finally:
+            raise_pending()  # the loop has ended before its callback
     except _InterruptedError as interrupted:
         die_of(interrupted.signal_number)
     finally:
@@ -56,11 +81,12 @@ def cleanup_on_signal() -> Iterator[None]:
             signal.signal(one, handler)
 
 
-def _interrupt(signal_number: int, frame: FrameType | None) -> NoReturn:
-    # Ignore further signals while the cleanup runs.
-    for signum in _SIGNALS:
-        signal.signal(signum, signal.SIG_IGN)
-    raise _InterruptedError(signal_number)
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        loop: asyncio.AbstractEventLoop = sys.modules["asyncio"].get_running_loop()
+    except (KeyError, AttributeError, RuntimeError):  # etcdutl runs without
+        return None
+    return loop
 
 
 @asynccontextmanager

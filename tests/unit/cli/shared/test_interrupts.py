@@ -89,3 +89,38 @@ def test_interrupt_in_loop_callback_cancels_the_work() -> None:
         env=server_environment(),
     )
     assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "cleaned up\n", "")
+
+
+INTERRUPTED = """
+import asyncio, signal, sys, time
+from kvorum.cli.shared.interrupts import cleanup_on_signal
+
+def interrupt_before(handle, run=asyncio.Handle._run):
+    if getattr(handle._callback, "__self__", None) is tasks[0]:
+        asyncio.Handle._run = run
+        signal.raise_signal(signal.SIGINT)
+    run(handle)
+
+async def main():
+    try:
+        if sys.argv[1] == "blocking call":
+            signal.raise_signal(signal.SIGINT)
+            time.sleep(1000)
+        tasks.append(asyncio.current_task())
+        asyncio.Handle._run = interrupt_before
+        await asyncio.sleep(0)
+        await asyncio.Event().wait()
+    finally:
+        print("cleaned up", flush=True)
+
+tasks = []
+with cleanup_on_signal():
+    asyncio.run(main())
+"""
+
+
+@pytest.mark.parametrize("place", ["wake-up of a task", "blocking call"])
+def test_interrupt_anywhere_in_an_event_loop_cleans_up_and_ends(place: str) -> None:
+    words = [sys.executable, "-c", INTERRUPTED, place]
+    done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)
+    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "cleaned up\n", "")
