@@ -40,16 +40,27 @@ def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
         assert run.wait_for_output("waiting for it to start"), run.text
         run.kill()
         cluster.kill(0)
-        shutil.rmtree(cluster.members[0].data_dir)
+        data_dir, saved, other = cluster.members[0].data_dir, tmp_path / "saved", tmp_path / "other"
+        shutil.move(data_dir, saved)
         cluster.restart(0)
+
+        def swap_directories():
+            cluster.kill(0)
+            for source, target in ((data_dir, other), (saved, data_dir), (other, saved)):
+                shutil.move(source, target)
+            cluster.restart(0)
 
         first = kvorum("member", "scale", "1", at)
         assert (first.returncode, "the key 'key/0'" in first.stderr) == (REFUSED, True)
+        swap_directories()
+        assert "data was lost" not in kvorum("doctor", at).stdout
+        swap_directories()
         subject.outgrow(0)  # no evidence is left but the journal
         for line in ("member scale 1", "defrag", "defrag --dry-run", "migrate --local --dry-run"):
             done = kvorum(*line.split(), at)
             assert (done.returncode, "the key 'key/0'" in done.stderr) == (REFUSED, True), line
         assert "data was lost" in kvorum("doctor", at).stdout
+        assert "data was lost" in kvorum("upgrade", "check", at).stdout
 
         (flag,) = re.findall(r"--skip-check=\S+", done.stderr)
         assert kvorum("defrag", "--dry-run", flag, at).returncode == DONE

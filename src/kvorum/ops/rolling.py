@@ -18,12 +18,13 @@ from typing import Final
 
 from kvorum.errors import CompactedError, WireError
 from kvorum.ops.baseline import HASH_S_MAX, Baseline, check_continuity, take_baseline
+from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.comparison import ATTEMPTS, compare_members
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.errors import OperationError
+from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.invocation import Invocation
-from kvorum.ops.journal import Journal
+from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.verdict import SAME, Verdict
 
@@ -65,7 +66,12 @@ class RollingOperation:
         client, checks = self.invocation.client, self.invocation.checks
         verdict = (await compare_members(client, view, self.witnesses_of(view), HASH_S_MAX)).verdict
         if not verdict.is_same:
-            checks.refuse(DATA, _describe(verdict), "`kvorum doctor` names the remedy")
+            instead = "`kvorum doctor` names the remedy"
+            if not verdict.is_diverged:
+                instead = (
+                    "run it again, with the --user or certificate of a user with the root role"
+                )
+            checks.refuse(DATA, _describe(verdict), instead)
             self._is_verifying = False
         for journal in (self.journal, *self.journal.others):
             if journal.baseline is not None:
@@ -84,6 +90,8 @@ class RollingOperation:
                 journal.save()
         if journal.loss and not verdict.is_same:
             reason = f"data was lost {journal.loss}"
+            if not verdict.is_diverged:
+                reason += f". Whether it is back cannot be checked, because {verdict.reason}"
         elif needs_keys and not verdict.is_same:
             reason = f"the restart in an interrupted run cannot be verified: {verdict.reason}"
         if reason:
@@ -114,7 +122,7 @@ class RollingOperation:
                     " command again"
                 ) from None
         if verdict.is_diverged:
-            journal.loss = f"in the step '{text}': {verdict.reason}"
+            journal.loss, journal.entries = f"in the step '{text}': {verdict.reason}", []
             journal.save()
             raise OperationError(
                 f"data is lost: {verdict.reason}. That was found after the step '{text}'. To"
@@ -211,6 +219,18 @@ class RollingOperation:
                 " nothing verifies it or rolls it back until you run the same command again"
             )
             raise
+
+
+async def find_loss(invocation: Invocation, view: ClusterView) -> RefusedError | None:
+    """Return the refusal that a rolling operation would meet for a recorded loss."""
+    journal = open_journal("review", view.id, view.client_urls)
+    quiet = Invocation(invocation.client, None, Checks(lambda _: None, {DATA}), dry_run=True)
+    try:
+        if journal.others:
+            await RollingOperation(quiet, journal, 0, ClusterView.find_problems).begin(view)
+    except RefusedError as refusal:
+        return refusal
+    return None
 
 
 def _describe(verdict: Verdict) -> str:

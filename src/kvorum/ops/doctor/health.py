@@ -7,7 +7,6 @@ from collections.abc import Callable
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
-from kvorum.ops.journal import open_journal
 from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.plural import pluralize
 from kvorum.proto.alarms import alarm_name
@@ -159,17 +158,6 @@ def _corruption(evidence: Evidence) -> Findings:
                 text = f"the data of {member.label} differs from the majority's: {reason}"
                 fix = f"Stop it, then `{replace_command(member)}`."
                 yield Finding(PROBLEM, Check.HASH, member.label, "mismatch", text, fix)
-
-
-def loss_findings(view: ClusterView) -> Findings:
-    """Report the losses that this user's commands have found, and that nobody has acknowledged."""
-    for journal in open_journal("doctor", view.id, view.client_urls).others:
-        text = f"data was lost {journal.loss} ({journal.path})"
-        fix = (
-            f"To recover, {journal.remedy}. Then repeat the command that found it; to accept the"
-            " loss, with --skip-check=data-loss."
-        )
-        yield Finding(PROBLEM, Check.DATA_LOSS, CLUSTER, "not acknowledged", text, fix)
 
 
 HEALTH_CHECKS: tuple[Callable[[Evidence], Findings], ...] = (

@@ -138,10 +138,7 @@ def check_upgrade(
         return [
             Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", remediation)
         ]
-    findings = [
-        *_check_auth_compatibility(view, target),
-        *_check_downgrade(view, target),
-    ]
+    findings = list(_check_auth_compatibility(view, target))
     for member in members_to_upgrade(view, target):
         if member.status is not None:
             args = command_lines.get(member.id, ())
@@ -152,7 +149,7 @@ def check_upgrade(
                 problem = "with authentication enabled, 3.3 members keep the leases that it expires"
                 remediation = f"In that case, upgrade all members to {LEASE_FIX} or later first"
                 findings.append(Finding(member.label, problem, remediation, blocks=has_credentials))
-    return [*check_health(view), *named("config", findings)]
+    return [*check_health(view), *_check_downgrade(view, target), *named("config", findings)]
 
 
 def check_v2_data(

@@ -161,7 +161,7 @@ class Rollout(ABC):
             view=view,
             members=labels,
             local_steps={label: swap.text for label, swap in swaps.items()},
-            elsewhere=[member.label for member in elsewhere],
+            elsewhere=sorted(member.label for member in elsewhere),
         )
 
     async def _pending(

@@ -23,9 +23,16 @@ from kvorum.ops.doctor.bundle import write_bundle
 from kvorum.ops.doctor.checks import check_own_certificates, run_checks
 from kvorum.ops.doctor.directory import check_data_dir
 from kvorum.ops.doctor.evidence import Evidence, collect_evidence
-from kvorum.ops.doctor.findings import Check, Finding, Severity, overall_verdict, worst_first
-from kvorum.ops.doctor.health import loss_findings
+from kvorum.ops.doctor.findings import (
+    CLUSTER,
+    Check,
+    Finding,
+    Severity,
+    overall_verdict,
+    worst_first,
+)
 from kvorum.ops.plural import pluralize
+from kvorum.ops.rolling import find_loss
 
 NS = 1_000_000_000
 
@@ -89,7 +96,11 @@ async def _doctor(operation: Operation) -> None:
         busy_s=call.get_int("sample-time") / NS,
     )
     findings = [*run_checks(evidence), *check_own_certificates(operation.tls)]
-    findings += loss_findings(evidence.view)
+    if loss := await find_loss(operation, evidence.view):
+        fix = f"To recover, {loss.instead} to the command that found it."
+        findings.append(
+            Finding(Severity.PROBLEM, Check.DATA_LOSS, CLUSTER, "lost", loss.reason, fix)
+        )
     _report(call, findings, evidence)
 
 

@@ -34,7 +34,7 @@ instead, with the member's name in $MEMBER and the version in $VERSION. Without 
 which member to restart.
 
 A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing. It exits with 4
-if it could not check an image, or a member on another machine.
+if it could not check an image, or the files of a member that it would restart on another machine.
 
 To resume, run the same command again. To roll back, pass the other --to. With --local, both first
 see to a member that the interrupted run has left down.

@@ -89,7 +89,7 @@ def show_rollout(operation: Operation, result: RolloutResult) -> None:
     to = target.implementation or target.version.short
     last = f"All members run {target}."
     if result.elsewhere:
-        last = f"Next, run the same command on the machine of {', then '.join(result.elsewhere)}."
+        last = f"Next, run the same command on the machine of {' and of '.join(result.elsewhere)}."
     document: dict[str, object] = {"to": to, "remaining": result.elsewhere}
     if operation.dry_run:
         lines = [f"would restart {', '.join(members)}" if members else "there is nothing to do"]

@@ -28,7 +28,7 @@ units and static Pods of this machine, rolls a member back if it fails, and name
 which to go on. After each restart, every member must still have the data from before.
 
 A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing. It exits with 4
-if it could not check an image, or a member on another machine.
+if it could not check an image, or the files of a member that it would restart on another machine.
 
 To resume after an interruption, run the same command again. Until the last member is upgraded, --to
 with the old version rolls back.
