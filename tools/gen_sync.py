@@ -54,7 +54,11 @@ BODIES = {
 }
 EXTRA = {
     "Lease": "_survives_fork = False",
-    "Hold": "_survives_fork = False",
+    "Hold": """
+_survives_fork = False
+def _enter(self) -> None:
+    result_now(self._twin.__aenter__())
+""",
     "Election": "_twin: AsyncElection",
     "Watch": """
 def __iter__(self) -> Self:

@@ -107,11 +107,11 @@ class BlockingLock(Blocking[AsyncLock]):
     """The base of `Lock`."""
 
     def _enter(self) -> None:
-        self._acquire()
+        self._acquire(is_block=True)
 
-    def _acquire(self) -> AsyncHold:
+    def _acquire(self, *, is_block: bool = False) -> AsyncHold:
         note_caller()  # here, so that it is this thread and not a task of the loop
-        return run(self._twin._acquire, undo=self._twin._abandon)
+        return run(partial(self._twin._acquire, is_block=is_block), undo=self._twin._abandon)
 
 
 class BlockingClient(Blocking[AsyncEtcd[T]]):

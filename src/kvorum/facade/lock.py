@@ -8,12 +8,19 @@ from __future__ import annotations
 
 import asyncio
 from typing import Any, Self
+from weakref import WeakSet
 
 from kvorum.client import op_put
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.callers import competing, has_lost_to, notes_caller
+from kvorum.client.concurrency.callers import (
+    Caller,
+    competing,
+    current_caller,
+    has_lost_to,
+    notes_caller,
+)
 from kvorum.client.concurrency.claims import Claim
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
 from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
@@ -37,6 +44,8 @@ class AsyncHold:
         self._context, self._claim, self._turn = context, claim, turn
 
     async def __aenter__(self) -> Self:
+        if self._claim.is_releasing:
+            raise RuntimeError("this hold was released: acquire the lock again")
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -90,7 +99,7 @@ class AsyncLock:
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
     `acquire()` returns a hold. The lock's other members act on its current hold, whoever has
-    acquired it, except for a caller whose own `acquire()` has failed during that hold.
+    acquired it, except for a caller that has lost to it: in `acquire()`, or inside its block.
     """
 
     def __init__(
@@ -109,13 +118,19 @@ class AsyncLock:
         # One hold at a time, or `guard=lock` would guard a lost one by its successor's key.
         self._turns = PerLoop(asyncio.Lock)
         self._last: AsyncHold | None = None
+        self._in_block: WeakSet[Caller] = WeakSet()
+        """If their hold is released before their block ends, they lose to the next ones."""
 
+    @notes_caller
     async def __aenter__(self) -> Self:
-        await self.acquire()
+        await self._acquire(is_block=True)
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self._held(RuntimeError).__aexit__(kind)
+        self._in_block.discard(current_caller())
+        hold = self._held(RuntimeError)
+        self._in_block.discard(hold._claim.caller)  # another thread or task may end its block
+        await hold.__aexit__(kind)
 
     @notes_caller
     async def acquire(self) -> AsyncHold:
@@ -152,7 +167,7 @@ class AsyncLock:
         """Wait until the current hold is lost or released."""
         await self._held().wait_lost()
 
-    async def _acquire(self) -> AsyncHold:
+    async def _acquire(self, *, is_block: bool = False) -> AsyncHold:
         deadline, turn = Deadline(self._timeout_s), self._turns.get()
         with competing(self._current):
             async with self._context.until_closed():
@@ -168,6 +183,9 @@ class AsyncLock:
                     if isinstance(error, (SessionExpiredError, LeaseNotFoundError)):
                         raise LockLostError from error
                     raise
+        self._last._claim.losers.update(self._in_block)
+        if is_block:
+            self._in_block.add(self._last._claim.caller)
         return self._last
 
     async def _queue(self, deadline: Deadline) -> Claim:
@@ -221,6 +239,7 @@ class AsyncLock:
     def _abandon(self) -> None:
         """Release, in the background, a lock whose caller was interrupted as it got it."""
         if (hold := self._last) is not None and not hold._claim.is_releasing:
+            self._in_block.discard(hold._claim.caller)
             hold._claim.start_release()
             hold._turn.release()
 

@@ -100,12 +100,15 @@ class Hold(Blocking[AsyncHold]):
 
     _survives_fork = False
 
+    def _enter(self) -> None:
+        result_now(self._twin.__aenter__())
+
 
 class Lock(BlockingLock):
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
     `acquire()` returns a hold. The lock's other members act on its current hold, whoever has
-    acquired it, except for a caller whose own `acquire()` has failed during that hold.
+    acquired it, except for a caller that has lost to it: in `acquire()`, or inside its block.
     """
 
     def acquire(self) -> Hold:

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from kvorum import AsyncEtcd, Etcd, LockLostError, LockTimeoutError
+from kvorum import AsyncEtcd, AsyncHold, Etcd, LockLostError, LockTimeoutError
 from kvorum.client import ClientClosedError
 from kvorum.errors import NotElectionLeaderError
 from tests.seeds import seeds
@@ -168,3 +168,43 @@ def test_ordinary_key_in_a_queue_is_reported(etcd: Etcd, caplog: pytest.LogCaptu
 def test_leader_of_a_nested_election_is_not_the_outer_leader(etcd: Etcd) -> None:
     with etcd.election("svc/shard", "me"):
         assert (etcd.leader("svc"), etcd.leader("svc/shard")) == (None, "me")
+
+
+@pytest.mark.parametrize("releaser", ["holder", "other"])
+def test_block_released_early_leaves_the_next_hold_alone(etcd: Etcd, releaser: str) -> None:
+    lock = etcd.lock("job", timeout_s=0)
+    with ThreadPoolExecutor(1) as other, ExitStack() as block:
+        block.enter_context(lock)
+        lock.release() if releaser == "holder" else other.submit(lock.release).result()
+        hold = other.submit(lock.acquire).result()
+        assert outcome(lambda: etcd.put("a", "", guard=lock)) is LockLostError
+        assert outcome(block.close) is RuntimeError
+        assert hold.is_held
+        hold.release()
+        assert outcome(hold.__enter__) is RuntimeError
+
+
+async def test_tasks_block_released_early_leaves_the_next_hold_alone(endpoint: str) -> None:
+    async def acquire() -> AsyncHold:
+        return await lock.acquire()
+
+    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
+        lock = etcd.lock("job", timeout_s=0)
+        await lock.__aenter__()
+        await lock.release()
+        hold = await asyncio.create_task(acquire())
+        with pytest.raises(RuntimeError):
+            await lock.__aexit__(None)
+        assert hold.is_held
+
+
+def test_block_may_acquire_again_and_end_in_another_thread(etcd: Etcd) -> None:
+    lock = etcd.lock("job", timeout_s=0)
+    with lock:
+        lock.release()
+        lock.acquire()
+    with ThreadPoolExecutor(1) as one, ThreadPoolExecutor(1) as two:
+        for begins, ends in ((one, two), (two, one)):
+            begins.submit(lock.__enter__).result()
+            ends.submit(lock.__exit__).result()
+    assert etcd.count("job/") == 0
