@@ -24,8 +24,9 @@ from contextlib import suppress
 
 from kvorum.client.background import LoopEvent, spawn, stop
 from kvorum.client.calls.classify import is_transient
+from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.limits import SAME_ENDPOINT_FACTOR
-from kvorum.client.calls.methods import RANGE, WATCH
+from kvorum.client.calls.methods import RANGE, STATUS, WATCH
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import Transport
@@ -46,6 +47,7 @@ from kvorum.errors import (
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     ResponseHeader,
+    StatusRequest,
     WatchCancelRequest,
     WatchCreateRequest,
     WatchProgressRequest,
@@ -212,6 +214,7 @@ class WatchStream:
             asyncio.create_task(self._read(stream), name="kvorum-watch-reader"),
             asyncio.create_task(self._write(stream), name="kvorum-watch-writer"),
             asyncio.create_task(self._tick(stream), name="kvorum-watch-progress"),
+            asyncio.create_task(self._leave_if_hung(stream), name="kvorum-watch-probe"),
         ]
         try:
             await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
@@ -270,6 +273,45 @@ class WatchStream:
             if progress.is_reliable:
                 progress.is_shown = progress.is_awaited
                 self._send_progress_request()
+
+    async def _leave_if_hung(self, stream: _Stream) -> None:
+        """Raise `ConnectionLostError` if a request has failed on this member, and it is silent.
+
+        The failure alone is no reason to leave. The request may just have had a short timeout,
+        and an idle watch cannot always resume: its revision may have been compacted.
+        """
+        ring, patience_s = self._transport.ring, self._transport.options.read_attempt_s
+        loop, has_failed = asyncio.get_running_loop(), asyncio.Event()
+
+        def on_failed(endpoint: Endpoint) -> None:
+            is_ours = endpoint.text == stream.endpoint.text and asyncio._get_running_loop() is loop
+            if is_ours and len(ring) > 1:
+                has_failed.set()
+
+        ring.on_failed.add(on_failed)
+        try:
+            while await has_failed.wait():
+                if await self._responds(stream.endpoint, patience_s):
+                    has_failed.clear()
+                elif self._is_receiving and stream.silent_s >= patience_s:
+                    raise ConnectionLostError("the member does not respond", stream.endpoint.text)
+        finally:
+            ring.on_failed.discard(on_failed)
+
+    async def _responds(self, endpoint: Endpoint, timeout_s: float) -> bool:
+        try:
+            async with asyncio.timeout(timeout_s):
+                with suppress(WireError):  # a refusal is a response too
+                    await self._transport.unary(
+                        STATUS,
+                        StatusRequest(),
+                        timeout_s=None,
+                        endpoint=endpoint.text,
+                        report=False,
+                    )
+        except TimeoutError:
+            return False
+        return True
 
     async def _has_stale_token(self, stream: _Stream, rejection: WatchResponse) -> bool:
         """Return whether a watch was rejected only because the stream's token is stale."""

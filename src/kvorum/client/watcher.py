@@ -60,6 +60,7 @@ class Watcher:
         "last_response",
         "next_revision",
         "on_resumed",
+        "overlap",
         "progress_requests_count",
         "stream",
         "take",
@@ -80,6 +81,8 @@ class Watcher:
         self.history = History()
         self.on_resumed: Callable[[], None] | None = None
         """Called when the watch has been created again, before any further response."""
+        self.overlap = 0
+        """How many revisions before `next_revision` the watch resumes. Their events are dropped."""
         self.take: Callable[[WatchResponse], bool] | None = None
         """Is offered each response while none is buffered, and returns whether it took it."""
         self.progress_requests_count = 0
@@ -184,7 +187,7 @@ class Watcher:
         self._fragments = None
         request = WatchCreateRequest()
         request.CopyFrom(self._request)
-        request.start_revision = self.next_revision
+        request.start_revision = self.next_revision - self.overlap
         request.watch_id = watch_id
         request.progress_notify = True  # on old members, nothing else advances an idle watch
         return request
@@ -287,4 +290,5 @@ def cancel_error(response: WatchResponse) -> WireError:
     status = _STATUS.fullmatch(reason)
     if status is not None and status[1] in _CODES:
         return from_wire(_CODES[status[1]], status[2])
-    return StatusError(Code.FAILED_PRECONDITION, reason)
+    known = from_wire(Code.UNKNOWN, reason)  # stock's gRPC proxy sends the bare text
+    return StatusError(Code.FAILED_PRECONDITION, reason) if type(known) is StatusError else known

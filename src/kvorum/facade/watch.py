@@ -140,10 +140,19 @@ class AsyncWatch(Resource, Generic[T]):
         if not self._has_ended:
             await result_of(relisting)
 
-    def _watch_from(self, revision: int) -> Watcher:
+    def _watch_from(self, revision: int, *, resumes: bool = False) -> Watcher:
+        """Start a watcher. With `initial`, it resumes one revision early.
+
+        A member accepts a watch from the very revision that it has compacted, but no longer has
+        the previous values, and old members also drop that revision's deletions. One revision
+        earlier it reports the compaction, and the keys are listed again.
+        """
+        overlap = 1 if self._initial else 0
+        first = revision - overlap if resumes else revision
         self._watcher = self._context.client.watch(
-            *self._keys, start_revision=revision, prev_kv=self._prev_value, require_leader=True
+            *self._keys, start_revision=first, prev_kv=self._prev_value, require_leader=True
         )
+        self._watcher.next_revision, self._watcher.overlap = revision, overlap
         self._watcher.history = self._history  # so that a restore is noticed across watchers
         self._relisting = None
         return self._watcher
@@ -187,7 +196,7 @@ class AsyncWatch(Resource, Generic[T]):
         except NoLeaderError:
             await self._wait_for_leader()
             if watcher is self._watcher and not self._has_ended:
-                self._watch_from(watcher.next_revision)
+                self._watch_from(watcher.next_revision, resumes=True)
             return []
         except CompactedError:
             if self._listing is None:

@@ -12,6 +12,7 @@ from kvorum.errors import (
     Code,
     CompactedError,
     FutureRevisionError,
+    InvalidAuthTokenError,
     NoLeaderError,
     PermissionDeniedError,
     StatusError,
@@ -159,6 +160,11 @@ async def test_interrupted_fragments_are_requested_again() -> None:
     [
         (WatchResponse(compact_revision=9), CompactedError, CompactedError.text),
         (WatchResponse(cancel_reason=CompactedError.text), CompactedError, CompactedError.text),
+        (  # from stock's gRPC proxy
+            WatchResponse(cancel_reason=InvalidAuthTokenError.text),
+            InvalidAuthTokenError,
+            InvalidAuthTokenError.text,
+        ),
         (WatchResponse(), FutureRevisionError, FutureRevisionError.text),
         (
             WatchResponse(cancel_reason="mvcc: watcher range is empty"),

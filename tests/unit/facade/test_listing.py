@@ -8,6 +8,7 @@ import pytest
 
 from kvorum import AsyncEtcd, CompactedError, Etcd, Event
 from kvorum.client import pages
+from kvorum.errors import NoLeaderError
 from kvorum.facade.listing import Listing
 from kvorum.facade.loop import run
 from kvorum.facade.values import Codec
@@ -116,6 +117,22 @@ async def test_callback_gets_a_missed_deletion(etcd: Etcd, endpoint: str) -> Non
         await outage.end()
         await async_wait_until(lambda: len(seen) == 3)
     assert seen[2] == Event("k/a", "", True, etcd.get_entry("unrelated").mod_revision, "a")
+
+
+@pytest.mark.parametrize("is_leaderless", [False, True])
+async def test_deletion_at_the_compacted_revision_is_complete(
+    etcd: Etcd, endpoint: str, is_leaderless: bool
+) -> None:
+    etcd.put("k/a", "old")
+    async with AsyncEtcd(endpoint, timeout_s=30) as client:
+        watch = await client.watch_prefix("k/", initial=True, prev_value=True)
+        revision = (await anext(watch)).revision + 1
+        outage = Outage(watch)
+        await outage.begin()
+        etcd.delete("k/a")
+        await client.client.kv.compact(revision, physical=True)
+        watch._watcher.fail(NoLeaderError()) if is_leaderless else await outage.end()
+        assert await watch.poll(30) == Event("k/a", "", True, revision, "old")
 
 
 def test_other_value_at_the_same_revision_is_a_change() -> None:

@@ -17,7 +17,7 @@ from __future__ import annotations
 import re
 import socket
 import string
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum
@@ -201,7 +201,7 @@ class EndpointRing:
     Another thread may take turns while the event loop uses the ring.
     """
 
-    __slots__ = ("_index", "_last_index", "_round_robin", "endpoints", "failed_s")
+    __slots__ = ("_index", "_last_index", "_round_robin", "endpoints", "failed_s", "on_failed")
 
     def __init__(self, texts: Sequence[str], *, round_robin: bool = False) -> None:
         self.endpoints = _endpoints(texts)
@@ -210,6 +210,7 @@ class EndpointRing:
         self._last_index = -1
         self.failed_s: dict[str, float] = {}
         """The time of the last failure (time.monotonic) of each endpoint that has not recovered."""
+        self.on_failed: set[Callable[[Endpoint], None]] = set()
 
     def __len__(self) -> int:
         return len(self.endpoints)
@@ -250,6 +251,8 @@ class EndpointRing:
         self.failed_s[endpoint.text] = monotonic()
         if self.current == endpoint:
             self._index = (self._index + 1) % len(self.endpoints)
+        for callback in tuple(self.on_failed):
+            callback(endpoint)
 
     def replace(self, texts: Sequence[str]) -> None:
         """Replace the endpoints, keeping the current one if it is among them."""
