@@ -14,6 +14,7 @@ from kvorum.ops.recovery.sources import DataDirSource
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.wal import Wal, WalSnapshot, valid_snapshot_entries
+from tests.interop.params import extended
 from tests.runbook.ops_cli import kvorum
 from tests.unit.ops.test_recovery import append_to_wal, put, read, stopped_member
 
@@ -89,7 +90,7 @@ def rescue(*data_dirs):
 
 
 @pytest.mark.parametrize(
-    "seed", [*range(4), *(pytest.param(n, marks=pytest.mark.extended) for n in range(4, 30))]
+    "seed", [*range(2), *(pytest.param(n, marks=pytest.mark.extended) for n in range(2, 30))]
 )
 async def test_result_has_every_survivors_data_or_is_refused(seed, tmp_path):
     random, base = Random(seed), await stopped_member(tmp_path)
@@ -164,7 +165,7 @@ async def test_uncommitted_entry_of_a_deposed_leader_is_no_divergence(tmp_path):
     assert "elected ends at" in reported.splitlines()[0]
 
 
-@pytest.mark.parametrize("compaction", [0, 4])
+@pytest.mark.parametrize("compaction", [pytest.param(0, marks=pytest.mark.extended), 4])
 @pytest.mark.parametrize("value", [b"value", b"other"])
 async def test_peer_behind_the_chosen_wal_has_its_keys_compared(compaction, value, tmp_path):
     base = await stopped_member(tmp_path)
@@ -183,7 +184,9 @@ async def test_peer_behind_the_chosen_wal_has_its_keys_compared(compaction, valu
             rescue(peer, chosen)
 
 
-@pytest.mark.parametrize("command", ["recover-quorum", "recover-quorum --dry-run", "restore"])
+@pytest.mark.parametrize(
+    "command", ["recover-quorum --dry-run", *map(extended, ("recover-quorum", "restore"))]
+)
 async def test_divergence_behind_writes_without_effect_is_refused(command, tmp_path):
     """The longest WAL belongs to the member that lacks a key, and its database lags."""
     base = await stopped_member(tmp_path)
