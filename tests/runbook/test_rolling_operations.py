@@ -22,8 +22,9 @@ from kvorum.proto.rpc_pb2 import (
 from tests.cluster import start_cluster, start_member
 from tests.robustness.bad_states import subject_of
 from tests.robustness.calls import Calls
-from tests.runbook.background import background_runs
+from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
+from tests.runbook.test_corruption import damage
 from tests.servers import free_port, server_command, server_environment
 from tests.stock import require_stock
 from tests.waiting import wait_until
@@ -94,6 +95,7 @@ def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospa
     assert migrate(subject, "--local", "--skip-check=quota").returncode == DONE
     estimate = int(re.search(r"(\d+)% of its quota", refused.stderr)[1]) / 100
     assert subject.cluster.status(0).dbSize / QUOTA_BYTES == pytest.approx(estimate, rel=0.05)
+    assert kvorum("doctor", f"--endpoints={subject.cluster.endpoints[0]}").returncode == FAILED
     with Calls(subject.cluster.targets[0]) as calls, pytest.raises(grpc.RpcError, match="space"):
         calls.put(b"one more")
 
@@ -104,6 +106,7 @@ def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospa
     assert subject.flaw() == ""
 
 
+@pytest.mark.extended
 def test_member_that_outgrows_its_quota_during_the_migration_is_rolled_back(nearly_full, tmp_path):
     """The estimate is right, but the new binary is given a smaller quota."""
     subject, wrapper = nearly_full, tmp_path / "etcd"
@@ -145,6 +148,30 @@ def test_removal_disarms_the_alarm_of_the_removed_member():
         at = f"--endpoints={','.join(subject.cluster.endpoints)}"
         assert kvorum("member", "remove", "m3", at).returncode == DONE
         subject.intended.remove(2)
+        assert subject.flaw() == ""
+
+
+@pytest.mark.extended
+def test_replacement_of_a_corrupt_leader_does_not_get_its_data(tmp_path):
+    flags = ["--snapshot-count=5", "--snapshot-catchup-entries=1"]  # a new member gets a snapshot
+    with (
+        subject_of(["kvorum3.6"] * 3, flags, proxied=False) as subject,
+        background_runs(tmp_path) as begin,
+    ):
+        cluster = subject.cluster
+        with Calls(cluster.targets[0]) as calls:
+            calls.put(b"key7", b"sound")
+        subject.write(10)
+        cluster.stop(2)
+        damage(cluster.members[2], b"key7")
+        cluster.restart(2)
+        cluster.move_leader(2)
+        urls = (f"--{who}-url=http://127.0.0.1:{free_port()}" for who in ("peer", "client"))
+        at = f"--endpoints={','.join(cluster.endpoints)}"
+        run = begin("member", "replace", "m3", "--name=m4", *urls, at)
+        added = start_with_printed_flags(cluster, "kvorum3.6", run.command_of("m4"))
+        run.wait_done()
+        subject.intend([0, 1, added])
         assert subject.flaw() == ""
 
 
@@ -201,6 +228,7 @@ def test_local_runs_end_on_their_own_machines_and_take_turns():
         assert subject.flaw() == ""
 
 
+@pytest.mark.extended
 def test_grpc_proxy_is_refused_and_not_taken_for_a_broken_cluster():
     port = free_port()
     with start_member("stock3.6") as server, Calls(server.target) as calls:

@@ -95,4 +95,4 @@ def test_commands_work_or_name_unsupported_version(version, tmp_path):
 @pytest.mark.extended
 def test_doctor_compares_32_members_without_hash_kv():
     with start_cluster(["kvorum3.2", "stock3.2", "stock3.2"]) as cluster:
-        assert "equal on 3 members (Range)" in kvorum("doctor", at(cluster), "--output=json").stdout
+        assert "equal on 3 members" in kvorum("doctor", at(cluster), "--output=json").stdout

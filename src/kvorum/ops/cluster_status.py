@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
-from kvorum.client import Client
+from kvorum.client import Client, parse_endpoint
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.clock import monotonic_s
 from kvorum.errors import StatusError, UnavailableError, WireError
@@ -131,6 +131,13 @@ class ClusterView:
         silent = tuple(member for member in self.voters if member.name and member.status is None)
         reachable = sum(member.status is not None for member in self.voters)
         return silent if self.has_committed and reachable < self.quorum else ()
+
+    @property
+    def remedy(self) -> str:
+        """The next step if `find_problems` finds any."""
+        if self.out_of_reach:
+            return "pass a URL of each member in --endpoints, or run this on a member's machine"
+        return "`kvorum doctor` names the remedy"
 
     @property
     def client_urls(self) -> list[str]:
@@ -350,7 +357,9 @@ def _member_view(
     Still, the advertised URLs come first: an endpoint may be a load balancer.
     """
     reached, error = None, ""
-    for url in (*sorted(member.clientURLs, key=lambda url: url not in endpoints), *endpoints):
+    advertised = {parse_endpoint(url).address for url in member.clientURLs}
+    given = (url for url in endpoints if parse_endpoint(url).address in advertised)
+    for url in (*given, *member.clientURLs, *endpoints):
         response = responses[url]
         if isinstance(response, str):
             error = error or (response if url in member.clientURLs else "")

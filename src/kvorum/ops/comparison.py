@@ -1,7 +1,8 @@
 """The comparison of running members, for `doctor`, the console and every rolling operation.
 
 Equal HashKVs show that the keys are the same. Unequal ones show nothing, since healthy members can
-have them (`key_digest`), so the keys are then read. Leases, users and roles are always read.
+have them (`key_digest`), so the keys and their history are then read. Leases, users and roles are
+always read.
 """
 
 from __future__ import annotations
@@ -17,8 +18,9 @@ from kvorum.client import Client
 from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.connection_errors import is_auth_error, reason_of
+from kvorum.ops.errors import OperationError
 from kvorum.ops.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
-from kvorum.ops.key_digest import read_block, read_digest
+from kvorum.ops.key_digest import read_block, read_changes, read_digest, read_oldest
 from kvorum.ops.member_reads import read_revision
 from kvorum.ops.verdict import SAME, Verdict, first_difference
 from kvorum.proto.versions import Version
@@ -62,6 +64,8 @@ async def compare_members(
                     if is_auth_error(error):
                         reason += "; this needs the root role"
                         break
+                except OperationError as error:  # a watch has stalled
+                    reason = str(error)
     except TimeoutError:
         reason = f"it took longer than {timeout_s:g} s"
     return Comparison(verdict=Verdict.unknown(reason))
@@ -99,7 +103,9 @@ class _Comparer:
         )
         states = {(revisions[id_], value) for id_, value in hashes.items()}
         is_equal = len(self.members) == 1 or (len(states) == 1 and None not in hashes.values())
-        if not is_equal and (mismatch := await self._compare_keys(revisions)):
+        if not is_equal and (
+            mismatch := await self._compare_keys(revisions) or await self._compare_history(revision)
+        ):
             return mismatch
         inventories = await self._each(partial(read_inventory, client, view))
         return await self._compare_inventories(inventories) or Comparison(
@@ -136,6 +142,21 @@ class _Comparer:
             return first_difference("key", expected, found, (usual.label, odd.label)).reason
 
         return await self._judge({id_: (revisions[id_], digests[id_]) for id_ in digests}, describe)
+
+    async def _compare_history(self, revision: int) -> Comparison | None:
+        """Compare the old revisions that all members have. Watches and reads still serve them."""
+        since = max((await self._each(partial(read_oldest, self.client))).values())
+        if since >= revision:
+            return None
+        changes = await self._each(lambda one: read_changes(self.client, one, since, revision))
+
+        async def describe(usual: MemberView, odd: MemberView) -> str:
+            sides = changes[usual.id], changes[odd.id]
+            return first_difference("history of", *sides, (usual.label, odd.label)).reason
+
+        return await self._judge(changes, describe) or await self._compare_keys(
+            dict.fromkeys(changes, since)
+        )
 
     async def _compare_inventories(self, first: Mapping[int, Inventory]) -> Comparison | None:
         """Compare what cannot be read at a revision.

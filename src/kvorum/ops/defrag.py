@@ -120,7 +120,7 @@ async def defragment(invocation: Invocation, options: DefragOptions) -> Report:
     if problems := _problems(checked, view):
         raise RefusedError(
             f"a member is unavailable while it is defragmented, and {problems[0]}",
-            "repair that first; see `kvorum doctor`. To check and defragment only --endpoints, pass"
+            f"{view.remedy}. To check and defragment only --endpoints, pass"
             " --skip-healthcheck-cluster-endpoints without --cluster",
         )
     rolling = RollingOperation(

@@ -16,11 +16,12 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.ops.cluster_status import MemberView, member_client
-from kvorum.ops.keys.reader import read
+from kvorum.ops.keys.reader import changes, oldest_revision, read
 from kvorum.ops.verdict import Item
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
 BLOCKS_MAX: Final = 4096
+_EVERYTHING: Final = (b"\0", EVERYTHING_AFTER)
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,10 +47,10 @@ async def read_digest(
     blocks: list[tuple[bytes, int]] = []
     async with member_client(client, member) as single:
         if not block_keys:
-            total = await single.kv.get(b"\0", EVERYTHING_AFTER, revision=revision, count_only=True)
+            total = await single.kv.get(*_EVERYTHING, revision=revision, count_only=True)
             block_keys = math.ceil(total.count / BLOCKS_MAX) or 1
         count = 0
-        async for kv in read(single, (b"\0", EVERYTHING_AFTER), revision):
+        async for kv in read(single, _EVERYTHING, revision):
             first, crc = blocks.pop() if count % block_keys else (kv.key, 0)
             blocks.append((first, zlib.crc32(kv.SerializeToString(), crc)))
             count += 1
@@ -68,3 +69,20 @@ async def read_block(
         while len(items) < count and (kv := await anext(kvs, None)):
             items.append((kv.key, zlib.crc32(kv.SerializeToString())))
     return items
+
+
+async def read_oldest(client: Client, member: MemberView) -> int:
+    """Return the oldest revision that a member has not compacted."""
+    async with member_client(client, member) as single:
+        return await oldest_revision(single, _EVERYTHING)
+
+
+async def read_changes(
+    client: Client, member: MemberView, since: int, until: int
+) -> tuple[Item, ...]:
+    """Return each key that changed in the revisions `(since, until]`, with a CRC of its changes."""
+    crcs: dict[bytes, int] = {}
+    async with member_client(client, member) as single:
+        async for event in changes(single, _EVERYTHING, since, until, ends_there=True):
+            crcs[event.kv.key] = zlib.crc32(event.SerializeToString(), crcs.get(event.kv.key, 0))
+    return tuple(sorted(crcs.items()))

@@ -19,7 +19,10 @@ from tests.cluster import start_cluster, start_member
 from tests.seeds import seeds
 
 pytestmark = pytest.mark.integration
-KINDS = ["kvorum3.6", "stock3.6", pytest.param("stock3.5", marks=pytest.mark.extended)]
+KINDS = [
+    "kvorum3.6",
+    *(pytest.param(one, marks=pytest.mark.extended) for one in ("stock3.5", "stock3.6")),
+]
 
 
 async def compare(client, view):
@@ -73,10 +76,16 @@ async def test_each_kind_of_difference_is_named_and_its_repair_is_seen(twins, mo
             assert comparison.verdict.outcome is Outcome.DIVERGED
             assert list(comparison.outliers) == [victim + 1]
             assert name in comparison.verdict.reason
-            # The keys' histories differ from now on, and with them the members' HashKV.
             await on_all(remove_all_but_the_keys)
             await on_all(lambda client: client.kv.put(b"k07", b"v"))
-            await on_all(lambda client: client.kv.put(b"k19", b"v"))
+            revision = 0
+            for client in clients:
+                revision = (await client.kv.put(b"k19", b"v")).header.revision
+            if name.startswith("key"):
+                old = (await compare(clients[0], view)).verdict.reason
+                assert name.replace("key", "history of") in old
+            # One compaction ends the history that all have, and makes the members' HashKV differ.
+            await clients[victim].kv.compact(revision)
             assert (await compare(clients[0], view)).verdict == SAME
 
 

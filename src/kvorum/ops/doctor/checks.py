@@ -153,7 +153,8 @@ def _space(evidence: Evidence) -> Findings:
                 "`kvorum defrag --cluster` reclaims compacted space; `kvorum keys top` shows the "
                 "largest prefixes; or raise --quota-backend-bytes."
             )
-            yield Finding(WARNING, Check.QUOTA, label, value, text, fix)
+            is_due = sizes.usage >= 1 and not evidence.view.nospace_alarms  # at the next write
+            yield Finding(PROBLEM if is_due else WARNING, Check.QUOTA, label, value, text, fix)
         else:
             yield Finding(OK, Check.QUOTA, label, value, text)
         free = sizes.size - sizes.in_use

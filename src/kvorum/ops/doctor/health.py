@@ -31,12 +31,13 @@ def _members(evidence: Evidence) -> Findings:
     for member in evidence.view.members:
         label = member.label
         if member in evidence.view.out_of_reach:
-            fix = "Add a URL that leads to it to --endpoints, or run this on a member's machine."
-            text = evidence.view.problem_of(member)
+            text, fix = evidence.view.problem_of(member), f"To check it, {evidence.view.remedy}."
             yield Finding(UNKNOWN, Check.MEMBER, label, "not checked", text, fix)
         elif member.status is None and member.name:
             text = f"{label} is unreachable: {member.error}"
-            fix = f"If it is down, start it. If its disk is lost: `{replace_command(member)}`."
+            fix = "If it is down, start it."
+            if evidence.view.has_quorum:
+                fix += f" If its disk is lost: `{replace_command(member)}`."
             yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
         elif member.status is None:
             text = f"{label} was added and never started ({', '.join(member.peer_urls)})"

@@ -147,13 +147,27 @@ class PlanExecutor:
         target = step.target
         if isinstance(target, MemberView):
             await self._remove(target, step)
-        elif step.action is Action.ADD:
+            return
+        await self._relieve_leaving_leader()
+        if step.action is Action.ADD:
             add = partial(self._client.cluster.member_add, target.peer_urls, learner=True)
             await self._change(add, step)
         elif step.action is Action.JOIN:
             await self._join(target)
         else:
             await self._promote(target)
+
+    async def _relieve_leaving_leader(self) -> None:
+        """Keep a new member from getting the data of a leaving one, which was not compared."""
+
+        async def look() -> str | None:
+            view = await fetch_cluster_status(self._client)
+            leader = view.member(view.leader_id)
+            if leader is None or leader.id not in self._rolling.leaving:
+                return None
+            return None if await self._rolling.move_leader(view, leader) else "it still leads"
+
+        await poll_until(look, CHANGE_S_MAX, "the old member has not handed over the leadership")
 
     async def _remove(self, member: MemberView, step: Step) -> None:
         view = await fetch_cluster_status(self._client)

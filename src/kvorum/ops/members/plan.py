@@ -277,8 +277,7 @@ def _check_quorum(view: ClusterView) -> None:
     view.require_one_cluster()
     if names := ", ".join(member.label for member in view.out_of_reach):
         raise RefusedError(
-            f"the quorum works, but {names} cannot be checked from here",
-            "add URLs that lead to them to --endpoints, or run this on a member's machine",
+            f"the quorum works, but {names} cannot be checked from here", view.remedy
         )
     if len(view.healthy) < view.quorum:
         raise RefusedError(

@@ -188,7 +188,7 @@ def check_v2_data(
 def check_health(view: ClusterView, *, nospace: bool = True) -> Iterator[Finding]:
     """Yield the health problems that make a rolling restart unsafe; see `find_problems`."""
     for problem in view.find_problems(nospace=nospace):
-        yield Finding("", problem, "`kvorum doctor` names the remedy")
+        yield Finding("", problem, view.remedy[0].upper() + view.remedy[1:])
     if len(view.voters) < 3:
         problem, remediation = (
             "the cluster is unavailable while a member restarts",

@@ -95,7 +95,7 @@ class MemberRestart:
             return
         if entry.is_restarting and (is_up or is_wanted):
             # If it is over, the process that the swap would watch may have been replaced since.
-            if not (is_over := await self._runs(entry.new)):
+            if not (is_over := is_up and await self._runs(entry.new)):
                 self.swap.apply()
             try:
                 await self._wait_for(entry.new, None if is_over else self.swap.check)
@@ -103,7 +103,7 @@ class MemberRestart:
                 self._report(f"  {error}")
             else:
                 return
-            if await self._runs(entry.old):  # the restart had not begun
+            if is_up and await self._runs(entry.old):  # the restart had not begun
                 return
         if obstacle := await self._rollback_obstacle():
             raise OperationError(f"{entry.label} is not rolled back: {obstacle}")

@@ -72,9 +72,11 @@ def format_cluster(view: ClusterView) -> str:
         for member in view.members
     ]
     header = ("ID", "NAME", "STATUS", "ROLE", "VERSION", "PEER URLS", "CLIENT URLS")
-    return "\n".join(
-        [format_table(header, rows), *(f"PROBLEM: {problem}" for problem in view.find_problems())]
+    unchecked = {*map(view.problem_of, view.out_of_reach)}
+    lines = (
+        f"{'UNKNOWN' if one in unchecked else 'PROBLEM'}: {one}" for one in view.find_problems()
     )
+    return "\n".join([format_table(header, rows), *lines])
 
 
 def status_of(member: MemberView) -> str:

@@ -49,7 +49,7 @@ async def _check(operation: Operation) -> None:
         lines = [f"All members run {target.short}."]
     lines += [finding.text for finding in findings]
     if pending and not blocked:
-        lines.append("No blockers. `kvorum upgrade run` performs the upgrade.")
+        lines.append("No blockers. `kvorum upgrade run` compares the members' data, and upgrades.")
     operation.result(
         {
             "to": target.short,
