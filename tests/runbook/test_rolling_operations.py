@@ -90,6 +90,9 @@ def migrate(subject, *flags):
 
 def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospace(nearly_full):
     subject = nearly_full
+    words = ("member", "add", "m2", "--peer-url=http://127.0.0.1:1", "--dry-run")
+    added = kvorum(*words, f"--endpoints={subject.cluster.endpoints[0]}")
+    assert "a Kvorum member needs --quota-backend-bytes=" in added.stderr
     refused = migrate(subject, "--local")
     assert (refused.returncode, "--skip-check=quota" in refused.stderr) == (REFUSED, True)
     assert migrate(subject, "--local", "--skip-check=quota").returncode == DONE

@@ -22,6 +22,9 @@ ROW_BYTES: Final = 36
 """A row's revision, and its entry in a leaf page: about the same in LMDB and bbolt."""
 GROWTH_MAX: Final = 2.1
 """No conversion takes more: a value just above a page takes two."""
+USAGE_MAX: Final = 0.95
+"""A conversion may not grow a database to this part of its quota."""
+ROOMY_USAGE: Final = 0.75
 
 
 def reported_quota(status: StatusResponse, probe: HttpProbe | None) -> int:
@@ -60,11 +63,32 @@ def bbolt_bytes(value_bytes: int) -> float:
     return value_bytes + ROW_BYTES
 
 
-async def estimate_size(client: Client, row_bytes: Callable[[int], float]) -> int:
-    """Return the size of a new database with the cluster's keys and their history.
+async def find_oversized(
+    invocation: Invocation, members: Sequence[MemberView], row_bytes: Callable[[int], float]
+) -> dict[str, Sizes]:
+    """Return, by label, the estimated sizes of members that a conversion would take to their quota.
 
-    It reads all of them. Raises WireError, such as CompactedError, or OperationError.
+    Raises:
+        WireError, OperationError: the data could not be read.
     """
+    oversized, estimate = {}, 0
+    for member in members:
+        assert member.status is not None
+        sizes = sizes_of(member.status, await read_quota(invocation, member))
+        if (sizes.in_use or sizes.size) * GROWTH_MAX >= USAGE_MAX * sizes.quota:
+            estimate = estimate or await _estimate_size(invocation.client, row_bytes)
+            if estimate >= USAGE_MAX * sizes.quota and estimate > sizes.size:
+                oversized[member.label] = Sizes(estimate, estimate, sizes.quota)
+    return oversized
+
+
+def quota_flag(sizes: Sizes) -> str:
+    """Return the flag with which a database has room to grow."""
+    return f"--quota-backend-bytes={round(sizes.size / ROOMY_USAGE)}"
+
+
+async def _estimate_size(client: Client, row_bytes: Callable[[int], float]) -> int:
+    """Return the size of a new database with the keys and their history, by reading them all."""
     everything = (b"\0", EVERYTHING_AFTER)
     oldest = await oldest_revision(client, everything)
     newest = (await client.kv.get(b"\0", count_only=True)).header.revision

@@ -28,7 +28,7 @@ from kvorum.ops.upgrade.preflight import (
     named,
 )
 from kvorum.ops.upgrade.process_lookup import Process, find_process
-from kvorum.ops.upgrade.restart import EXPORT_FIRST, QUOTA, USAGE_MAX
+from kvorum.ops.upgrade.restart import EXPORT_FIRST, QUOTA
 from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
 from kvorum.ops.upgrade.swaps import BinarySwap
@@ -38,8 +38,6 @@ DISK_SPACE_FACTOR: Final = 1.5
 """The new database is written next to the old one, and may be larger."""
 DISK_SPACE_BYTES_MIN: Final = 128 * 1024 * 1024
 """Two WAL segments."""
-ROOMY_USAGE: Final = 0.75
-"""The quota that a blocker suggests leaves this usage."""
 
 CheckMember = Callable[[MemberView, Target, Sequence[str], Process | None, str], Iterator[Finding]]
 
@@ -78,28 +76,20 @@ class Migration(Rollout):
     async def _check_quota(self, target: Target, members: Sequence[MemberView]) -> list[Finding]:
         """Find the members that a conversion would take to their quota, and so stop all writes."""
         row_bytes = quota.lmdb_bytes if target.implementation == KVORUM else quota.bbolt_bytes
-        findings, estimate = [], 0
-        for member in members:
-            assert member.status is not None
-            sizes = quota.sizes_of(member.status, await quota.read_quota(self.invocation, member))
-            if (sizes.in_use or sizes.size) * quota.GROWTH_MAX < USAGE_MAX * sizes.quota:
-                continue
-            try:
-                estimate = estimate or await quota.estimate_size(self.invocation.client, row_bytes)
-            except (WireError, OperationError) as error:
-                problem = f"the size of a converted database is unknown: {error}"
-                return [Unchecked("", problem, "It is checked after each restart")]
-            if estimate >= USAGE_MAX * sizes.quota and estimate > sizes.size:
-                problem = (
-                    f"converted, its database would take about {format_size(estimate)},"
-                    f" {estimate / sizes.quota:.0%} of its quota"
-                )
-                remedy = (
-                    f"Restart it with --quota-backend-bytes={round(estimate / ROOMY_USAGE)} or"
-                    " more; or delete keys, and compact"
-                )
-                findings.append(Finding(member.label, problem, remedy))
-        return findings
+        try:
+            oversized = await quota.find_oversized(self.invocation, members, row_bytes)
+        except (WireError, OperationError) as error:
+            problem = f"the size of a converted database is unknown: {error}"
+            return [Unchecked("", problem, "It is checked after each restart")]
+        return [
+            Finding(
+                label,
+                f"converted, its database would take about {format_size(sizes.size)},"
+                f" {sizes.usage:.0%} of its quota",
+                f"Restart it with {quota.quota_flag(sizes)} or more; or delete keys, and compact",
+            )
+            for label, sizes in oversized.items()
+        ]
 
     async def prepare(
         self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None

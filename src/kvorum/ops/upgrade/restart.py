@@ -19,7 +19,7 @@ from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
 from kvorum.ops.journal import Entry
 from kvorum.ops.polling import WaitTimeoutError, poll_until
-from kvorum.ops.quota import disarm_nospace, read_quota, sizes_of
+from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
@@ -28,8 +28,6 @@ from kvorum.proto.versions import parse_version
 
 CHECK_INTERVAL_S: Final = 0.5
 QUOTA: Final = "quota"
-USAGE_MAX: Final = 0.95
-"""A conversion may not grow a database to this part of its quota."""
 EXPORT_FIRST: Final = (
     "Kvorum starts on its data directory as it is, and stock etcd after `etcdutl migrate"
     " --data-dir=DIR --format=etcd`"

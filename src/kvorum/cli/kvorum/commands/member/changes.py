@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
@@ -21,7 +22,7 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
@@ -39,6 +40,7 @@ from kvorum.ops.members.plan import (
 )
 from kvorum.ops.members.removals import was_removed
 from kvorum.ops.plural import pluralize
+from kvorum.ops.quota import find_oversized, lmdb_bytes, quota_flag
 from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
@@ -235,6 +237,9 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
             if isinstance(step.target, NewMember):
                 _member_spec(call, view, step.target, "", command_lines).text(call.get_str("start"))
 
+        if not all(map(is_kvorum, command_lines)):
+            await _warn_of_quota(operation, view)
+
         def on_start_needed(new: NewMember, initial_cluster: str) -> None:
             start = _member_spec(call, view, new, initial_cluster, command_lines)
             form = call.get_str("start")
@@ -273,6 +278,16 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
 
     with cleanup_on_signal():
         run_operation(call, work)
+
+
+async def _warn_of_quota(operation: Operation, view: ClusterView) -> None:
+    """Warn if Kvorum could not store a stock cluster's data within that cluster's quota."""
+    with suppress(WireError, OperationError):  # the new member may well be stock etcd
+        for sizes in (await find_oversized(operation, view.healthy[:1], lmdb_bytes)).values():
+            operation.report_progress(
+                f"warning: a Kvorum member needs {quota_flag(sizes)}. With the others' quota, its"
+                f" database would take {sizes.usage:.0%} of it, and NOSPACE would stop all writes"
+            )
 
 
 def _versions(view: ClusterView) -> list[Version]:
