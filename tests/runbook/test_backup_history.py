@@ -26,7 +26,7 @@ from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of
 from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import answer_of
+from tests.runbook.ops_cli import answer_of, kvorum
 from tests.runbook.test_backup_failures import STORE_BYTES, small_disk
 from tests.runbook.test_backup_integrity import serving, stored
 from tests.servers import start_server
@@ -73,6 +73,7 @@ def test_backup_without_quorum_exits_with_4_and_hides_nothing(tmp_path):
         shutil.rmtree(server.data_dir)
         server.restart()
         lose_quorum(server)
+        assert "there is no quorum" in kvorum(*once, "--dry-run").stderr
         stale = answer_of(*once, code=WITHOUT_QUORUM)
     assert (good["without_quorum"], stale["without_quorum"]) == (False, True)
     assert stale["revision"] < revision == built(store, tmp_path)[1]

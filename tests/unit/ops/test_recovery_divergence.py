@@ -125,6 +125,7 @@ async def test_result_has_every_survivors_data_or_is_refused(seed, tmp_path):
     ("own", "other", "difference"),
     [
         (put(b"k"), put(b"k", b"other"), "the key 'k' differs between .* at revision 2"),
+        (put(b"k"), grant(1), "the key 'k' differs between .* at revision 2"),
         (grant(1), grant(255), "peer lacks the lease '0000000000000001'"),
         (add_role(b"reader"), delete(b"absent"), "peer lacks the role 'reader'"),
         (delete(b"absent"), add_user(b"app"), "chosen lacks the user 'app'"),
@@ -135,6 +136,13 @@ async def test_split_brain_only_in_a_wal_is_refused_by_name(own, other, differen
     log = [own, put(b"later")]
     with pytest.raises(RefusedError, match=difference):
         rescue(survivor_with(base, "peer", [other], []), survivor_with(base, "chosen", log, log))
+
+
+async def test_split_brain_that_a_compaction_hides_is_not_passed(tmp_path):
+    base = await stopped_member(tmp_path)
+    log = [put(b"k"), put(b"k"), compact(3)]
+    peer = survivor_with(base, "peer", [put(b"k", b"other")], [])
+    assert "ran as separate clusters" in rescue(peer, survivor_with(base, "chosen", log, log))[1]
 
 
 async def test_password_with_other_salt_is_neither_passed_nor_refused(tmp_path):

@@ -13,6 +13,7 @@ import pytest
 
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import add_change, remove_change
+from kvorum.errors import ConfigError
 from kvorum.ops.checks import Checks
 from kvorum.ops.doctor.directory import check_data_dir
 from kvorum.ops.errors import RefusedError
@@ -128,3 +129,30 @@ async def test_alarm_of_an_old_member_is_named_with_its_remedy(tmp_path, capsys)
     assert re.search(warning, done.stderr)
     recover(data_dir)
     assert re.search(warning, capsys.readouterr().out)
+
+
+async def test_unreadable_end_of_the_wal_is_reported(tmp_path):
+    data_dir = await stopped_member(tmp_path, put(b"a"))
+    change_members(data_dir, add_change(0, Member(id=7, name="cut here")), is_committed=False)
+    with max(data_dir.glob("member/wal/*.wal")).open("r+b") as file:
+        file.truncate(file.read(1 << 16).index(b"cut here"))
+    revision, reported = rescue(data_dir)
+    assert revision == 2
+    assert "is unreadable after Raft index" in reported
+
+
+async def test_doctor_names_the_rescue_of_a_damaged_or_missing_wal(tmp_path):
+    data_dir = await member_with_key(tmp_path)
+    flip_wal_bit(data_dir)
+    assert "--skip-check=wal" in next(iter(check_data_dir(data_dir, None))).remediation
+    delete_wal(data_dir)
+    with pytest.raises(ConfigError, match="--skip-check=wal"):
+        list(check_data_dir(data_dir, None))
+
+
+@pytest.mark.parametrize("flag", ["--data-dir", "--save-snapshot"])
+def test_dry_run_checks_that_the_destination_can_be_created(flag, tmp_path):
+    (tmp_path / "file").touch()
+    done = kvorum("restore", f"--store={tmp_path}", f"{flag}={tmp_path}/file/new", "--dry-run")
+    assert done.returncode == 2
+    assert f"not a writable directory; choose another {flag}" in done.stderr

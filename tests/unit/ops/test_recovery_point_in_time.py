@@ -133,3 +133,11 @@ def test_older_state_is_not_reported_as_newest() -> None:
     with pytest.raises(OperationError, match=r"000009.*Permission denied"):
         choose_backups(catalog, RestoreTarget())
     assert choose_backups(catalog, RestoreTarget(revision=300)) == [SECOND]
+
+
+@pytest.mark.parametrize("goal", [RestoreTarget(), RestoreTarget(revision=150)])
+def test_clusters_that_ran_at_once_need_a_lineage(goal: RestoreTarget) -> None:
+    backups = FIRST, backup("other", 160, 1500, 170, 1600, cluster="b", lineage="two"), SECOND
+    with pytest.raises(ConfigError, match=r"share this store.*--lineage=two \(cluster b"):
+        chosen(goal, *backups)
+    assert chosen(replace(goal, lineage="two"), *backups) == "other"

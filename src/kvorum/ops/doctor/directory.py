@@ -10,10 +10,12 @@ from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
+from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.doctor.health import alarm_findings
 from kvorum.ops.plural import pluralize
+from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember
 from kvorum.storage.buckets import ALARM, CLUSTER, CLUSTER_VERSION
@@ -27,10 +29,13 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         ConfigError: the path is not a data directory, or a member is running on it.
     """
     target = "data directory"
+    if not (wal_dir or data_dir / "member" / "wal").exists():  # raises, and names the rescue
+        Survivor.read(data_dir, wal_dir, Checks(lambda _: None))
     if problems := verify_data_dir(data_dir, wal_dir):
         fix = (
             "If the other members are healthy, see `kvorum member replace --help`. "
-            "If not, see `kvorum restore --help`."
+            f"If not, restore a backup, or try `{rescue_command(data_dir)} "
+            f"--skip-check={WAL_CHECK}`, which needs only an intact database."
         )
         for problem in problems:
             yield Finding(Severity.PROBLEM, Check.FILES, target, "corrupt", problem, fix)

@@ -23,7 +23,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.recovery.replay import replay_copy
 from kvorum.ops.recovery.survivor import Survivor
-from kvorum.ops.verdict import Item, Verdict, first_difference
+from kvorum.ops.verdict import SAME, Item, Verdict, first_difference
 from kvorum.proto.auth_pb2 import Role, User
 from kvorum.proto.raftpb import Entry
 from kvorum.storage import buckets
@@ -47,6 +47,8 @@ def replay_survivors(survivors: Sequence[Survivor], work_dir: Path, checks: Chec
         replayed = replay_copy(peer, entries, work_dir / "peer")
         with open_input(result) as first, open_input(replayed) as second:
             verdict = compare(first, second, labels, is_caught_up=is_caught_up)
+            if verdict.is_same and compact_revision(first) > 0:
+                verdict = _compare_logs(peer, chosen)
         shutil.rmtree(work_dir / "peer")
         if verdict.is_diverged:
             raise RefusedError(
@@ -71,6 +73,18 @@ def _catch_up(peer: Survivor, chosen: Survivor) -> tuple[list[Entry], bool]:
     return committed + [own.get((entry.index, entry.term), entry) for entry in rest], True
 
 
+def _compare_logs(peer: Survivor, chosen: Survivor) -> Verdict:
+    """Look for a split brain whose writes a compaction has removed from the equal results."""
+    theirs, commit = {entry.index: entry.data for entry in chosen.log.entries}, peer.commit_index
+    for entry in peer.log.entries:
+        if entry.index <= commit and theirs.get(entry.index, entry.data) != entry.data:
+            return Verdict.unknown(
+                f"the writes of {peer.data_dir} that {chosen.data_dir} has overwritten and "
+                f"compacted. They ran as separate clusters from Raft index {entry.index}"
+            )
+    return SAME
+
+
 def compare(
     chosen: DatabaseFile, peer: DatabaseFile, labels: tuple[str, str], *, is_caught_up: bool
 ) -> Verdict:
@@ -80,7 +94,8 @@ def compare(
     compacted = max(compact_revision(chosen), compact_revision(peer), 0)
     # Each must have the other's key versions, apart from those that a compaction may have removed.
     missing = _missing_row(chosen, peer, compacted, revision if is_caught_up else peer_revision)
-    if compacted <= peer_revision:
+    # A peer that lacks a write has all later ones at other revisions, so its rows would mislead.
+    if compacted <= peer_revision and not (missing and peer_revision < revision):
         missing = _missing_row(peer, chosen, compacted, peer_revision) or missing
     both = " and ".join(labels)
     if missing:

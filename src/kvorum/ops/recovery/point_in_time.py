@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import dropwhile
 from typing import Final
 
 from kvorum.errors import ConfigError
@@ -70,7 +71,22 @@ def _choose_lineage(
         what = f"backup {target.backup}" if target.backup else f"lineage {target.lineage}"
         advice = "`kvorum backup --list --store=STORE` shows what it has"
         raise ConfigError(f"the store has no {what}; {advice}")
+    if not (target.backup or target.lineage):
+        _check_one_cluster(catalog, named[-1])
     return named[-1]
+
+
+def _check_one_cluster(catalog: Catalog, lineage: Lineage) -> None:
+    """Refuse to choose between clusters that ran at the same time, and so share the store.
+
+    A restored cluster has a new ID too, but its predecessor has no quorum once its lineage begins.
+    """
+    current = (backup for backup in catalog.backups if not backup.without_quorum)
+    since = dropwhile(lambda backup: backup.lineage != lineage.id, current)
+    latest = {backup.cluster_id: backup.lineage for backup in since}
+    if len(latest) > 1:
+        choices = (f"--lineage={name} (cluster {cluster})" for cluster, name in latest.items())
+        raise ConfigError(f"several clusters share this store; pass {' or '.join(choices)}")
 
 
 def _searched_by_time(

@@ -7,6 +7,7 @@ that missed the restore would be accepted with its old data: Raft compares only 
 from __future__ import annotations
 
 import glob
+import os
 import secrets
 from collections.abc import Set
 from dataclasses import astuple, dataclass, replace
@@ -72,6 +73,9 @@ class RestorePlan:
         for member in self.members:
             check_options(member)
             Staging(member.data_dir, member.wal_dir).check()
+            for flag, path in (("--data-dir", member.data_dir), ("--wal-dir", member.wal_dir)):
+                if path:  # missing parents are created
+                    _check_writable(next(filter(Path.exists, (path, *path.parents))), flag)
         cluster = parse_initial_cluster(self.members[0].initial_cluster)
         self._is_whole = len(self.members) == len(cluster)
         self.lacks_shared_token = TOKEN not in self._given and not self._is_whole
@@ -238,8 +242,14 @@ def create_data_dir(options: RestoreOptions, stock: Version | None, baseline: Ba
     restore(options, NO_LOG, before_commit=convert_and_verify)
 
 
+def _check_writable(directory: Path, flag: str) -> None:
+    if not (directory.is_dir() and os.access(directory, os.W_OK)):
+        raise ConfigError(f"{directory} is not a writable directory; choose another {flag}")
+
+
 def check_new_file(path: Path) -> None:
-    """Raise ConfigError if the destination of `save_snapshot` exists."""
+    """Raise ConfigError unless the destination of `save_snapshot` can be created."""
+    _check_writable(path.parent, "--save-snapshot")
     if path.exists():
         raise ConfigError(f"{path} exists; choose another --save-snapshot, or move it away")
 

@@ -24,6 +24,7 @@ from kvorum.proto.raftpb import ConfState, Entry
 from kvorum.proto.versions import Version, parse_version
 from kvorum.storage import buckets
 from kvorum.wal import WalContents, WalSnapshot, read_wal, valid_snapshot_entries
+from kvorum.wal.reader import read_to_end
 
 WAL_CHECK: Final = "wal"
 """With this check skipped, a directory whose WAL is unusable counts with its database alone."""
@@ -63,7 +64,7 @@ class Survivor:
         log, ids = None, {}
         try:
             wal_dir = find_wal_directory(wal_dir).resolve()
-            path, log = _read_log(path, wal_dir, applied)
+            path, log = _read_log(path, wal_dir, applied, checks)
             ids = decoded_metadata(log.metadata)
         except (ConfigError, CorruptionError, OSError) as error:
             _accept_database_alone(data_dir, error, applied, checks)
@@ -131,9 +132,12 @@ class Survivor:
             return None
 
 
-def _read_log(database: Path, wal_dir: Path, applied: int) -> tuple[Path, WalContents]:
+def _read_log(
+    database: Path, wal_dir: Path, applied: int, checks: Checks
+) -> tuple[Path, WalContents]:
     """Return the database that a member would start from, and the WAL that continues it."""
-    log = read_wal(wal_dir, valid_snapshot_entries(wal_dir)[-1])
+    collector, end = read_to_end(wal_dir, valid_snapshot_entries(wal_dir)[-1])
+    log = collector.contents
     start = log.start.index
     received = database.with_name(f"{start:016x}.snap.db")
     if applied < start and received.exists():
@@ -141,6 +145,12 @@ def _read_log(database: Path, wal_dir: Path, applied: int) -> tuple[Path, WalCon
     check_indexes(
         database, wal_dir, applied=applied, snapshot_index=start, last_index=log.last_index
     )
+    if end.torn:
+        checks.report_progress(
+            f"warning: {end.segment.path} is unreadable after Raft index {log.last_index} "
+            f"({end.torn}). If a crash tore that write, it was never acknowledged. If the file was "
+            "damaged or cut short later, the writes after it are lost"
+        )
     return database, log
 
 
@@ -155,7 +165,10 @@ def _accept_database_alone(data_dir: Path, error: Exception, applied: int, check
         "write: none after a clean stop, and usually the last 100 ms after a crash"
     )
     if WAL_CHECK not in checks.skipped:
-        text = f"{reason}.\nTo rescue that: {rescue_command(data_dir)} --skip-check={WAL_CHECK}"
+        text = (
+            f"{reason}.\nTo rescue that, with one more --from-data-dir for each other survivor: "
+            f"{rescue_command(data_dir)} --skip-check={WAL_CHECK}"
+        )
         raise ConfigError(text) if is_missing else OperationError(text)
     checks.report_skipped(WAL_CHECK, reason)
 

@@ -126,7 +126,8 @@ async def _recover(operation: Operation) -> None:
     lines = [
         f"{best.data_dir} is now a single-member cluster. The original is saved in {copy}.",
         f"Verified at revision {revision}. The member's new ID is {recovered.identity.member_id}.",
-        "Start the member as usual. Then add the others again, with empty data directories:",
+        "Start the member as usual."
+        + " Then add the others again, with empty data directories:" * bool(joining),
         *(f"  {command_line}" for command_line in joining),
         _LAST_STEP,
     ]

@@ -15,7 +15,7 @@ from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
 from kvorum.ops.backup.full.maintenance import Maintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
-from kvorum.ops.backup.full.sources import choose_members, corrupt_members
+from kvorum.ops.backup.full.sources import choose_members, corrupt_members, current_members
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status, member_client
@@ -62,6 +62,8 @@ async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]
         aclosing(source.maintenance.snapshot()) as parts,
     ):
         await anext(parts)  # fails if the user is not permitted to take a snapshot
+    if not await current_members(job.client, view, choose_members(view)):
+        job.report_progress("warning: there is no quorum, so a backup may lack acknowledged writes")
     expired = {}
     for store in job.stores:
         expired[store.url] = await to_daemon_thread(_would_remove, store, view, job.retention)
