@@ -11,7 +11,9 @@ from contextlib import ExitStack
 import grpc
 import pytest
 
+from kvorum.ops.baseline import Baseline
 from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.journal import open_journal
 from kvorum.ops.upgrade import turn
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
@@ -23,7 +25,7 @@ from tests.cluster import start_cluster, start_member
 from tests.robustness.bad_states import subject_of
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, answer_of, kvorum
+from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, STATE, answer_of, kvorum
 from tests.runbook.test_corruption import damage
 from tests.servers import free_port, server_command, server_environment
 from tests.stock import require_stock
@@ -69,6 +71,22 @@ def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
         done = kvorum("defrag", flag, at)
         assert (done.returncode, "skipped the check 'data-loss'" in done.stderr) == (DONE, True)
         assert kvorum("doctor", at).returncode == DONE
+
+
+def test_doctor_reports_a_recorded_loss_beside_a_dead_member(monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", STATE["XDG_STATE_HOME"])
+    with subject_of(["stock3.6"] * 3, proxied=False) as subject:
+        cluster_id = subject.headers[0].cluster_id
+        journal = open_journal("defrag", cluster_id, [])
+        journal.cluster_id, journal.loss = cluster_id, "in a step"
+        counters = {"revision": 1000, "hash": None, "auth_revision": 0, "raft_index": 0}
+        journal.baseline = Baseline(cluster_id=cluster_id, member_ids=frozenset(), **counters)
+        journal.save()
+        subject.cluster.move_leader(0)
+        subject.cluster.kill(2)
+        report = answer_of("doctor", f"--endpoints={subject.cluster.endpoints[0]}", code=FAILED)
+    problems = {one["check"] for one in report["findings"] if one["severity"] == "problem"}
+    assert problems == {"member status", "data loss"}
 
 
 @pytest.fixture

@@ -1,8 +1,8 @@
 """The one rolling operation, behind `defrag`, `member`, `upgrade run` and `migrate`.
 
     rolling = RollingOperation(invocation, open_journal("defrag", …), problems_of=…)
-    await rolling.begin(view)            # preflight: earlier journals, equal data
-    view = await rolling.step(text, act) # baseline, journal, act, wait, verify
+    await rolling.begin(view)                   # preflight: equal data, earlier journals
+    view = await rolling.step(view, text, act)  # baseline, journal, act, wait, verify
 
 A journal exists while a step is unverified, or a loss unacknowledged, and at no other time. So the
 next run can trust one that it finds, and a finished command leaves nothing behind.
@@ -225,9 +225,10 @@ async def find_loss(invocation: Invocation, view: ClusterView) -> RefusedError |
     """Return the refusal that a rolling operation would meet for a recorded loss."""
     journal = open_journal("review", view.id, view.client_urls)
     quiet = Invocation(invocation.client, None, Checks(lambda _: None, {DATA}), dry_run=True)
+    review = RollingOperation(quiet, journal, 0, ClusterView.find_problems, lambda at: at.healthy)
     try:
         if journal.others:
-            await RollingOperation(quiet, journal, 0, ClusterView.find_problems).begin(view)
+            await review.begin(view)
     except RefusedError as refusal:
         return refusal
     return None
