@@ -334,9 +334,11 @@ async def test_cancelled_stop_completes(tmp_path: Path, steps: int) -> None:
     stopping = asyncio.create_task(member.stop())
     for _ in range(steps):
         await asyncio.sleep(0)
+    is_running = not stopping.done()
+    assert is_running or steps > 2  # how many more it takes depends on the member's threads
     cancel_repeatedly(stopping)
     await asyncio.wait([stopping])
-    assert stopping.cancelled()
+    assert stopping.cancelled() == is_running
     assert open_files_below(tmp_path) == []
 
 
