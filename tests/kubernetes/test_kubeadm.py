@@ -13,7 +13,8 @@ import os
 import re
 import shutil
 import subprocess
-from collections.abc import Iterator
+import sys
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -23,15 +24,23 @@ import yaml
 
 from kvorum.ops.deploy.containerfile import image_name, version_of_image
 from kvorum.proto.versions import server_version
+from tests.cluster import command_of
 from tests.kubernetes.control_plane import WAIT_S, wait_for_kubernetes
 from tests.network.namespace import why_not
 from tests.network.network import Network
-from tests.runbook.ops_cli import kvorum
+from tests.runbook.ops_cli import DONE, NOT_CHECKED, kvorum
 from tests.servers import server_command, server_environment
 from tests.stock import require_kubernetes
 
 API_VERSION = "kubeadm.k8s.io/v1beta4"
 SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
+STOCK_IMAGE = "registry.k8s.io/etcd:3.5.1-0"
+KVORUM_ON_NODE = """
+import runpy, sys
+from kvorum.ops import static_pod
+static_pod.MANIFEST = sys.argv.pop(1)
+runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
+"""
 
 
 class Node:
@@ -39,6 +48,7 @@ class Node:
         self.bin, self.name = require_kubernetes(), f"node{index}"
         self.root, self.address = folder / self.name, network.address(index)
         self.config = self.root / "etc/kubernetes"
+        self.manifest = self.config / "manifests/etcd.yaml"
         self._enter = network.command(index)
         self._running: dict[str, tuple[str, subprocess.Popen[bytes]]] = {}
         self._mirrored: dict[str, str] = {}
@@ -63,11 +73,33 @@ class Node:
 
     def kubeadm(self, words: str, *nodes: Node) -> str:
         """Run kubeadm, and the kubelets of `nodes` meanwhile."""
-        log = self.root / "kubeadm.log"
-        command = [*self._enter, self.bin / "kubeadm", f"--rootfs={self.root}", *words.split()]
+        command = [self.bin / "kubeadm", f"--rootfs={self.root}", *words.split()]
+        return self._run(command, {"PATH": os.defpath}, nodes, 0)
+
+    def kvorum(self, words: str, code: int = DONE) -> str:
+        """Run `kvorum` without a connection flag or KUBECONFIG, and the kubelet meanwhile."""
+        command = [sys.executable, "-c", KVORUM_ON_NODE, self.manifest, *words.split()]
+        command = ["env", f"PATH={self.bin}", *command]  # a real crictl is never found
+        env = {"HOME": str(self.root), "XDG_STATE_HOME": str(self.root), "KUBECONFIG": ""}
+        return self._run(command, server_environment() | env, [self], code)
+
+    def leave_rootfs(self) -> None:
+        """Give the etcd manifest the real paths, since `kvorum` has no --rootfs."""
+        text = re.sub("/etc/kubernetes|/var/lib", rf"{self.root}\g<0>", self.manifest.read_text())
+        self.manifest.write_text(text)
+        wait_for_kubernetes(lambda: self.sync_pods() and self.probe_etcd(), "etcd does not run")
+
+    def cluster_configuration(self) -> Any:
+        config = json.loads(self.kubectl("get", "configmap", "kubeadm-config", "-ojson").stdout)
+        return yaml.safe_load(config["data"]["ClusterConfiguration"])
+
+    def _run(
+        self, command: list[Any], env: dict[str, str], nodes: Sequence[Node], code: int
+    ) -> str:
+        log = self.root / "command.log"
         with log.open("w") as output:
             process = subprocess.Popen(
-                command, env={"PATH": os.defpath}, stdout=output, stderr=output
+                [*self._enter, *command], env=env, cwd=self.root, stdout=output, stderr=output
             )
 
         def has_ended() -> bool:
@@ -76,11 +108,11 @@ class Node:
             return process.poll() is not None
 
         try:
-            wait_for_kubernetes(has_ended, f"kubeadm {words} does not end")
+            wait_for_kubernetes(has_ended, f"{command} does not end")
         finally:
             process.kill()
             print(log.read_text())
-        assert process.wait() == 0
+        assert process.wait() == code
         return log.read_text()
 
     def kubectl(self, *words: str, document: Any = None) -> subprocess.CompletedProcess[str]:
@@ -146,12 +178,15 @@ class Node:
             self._running[name][1].wait(WAIT_S)
         container = yaml.safe_load(manifest)["spec"]["containers"][0]
         mounts = tuple(f"={mount['mountPath']}" for mount in container["volumeMounts"])
+        mounts = tuple(mount for mount in mounts if str(self.root) not in mount)
         flags = [
             flag.replace("=/", f"={self.root}/") if any(m in flag for m in mounts) else flag
             for flag in container["command"][1:]
         ]
         program, env = [str(self.bin / name)], {"PATH": os.defpath}
-        if name == "etcd":
+        if container["image"] == STOCK_IMAGE:
+            program = command_of("stock3.5")[0]
+        elif name == "etcd":
             program, env = server_command(), server_environment(variables_of(container["image"]))
         with (self.root / f"{name}.log").open("ab") as log:
             command = [*self._enter, *program, *flags]
@@ -250,11 +285,31 @@ def join(node: Node, first: Node) -> None:
     node.kubeadm("join phase etcd-join --config=/kubeadm.yaml", node)
 
 
+def migrate_to_stock_and_back(node: Node, image: str) -> None:
+    node.leave_rootfs()
+    before = node.cluster_configuration()
+    assert re.search("kubeadm-config .* OK", node.kvorum("doctor"))
+    back = f"migrate --local --to=etcd --image={STOCK_IMAGE}"
+    plan = node.kvorum(f"{back} --dry-run", NOT_CHECKED)  # there is no crictl
+    assert "imageRepository: unset, etcd.local.imageTag: 3.5.1-0" in plan
+    assert node.cluster_configuration() == before
+    node.kvorum(back)
+    local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.1-0"}  # not kubeadm's own version
+    assert node.cluster_configuration() == before | {"etcd": {"local": local}}
+
+    # The same state as after a kill between the last member and the ConfigMap.
+    node.kvorum(f"migrate --local --image={image} --skip-check=kubeadm")
+    assert "run `kvorum migrate --local`" in re.sub(r"`\S*/", "`", node.kvorum("doctor"))
+    node.kvorum("migrate --local")
+    assert node.cluster_configuration() == before
+
+
 @pytest.mark.extended
 def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
     first, second = nodes
     old, new = server_version("3.5"), server_version("3.6")
     init(first)
+    migrate_to_stock_and_back(first, image_name(old))
     join(second, first)
     for node in nodes:
         assert node.container()["image"] == image_name(old)

@@ -44,6 +44,8 @@ class Check(Enum):
     KNOWN_BUGS = "versions", "known bugs"
     BUILD = "versions", "build"
     UPGRADE = "upgrade", "upgrade readiness"
+    POD_IMAGE = "kubernetes", "Pod image"
+    KUBEADM = "kubernetes", "kubeadm-config"
     QUOTA = "space", "quota usage"
     FRAGMENTATION = "space", "fragmentation"
     GROWTH = "space", "time to quota"

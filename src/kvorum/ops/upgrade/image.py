@@ -66,7 +66,7 @@ def check_image(
     if not _REFERENCE.fullmatch(name):
         yield Finding(member, f"{name!r} is not the name of an image", "Correct --image")
         return
-    if (tagged := _version_in(name)) and (finding := _check_version(member, new, tagged)):
+    if (tagged := version_in(name)) and (finding := _check_version(member, new, tagged)):
         yield finding
         if finding.blocks:
             return
@@ -121,8 +121,8 @@ def _check_version(member: str, new: NewImage, tagged: Version) -> Finding | Non
 
 def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator[Finding]:
     # Kvorum gets its version from a flag, so only stock etcd depends on the image's.
-    if new.implementation == STOCK and not _version_in(new.name):
-        if tagged := next(filter(None, map(_version_in, image.names)), None):
+    if new.implementation == STOCK and not version_in(new.name):
+        if tagged := next(filter(None, map(version_in, image.names)), None):
             yield from filter(None, [_check_version(member, new, tagged)])
         else:
             problem = f"no tag of {new.name} names a version of etcd"
@@ -146,6 +146,7 @@ def _tag_of(name: str) -> str:
     return name.partition("@")[0].rpartition("/")[2].partition(":")[2]
 
 
-def _version_in(name: str) -> Version | None:
+def version_in(name: str) -> Version | None:
+    """Return the minor version of etcd in an image's tag."""
     match = _VERSION_TAG.fullmatch(_tag_of(name))
     return Version(3, int(match[1])) if match else None

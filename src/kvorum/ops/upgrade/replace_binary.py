@@ -41,7 +41,6 @@ from kvorum.ops.upgrade.swaps import (
 )
 from kvorum.proto.versions import Version
 
-MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
 IMAGE_PROGRAM: Final = PurePosixPath("/usr/local/bin/etcd")
 """Both stock's image and Kvorum's have it."""
 UNITS: Final = Path("/etc/systemd/system")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
@@ -14,16 +15,18 @@ from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.errors import RefusedError
-from kvorum.ops.implementation import implementation_of
+from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.implementation import KVORUM, implementation_of
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Entry, Journal, open_journal
 from kvorum.ops.rolling import RollingOperation
-from kvorum.ops.upgrade.image import check_image
+from kvorum.ops.static_pod import MANIFEST
+from kvorum.ops.upgrade.image import check_image, version_in
+from kvorum.ops.upgrade.kubeadm import KUBEADM, Kubeadm, edit_by_hand, tell_kubeadm
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.preflight import Finding, Unchecked, minor_version, named
 from kvorum.ops.upgrade.process_lookup import find_process
-from kvorum.ops.upgrade.replace_binary import MANIFEST, TargetBinary, prepare
+from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
 from kvorum.ops.upgrade.restart import MemberRestart
 from kvorum.ops.upgrade.restart_safety import Need, check_disk_space, check_restarts
 from kvorum.ops.upgrade.swaps import BinarySwap, command_swap
@@ -57,6 +60,10 @@ class RolloutResult:
     """By member: how --local restarts it."""
     elsewhere: list[str]
     """The members that are left for a run on their own machines."""
+    kubeadm_step: str
+    """The change of kubeadm's configuration that follows the last member; empty if none does."""
+    kubeadm_failure: str
+    """Why that has failed, and what to do."""
 
 
 @dataclass
@@ -144,25 +151,71 @@ class Rollout(ABC):
             swaps = await self._preflight(view, target, own, elsewhere)
             await rolling.begin(view, needs_keys=await self._is_sole_witness(view, rolling.journal))
         self._check_images(target, swaps)  # a pull may take long, so others may go first
+        kubeadm_step, image = await self._plan_kubeadm(view, target, swaps)
         if invocation.checks.unchecked:
             report("the preflight found no blocker, but is incomplete")
         elif own:
             report(f"the preflight checks passed for {target}")
         labels = [member.label for member in own]
         if own and not invocation.dry_run:
+            if kubeadm_step:
+                report(f"the run that restarts the last member will {kubeadm_step}")
             async with turn():
                 view = await rolling.wait("the cluster has not become healthy")
                 rolling.journal.backup = await self._back_up(own, target)
                 while (pending := await self._pending(view, target))[0]:
                     view = await self._restart(rolling, view, target, pending[0][0])
                 elsewhere = pending[1]
+        failure = ""
+        if kubeadm_step and not (elsewhere or invocation.dry_run):
+            failure = await self._tell_kubeadm(view, image)
         return RolloutResult(
             target=target,
             view=view,
             members=labels,
             local_steps={label: swap.text for label, swap in swaps.items()},
             elsewhere=sorted(member.label for member in elsewhere),
+            kubeadm_step=kubeadm_step,
+            kubeadm_failure=failure,
         )
+
+    async def _plan_kubeadm(
+        self, view: ClusterView, target: Target, swaps: Mapping[str, BinarySwap]
+    ) -> tuple[str, str]:
+        """Check the change that kubeadm's configuration needs. Return it, and the Pod's image."""
+        invocation, manifest = self.invocation, self._manifest
+        node = await Kubeadm.find(invocation.client, view, manifest) if self.options.local else None
+        if node is None:
+            return "", ""
+        if KUBEADM in invocation.checks.skipped:
+            invocation.checks.report_skipped(KUBEADM, "kubeadm's configuration is left as it is")
+            return "", ""
+        swap = swaps.get(view.label_of(node.member_id))
+        image = swap.image.name if swap and swap.image else node.pod.image
+        is_kvorum = target.implementation == KVORUM if self.is_migration else node.runs_kvorum
+        step, findings = await asyncio.to_thread(node.plan, image, is_stock=not is_kvorum)
+        tagged, wanted = version_in(image), target.version.short
+        if swap and not swap.image and tagged and tagged.short != wanted:
+            problem = f"the Pod keeps {image}, so `kubeadm upgrade` would drop the new version"
+            findings = [
+                *findings,
+                Finding("", problem, f"Pass an --image of {wanted}", blocks=False),
+            ]
+        self._review(target, named(KUBEADM, findings))
+        return step, image
+
+    async def _tell_kubeadm(self, view: ClusterView, image: str) -> str:
+        """Return why kubeadm's configuration could not be changed; empty if it was."""
+        client, report = self.invocation.client, self.invocation.report_progress
+        try:
+            await tell_kubeadm(client, view, self._manifest, self.options.wait_s, report)
+        except OperationError as error:
+            return f"{error}. By hand, run {edit_by_hand(self._manifest, image)}"
+        return ""
+
+    @property
+    def _manifest(self) -> Path:
+        return Path(self.options.manifest or MANIFEST)
 
     async def _pending(
         self, view: ClusterView, target: Target
@@ -254,9 +307,8 @@ class Rollout(ABC):
         options = self.options
         if not options.local or (process := find_process(view.id, member.id)) is None:
             return None
-        manifest = Path(options.manifest or MANIFEST)
         binary = TargetBinary(
-            target.version, options.binary, options.image, manifest, target.implementation
+            target.version, options.binary, options.image, self._manifest, target.implementation
         )
         return prepare(process, binary)
 

@@ -60,6 +60,15 @@ def find_image(name: str) -> Image | None:
         return None
 
 
+def list_images() -> list[str]:
+    """Return the names of the runtime's images; none if it cannot be asked."""
+    try:
+        images = json.loads(_crictl("images", "--output", "json"))["images"]
+        return [str(name) for image in images for name in image.get("repoTags") or ()]
+    except (OperationError, *_MALFORMED):
+        return []
+
+
 def failure() -> str:
     """Return why the runtime cannot be asked; empty if it can."""
     try:
@@ -105,10 +114,15 @@ def describe_exit(container: Container) -> str:
 
 
 def _crictl(*args: str, timeout_s: float = QUERY_S_MAX) -> str:
+    return run_tool(CRICTL, *args, timeout_s=timeout_s)
+
+
+def run_tool(tool: str, *args: str, timeout_s: float, stdin: str = "") -> str:
+    """Return the output of a Kubernetes tool. Raises OperationError with the tool's reason."""
     try:
         done = subprocess.run(
-            [CRICTL, *args],
-            stdin=subprocess.DEVNULL,
+            [tool, *args],
+            input=stdin,
             capture_output=True,
             text=True,
             errors="replace",
@@ -116,10 +130,10 @@ def _crictl(*args: str, timeout_s: float = QUERY_S_MAX) -> str:
             check=False,
         )
     except subprocess.TimeoutExpired:
-        raise OperationError(f"`{CRICTL} {args[0]}` still ran after {timeout_s:g} s") from None
+        raise OperationError(f"`{tool} {args[0]}` still ran after {timeout_s:g} s") from None
     except OSError as error:
-        raise OperationError(f"{CRICTL}: {error.strerror}") from None
+        raise OperationError(f"{tool}: {error.strerror}") from None
     if done.returncode != 0:  # warnings come first
         reason = done.stderr.strip().rpartition("\n")[2]
-        raise OperationError(reason or f"`{CRICTL} {args[0]}` exited with {done.returncode}")
+        raise OperationError(reason or f"`{tool} {args[0]}` exited with {done.returncode}")
     return done.stdout

@@ -3,15 +3,17 @@
 from __future__ import annotations
 
 from collections import Counter
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
+from kvorum.cli.kvorum.node import Node
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import (
     Operation,
     Outcome,
     connection_flags,
     report_progress,
-    run_operation,
     show_result,
 )
 from kvorum.cli.kvorum.table import format_table
@@ -31,6 +33,7 @@ from kvorum.ops.doctor.findings import (
     overall_verdict,
     worst_first,
 )
+from kvorum.ops.doctor.node import check_node
 from kvorum.ops.plural import pluralize
 from kvorum.ops.rolling import find_loss
 
@@ -45,6 +48,9 @@ NS = 1_000_000_000
 Checks members, quorum, alarms, versions, quota, disk latency, network, hot keys, slow watchers,
 clock skew and certificates, and compares the members' data. It changes nothing.
 The exit code is 1 if there is a problem, and 4 if a check could not be made.
+
+On a Kubernetes control plane node, it also checks the etcd Pod's image against kubeadm-config.
+Without a connection flag, the endpoint and certificates then come from the Pod's manifest.
 
   kvorum doctor --endpoints=10.0.0.1:2379
   kvorum doctor --data-dir=/var/lib/etcd  # of a stopped member
@@ -83,10 +89,11 @@ def doctor(call: Context) -> None:
     elif wal_dir:
         raise CommandError(Outcome.WRONG_USE, "--wal-dir needs --data-dir")
     else:
-        run_operation(call, _doctor)
+        node = Node(call)
+        node.run(partial(_doctor, node))
 
 
-async def _doctor(operation: Operation) -> None:
+async def _doctor(node: Node, operation: Operation) -> None:
     call = operation.call
     evidence = await collect_evidence(
         operation.client,
@@ -101,6 +108,8 @@ async def _doctor(operation: Operation) -> None:
         findings.append(
             Finding(Severity.PROBLEM, Check.DATA_LOSS, CLUSTER, "lost", loss.reason, fix)
         )
+    findings += await check_node(operation.client, evidence.view, node.manifest)
+    findings = [replace(one, remediation=node.complete(one.remediation)) for one in findings]
     _report(call, findings, evidence)
 
 

@@ -8,11 +8,9 @@ from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,
-    run_operation,
     skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.implementation import KVORUM, NAMES
 from kvorum.ops.upgrade.migration import Migration
@@ -33,6 +31,10 @@ if it fails, and names the machines on which to go on. --restart-command runs a 
 instead, with the member's name in $MEMBER and the version in $VERSION. Without either, it prints
 which member to restart.
 
+With --local and no connection flag, the endpoint and certificates come from the Pod's manifest. On
+a kubeadm node, --local also writes the image to the ConfigMap kubeadm-config after the last member;
+--skip-check=kubeadm leaves that as it is.
+
 A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing. It exits with 4
 if it could not check an image, or the files of a member that it would restart on another machine.
 
@@ -51,8 +53,7 @@ see to a member that the interrupted run has left down.
 @flag("to", STRING, KVORUM, "the implementation to migrate to: kvorum, etcd", choices=tuple(NAMES))
 @rolling.rolling_flags
 def migrate(call: Context) -> None:
-    with cleanup_on_signal():
-        run_operation(call, _run)
+    rolling.run_rollout(call, _run)
 
 
 async def _run(operation: Operation) -> None:

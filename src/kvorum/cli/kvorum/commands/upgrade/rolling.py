@@ -7,21 +7,24 @@ from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
-from kvorum.cli.kvorum.runner import Operation, OwnerT
-from kvorum.cli.shared.cobra import flag
+from kvorum.cli.kvorum.node import Node
+from kvorum.cli.kvorum.runner import Operation, OwnerT, Work, run_operation
+from kvorum.cli.shared.cobra import Context, flag
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.errors import OperationError
 from kvorum.ops.legacy import with_legacy_fields
 from kvorum.ops.rolling import DATA, DATA_LOSS
+from kvorum.ops.upgrade.kubeadm import KUBEADM
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.rollout import RolloutOptions, RolloutResult
 
 NS = 1_000_000_000
 WAIT_NS = 2 * int(KUBEADM_WAIT_S) * NS
 """As long as kubeadm waits for a static Pod, and as much again to convert its database."""
-CHECKS = ("config", DATA, DATA_LOSS, "disk-space", "image", "restart", "v2-data")
+CHECKS = ("config", DATA, DATA_LOSS, "disk-space", "image", KUBEADM, "restart", "v2-data")
 
 _FLAGS = (
     flag(
@@ -51,6 +54,15 @@ def rolling_flags(owner: OwnerT) -> OwnerT:
     for add_flag in reversed(_FLAGS):
         owner = add_flag(owner)
     return owner
+
+
+def run_rollout(call: Context, work: Work) -> None:
+    """Run a rolling restart. With --local, a static Pod's manifest may supply the connection."""
+    with cleanup_on_signal():
+        if call.get_bool("local"):
+            Node(call, call.get_str("manifest")).run(work)
+        else:
+            run_operation(call, work)
 
 
 def rollout_options(operation: Operation) -> RolloutOptions:
@@ -91,15 +103,29 @@ def show_rollout(operation: Operation, result: RolloutResult) -> None:
     if result.elsewhere:
         last = f"Next, run the same command on the machine of {' and of '.join(result.elsewhere)}."
     document: dict[str, object] = {"to": to, "remaining": result.elsewhere}
+    document["kubeadm"] = {"step": result.kubeadm_step, "failure": result.kubeadm_failure}
     if operation.dry_run:
-        lines = [f"would restart {', '.join(members)}" if members else "there is nothing to do"]
+        idle = "no member needs a restart" if result.kubeadm_step else "there is nothing to do"
+        lines = [f"would restart {', '.join(members)}" if members else idle]
         lines += [f"{label}: would {text}" for label, text in result.local_steps.items()]
         lines += [f"{label}: is left for a run on its machine" for label in result.elsewhere]
+        if result.kubeadm_step:
+            lines.append(f"after the last member: would {result.kubeadm_step}")
         unchecked = operation.checks.unchecked
         document |= {"members": members, "local": result.local_steps, "unchecked": unchecked}
         operation.result(with_legacy_fields(document, local="here"), "\n".join(lines))
         return
     document |= {"moved": members, **cluster_document(view)}
     operation.result(document, f"{format_cluster(view)}\n{last}")
+    if result.kubeadm_failure:
+        call = operation.call
+        words = ["migrate"] if target.implementation else ["upgrade", "run"]
+        words += ["--local", f"--to={to}"]
+        words += [f"--manifest={call.get_str('manifest')}"] * bool(call.get_str("manifest"))
+        raise OperationError(
+            "the restarts are done, but kubeadm does not know the new image, so do not run `kubeadm"
+            f" upgrade` yet: {result.kubeadm_failure}. Or, once kubectl works, run"
+            f" `{operation.command_line(*words)}`"
+        )
     if view.find_problems():
         raise OperationError("the restarts are done, but problems remain: see `kvorum doctor`")

@@ -8,11 +8,9 @@ from kvorum.cli.kvorum.runner import (
     Operation,
     connection_flags,
     dry_run_flag,
-    run_operation,
     skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command
-from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.ops.upgrade.upgrade import Upgrade
 
 
@@ -26,6 +24,10 @@ replace its binary and restart it on the same data directory. --restart-command 
 shell command, which gets the member's name in $MEMBER. --local does it for the processes, systemd
 units and static Pods of this machine, rolls a member back if it fails, and names the machines on
 which to go on. After each restart, every member must still have the data from before.
+
+With --local and no connection flag, the endpoint and certificates come from the Pod's manifest. On
+a kubeadm node, --local also writes the image to the ConfigMap kubeadm-config after the last member;
+--skip-check=kubeadm leaves that as it is.
 
 A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing. It exits with 4
 if it could not check an image, or the files of a member that it would restart on another machine.
@@ -45,8 +47,7 @@ with the old version rolls back.
 @to_flag
 @rolling.rolling_flags
 def run(call: Context) -> None:
-    with cleanup_on_signal():
-        run_operation(call, _run)
+    rolling.run_rollout(call, _run)
 
 
 async def _run(operation: Operation) -> None:

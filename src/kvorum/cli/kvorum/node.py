@@ -1,0 +1,83 @@
+"""Runs a command on a node whose member is a static Pod, and takes the connection from there."""
+
+from __future__ import annotations
+
+import os
+import re
+import shlex
+import sysconfig
+from pathlib import Path
+from shutil import which
+from typing import Final
+
+from kvorum.cli.kvorum.runner import (
+    CONNECTION_FLAGS,
+    Operation,
+    Work,
+    report_progress,
+    run_operation,
+)
+from kvorum.cli.shared.cobra import Context
+from kvorum.cli.shared.exits import CommandError
+from kvorum.cli.shared.settings import variable_of
+from kvorum.client import ConnectDeadlineError
+from kvorum.ops import static_pod
+from kvorum.ops.doctor.node import check_image_and_data
+
+_ADVICE: Final = re.compile(r"`(kvorum|etcdctl|etcdutl) ([^`]+)`")
+_NEEDS_FLAGS: Final = re.compile(r"etcdctl |kvorum (defrag|keys|member|upgrade)\b(?!.* --local)")
+
+
+class Node:
+    """The local machine, for `doctor` and for a command with --local."""
+
+    def __init__(self, call: Context, manifest: str = "") -> None:
+        self._call, self.manifest = call, Path(manifest or static_pod.MANIFEST)
+        self._pod = static_pod.StaticPod.read(self.manifest)
+        is_told = any(
+            name in call.flag_set.changed or os.environ.get(variable_of(name))
+            for name in CONNECTION_FLAGS
+            if not name.endswith("-timeout")
+        )
+        self._found = self._pod.connection() if self._pod and not is_told else {}
+        self._flags = shlex.join(f"--{name}={value}" for name, value in self._found.items())
+
+    def run(self, work: Work) -> None:
+        """Like `run_operation`."""
+
+        async def on_node(operation: Operation) -> None:
+            operation.checks.report_progress = lambda text: report_progress(self.complete(text))
+            try:
+                await work(operation)
+            except ConnectDeadlineError:
+                for finding in check_image_and_data(self._pod):
+                    operation.report_progress(f"{finding.text}. {finding.remediation}")
+                raise
+
+        for name, value in self._found.items():
+            self._call.flag_set.set(name, value)
+        if self._found:
+            report_progress(f"found the cluster in {self.manifest}: {self._flags}")
+        try:
+            run_operation(self._call, on_node)
+        except CommandError as error:
+            raise CommandError(error.code, error.text and self.complete(error.text)) from None
+
+    def complete(self, text: str) -> str:
+        """Make the commands that a text advises work for a user who has set up nothing.
+
+        Only `doctor` and --local find the cluster: no other command is to reach the data of
+        Kubernetes because a flag was forgotten.
+        """
+
+        def completed(match: re.Match[str]) -> str:
+            program, words = match.groups()
+            is_whole = "--help" in words or "--endpoints" in words
+            if _NEEDS_FLAGS.match(f"{program} {words}") and not is_whole:
+                words += f" {self._flags}"
+            own = Path(sysconfig.get_path("scripts"), program)
+            if which(program) is None and own.exists():
+                program = shlex.quote(str(own))
+            return f"`{program} {words}`"
+
+        return _ADVICE.sub(completed, text) if self._found else text

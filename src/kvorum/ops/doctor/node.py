@@ -1,0 +1,91 @@
+"""Doctor's checks of the static Pod on this node: its image against its data, and kubeadm's."""
+
+from __future__ import annotations
+
+import asyncio
+from pathlib import Path
+
+from kvorum.client import Client
+from kvorum.errors import WireError
+from kvorum.ops.cluster_status import ClusterView
+from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
+from kvorum.ops.errors import OperationError
+from kvorum.ops.implementation import KVORUM
+from kvorum.ops.static_pod import StaticPod
+from kvorum.ops.upgrade import runtime
+from kvorum.ops.upgrade.image import is_kvorum_image, version_in
+from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand
+from kvorum.ops.upgrade.process_lookup import find_process
+from kvorum.storage.bbolt import is_bolt
+from kvorum.storage.lmdb_file import is_lmdb
+
+_TARGET = "this node"
+_HEAD_BYTES = 64 * 1024
+
+
+async def check_node(client: Client, view: ClusterView, manifest: Path) -> list[Finding]:
+    """Return the findings of this node; none if it has no static Pod of the cluster."""
+    if (pod := StaticPod.read(manifest)) is None:
+        return []
+    try:
+        if node := await Kubeadm.find(client, view, manifest):
+            return await asyncio.to_thread(list, _check_kubeadm(node))
+        urls = pod.settings.get("advertise-client-urls", "").split(",")
+        for member in view.members:
+            if {*urls} & {*member.client_urls} and not find_process(view.id, member.id):
+                return [] if member.status else [*check_image_and_data(pod)]
+    except (OperationError, WireError, OSError) as error:
+        # Not UNKNOWN: the cluster's health, and so the exit code, does not depend on it.
+        text = f"could not check whether {CONFIG_MAP} names {pod.image}: {error}"
+        return [Finding(Severity.NOTE, Check.KUBEADM, _TARGET, "could not check", text)]
+    return []
+
+
+def check_image_and_data(pod: StaticPod | None) -> Findings:
+    """Yield a problem if a Pod that is down has stock's image, and Kvorum's database."""
+    if pod is None or (data_dir := pod.host_path("data-dir")) is None:
+        return
+    try:
+        with (path := data_dir / "member" / "snap" / "db").open("rb") as database:
+            head = database.read(_HEAD_BYTES)
+    except OSError:
+        return
+    if is_bolt(path) or not is_lmdb(head) or is_kvorum_image(pod.image):
+        return
+    known = [name for name in runtime.list_images() if KVORUM in name]
+    text = (
+        f"{pod.path} names stock etcd ({pod.image}), which cannot open Kvorum's database in"
+        f" {data_dir}"
+    )
+    fix = (
+        f"Set `image:` there back to {' or '.join(known) or 'the image of Kvorum'}, and leave the"
+        " data as it is. When the member is up, `kvorum migrate --local` tells kubeadm."
+    )
+    yield Finding(Severity.PROBLEM, Check.POD_IMAGE, _TARGET, "stock etcd", text, fix)
+
+
+def _check_kubeadm(node: Kubeadm) -> Findings:
+    configuration, pod = node.read(), node.pod
+    if configuration.local is None:
+        return
+    named, version = configuration.image, pod.settings.get("emulated-version")
+    tagged = version_in(pod.image)
+    # Without imageTag, kubeadm moves stock etcd from version to version itself.
+    if named != pod.image and (node.runs_kvorum or named != pod.image.rpartition(":")[0]):
+        text = (
+            f"{pod.path} names {pod.image}, but {CONFIG_MAP} names {named}, which `kubeadm upgrade`"
+            " would start on this member's data"
+        )
+        command = "kvorum migrate --local" + " --to=etcd" * (not node.runs_kvorum)
+        fix = (
+            "Finish the migration or upgrade on every node first. If it is finished, run"
+            f" `{command}`, or {edit_by_hand(pod.path, pod.image)}."
+        )
+        yield Finding(Severity.WARNING, Check.KUBEADM, _TARGET, "another image", text, fix)
+    elif version and tagged and version.split(".")[:2] != tagged.short.split("."):
+        text = f"`kubeadm upgrade` would drop --emulated-version={version} from {pod.path}"
+        fix = f"Before that, set imageTag in {CONFIG_MAP} to that of an image of {version}."
+        yield Finding(Severity.WARNING, Check.KUBEADM, _TARGET, "another version", text, fix)
+    else:
+        text = f"{CONFIG_MAP} agrees with {pod.path}"
+        yield Finding(Severity.OK, Check.KUBEADM, _TARGET, "same image", text)

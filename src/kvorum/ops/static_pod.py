@@ -1,0 +1,85 @@
+"""What the manifest of a static Pod says about its member: image, flags, and files on this node.
+
+Source: kubernetes.io, "PKI certificates and requirements", for kubeadm's file names.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import dataclass
+from pathlib import Path, PurePosixPath
+from typing import Final
+
+from kvorum.ops.command_line import flags_of
+
+MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
+_CLIENT_CERTIFICATES: Final = ("healthcheck-client", "../apiserver-etcd-client")
+"""kubeadm's names, from the directory of etcd's CA."""
+
+
+@dataclass(frozen=True, slots=True)
+class StaticPod:
+    """The first container of a manifest."""
+
+    path: Path
+    image: str
+    args: list[str]
+    """Its command line, without the program."""
+    settings: dict[str, str]
+    """Its flags and `ETCD_*` variables, by the name of the flag."""
+    mounts: dict[PurePosixPath, Path | None]
+    """By mount point: the path on the node; None for a volume that is no hostPath."""
+
+    @classmethod
+    def read(cls, path: Path) -> StaticPod | None:
+        """Return None if this user cannot read the file, or it is not the manifest of a Pod."""
+        if not os.access(path, os.R_OK):
+            return None
+        import yaml  # noqa: PLC0415 - it takes longer to load than the rest
+
+        try:
+            spec = yaml.safe_load(path.read_bytes())["spec"]
+            container = spec["containers"][0]
+            words = [*(container.get("command") or ())[1:], *(container.get("args") or ())]
+            args = [*map(str, words)]
+            variables = {
+                one["name"].removeprefix("ETCD_").lower().replace("_", "-"): str(one["value"])
+                for one in container.get("env") or ()
+                if one["name"].startswith("ETCD_") and "value" in one
+            }
+            volumes = {one["name"]: one.get("hostPath") for one in spec.get("volumes") or ()}
+            mounts = {
+                PurePosixPath(one["mountPath"]): Path(host["path"], one.get("subPath", ""))
+                if (host := volumes[one["name"]])
+                else None
+                for one in container.get("volumeMounts") or ()
+            }
+            return cls(path, str(container["image"]), args, variables | flags_of(args), mounts)
+        except (OSError, yaml.YAMLError, ValueError, LookupError, TypeError, AttributeError):
+            return None
+
+    def host_path(self, flag: str) -> Path | None:
+        """Return where the file that a flag names is on the node; None if it is not there."""
+        inside = PurePosixPath(self.settings.get(flag, ""))
+        for point in (inside, *inside.parents):
+            if point in self.mounts:
+                host = self.mounts[point]
+                return host and host / inside.relative_to(point)
+        return None
+
+    def connection(self) -> dict[str, str]:
+        """Return the connection flags that reach the member; none if the manifest does not tell."""
+        # A certificate is valid for the advertised address, but need not be for the others.
+        urls = self.settings.get("advertise-client-urls", "").split(",")
+        url = next((url for url in urls if url.startswith("http") and "$(" not in url), "")
+        if not url.startswith("https://"):
+            return {"endpoints": url} if url else {}
+        if (ca := self.host_path("trusted-ca-file")) is None:
+            return {}
+        found = {"endpoints": url, "cacert": str(ca)}
+        for name in _CLIENT_CERTIFICATES:
+            files = {"cert": f"{name}.crt", "key": f"{name}.key"}
+            files = {flag: os.path.normpath(ca.parent / file) for flag, file in files.items()}
+            if all(os.access(file, os.R_OK) for file in files.values()):
+                return found | files
+        return found
