@@ -18,7 +18,6 @@ SERVER_PACKAGES = {
     "google-crc32c": "google_crc32c",
     "h11": "h11",
     "lmdb": "lmdb",
-    "PyJWT": "jwt",
     "sortedcontainers": "sortedcontainers",
     "uvloop": "uvloop",
     "wsproto": "wsproto",

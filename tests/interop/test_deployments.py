@@ -59,7 +59,7 @@ asyncio.run(main())
 
 
 def test_member_serves_with_empty_and_zero_values() -> None:
-    empty = ["log-format", "log-level", "metrics", "auth-token", "backend-bbolt-freelist-type"]
+    empty = ["log-format", "log-level", "metrics", "backend-bbolt-freelist-type"]
     zero = ["auth-token-ttl", "bcrypt-cost", "snapshot-count", "self-signed-cert-validity"]
     flags = [*(f"--{name}=" for name in empty), *(f"--{name}=0" for name in zero)]
     with start_server(extra_flags=flags) as server:

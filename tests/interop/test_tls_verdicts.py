@@ -19,7 +19,7 @@ from random import Random
 import pytest
 
 from kvorum.config.config import Config
-from kvorum.embed.tls import find_tls_error
+from kvorum.embed.resources import find_start_error
 from tests import chains
 from tests.seeds import seeds
 from tests.servers import Server, free_port, server_command
@@ -161,7 +161,9 @@ def startup_refusal(batch: Batch, number: int) -> str:
     cas = batch.write("cas", chains.certs_pem(case.trusted, batch.rng))
     urls = ("https://127.0.0.1:2380",)
     files = {"peer_cert_file": pair, "peer_key_file": pair, "peer_trusted_ca_file": cas}
-    return find_tls_error(Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls, **files))
+    return find_start_error(
+        Config(listen_peer_urls=urls, initial_advertise_peer_urls=urls, **files)
+    )
 
 
 @pytest.mark.filterwarnings("error::UserWarning")

@@ -181,6 +181,10 @@ def test_migrate_preflight_checks_config_file_and_certificates(tmp_path):
         config.write_text(yaml.safe_dump(settings))
         done = kvorum(*migrate(cluster, "--dry-run"))
         assert (done.returncode, "/no/peer.crt" in done.stderr) == (REFUSED, True), done.stderr
+        settings["auth-token"] = "jwt,sign-method=HS256,priv-key=/no/jwt.key"
+        config.write_text(yaml.safe_dump(settings))
+        done = kvorum(*migrate(cluster, "--dry-run"))
+        assert (done.returncode, "/no/jwt.key" in done.stderr) == (REFUSED, True), done.stderr
 
 
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))

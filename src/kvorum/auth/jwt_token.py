@@ -3,66 +3,56 @@
 A token carries the user and the auth revision. Any user or role change makes older tokens stale,
 and clients log in again.
 
-Source: `--auth-token=jwt,…` of stock 3.5.1 and 3.6.16.
+Tokens may come from another issuer, so a member must accept exactly those that etcd accepts. etcd
+looks at the signature, `alg`, `username`, `revision` and the times, and at nothing else: not at
+`aud`, `sub`, `kid` or `crit`. JWT libraries have more rules, which change between their releases.
+
+Source: etcd server/auth/jwt.go; golang-jwt 4.5.2 (etcd 3.4, 3.5) and 5 (since 3.6).
 """
 
 from __future__ import annotations
 
-import warnings
+import base64
+import json
+import math
+import re
 from collections.abc import Callable, Mapping
-from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, final
 
 from kvorum.auth.authorizer import AuthInfo
+from kvorum.auth.options import JwtOptions
 from kvorum.errors import Code, ConfigError, StatusError
-from kvorum.golang.values import GoParseError, parse_duration_ns
+from kvorum.logs.logger import Logger
+from kvorum.proto.versions import Version
 
 if TYPE_CHECKING:
-    from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes, PublicKeyTypes
+    from kvorum.auth.jwt_keys import KeyPair, Secret
 
-TTL_NS: Final = 300 * 10**9
 VERIFIED_MAX: Final = 10_000
 """The size of the cache of verified tokens. A signature check takes 30 to 300 µs."""
+IGNORES_IAT_SINCE: Final = Version(3, 6)
 _NS_PER_S: Final = 10**9
-
-METHODS: Final = {
-    **dict.fromkeys(("HS256", "HS384", "HS512"), "secret"),
-    **dict.fromkeys(("RS256", "RS384", "RS512", "PS256", "PS384", "PS512"), "RSA"),
-    "ES256": "secp256r1",
-    "ES384": "secp384r1",
-    "ES512": "secp521r1",
-    "EdDSA": "Ed25519",
-}
-"""The key type of each `sign-method`."""
-
-_FORM: Final = "--auth-token=jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m"
+_INT64_END: Final = 2**63
+_TOKEN: Final = re.compile(rb"(([\w-]*+)\.([\w-]*+))\.([\w-]*+)")
 
 
 @final
 class JwtTokens:
-    """Signs and verifies JWTs.
-
-    Args:
-        method: one of `METHODS`.
-        sign_key: None on a verify-only member.
-        verify_key: the public key, or the HMAC secret.
-        ttl_ns: the lifetime of a new token.
-        unix_ms: the wall clock.
-    """
+    """Signs and verifies JWTs. `load_jwt_tokens` describes the arguments."""
 
     def __init__(
-        self, method: str, sign_key: Any, verify_key: Any, ttl_ns: int, unix_ms: Callable[[], int]
+        self,
+        options: JwtOptions,
+        keys: Secret | KeyPair,
+        version: Version,
+        unix_ms: Callable[[], int],
+        log: Logger,
     ) -> None:
-        import jwt  # noqa: PLC0415 - few members sign tokens, and it takes 60 ms
-
-        # It would end up in the server log at each login.
-        warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
-        self._jwt = jwt
-        self._method = method
-        self._sign_key = sign_key
-        self._verify_key = verify_key
-        self._ttl_ns = ttl_ns
+        self._options = options
+        self._keys = keys
+        self._start_claims = ("nbf",) if version >= IGNORES_IAT_SINCE else ("nbf", "iat")
         self._unix_ms = unix_ms
+        self._log = log
         self._verified: dict[bytes, tuple[AuthInfo, float]] = {}
 
     def make(self, user: bytes, revision: int) -> bytes:
@@ -71,136 +61,119 @@ class JwtTokens:
         Raises:
             StatusError: this member has no signing key.
         """
-        if self._sign_key is None:
+        if not self._keys.can_sign:
             raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
-        end_s = (self._unix_ms() * 10**6 + self._ttl_ns) // _NS_PER_S
+        end_s = (self._unix_ms() * 10**6 + self._options.ttl_ns) // _NS_PER_S
+        header = {"alg": self._options.method, "typ": "JWT"}
         claims = {"exp": end_s, "revision": revision, "username": user.decode(errors="replace")}
-        return self._jwt.encode(claims, self._sign_key, self._method).encode()
+        parts = (json.dumps(part, separators=(",", ":")).encode() for part in (header, claims))
+        message = b".".join(map(_encode, parts))
+        return message + b"." + _encode(self._keys.sign(message))
 
     def info(self, token: bytes) -> AuthInfo | None:
-        """Return the token's identity, or None if it is invalid or expired."""
-        found = self._verified.pop(token, None) or self._verify(token)
-        if found is None or found[1] <= self._unix_ms() / 1000:
+        """Return the token's identity, or log why it is invalid and return None."""
+        now_s = self._unix_ms() / 1000
+        try:
+            auth_info, end_s = verified = self._verified.pop(token, None) or self.verify(token)
+            if end_s <= now_s:
+                raise ValueError("token is expired")
+        except ValueError as error:
+            self._log.warn("failed to parse a JWT token", error=error)
             return None
         if len(self._verified) >= VERIFIED_MAX:
             del self._verified[next(iter(self._verified))]
-        self._verified[token] = found
-        return found[0]
+        self._verified[token] = verified
+        return auth_info
 
-    def _verify(self, token: bytes) -> tuple[AuthInfo, float] | None:
-        try:
-            claims = self._jwt.decode(token, self._verify_key, [self._method])
-        except (self._jwt.InvalidTokenError, ValueError):
-            return None
+    def verify(self, token: bytes) -> tuple[AuthInfo, float]:
+        """Return a token's identity and its expiry in Unix seconds, which may have passed.
+
+        Raises:
+            ValueError: the token is invalid. The text quotes no part of it.
+        """
+        method = self._options.method
+        segments = _TOKEN.fullmatch(token)
+        if segments is None or any(len(segment) % 4 == 1 for segment in segments.groups()[1:]):
+            raise ValueError("token is malformed: not three segments of base64url without padding")
+        message, header, payload, signature = segments.groups()
+        # First, so that only the issuer's bytes reach the JSON parser.
+        if not self._keys.is_signed(message, _decode(signature)):
+            raise ValueError(f"token signature is invalid for sign-method={method} and its key")
+        if _object(header).get("alg") != method:
+            raise ValueError(f"invalid signing method: alg is not {method}")
+        claims = _object(payload)
+        for name in self._start_claims:
+            if _time_s(claims, name, unset=0) > self._unix_ms() / 1000:
+                raise ValueError(f"token is not valid yet: {name} is ahead of this member's clock")
         user, revision = claims.get("username"), claims.get("revision")
-        if not isinstance(user, str) or not isinstance(revision, int | float) or revision < 0:
-            return None
-        end_s = float(claims.get("exp", "inf"))
-        return AuthInfo(user.encode(errors="replace"), int(revision)), end_s
+        if not isinstance(user, str):
+            raise ValueError("token has invalid claims: username must be a string")
+        if not isinstance(revision, float) or revision < 0:
+            raise ValueError("token has invalid claims: revision must be a number, at least 0")
+        auth_info = AuthInfo(user.encode(errors="replace"), min(int(revision), _INT64_END))
+        return auth_info, _time_s(claims, "exp", unset=math.inf)
 
 
-def load_jwt_tokens(options: str, unix_ms: Callable[[], int]) -> JwtTokens:
-    """Load the keys that `--auth-token` names.
+def _encode(content: bytes) -> bytes:
+    return base64.urlsafe_b64encode(content).rstrip(b"=")
+
+
+def _decode(segment: bytes) -> bytes:
+    return base64.urlsafe_b64decode(segment + b"=" * (-len(segment) % 4))
+
+
+def _object(segment: bytes) -> Mapping[str, Any]:
+    """Parse a segment as Go does: every number is a finite float."""
+    text = _decode(segment).decode(errors="replace")
+    try:
+        value = json.loads(text, parse_int=_finite, parse_float=_finite, parse_constant=_finite)
+    except (ValueError, RecursionError):
+        value = None
+    if not isinstance(value, dict):
+        raise ValueError("token is malformed: a segment is not a JSON object")
+    return value
+
+
+def _finite(text: str) -> float:
+    if not math.isfinite(number := float(text)):
+        raise ValueError
+    return number
+
+
+def _time_s(claims: Mapping[str, Any], name: str, *, unset: float) -> float:
+    """Return a time claim in whole Unix seconds, or `unset` if it is absent or 0."""
+    value = claims.get(name, 0.0)
+    if not isinstance(value, float) or value >= _INT64_END:
+        raise ValueError(f"token has invalid claims: {name} must be a number of seconds")
+    return math.floor(value) if value else unset
+
+
+def load_jwt_tokens(
+    options: JwtOptions, version: Version, unix_ms: Callable[[], int], log: Logger
+) -> JwtTokens:
+    """Load the keys, and prove that they work by signing and verifying a token.
 
     Args:
-        options: the text after `jwt,`.
+        options: those of `--auth-token`.
+        version: the emulated version, which decides whether `iat` is checked.
         unix_ms: the wall clock.
+        log: receives the reason for each rejected token.
 
     Raises:
-        ConfigError: an option is missing or inconsistent.
+        ConfigError: a key is missing or unusable.
     """
-    given = _split(options)
-    method = given.get("sign-method", "")
-    kind = METHODS.get(method)
-    if kind is None:
-        raise ConfigError(
-            f"--auth-token: sign-method={method} is not one of {', '.join(METHODS)}; use {_FORM}"
-        )
-    ttl_ns = _ttl_ns(given.get("ttl"))
-    public, private = _file(given, "pub-key"), _file(given, "priv-key")
-    if kind == "secret":
-        if not private:
-            raise ConfigError(f"--auth-token: {method} requires its secret in the file priv-key")
-        return JwtTokens(method, private, private, ttl_ns, unix_ms)
-    sign_key = _private_key(private, given["priv-key"], kind) if private is not None else None
-    if public is not None:
-        verify_key = _public_key(public, given["pub-key"], kind)
-    elif sign_key is not None:
-        verify_key = sign_key.public_key()
-    else:
-        raise ConfigError(f"--auth-token: {method} requires a pub-key, a priv-key or both")
-    if sign_key is not None and sign_key.public_key() != verify_key:
-        raise ConfigError(
-            f"--auth-token: {given['pub-key']} is not the public key of {given['priv-key']}"
-        )
-    return JwtTokens(method, sign_key, verify_key, ttl_ns, unix_ms)
+    from kvorum.auth.jwt_keys import load_keys  # noqa: PLC0415 - 60 ms that only JWTs need
 
-
-def _split(options: str) -> Mapping[str, str]:
-    given: dict[str, str] = {}
-    for part in options.split(","):
-        name, equals, value = part.partition("=")
-        if not equals or name not in {"sign-method", "pub-key", "priv-key", "ttl"}:
-            raise ConfigError(f"--auth-token: {part!r} is not a jwt option; use {_FORM}")
-        if name in given:
-            raise ConfigError(f"--auth-token: {name} is given twice")
-        given[name] = value
-    return given
-
-
-def _ttl_ns(text: str | None) -> int:
-    if text is None:
-        return TTL_NS
+    if options.unknown:
+        log.warn("unknown JWT options", keys=options.unknown)
     try:
-        ttl_ns = parse_duration_ns(text)
-    except GoParseError as error:
-        raise ConfigError(f"--auth-token: ttl={text}: {error}") from error
-    if ttl_ns < _NS_PER_S:
-        raise ConfigError(f"--auth-token: ttl={text} is less than a second")
-    return ttl_ns
-
-
-def _file(given: Mapping[str, str], name: str) -> bytes | None:
-    if name not in given:
-        return None
-    try:
-        return Path(given[name]).read_bytes()
-    except OSError as error:
-        raise ConfigError(f"--auth-token: cannot read {name}={given[name]}: {error}") from error
-
-
-def _private_key(pem: bytes, path: str, kind: str) -> Any:
-    from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415 - as above
-        load_pem_private_key,
-    )
-
-    try:
-        key = load_pem_private_key(pem, None)
-    except (ValueError, TypeError) as error:  # TypeError: it is encrypted
-        raise ConfigError(f"--auth-token: {path} is not a PEM private key") from error
-    return _checked(key, path, kind)
-
-
-def _public_key(pem: bytes, path: str, kind: str) -> Any:
-    from cryptography.hazmat.primitives.serialization import (  # noqa: PLC0415 - as above
-        load_pem_public_key,
-    )
-    from cryptography.x509 import load_pem_x509_certificate  # noqa: PLC0415 - as above
-
-    try:
-        is_certificate = b"BEGIN CERTIFICATE" in pem
-        key = load_pem_x509_certificate(pem).public_key() if is_certificate else None
-        return _checked(key or load_pem_public_key(pem), path, kind)
+        keys = load_keys(options)
+        tokens = JwtTokens(options, keys, version, unix_ms, log)
+        if keys.can_sign:
+            tokens.verify(tokens.make(b"", 0))
+    except ConfigError as error:
+        raise ConfigError(f"--auth-token: {error}") from None
     except ValueError as error:
-        raise ConfigError(f"--auth-token: {path} is not a PEM public key") from error
-
-
-def _checked(key: PrivateKeyTypes | PublicKeyTypes, path: str, kind: str) -> Any:
-    """Return the key if its type matches the signing method."""
-    curve = getattr(key, "curve", None)
-    name = type(key).__name__ if curve is None else curve.name
-    if not name.startswith(kind):
-        raise ConfigError(
-            f"--auth-token: {path} is not a key of type {kind}, as sign-method requires"
-        )
-    return key
+        problem = f"{options.priv_key} cannot sign with {options.method}: {error}"
+        raise ConfigError(f"--auth-token: {problem}") from None
+    return tokens

@@ -20,7 +20,7 @@ from kvorum.golang.text import format_duration
 from kvorum.logs.outputs import check_log_settings
 from kvorum.mvcc.retention import parse_retention
 from kvorum.option import OPTION, Option, Options, flag_name
-from kvorum.proto.versions import server_version
+from kvorum.proto.versions import Version, server_version
 from kvorum.server.options import CLUSTER_STATES, V2_PHASES
 
 if TYPE_CHECKING:
@@ -30,6 +30,8 @@ ELECTION_TIMEOUT_MS_MAX = 50_000
 ELECTION_TO_HEARTBEAT_MIN = 5
 SAMPLING_RATE_MAX = 1_000_000
 METRICS_LEVELS = ("basic", "extensive")
+NAME_LISTS_SINCE = Version(3, 5)
+"""Earlier versions have one allowed name, which is unset if it is empty."""
 
 _V3_DISCOVERY = (
     "discovery_token",
@@ -107,6 +109,28 @@ def check_bounds(options: Options) -> None:
             continue
         problem = f"be at least {option.least}" if option.least else "not be negative"
         raise ConfigError(f"--{flag_name(field.name, option)} must {problem}")
+
+
+def check_allowed_names(config: Config) -> None:
+    """Reject a list of allowed names that holds only empty ones, as an unset variable makes it.
+
+    etcd then admits no certificate that has a name. To take the list as unset would admit all.
+
+    Raises:
+        ConfigError: For such a list on a port that asks for certificates.
+    """
+    for_clients = config.client_cert_auth or config.trusted_ca_file
+    for_peers = config.peer_client_cert_auth or config.peer_trusted_ca_file
+    for flag, names, is_checked in (
+        ("client-cert-allowed-hostname", config.client_cert_allowed_hostname, for_clients),
+        ("peer-cert-allowed-cn", config.peer_cert_allowed_cn, for_peers),
+        ("peer-cert-allowed-hostname", config.peer_cert_allowed_hostname, for_peers),
+    ):
+        if is_checked and names and not any(names) and config.version >= NAME_LISTS_SINCE:
+            raise ConfigError(
+                f"--{flag} is empty, which allows no name; list the allowed names, or remove the "
+                "flag to allow every certificate of the CA"
+            )
 
 
 def _check_tls_files(config: Config) -> None:

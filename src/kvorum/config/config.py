@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from kvorum.aliases import accept_aliases
 from kvorum.auth.options import AuthOptions
 from kvorum.cluster.urls import check_urls
-from kvorum.config.check import check
+from kvorum.config.check import check, check_allowed_names
 from kvorum.config.options import (
     DiscoveryOptions,
     ListenOptions,
@@ -73,6 +73,7 @@ class Config(
         super().__post_init__()
         for name in ("log_outputs", "cors", "host_whitelist", "discovery_endpoints"):
             self._set(name, listed(getattr(self, name)))
+        check_allowed_names(self)
         for name in (
             "cipher_suites",
             "client_cert_allowed_hostname",

@@ -22,7 +22,7 @@ from kvorum.config.retired import flags_of
 from kvorum.config.values import NS_PER_S, parse_duration_ns
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
-from kvorum.option import Kind
+from kvorum.option import Kind, listed
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, server_version
 
 MAX_FILE_BYTES = 1 << 20
@@ -314,7 +314,7 @@ def _decode_strings(flag: Flag, value: Any, field: str) -> tuple[str, ...]:
         if not isinstance(item, str):
             raise _decode_error(item, field.replace("[]string", "string"))
         _check_text(flag, item)
-    return tuple(value) if value else tuple(flag.parse(flag.default))
+    return tuple(value) or listed(flag.default)
 
 
 def _decode_bool(_: Flag, value: Any, field: str) -> bool:

@@ -20,6 +20,7 @@ from kvorum.embed.bootstrap import resolve_initial_cluster
 from kvorum.embed.export_on_stop import export_data_dir
 from kvorum.embed.listeners import ClientServices, Sockets
 from kvorum.embed.network import PeerNetwork
+from kvorum.embed.resources import Resources, load_resources
 from kvorum.embed.startup_log import start_fields
 from kvorum.embed.tls import Security
 from kvorum.embed.tuning import TUNING, loading_state
@@ -105,12 +106,13 @@ class Member:
 
     async def _start(self) -> None:
         config, log = self.config, self.log
-        security = self._security = Security(config, log)
-        sockets = Sockets(config, security, log)
+        resources = load_resources(config, log)
+        self._security = resources.security
+        sockets = Sockets(config, resources.security, log)
         self.client_urls = sockets.client_urls
         self.http_urls, self.metrics_urls = sockets.http_urls, sockets.metrics_urls
         try:
-            await self._start_server(sockets, security)
+            await self._start_server(sockets, resources)
         except BaseException as error:
             # Cancellation while waiting for peers still counts as a graceful stop.
             is_graceful = isinstance(error, asyncio.CancelledError)
@@ -126,8 +128,8 @@ class Member:
             self._peer = None
             sockets.close()
 
-    async def _start_server(self, sockets: Sockets, security: Security) -> None:
-        config, log = self.config, self.log
+    async def _start_server(self, sockets: Sockets, resources: Resources) -> None:
+        config, log, security = self.config, self.log, resources.security
         log.info("starting an etcd server", **start_fields(config))
         warn_of_permissions(config.data_path, log)
         if config.frontend_workers:
@@ -141,7 +143,7 @@ class Member:
         await peer.start()
         initial_state = await resolve_initial_cluster(config, security, log)
         log_quota(log, config.quota_backend_bytes, config.quota_bytes)
-        server, network = _open_server(config, security, initial_state, self.client_urls, log)
+        server, network = _open_server(config, resources, initial_state, self.client_urls, log)
         self._server = server
         service = PeerService(network.transport, server.raft_api, server.peer_api, log)
         server.counters.sources.append(partial(peer_values, network.transport, service.metrics))
@@ -223,18 +225,19 @@ def warn_of_permissions(directory: Path, log: Logger) -> None:
 
 def _open_server(
     config: Config,
-    security: Security,
+    resources: Resources,
     initial_state: InitialState,
     client_urls: tuple[str, ...],
     log: Logger,
 ) -> tuple[EtcdServer, PeerNetwork]:
     """Open the data directory."""
+    security, tokens = resources.security, resources.jwt_tokens
     with loading_state():
         opened = open_member(config, initial_state, log)
         try:
             network = PeerNetwork(config, security, opened.member_id, opened.cluster.id, log)
             advertised = _advertised(config, client_urls)
-            return EtcdServer(config, opened, log, network, advertised), network
+            return EtcdServer(config, opened, log, network, advertised, jwt_tokens=tokens), network
         except BaseException:
             opened.close()
             raise

@@ -14,8 +14,7 @@ from typing import TYPE_CHECKING, Final
 from kvorum.clock import monotonic_s
 from kvorum.cluster.urls import parse_url
 from kvorum.config.config import Config
-from kvorum.errors import ConfigError
-from kvorum.logs.logger import NO_LOG, Logger
+from kvorum.logs.logger import Logger
 from kvorum.server.metrics.family import Values
 from kvorum.tls.handshakes import Secured
 from kvorum.tls.info import TlsInfo
@@ -192,27 +191,6 @@ class Security:
             self._log,
         )
         return replace(info, cert_file=str(cert), key_file=str(key), is_self_signed=True)
-
-
-def find_tls_error(config: Config) -> str:
-    """Return the TLS file error that a member with `config` would fail with at startup, or "".
-
-    Read-only: `--auto-tls` certificates are not generated.
-    """
-    from kvorum.tls.contexts import TlsClient, TlsServer  # noqa: PLC0415 - as above
-
-    clients, peers = client_info(config), peer_info(config)
-    try:
-        if _are_secure(_client_urls(config)) and (clients.cert_file or not config.auto_tls):
-            TlsServer(clients, NO_LOG)
-        if peers.cert_file or not config.peer_auto_tls:
-            if _are_secure(config.listen_peer_urls):
-                TlsServer(peers, NO_LOG)
-            if peers.files:
-                TlsClient(peers, NO_LOG)
-    except ConfigError as error:
-        return str(error)
-    return ""
 
 
 def client_info(config: Config) -> TlsInfo:

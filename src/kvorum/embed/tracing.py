@@ -132,22 +132,26 @@ class OtelSpan:
         span.end()
 
 
-def open_tracing(config: Config, log: Logger) -> Tracing | None:
-    """Set up tracing, or return None if it is disabled.
-
-    Raises:
-        ConfigError: The OpenTelemetry packages are not installed.
-    """
+def check_tracing_packages(config: Config) -> None:
+    """Raise ConfigError if tracing is enabled without the OpenTelemetry packages."""
     if not config.enable_distributed_tracing:
-        return None
+        return
     try:
-        provider = _provider(config)
+        import opentelemetry.exporter.otlp.proto.grpc.trace_exporter  # noqa: PLC0415
+        import opentelemetry.sdk.trace  # noqa: F401, PLC0415
     except ImportError as error:
         raise ConfigError(
             "--enable-distributed-tracing requires the OpenTelemetry packages: run pip install "
             f"'.[tracing]' in Kvorum's checkout, or for an archive make bundle EXTRAS=tracing"
             f" ({error})"
         ) from error
+
+
+def open_tracing(config: Config, log: Logger) -> Tracing | None:
+    """Set up tracing, or return None if it is disabled."""
+    if not config.enable_distributed_tracing:
+        return None
+    provider = _provider(config)
     log.info(
         "distributed tracing setup enabled",
         address=config.distributed_tracing_address,

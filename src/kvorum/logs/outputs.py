@@ -173,6 +173,11 @@ def check_log_settings(settings: LogOptions) -> None:
     _outputs(settings)
 
 
+def log_files(settings: LogOptions) -> list[str]:
+    """Return the outputs that are paths."""
+    return [name for name in _outputs(settings) if name not in {*_STREAMS, JOURNAL_OUTPUT}]
+
+
 def _encoder(name: str) -> Encode:
     if name not in _FORMATS:
         raise ConfigError(f"unknown log format: {name}, supported values json, console")

@@ -18,6 +18,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
+from kvorum.auth.jwt_token import JwtTokens
 from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import COUNTER_BITS, RequestIds, hex_id
 from kvorum.cluster.member import Member
@@ -82,6 +83,8 @@ class EtcdServer:
         log: Logger,
         network: Network | None = None,
         client_urls: tuple[str, ...] = (),
+        *,
+        jwt_tokens: JwtTokens | None = None,
     ) -> None:
         self.options = options
         self.client_urls = client_urls or options.advertise_client_urls
@@ -123,7 +126,7 @@ class EtcdServer:
             self.node, self.state.applied, options.request_timeout_s, self.slow, long_reads
         )
         self._connect(opened, network)
-        self._make_api(opened)
+        self._make_api(opened, jwt_tokens)
 
     def _make_node(self, opened: OpenedMember) -> Node:
         """Create the Raft node and connect it to the WAL and the apply loop."""
@@ -215,7 +218,7 @@ class EtcdServer:
             on_stall=self._on_stall,
         )
 
-    def _make_api(self, opened: OpenedMember) -> None:
+    def _make_api(self, opened: OpenedMember, jwt_tokens: JwtTokens | None) -> None:
         """Create the client and peer APIs."""
         options, state, node, leases = self.options, self.state, self.node, self.maintenance.leases
         proposals, reads, counters = self.proposals, self.reads, self.counters
@@ -237,7 +240,7 @@ class EtcdServer:
             reads=reads,
             range_reader=range_reader,
             txn_checker=TxnChecker(state.store, range_reader),
-            credentials=Credentials(options, state, reads, self.log),
+            credentials=Credentials(options, state, reads, jwt_tokens, self.log),
             membership=self.membership,
             maintenance=self.maintenance,
             snapshots=self.snapshot_sources,

@@ -106,23 +106,39 @@ def read_certificates(path: str | Path, *, any_label: bool = False) -> list[byte
     return found
 
 
-def read_private_key(path: str | Path) -> Block:
+def read_private_key(path: str | Path, *, any_label: bool = False) -> Block:
     """Return the first private key in a file, with the label that matches its encoding.
+
+    Args:
+        path: The file.
+        any_label: Accept a key with any PEM label, as etcd does for JWTs.
 
     Raises:
         ConfigError: The file is unreadable, has no key, or the key is encrypted.
     """
     for label, content, headers in decode(read_file(path)):
-        if not f" {label}".endswith(" PRIVATE KEY"):
-            continue
-        with suppress(ValueError):
-            version, second, *_ = der.sequence(content)
-            if version.tag == der.INTEGER:
-                return Block(_KEY_LABELS.get(second.tag, "PRIVATE KEY"), content)
-        if "ENCRYPTED" in label or b"ENCRYPTED" in headers:
+        is_labeled = f" {label}".endswith(" PRIVATE KEY")
+        if is_labeled or any_label:
+            with suppress(ValueError):
+                return _private_key(content)
+        if is_labeled and ("ENCRYPTED" in label or b"ENCRYPTED" in headers):
             raise ConfigError(f"{path}: the key is encrypted; decrypt it first")
-        break
+        if is_labeled:
+            break
     raise ConfigError(f"{path}: no PEM private key found")
+
+
+def _private_key(content: bytes) -> Block:
+    """Recognize a PKCS #1, SEC 1 or PKCS #8 key. Raises ValueError."""
+    version, second, *rest = der.sequence(content)
+    if version.tag != der.INTEGER or len(version.value) != 1:
+        raise ValueError("not a private key")
+    if second.tag in _KEY_LABELS:
+        return Block(_KEY_LABELS[second.tag], content)
+    # Go ignores what PKCS #8 has around the key: the version, attributes and the public key.
+    fields = (der.Element(der.INTEGER, b"\0"), second, *rest[:1])
+    key = der.Element(der.SEQUENCE, b"".join(field.encode() for field in fields))
+    return Block("PRIVATE KEY", key.encode())
 
 
 def system_certificates() -> list[bytes]:

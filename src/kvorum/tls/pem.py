@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from datetime import datetime
 from pathlib import Path
 from typing import TypeAlias
@@ -9,17 +10,19 @@ from typing import TypeAlias
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives.asymmetric import ec, ed448, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric.types import PublicKeyTypes
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
     PrivateFormat,
+    load_der_public_key,
     load_pem_private_key,
 )
 
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.tls.blocks import decode, read_certificates, read_file, read_private_key
-from kvorum.tls.der import Cert
+from kvorum.tls.der import Cert, Outline
 
 KEY_MODE = 0o600
 _CRL_BEGIN = b"-----BEGIN X509 CRL-----"
@@ -103,19 +106,34 @@ def read_crl(path: Path) -> dict[int, datetime]:
     return {one.serial_number: one.revocation_date_utc for crl in crls for one in crl}
 
 
-def read_key(path: Path) -> SigningKey:
-    """Load a private key.
+def read_key(path: Path, *, any_label: bool = False) -> SigningKey:
+    """Load a private key. `any_label` is that of `read_private_key`.
 
     Raises:
         ConfigError, OSError
     """
+    block = read_private_key(path, any_label=any_label)
     try:
-        key = load_pem_private_key(read_private_key(path).encode(), password=None)
+        key = load_pem_private_key(block.encode(), password=None)
     except (ValueError, UnsupportedAlgorithm):
         raise ConfigError(f"{path}: no PEM private key found") from None
     if not isinstance(key, SigningKey):
         raise ConfigError(f"{path}: this type of key cannot sign")
     return key
+
+
+def read_public_key(path: Path) -> PublicKeyTypes:
+    """Load the first public key (PKIX or PKCS #1) or certificate's key, whatever its PEM label.
+
+    Raises:
+        ConfigError
+    """
+    for block in decode(read_file(path)):
+        with suppress(ValueError, UnsupportedAlgorithm):
+            return load_der_public_key(block.content)
+        with suppress(ValueError, UnsupportedAlgorithm):
+            return load_der_public_key(Outline(block.content).public_key)
+    raise ConfigError(f"{path}: no PEM public key or certificate found")
 
 
 def write_key(path: Path, key: SigningKey) -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from pathlib import Path
+from random import Random
 
 import jwt
 import pytest
@@ -16,8 +17,13 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvorum.auth import AuthInfo
-from kvorum.auth.jwt_token import METHODS, load_jwt_tokens
+from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
+from kvorum.auth.options import METHODS, parse_auth_token
 from kvorum.errors import ConfigError, StatusError
+from kvorum.logs.logger import NO_LOG
+from kvorum.proto.versions import Version
+from tests.seeds import seeds
+from tests.unit.auth.key_files import write_keys
 
 KEYS = {
     "RSA": rsa.generate_private_key(65537, 2048),
@@ -37,6 +43,12 @@ class Clock:
         return self.now_ms
 
 
+def load(options: str, clock: Clock) -> JwtTokens:
+    parsed = parse_auth_token(f"jwt,{options}")
+    assert parsed is not None
+    return load_jwt_tokens(parsed, Version(3, 6), clock, NO_LOG)
+
+
 @pytest.fixture
 def directory(tmp_path: Path) -> Path:
     for name, key in KEYS.items():
@@ -46,6 +58,9 @@ def directory(tmp_path: Path) -> Path:
         (tmp_path / f"{name}.pub").write_bytes(public)
     (tmp_path / "secret.key").write_bytes(SECRET)
     (tmp_path / "empty").touch()
+    short = rsa.generate_private_key(65537, 1024)
+    pem = short.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    (tmp_path / "short.key").write_bytes(pem)
     return tmp_path
 
 
@@ -58,7 +73,7 @@ def options_of(method: str, directory: Path) -> str:
 @pytest.mark.parametrize("method", METHODS)
 def test_jwt_identifies_user_until_expiry(method: str, directory: Path) -> None:
     clock = Clock()
-    tokens = load_jwt_tokens(f"{options_of(method, directory)},ttl=10s", clock)
+    tokens = load(f"{options_of(method, directory)},ttl=10s", clock)
     token = tokens.make(b"ann", 7)
     head = jwt.get_unverified_header(token)
     claims = jwt.decode(token, options={"verify_signature": False})
@@ -73,7 +88,7 @@ def test_jwt_identifies_user_until_expiry(method: str, directory: Path) -> None:
 
 def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -> None:
     clock, key = Clock(), KEYS["RSA"]
-    tokens = load_jwt_tokens(options_of("RS256", directory), clock)
+    tokens = load(options_of("RS256", directory), clock)
     good = {"username": "ann", "revision": 7}
     assert tokens.info(jwt.encode(good, key, "RS256").encode()) == AuthInfo(b"ann", 7)
     refused: tuple[tuple[dict[str, object], str], ...] = (
@@ -88,9 +103,17 @@ def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -
     assert tokens.info(jwt.encode(good, None, "none").encode()) is None
 
 
+@pytest.mark.parametrize("method", ["HS256", "RS256", "ES512", "EdDSA"])
+def test_jwt_keys_are_read_in_every_form_that_stock_reads(method: str, tmp_path: Path) -> None:
+    for seed in seeds(8):
+        options, _ = write_keys(method, tmp_path, Random(seed))
+        tokens = load(options.removeprefix("jwt,"), Clock())
+        assert tokens.info(tokens.make(b"ann", 7)) == AuthInfo(b"ann", 7)
+
+
 def test_jwt_public_key_verifies_but_cannot_sign(directory: Path) -> None:
-    signing = load_jwt_tokens(options_of("ES256", directory), Clock())
-    checking = load_jwt_tokens(f"sign-method=ES256,pub-key={directory}/secp256r1.pub", Clock())
+    signing = load(options_of("ES256", directory), Clock())
+    checking = load(f"sign-method=ES256,pub-key={directory}/secp256r1.pub", Clock())
     assert checking.info(signing.make(b"ann", 7)) == AuthInfo(b"ann", 7)
     with pytest.raises(StatusError, match="verify-only key"):
         checking.make(b"ann", 7)
@@ -99,16 +122,16 @@ def test_jwt_public_key_verifies_but_cannot_sign(directory: Path) -> None:
 REFUSED: dict[str, Callable[[Path], str]] = {
     "sign-method=": lambda _: "ttl=1m",
     "is not one of HS256": lambda d: f"sign-method=none,pub-key={d}/RSA.pub",
-    "'foo' is not a jwt option": lambda _: "foo",
-    "'foo=1' is not a jwt option": lambda _: "foo=1",
+    "'foo' is not NAME=VALUE": lambda _: "foo",
+    "cannot sign with PS512": lambda d: f"sign-method=PS512,priv-key={d}/short.key",
     "ttl is given twice": lambda _: "ttl=1m,ttl=1m",
     'time: unknown unit "x"': lambda d: f"{options_of('RS256', d)},ttl=1x",
     "less than a second": lambda d: f"{options_of('RS256', d)},ttl=0s",
-    "cannot read pub-key=": lambda d: f"sign-method=RS256,pub-key={d}/missing",
+    "missing: no such file": lambda d: f"sign-method=RS256,pub-key={d}/missing",
     "requires a pub-key, a priv-key or both": lambda _: "sign-method=RS256",
     "HS256 requires its secret": lambda d: f"sign-method=HS256,priv-key={d}/empty",
-    "is not a PEM private key": lambda d: f"sign-method=RS256,priv-key={d}/RSA.pub",
-    "is not a PEM public key": lambda d: f"sign-method=RS256,pub-key={d}/empty",
+    "no PEM private key": lambda d: f"sign-method=RS256,priv-key={d}/RSA.pub",
+    "no PEM public key": lambda d: f"sign-method=RS256,pub-key={d}/secret.key",
     "is not a key of type RSA": lambda d: f"sign-method=PS256,pub-key={d}/Ed25519.pub",
     "is not a key of type secp256r1": lambda d: f"sign-method=ES256,priv-key={d}/secp384r1.key",
     "is not the public key of": lambda d: (
@@ -122,5 +145,5 @@ def test_jwt_invalid_keys_and_options_are_reported(reason: str, directory: Path)
     public = OTHER_KEY.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
     (directory / "other.pub").write_bytes(public)
     with pytest.raises(ConfigError, match=reason) as reported:
-        load_jwt_tokens(REFUSED[reason](directory), Clock())
+        load(REFUSED[reason](directory), Clock())
     assert str(reported.value).startswith("--auth-token: ")

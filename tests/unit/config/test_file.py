@@ -265,3 +265,13 @@ def test_nesting_and_aliases_are_bounded(tmp_path: Path) -> None:
     laughs = "a0: &a0 [x]\n" + "".join(f"a{n + 1}: &a{n + 1} [*a{n}, *a{n}]\n" for n in range(99))
     with pytest.raises(ConfigError, match="cannot unmarshal array"):
         load(tmp_path, laughs + "log-outputs: *a99\n")
+
+
+@pytest.mark.parametrize("key", ["allowed-cn", "allowed-hostname"])
+def test_list_of_only_empty_allowed_names_does_not_admit_everyone(key: str, tmp_path: Path) -> None:
+    section = f"peer-transport-security:\n  client-cert-auth: true\n  {key}: "
+    with pytest.raises(ConfigError, match=f"--peer-cert-{key} is empty, which allows no name"):
+        load(tmp_path, section + '[""]')
+    for unset in ("[]", "", '[""]\nemulated-version: "3.4"', '[""]\n  client-cert-auth: false'):
+        config = load(tmp_path, section + unset)
+        assert config.peer_cert_allowed_cn == config.peer_cert_allowed_hostname == ()

@@ -10,6 +10,8 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kvorum.auth.jwt_token import load_jwt_tokens
+from kvorum.clock import unix_ms
 from kvorum.cluster.bootstrap import Bootstrap, bootstrap
 from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
@@ -67,7 +69,9 @@ def founding() -> tuple[Bootstrap, Member]:
 async def running(folder: Path, **more: Any) -> AsyncIterator[EtcdServer]:
     """Start a server, wait until it is published, and stop it on exit."""
     options = options_of(folder, **more)
-    server = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG)
+    jwt = options.jwt_options
+    tokens = load_jwt_tokens(jwt, options.version, unix_ms, NO_LOG) if jwt else None
+    server = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG, jwt_tokens=tokens)
     try:
         await in_time(server.start(), DEADLINE_S)
         yield server

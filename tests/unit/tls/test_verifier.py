@@ -26,7 +26,7 @@ from OpenSSL import SSL
 from kvorum.client.calls.tls import ClientTls, TlsOptions, load_context
 from kvorum.config.config import Config
 from kvorum.embed.discovery_v2 import V2Discovery
-from kvorum.embed.tls import find_tls_error
+from kvorum.embed.resources import find_start_error
 from kvorum.errors import UnavailableError
 from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.rpc.acceptor import Acceptor
@@ -354,9 +354,9 @@ def test_preflight_reports_tls_errors(tmp_path: Path) -> None:
     def refusal(leaf: Template, **more: Any) -> str:
         pair, urls = files(tmp_path, issued(leaf)).cert_file, ("https://127.0.0.1:2379",)
         listener = {"listen_client_urls": urls, "advertise_client_urls": urls}
-        return find_tls_error(Config(**listener, cert_file=pair, key_file=pair, **more))
+        return find_start_error(Config(**listener, cert_file=pair, key_file=pair, **more))
 
-    assert find_tls_error(Config()) == refusal(ENCIPHERS_ONLY(member())) == ""
+    assert find_start_error(Config()) == refusal(ENCIPHERS_ONLY(member())) == ""
     assert "it expired on" in refusal(member(days=(-9, -1)))
     assert "use an RSA, ECDSA" in refusal(member("ed448"))
     assert "lacks digitalSignature" in refusal(ENCIPHERS_ONLY(member()), tls_max_version="TLS1.2")

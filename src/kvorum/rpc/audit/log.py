@@ -21,6 +21,7 @@ from typing import Any, Final
 from kvorum.errors import Code
 from kvorum.proto.rpc_pb2 import AlarmRequest, ResponseHeader, TxnRequest
 from kvorum.rpc.audit.backlog import Backlog
+from kvorum.rpc.audit.denials import denial_code
 from kvorum.rpc.audit.streams import AuditedStream
 from kvorum.rpc.grpc.calls import StreamMethod
 from kvorum.rpc.metrics.calls import Client, EndedCall
@@ -143,7 +144,8 @@ class AuditLog:
         return f'{line}"took_ms":{call.took_s * 1000:.3f}}}\n'
 
     def _takes_read(self, call: EndedCall) -> bool:
-        return call.status in _AUTH_ERRORS or random.random() < self._reads
+        is_denied = call.status in _AUTH_ERRORS or denial_code(call.error_text) is not None
+        return is_denied or random.random() < self._reads
 
 
 def _nobody(_: Client) -> bytes:

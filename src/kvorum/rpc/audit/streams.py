@@ -2,27 +2,16 @@
 
 from __future__ import annotations
 
+from collections import deque
 from typing import Any
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import (
-    Code,
-    InvalidAuthTokenError,
-    PermissionDeniedError,
-    UserEmptyError,
-    WireError,
-    status_of,
-)
-from kvorum.proto.rpc_pb2 import WatchRequest, WatchResponse
+from kvorum.errors import Code, WireError, status_of
+from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
+from kvorum.rpc.audit.denials import denial_code
 from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import Audit, Client, EndedCall
-
-_AUTH_ERRORS = {
-    error.text: error.code
-    for error in (PermissionDeniedError, InvalidAuthTokenError, UserEmptyError)
-}
-"""Status codes for the auth errors that appear as a watch's cancel reason."""
 
 
 class AuditedStream:
@@ -40,9 +29,9 @@ class AuditedStream:
         self._start_s = monotonic_s()
         self._request: Any = None
         """The first request; None before it arrives, and for watches."""
-        self._response: bytes | None = None
-        """Captures the response to the current watch request; None outside of one."""
-        self._status = Code.CANCELLED
+        self._creations: deque[WatchCreateRequest] = deque()
+        """The watches that await their first response, as while the member catches up."""
+        self._status, self._error_text = Code.CANCELLED, ""
         """The final status, unless the method finishes the call."""
         self.metadata = call.metadata
         self.start = call.start
@@ -53,45 +42,45 @@ class AuditedStream:
         self.half_closed = self._handler.half_closed
 
     def send(self, frames: bytes) -> bool:
-        if self._response == b"":
-            self._response = frames
+        if self._creations:
+            self._report_creations(frames)
         return self._call.send(frames)
 
     def finish(self, error: WireError | None = None) -> None:
         self._status = Code.OK if error is None else status_of(error)
+        self._error_text = "" if error is None else error.message
         self._call.finish(error)
 
     def message(self, request: Any) -> None:
-        if isinstance(request, WatchRequest):
-            self._watch(request)
-            return
-        if self._request is None:
-            self._request = request
+        if not isinstance(request, WatchRequest):
+            self._request = request if self._request is None else self._request
+        elif request.HasField("create_request"):
+            self._creations.append(request.create_request)
         try:
             self._handler.message(request)
         except WireError as error:
-            self._status = status_of(error)
+            self._status, self._error_text = status_of(error), error.message
             raise
 
     def closed(self) -> None:
-        if self._request is not None:
-            self._report(self._request, self._status)
+        for request in self._creations if self._request is None else [self._request]:
+            self._report(request, self._status, self._error_text)
+        self._creations.clear()
         self._handler.closed()
 
-    def _watch(self, request: WatchRequest) -> None:
-        """Audit a watch request at once, because its stream may last for days."""
-        self._response = b""
-        self._handler.message(request)
-        response = WatchResponse.FromString(self._response[HEAD_BYTES:])
-        self._response = None
-        if request.HasField("create_request"):
-            refusals = (
-                code for text, code in _AUTH_ERRORS.items() if text in response.cancel_reason
-            )
-            status = next(refusals, Code.CANCELLED if response.canceled else Code.OK)
-            self._report(request.create_request, status)
+    def _report_creations(self, frames: bytes) -> None:
+        """Audit each watch at its first response, because its stream may last for days."""
+        end = 0
+        while self._creations and end < len(frames):
+            start = end + HEAD_BYTES
+            end = start + int.from_bytes(frames[end + 1 : start])
+            response = WatchResponse.FromString(frames[start:end])
+            if response.created:
+                reason = response.cancel_reason
+                status = denial_code(reason) or (Code.CANCELLED if response.canceled else Code.OK)
+                self._report(self._creations.popleft(), status, reason)
 
-    def _report(self, request: Any, status: Code) -> None:
+    def _report(self, request: Any, status: Code, error_text: str) -> None:
         ended = EndedCall(
             took_s=monotonic_s() - self._start_s,
             client=self._client,
@@ -100,5 +89,6 @@ class AuditedStream:
             response=None,
             status=status,
             parsed=request,
+            error_text=error_text,
         )
         self._audit.report(self._path, ended)

@@ -10,7 +10,7 @@ from collections.abc import Awaitable
 from typing import Any
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import Code, status_of
+from kvorum.errors import Code, WireError, status_of
 from kvorum.rpc.grpc.calls import SettledMethod
 from kvorum.rpc.grpc.counted import AsWireError
 from kvorum.rpc.grpc.large_requests import is_large_txn
@@ -30,16 +30,22 @@ def audited_unary(
     def call(request: Any, raw: bytes) -> bytes | Awaitable[bytes | LongResponse]:
         start_s = monotonic_s()
 
-        def ended(status: int, response: bytes | LongResponse | None = None) -> None:
+        def ended(
+            status: int, response: bytes | LongResponse | None = None, text: str = ""
+        ) -> None:
             took_s = monotonic_s() - start_s
             kind = type(request)
             parsed = request if is_large_txn(kind, raw) else None
-            metrics.report(path, EndedCall(took_s, client, kind, raw, response, status, parsed))
+            finished = EndedCall(took_s, client, kind, raw, response, status, parsed, text)
+            metrics.report(path, finished)
+
+        def failed(error: WireError) -> None:
+            ended(status_of(error), text=error.message)
 
         try:
             response = method(request, raw)
         except Exception as error:
-            ended(status_of(as_wire_error(error)))
+            failed(as_wire_error(error))
             raise
         if isinstance(response, bytes):
             ended(Code.OK, response)
@@ -51,7 +57,7 @@ def audited_unary(
             if done.cancelled():
                 ended(Code.CANCELLED)
             elif error is not None:
-                ended(status_of(as_wire_error(error)))
+                failed(as_wire_error(error))
             else:
                 ended(Code.OK, done.result())
 

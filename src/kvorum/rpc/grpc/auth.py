@@ -103,7 +103,7 @@ class Callers(Generic[ApiT]):
         return await response if inspect.isawaitable(response) else response
 
     def _api(self, token: bytes | None, name: bytes) -> ApiT:
-        return self._port.api(partial(self._port.caller, token, name))
+        return self._port.api(partial(self._port.caller, token, name), token)
 
     def stream(self, path: str, headers: Headers, common_name: bytes) -> StreamMethod:
         """Return the streaming method at `path`, bound to the caller."""

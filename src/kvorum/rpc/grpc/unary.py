@@ -290,25 +290,29 @@ class UnaryCall:
     def _reject(self, error: WireError) -> None:
         stream = self._stream
         if stream is not None:
-            self._ended(status_of(error))
+            self._ended(status_of(error), error.message)
             stream.send_headers(trailers_only_block(error), end=True)
         self._stream = self._method = None
 
-    def _ended(self, status: int) -> None:
+    def _ended(self, status: int, text: str = "") -> None:
         """Record the end of a failed call. Idempotent."""
         if self._start_s:
             self._metrics.count_failed(status)
             took_s = monotonic_s() - self._start_s
             if took_s > self._metrics.report_above_s or self._server.metrics.audit is not None:
-                self._report(took_s, status, None)
+                self._report(took_s, status, None, text)
             self._start_s = 0.0
 
-    def _report(self, took_s: float, status: int, response: bytes | LongResponse | None) -> None:
+    def _report(
+        self, took_s: float, status: int, response: bytes | LongResponse | None, text: str = ""
+    ) -> None:
         """Report a finished call that was slow, or any call if all are timed or audited."""
         stream = self._stream
         assert stream is not None  # the response has not been sent yet
         client = self._client or client_of(stream, self._headers)
-        ended = EndedCall(took_s, client, self._kind, self._message, response, status, self._parsed)
+        ended = EndedCall(
+            took_s, client, self._kind, self._message, response, status, self._parsed, text
+        )
         self._server.metrics.finished(self._metrics, took_s, ended)
 
 

@@ -130,6 +130,8 @@ class EndedCall(NamedTuple):
     status: int = Code.OK
     parsed: Any = None
     """The request, if parsing `message` again could block the event loop."""
+    error_text: str = ""
+    """The message of a failed call, or the cancel reason of a watch."""
 
     def request(self) -> Any:
         return self.kind.FromString(self.message) if self.parsed is None else self.parsed

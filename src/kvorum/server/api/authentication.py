@@ -25,6 +25,7 @@ class Authenticator:
         self._parts = parts
         self._state = parts.state
         self._jwt_tokens = parts.credentials.jwt_tokens
+        self._has_tokens = parts.options.has_tokens
         self.users = parts.state.auth
         self.wait_linearizable = parts.reads.wait_linearizable
 
@@ -36,7 +37,7 @@ class Authenticator:
             if auth_info is None or self._state.auth.is_logged_out(*auth_info):
                 return UNKNOWN
             return _known(*auth_info)
-        user = self._state.tokens.user(token)
+        user = self._state.tokens.user(token) if self._has_tokens else None
         return UNKNOWN if user is None else _known(user)
 
     def is_to_come(self, token: bytes | None) -> bool:
@@ -44,5 +45,6 @@ class Authenticator:
         # Since 3.6 a token carries the index before that of its login.
         return index is not None and index >= self._state.applied.index
 
-    def api(self, caller: Callable[[], Caller]) -> MemberApi:
-        return MemberApi(self._parts, CallerAccess(self._parts, caller))
+    def api(self, caller: Callable[[], Caller], token: bytes | None = None) -> MemberApi:
+        jwt = token if self._jwt_tokens is not None else None
+        return MemberApi(self._parts, CallerAccess(self._parts, caller), jwt)

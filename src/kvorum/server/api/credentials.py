@@ -13,11 +13,9 @@ from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
 from kvorum.auth import PASSWORD_BYTES_MAX, hash_password
-from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
-from kvorum.auth.options import JWT_PREFIX
+from kvorum.auth.jwt_token import JwtTokens
 from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password
 from kvorum.auth.simple_token import new_token_secret
-from kvorum.clock import unix_ms
 from kvorum.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -60,17 +58,22 @@ T = TypeVar("T")
 class Credentials:
     """One per member: it holds the password cache and the queue for bcrypt."""
 
-    def __init__(self, options: ServerOptions, state: State, reads: Reads, log: Logger) -> None:
-        """Load the JWT keys. Raises ConfigError if they are unusable."""
+    def __init__(
+        self,
+        options: ServerOptions,
+        state: State,
+        reads: Reads,
+        jwt_tokens: JwtTokens | None,
+        log: Logger,
+    ) -> None:
+        assert (jwt_tokens is None) == (options.jwt_options is None)
         self._log = log
         self._options = options
         self._state = state
         self._reads = reads
         self._known = PasswordCache()
         self._hash_slots = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
-        self.jwt_tokens: JwtTokens | None = None
-        if options.auth_token.startswith(JWT_PREFIX):
-            self.jwt_tokens = load_jwt_tokens(options.auth_token.removeprefix(JWT_PREFIX), unix_ms)
+        self.jwt_tokens = jwt_tokens
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
         """Verify the password and issue a token.
@@ -97,6 +100,8 @@ class Credentials:
 
     async def log_in(self, user: bytes, revision: int) -> bytes:
         """Return an encoded AuthenticateResponse with a new token."""
+        if not self._options.has_tokens:
+            raise AuthFailedError
         if self.jwt_tokens is not None:
             token = await self._on_thread(user, self.jwt_tokens.make, user, revision)
             return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)

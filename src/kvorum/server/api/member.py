@@ -32,10 +32,12 @@ class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     Args:
         parts: shared by all callers.
         access: the caller's gate. Routes call a method only for a request that it admitted.
+        jwt: the caller's token, if it is a JWT.
     """
 
-    def __init__(self, parts: MemberParts, access: Access) -> None:
+    def __init__(self, parts: MemberParts, access: Access, jwt: bytes | None = None) -> None:
         self.access = access
+        self._jwt = jwt
         KvApi.__init__(self, parts, access)
         LeasesApi.__init__(self, parts, access)
         ClusterApi.__init__(self, parts)
@@ -66,11 +68,15 @@ class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
     async def member_promote(self, member_id: int, token: str = "") -> None:
         is_checked = self._parts.state.auth.enabled and not self.access.is_open
         if is_checked and not self._parts.node.is_leader():
-            token = await self._root_token()
+            token = self._jwt.decode() if self._jwt else await self._root_token()
         await super().member_promote(member_id, token)
 
     async def _root_token(self) -> str:
-        """Return a root token for the leader, which cannot see the caller's certificate."""
+        """Return a root token for the leader, for a caller without a JWT to forward.
+
+        The leader cannot see the caller's certificate. And it expires a simple token that is used
+        only here, since each member counts the idle time by itself.
+        """
         parts = self._parts
         response = await parts.credentials.log_in(ROOT, parts.state.auth.revision)
         with suppress(LeaseNotFoundError):

@@ -41,7 +41,7 @@ class PeerApi:
         if self._state.auth.enabled:
             if callers.is_to_come(token):
                 await api.wait_linearizable()
-            api = callers.api(lambda: callers.caller(token, b""))
+            api = callers.api(lambda: callers.caller(token, b""), token)
             api.access.check(MEMBER_PROMOTE, None)
         await api.member_promote(member_id)
 

@@ -167,8 +167,8 @@ class CallerResolver(Protocol[ApiT_co]):
         """Return whether the token may come from a login that is not applied here yet."""
         ...
 
-    def api(self, caller: Callable[[], Caller]) -> ApiT_co:
-        """Return the API for one caller. `caller` is called again for every check."""
+    def api(self, caller: Callable[[], Caller], token: bytes | None = None) -> ApiT_co:
+        """Return the API for one caller. `caller` resolves `token`, again for every check."""
         ...
 
     async def wait_linearizable(self) -> None: ...

@@ -5,15 +5,15 @@ from __future__ import annotations
 import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import chdir
-from dataclasses import fields, replace
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
-from kvorum.embed.tls import find_tls_error
+from kvorum.embed.resources import find_start_error
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
@@ -82,7 +82,7 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
         arguments = [*arguments, f"--{_CONFIG_FILE}={_host_path(process, path)}"]
     with chdir(process.directory / "cwd"):
         config = _load(arguments, variables)
-        if refusal := find_tls_error(replace(config, **_host_files(process, config))):
+        if refusal := find_start_error(config, partial(_host_path, process)):
             raise KvorumError(refusal)
     _check_client_auth(config, arguments, variables)
 
@@ -126,11 +126,6 @@ def _host_path(process: Process, path: str) -> str:
     """Translate a path in the process's mount namespace to one that is valid here."""
     root = process.directory / "root"
     return path if not path.startswith("/") or root.samefile("/") else f"{root}{path}"
-
-
-def _host_files(process: Process, config: Config) -> dict[str, Any]:
-    names = (field.name for field in fields(config) if field.name.endswith("_file"))
-    return {name: _host_path(process, path) for name in names if (path := getattr(config, name))}
 
 
 def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Finding]:
