@@ -71,6 +71,8 @@ def _main(file: Path, args: list[str]) -> None:
             _save(file, state)
         case ["inspecti", "--output", "json", name] | ["pull", name]:
             sys.exit(f"level=fatal msg={name}: not found")
+        case ["images", "--output", "json"]:
+            print(json.dumps({"images": [{"repoTags": [name]} for name in state["images"]]}))
         case ["ps", "--all", "--output", "json", "--name", pattern]:
             named = [c for c in state["containers"] if re.search(pattern, c["metadata"]["name"])]
             print(json.dumps({"containers": named}))

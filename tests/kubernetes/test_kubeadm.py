@@ -13,7 +13,6 @@ import os
 import re
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
@@ -28,19 +27,13 @@ from tests.cluster import command_of
 from tests.kubernetes.control_plane import WAIT_S, wait_for_kubernetes
 from tests.network.namespace import why_not
 from tests.network.network import Network
-from tests.runbook.ops_cli import DONE, NOT_CHECKED, kvorum
+from tests.runbook.ops_cli import DONE, KVORUM_ON_NODE, NOT_CHECKED, kvorum
 from tests.servers import server_command, server_environment
 from tests.stock import require_kubernetes
 
 API_VERSION = "kubeadm.k8s.io/v1beta4"
 SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
 STOCK_IMAGE = "registry.k8s.io/etcd:3.5.1-0"
-KVORUM_ON_NODE = """
-import runpy, sys
-from kvorum.ops import static_pod
-static_pod.MANIFEST = sys.argv.pop(1)
-runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
-"""
 
 
 class Node:
@@ -78,7 +71,7 @@ class Node:
 
     def kvorum(self, words: str, code: int = DONE) -> str:
         """Run `kvorum` without a connection flag or KUBECONFIG, and the kubelet meanwhile."""
-        command = [sys.executable, "-c", KVORUM_ON_NODE, self.manifest, *words.split()]
+        command = [*KVORUM_ON_NODE, self.manifest, *words.split()]
         command = ["env", f"PATH={self.bin}", *command]  # a real crictl is never found
         env = {"HOME": str(self.root), "XDG_STATE_HOME": str(self.root), "KUBECONFIG": ""}
         return self._run(command, server_environment() | env, [self], code)

@@ -14,6 +14,14 @@ from typing import Any
 from tests.servers import server_environment
 
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum")
+_WITH_MANIFEST = """
+import runpy, sys
+from kvorum.ops import static_pod
+static_pod.MANIFEST = sys.argv.pop(1)
+runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
+"""
+KVORUM_ON_NODE = (sys.executable, "-c", _WITH_MANIFEST)
+"""Its first argument stands for /etc/kubernetes/manifests/etcd.yaml."""
 DEADLINE_S = 120.0
 DONE, FAILED, WRONG_USE, REFUSED, NOT_CHECKED = range(5)
 STATE = {"XDG_STATE_HOME": tempfile.mkdtemp(prefix="kvorum-state-")}

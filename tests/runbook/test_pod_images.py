@@ -101,14 +101,27 @@ def test_pod_that_exits_is_rolled_back_long_before_the_timeout(
         if "interrupted" in case:
             run = begin("migrate", *flags, env=crictl.env)
         wait_until(lambda: manifest.read_text() == old, lambda: run.text)
-        if "interrupted" in case:  # or it would try again
-            run.kill()
         cluster.restart(0)
-        if "interrupted" not in case:
-            assert run.process.wait(60) == FAILED
-            assert "exec format error" in run.text
-            assert "It was rolled back" in run.text
+        assert run.process.wait(60) == FAILED
+        assert "exec format error" in run.text
+        assert "It was rolled back" in run.text
     assert is_well(member.host, member.client_port)
+
+
+@pytest.mark.extended
+def test_resumed_run_does_not_wait_for_an_image_that_was_corrected(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    kubelet = Kubelet(cluster, "stock3.5", tmp_path)
+    words = ["migrate", at(cluster), *kubelet.flags, f"--backup={tmp_path}/backup.db"]
+    with background_runs(tmp_path) as begin:
+        kubelet.stop_pod(run := begin(*words, "--image=kvorun", env=kubelet.env))
+        run.kill()
+        run = begin(*words, "--image=kvorum", env=kubelet.env)
+        assert run.wait_for_output("to run the old Pod again"), run.text
+        kubelet.start_pod()
+        kubelet.replace_pod(run)
+        run.wait_done()
 
 
 @pytest.mark.extended

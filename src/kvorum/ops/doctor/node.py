@@ -65,7 +65,7 @@ def check_image_and_data(pod: StaticPod | None) -> Findings:
 
 
 def _check_kubeadm(node: Kubeadm) -> Findings:
-    configuration, pod = node.read(), node.pod
+    configuration, pod = node.read(runtime.QUERY_S_MAX), node.pod
     if configuration.local is None:
         return
     named, version = configuration.image, pod.settings.get("emulated-version")

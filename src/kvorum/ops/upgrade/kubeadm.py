@@ -116,12 +116,12 @@ class Kubeadm:
                     return cls(pod, member.id, is_kvorum(args), stored)
         return None
 
-    def read(self) -> Configuration:
+    def read(self, timeout_s: float = COMMAND_S_MAX) -> Configuration:
         """Return the ConfigMap. Raises OperationError."""
         import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
         try:
-            config_map = json.loads(self._kubectl("get", f"--raw={_URL}"))
+            config_map = json.loads(self._kubectl("get", f"--raw={_URL}", timeout_s=timeout_s))
             document = yaml.safe_load(config_map["data"][_DOCUMENT])
             etcd = document.get("etcd") or {}
             local = None if etcd.get("external") else dict(etcd.get("local") or {})
@@ -171,8 +171,8 @@ class Kubeadm:
             findings.append(Finding("", f"{CONFIG_MAP} cannot be changed: {error}", remedy))
         return f"{step} ({describe_keys(keys)})", findings
 
-    def _kubectl(self, *args: str, stdin: str = "") -> str:
-        return run_tool(*_kubectl_for(self.pod.path), *args, stdin=stdin, timeout_s=COMMAND_S_MAX)
+    def _kubectl(self, *args: str, stdin: str = "", timeout_s: float = COMMAND_S_MAX) -> str:
+        return run_tool(*_kubectl_for(self.pod.path), *args, stdin=stdin, timeout_s=timeout_s)
 
 
 async def tell_kubeadm(

@@ -142,6 +142,7 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
         if program.name == "etcd" and program != IMAGE_PROGRAM:  # a path of the old image
             container["command"][0] = "etcd"
     swap = replace(file_swap(path, as_yaml(pod)), image=image)
+    swap.record["image"] = target.image
     name = str(container.get("name", "etcd"))
     swap.record["pod"] = describe_pod(process.pid, pod_name, name, _flags_in(container), namespace)
     return swap

@@ -83,7 +83,7 @@ class MemberRestart:
 
     async def resume(self, *, is_up: bool, is_wanted: bool) -> None:
         """Finish an interrupted restart if its target is still wanted, or else roll it back."""
-        entry = self.entry
+        entry, failure = self.entry, ""
         if self.swap.roll_back is None:
             if entry.is_restarting:
                 await self._wait_command()
@@ -98,7 +98,7 @@ class MemberRestart:
             try:
                 await self._wait_for(entry.new, None if is_over else self.swap.check)
             except OperationError as error:
-                self._report(f"  {error}")
+                self._report(f"  {(failure := str(error))}")
             else:
                 return
             if is_up and await self._runs(entry.old):  # the restart had not begun
@@ -107,6 +107,8 @@ class MemberRestart:
             raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
         self._report(f"  restarting it with {entry.old}, as before that run")
         await self._roll_back()
+        if failure and is_wanted and self.swap.is_pod:  # the same Pod again is a second outage
+            raise OperationError(f"{failure}. It was rolled back. {self._where_to_look()}")
 
     async def _check_size(self, before: ClusterView, after: ClusterView) -> None:
         old, new = before.member(self.entry.id), after.member(self.entry.id)

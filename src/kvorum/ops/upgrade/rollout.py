@@ -136,6 +136,8 @@ class Rollout(ABC):
         if bool(entry.new.implementation) == self.is_migration and not self.invocation.dry_run:
             to, new = self.options.to, entry.new
             is_wanted = to in {"", new.implementation} or to.startswith(new.version.short)
+            if self.options.image and entry.swap.get("image"):  # it may have been corrected since
+                is_wanted &= self.options.image == entry.swap["image"]
             with rolling.interruptible(f"restart {entry.label}"):
                 await restart.resume(is_up=is_up, is_wanted=is_wanted)
 

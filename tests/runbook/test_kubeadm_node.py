@@ -1,0 +1,139 @@
+"""`doctor` and `migrate --local` on a kubeadm node whose member runs Kvorum already."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import yaml
+
+from kvorum.ops.command_line import flags_of
+from tests.cluster import Cluster
+from tests.crictl import Crictl, image
+from tests.kubectl import Kubectl
+from tests.runbook.commands import output_of
+from tests.runbook.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_CHECKED, REFUSED
+from tests.runbook.test_upgrade_command import at
+from tests.runbook.test_upgrade_local import local_cluster
+from tests.servers import server_environment
+
+IMAGE, STOCK_IMAGE = "localhost/kvorum/etcd:3.6.16-0", "registry.k8s.io/etcd:3.6.5-0"
+UID, KEY = "6d1c6a1e", "/registry/configmaps/kube-system/kubeadm-config"
+DOCUMENT = "etcd:\n  local:\n    dataDir: /var/lib/etcd\nimageRepository: registry.k8s.io\n"
+
+
+class Node:
+    def __init__(self, cluster: Cluster, folder: Path) -> None:
+        self.cluster, self.folder = cluster, folder
+        self.manifest, self.bin = folder / "manifests/etcd.yaml", folder / "bin"
+        self.manifest.parent.mkdir()
+        (folder / "admin.conf").touch()
+        Crictl(self.bin, images={IMAGE: image(is_kvorum=True), STOCK_IMAGE: image()})
+        self.set_image(IMAGE)
+        output_of(at(cluster), "put", KEY, UID)
+
+    def set_image(self, name: str) -> None:
+        flags = self.cluster.members[0].flags()
+        data_dir = flags_of(flags)["data-dir"]
+        mounts = [{"name": "data", "mountPath": data_dir}]
+        container = {"image": name, "command": ["etcd", *flags], "volumeMounts": mounts}
+        volumes = [{"name": "data", "hostPath": {"path": data_dir}}]
+        self.manifest.write_text(
+            json.dumps({"spec": {"containers": [container], "volumes": volumes}})
+        )
+
+    def kvorum(self, words: str, code: int = DONE) -> subprocess.CompletedProcess[str]:
+        env = {"PATH": str(self.bin), "XDG_STATE_HOME": str(self.folder), "KUBECONFIG": ""}
+        done = subprocess.run(
+            [*KVORUM_ON_NODE, self.manifest, *words.split()],
+            env=server_environment() | env,
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        assert done.returncode == code, (done.stdout, done.stderr)
+        return done
+
+    def doctor(self) -> dict[str, Any]:
+        """Return the finding about kubeadm, if there is one."""
+        findings = json.loads(self.kvorum("doctor --sample-time=0 --output=json").stdout)[
+            "findings"
+        ]
+        return next((one for one in findings if one["subject"] == "kubernetes"), {})
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[Node]:
+    with local_cluster(["kvorum"]) as cluster:
+        yield Node(cluster, tmp_path)
+
+
+def test_doctor_warns_until_migrate_has_told_kubeadm(node: Node) -> None:
+    kubectl = Kubectl(node.bin, DOCUMENT, UID, events=["edit"])
+    finding = node.doctor()
+    assert finding["severity"] == "warning"
+    (advice,) = re.findall(r"`/\S+/kvorum ([^`]+)`", finding["remediation"])  # it is not in PATH
+    plan = node.kvorum(f"{advice} --dry-run")
+    assert f"found the cluster in {node.manifest}: --endpoints=" in plan.stderr
+    assert ("imageTag: 3.6.16-0" in plan.stdout, kubectl.document) == (True, DOCUMENT)
+    node.kvorum(advice)
+    expected = yaml.safe_load(DOCUMENT) | {"clusterName": "edited"}
+    expected["etcd"]["local"] |= {"imageRepository": "localhost/kvorum", "imageTag": "3.6.16-0"}
+    assert yaml.safe_load(kubectl.document) == expected
+    assert node.doctor()["severity"] == "ok"
+
+
+@pytest.mark.extended
+def test_preflight_blocks_where_kubeadm_cannot_be_told(node: Node) -> None:
+    Kubectl(node.bin, DOCUMENT, UID, is_read_only=True)
+    assert "Forbidden" in node.kvorum("migrate --local", REFUSED).stderr
+    node.set_image("localhost/kvorum:3.6")
+    assert "REPOSITORY/etcd:TAG" in node.kvorum("migrate --local", REFUSED).stderr
+    node.kvorum("migrate --local --skip-check=kubeadm")
+
+
+def test_config_map_of_another_cluster_is_not_changed(node: Node) -> None:
+    kubectl = Kubectl(node.bin, DOCUMENT, "another")
+    done = node.kvorum("migrate --local --wait=1s", FAILED)
+    assert ("another cluster" in done.stderr, kubectl.document) == (True, DOCUMENT)
+
+
+@pytest.mark.extended
+def test_missing_kubectl_is_unchecked_and_the_printed_command_finishes(node: Node) -> None:
+    assert node.doctor()["value"] == "could not check"
+    node.kvorum("migrate --local --dry-run", NOT_CHECKED)
+    (advice,) = re.findall(r"/kvorum ([^`,]+)`", node.kvorum("migrate --local", FAILED).stderr)
+    kubectl = Kubectl(node.bin, DOCUMENT, UID, events=["down"])
+    assert "connection refused" in node.kvorum(advice).stderr
+    assert "imageTag: 3.6.16-0" in kubectl.document
+
+
+@pytest.mark.extended
+def test_pod_without_kubeadm_needs_no_kubectl(node: Node) -> None:
+    output_of(at(node.cluster), "del", KEY)
+    assert "found the cluster" not in node.kvorum(f"migrate --local {at(node.cluster)}").stderr
+    assert node.doctor() == {}
+
+
+@pytest.mark.extended
+def test_stock_image_on_kvorums_data_is_recognized(node: Node) -> None:
+    node.cluster.stop(0)
+    timeouts = "--dial-timeout=200ms --command-timeout=300ms"
+    assert "stock etcd" not in node.kvorum(f"doctor {timeouts}", FAILED).stderr
+    node.set_image(STOCK_IMAGE)
+    for command in ("doctor", "migrate --local"):
+        assert f"back to {IMAGE}," in node.kvorum(f"{command} {timeouts}", FAILED).stderr
+
+
+@pytest.mark.extended
+def test_upgrade_tells_kubeadm_too(node: Node) -> None:
+    kubectl = Kubectl(node.bin, DOCUMENT, UID)
+    assert "would drop the new" in node.kvorum("upgrade run --local --to=3.7 --dry-run").stderr
+    node.kvorum("upgrade run --local --to=3.6")
+    assert "imageTag: 3.6.16-0" in kubectl.document
