@@ -89,7 +89,7 @@ def _retired() -> str:
 def _gates() -> str:
     rows = "".join(
         f"| `{name}` | {str(gate.default).lower()} | {gate.stage.lower()} | {gate.since.short} | "
-        f"{gate.help if gate.field else f'Cannot be changed: {gate.help}.'} |\n"
+        f"{gate.help if gate.field else f'No effect: {gate.help}.'} |\n"
         for name, gate in GATES.items()
     )
     every = " and ".join(f"`{name}`" for name in ALL_OF_STAGE)

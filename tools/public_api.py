@@ -223,12 +223,14 @@ def list_flags() -> Entries:
         yield from _commands(f"command {root.name}", root)
 
 
-def _commands(name: str, command: Any) -> Entries:
-    shorthands = [f"-{flag.shorthand}" for flag in command.flags if flag.shorthand]
-    names = [f"--{spelling}" for flag in command.flags for spelling in (flag.name, *flag.aliases)]
+def _commands(name: str, command: Any, of_groups: tuple[Any, ...] = ()) -> Entries:
+    flags = (*of_groups, *command.flags)
+    shorthands = [f"-{flag.shorthand}" for flag in flags if flag.shorthand]
+    names = [f"--{spelling}" for flag in flags for spelling in (flag.name, *flag.aliases)]
     yield name, sorted(names + shorthands)
+    is_root = name.count(" ") == 1  # its flags are listed only once
     for child in getattr(command, "names", ()):
-        yield from _commands(f"{name} {child}", command.child(child))
+        yield from _commands(f"{name} {child}", command.child(child), () if is_root else flags)
 
 
 def list_metrics() -> Entries:

@@ -46,6 +46,9 @@ def compare(ours: Verdict, stock: Verdict, name: str = "") -> str:
     if ours.refusal and not stock.refusal:
         assert is_documented(name, ours.refusal), ours.refusal
         return "documented refusal"
+    if "stock etcd would reject values" in ours.log:
+        assert "cannot unmarshal" in stock.log, ours.log
+        return "only we read it"
     if stock.refusal:
         assert ours.refusal, stock.refusal
         return "both refuse"

@@ -187,6 +187,22 @@ def test_migrate_preflight_checks_config_file_and_certificates(tmp_path):
         assert (done.returncode, "/no/jwt.key" in done.stderr) == (REFUSED, True), done.stderr
 
 
+def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")  # a real process, with its own command line
+    with local_cluster(["kvorum3.6"]) as cluster:
+        (member,) = cluster.members
+        flags = flags_of(member.flags())
+        settings = {name: flags[name] for name in flags if "url" in name or name == "data-dir"}
+        settings |= {"name": member.name, "max-wals": "3", "grpc-keepalive-timeout": "5s"}
+        (tmp_path / "etcd.yaml").write_text(yaml.safe_dump(settings))
+        member.extra_flags.append(f"--config-file={tmp_path}/etcd.yaml")
+        cluster.restart(0)
+        done = kvorum(*migrate(cluster, *back_to("3.6")))
+        assert done.returncode == REFUSED, done.stderr
+        for text in ('max-wals: "3" (write 3)', 'timeout: "5s" (write 5000000000)'):
+            assert text in done.stderr, done.stderr
+
+
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))
 @pytest.mark.parametrize(
     ("flag", "text"),

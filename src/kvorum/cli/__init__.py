@@ -11,8 +11,8 @@ Source: pid_namespaces(7).
 
 from __future__ import annotations
 
+import _signal as signal  # type: ignore[import-not-found]  # `signal` imports `enum`: several ms
 import os
-import signal
 import sys
 
 TYPE_CHECKING = False  # see kvorum.cli.shared
@@ -42,7 +42,7 @@ def die_of_interrupts() -> None:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
     if sys.platform != "win32" and is_init():
         for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
-            if signal.getsignal(number) is signal.SIG_DFL:
+            if signal.getsignal(number) == signal.SIG_DFL:
                 signal.signal(number, die_of)
 
 

@@ -8,19 +8,20 @@ Source: docs/facts/flags.md, "Flags" and "Variables and the file"; checked again
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from typing import Any
 
 from kvorum.aliases import describe_conflict
 from kvorum.config.config import Config
 from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS, GATES_FLAG, SUPPORTED
-from kvorum.config.gates import GATES_SINCE, gate_fields
-from kvorum.config.retired import flags_of, replace_retired
+from kvorum.config.gates import gate_fields, gate_warnings
+from kvorum.config.retired import flags_of, replace_retired, retired_warnings
 from kvorum.errors import ConfigError
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, parse_version, server_version
 
 _VERSION_FLAG = "emulated-version"
+_FREELIST = "backend-bbolt-freelist-type"
 _INITIAL_CLUSTER = "initial-cluster"
 _NO_MEMBERS = ","
 """Replaces an explicitly empty `--initial-cluster`.
@@ -46,7 +47,7 @@ def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
         flags[name].check_supported(one.value, one.text)
     renamed = _with_new_names(given)
     _check_one_bootstrap(renamed)
-    values: dict[str, Any] = {**_fields(renamed), **_gates(renamed)}
+    values: dict[str, Any] = {**_fields(renamed), **gate_fields(_gates(renamed), _version(given))}
     config = Config(**values)
     listens = "listen-client-urls" in given and "advertise-client-urls" not in given
     if listens and not from_file:
@@ -54,6 +55,14 @@ def assemble(given: Mapping[str, Given], *, from_file: bool = False) -> Config:
             "--advertise-client-urls is required when --listen-client-urls is set explicitly"
         )
     return config
+
+
+def no_effect_warnings(given: Mapping[str, Given]) -> Iterator[str]:
+    """Yield a warning for each setting that `assemble` has accepted and ignores."""
+    yield from retired_warnings(given)
+    yield from gate_warnings(_gates(replace_retired(given)), _version(given))
+    if _FREELIST in given and given[_FREELIST].value == "array":
+        yield f"--{_FREELIST}=array has no effect here: the database is LMDB, not bbolt"
 
 
 def _with_new_names(given: Mapping[str, Given]) -> dict[str, Given]:
@@ -124,4 +133,4 @@ def _gates(given: Mapping[str, Given]) -> dict[str, bool]:
                 f"please just use {new}"
             )
         chosen[gate] = one.value
-    return gate_fields(chosen, max(_version(given), GATES_SINCE))
+    return chosen

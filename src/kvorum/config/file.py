@@ -4,12 +4,18 @@ etcd converts the YAML to JSON and decodes that into a struct. So durations are 
 list is one string, a quoted number is an error, keys are case-insensitive, and unknown keys are
 ignored.
 
+People and templates also write `"100"` and `5s`. A value that can mean only one thing is rewritten
+to stock's form before it is decoded, and the rewrite is kept for whoever goes back to stock.
+
 Source: docs/facts/flags.md, "Variables and the file"; texts checked against 3.5.1.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Mapping
+import json
+import re
+from collections.abc import Callable, Mapping
+from contextlib import suppress
 from decimal import Decimal
 from pathlib import Path
 from typing import Any, NamedTuple
@@ -19,10 +25,11 @@ from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS
 from kvorum.config.go_yaml import load_yaml
 from kvorum.config.retired import flags_of
-from kvorum.config.values import NS_PER_S, parse_duration_ns
+from kvorum.config.values import NS_PER_S, parse_bool, parse_duration_ns
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
-from kvorum.option import Kind, listed
+from kvorum.option import Kind, Section, listed
+from kvorum.proto.flag_versions import is_file_key
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, server_version
 
 MAX_FILE_BYTES = 1 << 20
@@ -71,7 +78,8 @@ _DISCOVERY_FLAGS: Mapping[str, Any] = {
             "key": "discovery-key",
             "cacert": "discovery-cacert",
             "insecure-transport": "discovery-insecure-transport",
-            "insecure-skip-verify": "discovery-insecure-skip-tls-verify",
+            "insecure-skip-tls-verify": "discovery-insecure-skip-tls-verify",
+            "insecure-skip-verify": "discovery-insecure-skip-tls-verify",  # Kvorum's former key
         },
         "auth": {"username": "discovery-user", "password": "discovery-password"},
     },
@@ -82,6 +90,8 @@ Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and t
 """
 
 _EMULATED = "emulated-version"
+_SKIP_SAN = "experimental-peer-skip-client-san-verification"
+"""A key only in 3.6. It turns a check off, so it must not count where stock ignores it."""
 _SOCKET_OPTIONS = "socket-options"
 _OTHER_KEYS = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 """Keys whose names differ from their flags."""
@@ -90,7 +100,6 @@ NO_KEYS = frozenset(
         *(flag for keys in _SECURITY.values() for flag in keys.values()),
         "client-crl-file",
         "peer-crl-file",
-        "experimental-peer-skip-client-san-verification",
         "discovery-cacert",
         "discovery-cert",
         "discovery-dial-timeout",
@@ -121,10 +130,23 @@ _BOUNDS = {
     Kind.INT64: (-(2**63), 2**63 - 1),
     Kind.FLAG_DURATION: (-(2**63), 2**63 - 1),
 }
+_UNITS_NS = {"heartbeat-interval": 10**6, "election-timeout": 10**6, "auth-token-ttl": NS_PER_S}
+"""The times that are plain numbers in etcd, with their units."""
+_JOINED = frozenset({Kind.URLS, Kind.OPTIONAL_URLS, Kind.ORIGINS, Kind.HOSTS})
+"""Lists that are one comma-separated string in the file."""
 
 
 class UrlsError(ConfigError):
     """An invalid URL list in the file. etcd prints this to stderr instead of logging it."""
+
+
+class Rewrite(NamedTuple):
+    """A value that stock cannot decode, and the form that it needs."""
+
+    flag: Flag
+    key: str
+    value: Any
+    wanted: Any
 
 
 class FileSettings(NamedTuple):
@@ -133,6 +155,29 @@ class FileSettings(NamedTuple):
     given: dict[str, Given]
     unknown: list[str]
     """The unrecognized keys."""
+    rewrites: list[Rewrite]
+
+    def rejected_by_stock(self, version: Version) -> list[str]:
+        """Name each value that stops stock etcd of `version`, and say what to write instead."""
+        return [
+            f"{key}: {json.dumps(value)} (write {json.dumps(wanted)})"
+            for flag, key, value, wanted in self.rewrites
+            if flag.section is not Section.KVORUM
+            and flag.current_name != "frontend-workers"
+            and is_file_key(version, key.lower())
+        ]
+
+    def read(self, flag: Flag, key: str, value: Any, struct: str = _STRUCT) -> None:
+        """Set a flag to the value of `key`, a path in the file. A null leaves it unset."""
+        if value is None:
+            return
+        wanted = _in_stock_form(flag, value)
+        if wanted is not value:
+            self.rewrites.append(Rewrite(flag, key, value, wanted))
+        name = flag.name if struct == _STRUCT else key.lower()
+        field = f"struct field {struct}.{name} of type {flag.kind.go_type}"
+        decode = _DECODERS.get(flag.kind, _decode_string)
+        self.given[flag.name] = Given(decode(flag, wanted, field), _shown(wanted))
 
 
 def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> FileSettings:
@@ -156,31 +201,30 @@ def read_config_file(path: str, version: Version = DEFAULT_SERVER_VERSION) -> Fi
 
 
 def _settings(document: Mapping[str, Any], version: Version) -> FileSettings:
+    settings = FileSettings({}, [], [])
     for key, value in _items(document):
         if key.lower() == _EMULATED and value is not None:
-            version = server_version(
-                _decode(FLAGS[_EMULATED], _as_wanted(_EMULATED, value, version))
-            )
+            settings.read(FLAGS[_EMULATED], key, _as_wanted(_EMULATED, value, version))
+            version = server_version(settings.given[_EMULATED].value)
     flags = flags_of(version)
-    given: dict[str, Given] = {}
-    unknown: list[str] = []
     for key, value in _items(document):
         name = key.lower()
         name = _OTHER_KEYS.get(name, name)
         if name == _SOCKET_OPTIONS:
-            given.update(_socket_options(value, unknown))
+            _read_socket_options(settings, value)
         elif name in _SECURITY:
-            given.update(_security(name, value, flags, unknown))
+            _read_security(settings, name, value, flags)
         elif name == _DISCOVERY:
-            for flag, item in _discovery(value, _DISCOVERY_FLAGS, _DISCOVERY, unknown):
-                given[flag] = Given(_decode(FLAGS[flag], item), str(item))
-                FLAGS[flag].check_supported(given[flag].value, str(item))
-        elif name not in flags or name in NO_KEYS:
-            unknown.append(str(key))
-        elif value is not None:
-            item = _as_wanted(name, value, version)
-            given[name] = Given(_decode(flags[name], item), _shown(item))
-    return FileSettings(given, unknown)
+            _read_discovery(settings, _DISCOVERY, value, _DISCOVERY_FLAGS)
+        elif (
+            name not in flags
+            or name in NO_KEYS
+            or (name == _SKIP_SAN and not is_file_key(version, name))
+        ):
+            settings.unknown.append(key)
+        else:
+            settings.read(flags[name], key, _as_wanted(name, value, version))
+    return settings
 
 
 def _shown(value: Any) -> str:
@@ -198,8 +242,8 @@ def _as_wanted(name: str, value: Any, version: Version) -> Any:
         return str(value)
     if name == "auto-compaction-retention" and type(value) is int and version < Version(3, 3):
         return str(value)  # hours
-    if name == "log-output" and isinstance(value, str):  # a list only in 3.4
-        return value.split(",") if value else []
+    if name == "log-output" and isinstance(value, str) and (version < Version(3, 4) or not value):
+        return list(listed(value))
     if name in {"initial-cluster-state", "proxy"} and value == "":
         return flags_of(version)[name].default
     if name == "v2-deprecation" and isinstance(value, str):  # etcd does not check it in a file
@@ -207,78 +251,72 @@ def _as_wanted(name: str, value: Any, version: Version) -> Any:
     return value
 
 
-def _discovery(
-    value: Any, flags: Mapping[str, Any], where: str, unknown: list[str]
-) -> Iterator[tuple[str, Any]]:
-    """Yield the flags that `discovery-config` sets, and add other keys to `unknown`."""
-    if value is None:
-        return
-    if not isinstance(value, dict):
-        struct = "v3discovery.DiscoveryConfig"
-        raise _decode_error(value, f"struct field {_STRUCT}.{where} of type {struct}")
-    for key, item in _items(value):
-        known = flags.get(str(key).lower())
+def _in_stock_form(flag: Flag, value: Any) -> Any:
+    """Return what stock needs in place of `value`, or `value` itself, to be decoded or rejected."""
+    if flag.name == "auto-compaction-retention" and type(value) is int:
+        return str(value)
+    if flag.kind in _JOINED and type(value) is list and all(type(one) is str for one in value):
+        return ",".join(value)
+    if not isinstance(value, str) or not value:  # an empty one is a template's missing variable
+        return value
+    if flag.kind in {Kind.STRINGS, Kind.ENDPOINTS}:
+        return value.split(",")
+    if flag.kind is Kind.BOOL:
+        with suppress(ConfigError):
+            return parse_bool(value)
+    if flag.kind in _BOUNDS:
+        # In quotes, a leading zero may or may not mean octal.
+        if re.fullmatch(r"0|-?[1-9][0-9]{0,19}", value):
+            return int(value)
+        unit_ns = 1 if flag.kind is Kind.FLAG_DURATION else _UNITS_NS.get(flag.name)
+        with suppress(ConfigError):
+            if unit_ns and (duration_ns := parse_duration_ns(value)) % unit_ns == 0:
+                return duration_ns // unit_ns
+    return value
+
+
+def _section(value: Any, key: str, go_type: str) -> list[tuple[str, Any]]:
+    """Return the items of a section, which may be null."""
+    if value is not None and not isinstance(value, dict):
+        raise _decode_error(value, f"struct field {_STRUCT}.{key} of type {go_type}")
+    return _items(value or {})
+
+
+def _read_discovery(settings: FileSettings, path: str, value: Any, keys: Mapping[str, Any]) -> None:
+    for key, item in _section(value, path, "v3discovery.DiscoveryConfig"):
+        known = keys.get(key.lower())
         if isinstance(known, Mapping):
-            yield from _discovery(item, known, f"{where}.{key}", unknown)
+            _read_discovery(settings, f"{path}.{key}", item, known)
         elif known is None:
-            unknown.append(f"{where}.{key}")
-        elif item is not None:
-            yield known, item
+            settings.unknown.append(f"{path}.{key}")
+        else:
+            settings.read(FLAGS[known], f"{path}.{key}", item)
 
 
-def _socket_options(value: Any, unknown: list[str]) -> dict[str, Given]:
-    """Return the flags that `socket-options` sets, and add other keys to `unknown`."""
-    if value is None:
-        return {}
-    if not isinstance(value, dict):
-        where = f"struct field {_STRUCT}.{_SOCKET_OPTIONS} of type transport.SocketOpts"
-        raise _decode_error(value, where)
-    given = {}
-    for key, item in _items(value):
-        option = str(key).lower()
-        name = f"socket-{option}"
-        if name not in FLAGS:
-            unknown.append(f"{_SOCKET_OPTIONS}.{key}")
-        if name not in FLAGS or item is None:
-            continue
-        field = f"struct field SocketOpts.{_SOCKET_OPTIONS}.{option} of type bool"
-        given[name] = Given(_decode_bool(FLAGS[name], item, field), str(item).lower())
-    return given
+def _read_socket_options(settings: FileSettings, value: Any) -> None:
+    for key, item in _section(value, _SOCKET_OPTIONS, "transport.SocketOpts"):
+        if flag := FLAGS.get(f"socket-{key.lower()}"):
+            settings.read(flag, f"{_SOCKET_OPTIONS}.{key}", item, "SocketOpts")
+        else:
+            settings.unknown.append(f"{_SOCKET_OPTIONS}.{key}")
 
 
-def _security(
-    section: str, value: Any, flags: Mapping[str, Flag], unknown: list[str]
-) -> dict[str, Given]:
-    """Return the flags that a TLS section sets, and add other keys to `unknown`."""
-    if value is None:
-        return {}
-    if not isinstance(value, dict):
-        where = f"struct field {_STRUCT}.{section} of type embed.securityConfig"
-        raise _decode_error(value, where)
-    given = {}
-    for key, item in _items(value):
-        name = str(key).lower()
-        flag = flags.get(_SECURITY[section].get(name, ""))
-        if flag is None and name in _NOT_FOR_CLIENTS and item:
+def _read_security(
+    settings: FileSettings, section: str, value: Any, flags: Mapping[str, Flag]
+) -> None:
+    for key, item in _section(value, section, "embed.securityConfig"):
+        if flag := flags.get(_SECURITY[section].get(key.lower(), "")):
+            settings.read(flag, f"{section}.{key}", item, "securityConfig")
+        elif key.lower() in _NOT_FOR_CLIENTS and item:
             raise not_supported(f"{section}: {key}")
-        if flag is None:
-            unknown.append(f"{section}.{key}")
-        elif item is not None:
-            field = f"struct field securityConfig.{section}.{name} of type {flag.kind.go_type}"
-            decode = _DECODERS.get(flag.kind, _decode_string)
-            given[flag.name] = Given(decode(flag, item, field), str(item))
-    return given
-
-
-def _decode(flag: Flag, value: Any) -> Any:
-    """Decode a file value to what `Flag.parse` would return."""
-    field = f"struct field {_STRUCT}.{flag.name} of type {flag.kind.go_type}"
-    return _DECODERS.get(flag.kind, _decode_string)(flag, value, field)
+        else:
+            settings.unknown.append(f"{section}.{key}")
 
 
 def _decode_string(flag: Flag, value: Any, field: str) -> Any:
     if not isinstance(value, str):
-        raise _decode_error(value, field)
+        is_scalar = isinstance(value, int | float)
+        raise _decode_error(value, field, hint="; put it in quotes" if is_scalar else "")
     _check_text(flag, value)
     if flag.kind in {Kind.URLS, Kind.OPTIONAL_URLS}:
         return _decode_urls(flag, value)
@@ -330,9 +368,8 @@ def _decode_number(flag: Flag, value: Any, field: str) -> int | float:
     if type(value) in {int, float} and not (isinstance(value, int) and low <= value <= high):
         raise _decode_error(value, field, show_number=True)
     if type(value) is not int:
-        raise _decode_error(
-            value, field, hint=_in_ns(value) if flag.kind is Kind.FLAG_DURATION else ""
-        )
+        is_duration = flag.kind is Kind.FLAG_DURATION
+        raise _decode_error(value, field, hint="; write it as in 5s" if is_duration else "")
     return value / NS_PER_S if flag.kind is Kind.FLAG_DURATION else value
 
 
@@ -342,14 +379,6 @@ _DECODERS: dict[Kind, Callable[[Flag, Any, str], Any]] = {
     Kind.ENDPOINTS: _decode_strings,
     **dict.fromkeys(_BOUNDS, _decode_number),
 }
-
-
-def _in_ns(value: Any) -> str:
-    """Return a hint with the nanosecond equivalent of a duration such as `10m`."""
-    try:
-        return f"; write it in nanoseconds: {parse_duration_ns(str(value))}"
-    except ConfigError:
-        return "; write a number of nanoseconds"
 
 
 def _decode_error(

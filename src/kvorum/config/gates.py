@@ -23,8 +23,8 @@ GATES_SINCE = Version(3, 6)
 class Gate(NamedTuple):
     """An etcd feature gate.
 
-    `field` is the `Config` field that it sets. If it is empty, the gate is fixed at its default and
-    `help` says why. `flag` is the older flag that the gate replaces.
+    `field` is the `Config` field that it sets. If it is empty, the gate only tunes stock's
+    internals: it is ignored, and `help` says why. `flag` is the older flag that the gate replaces.
     """
 
     default: bool
@@ -92,26 +92,32 @@ def gate_fields(chosen: Mapping[str, bool], version: Version) -> dict[str, bool]
         version: The emulated version. Newer gates are unknown.
 
     Raises:
-        ConfigError: A gate is unknown, or a fixed gate is changed.
+        ConfigError: A gate is unknown.
     """
-    known = {name: gate for name, gate in GATES.items() if gate.since <= version}
-    fields: dict[str, bool] = {}
+    values = _values(chosen, version)
+    return {GATES[name].field: value for name, value in values.items() if GATES[name].field}
+
+
+def gate_warnings(chosen: Mapping[str, bool], version: Version) -> Iterator[str]:
+    """Yield a warning for each ignored gate that is changed. The arguments are `gate_fields`'."""
+    for name, value in _values(chosen, version).items():
+        gate = GATES[name]
+        if not gate.field and value != gate.default:
+            yield (
+                f"feature gate {name}={str(value).lower()} only tunes the internals of stock etcd, "
+                f"and has no effect here: {gate.help}"
+            )
+
+
+def _values(chosen: Mapping[str, bool], version: Version) -> dict[str, bool]:
+    """Return the value of each gate that is set, by its name or by its stage."""
+    known = {name: gate for name, gate in GATES.items() if gate.since <= max(version, GATES_SINCE)}
     for name in chosen:
         if name not in known and name not in ALL_OF_STAGE:
             raise ConfigError(f"unrecognized feature gate: {name}")
-    for name, gate in known.items():
-        value = chosen.get(name)
-        for every, stage in ALL_OF_STAGE.items():
-            if value is None and every in chosen and stage == gate.stage:
-                value = chosen[every]
-        if value is None:
-            continue
-        if gate.field:
-            fields[gate.field] = value
-        elif value != gate.default:
-            shown = str(value).lower()
-            raise ConfigError(f"feature gate {name}={shown} has no effect here: {gate.help}")
-    return fields
+    by_stage = {stage: chosen[every] for every, stage in ALL_OF_STAGE.items() if every in chosen}
+    values = {name: chosen.get(name, by_stage.get(gate.stage)) for name, gate in known.items()}
+    return {name: value for name, value in values.items() if value is not None}
 
 
 def feature_values(config: Config) -> dict[str, dict[tuple[str, ...], float]]:

@@ -8,6 +8,10 @@ and the count. One chunk is in memory at a time. It ends at `bytes_target` or af
 which keeps event loop pauses short. While deleted keys are skipped, an empty chunk that is not the
 last marks a yield point and is not sent.
 
+A sort target without an order sorts a Range in ascending order, and stock lets it pass here. Its
+chunks are then sorted one by one, and lose keys. We answer as Range does if that is a small read,
+and otherwise reject it like any other order.
+
 Source: etcd 3.7 (documentation of RangeStream, and what its server sends).
 """
 
@@ -27,6 +31,7 @@ from kvorum.mvcc.requests import (
     encoded_kvs,
     is_filtered,
     range_bound,
+    range_inline,
     range_tail,
 )
 from kvorum.mvcc.store import Store
@@ -38,6 +43,7 @@ KEYS_FIRST: Final = 10
 """Keys in the first chunk, which is small for low latency."""
 KEYS_MAX: Final = 2048
 """The most keys in a chunk."""
+_NO_SORTING: Final = "RangeStream does not support custom sort orders"
 
 
 def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
@@ -50,7 +56,7 @@ def check_range_stream(request: RangeRequest, rules: Rules = V3_6) -> None:
     check_range(request, rules)
     by_key = request.sort_target == SORT_BY_KEY and request.sort_order == SORT_ASCEND
     if request.sort_order != SORT_NONE and not by_key:
-        raise StatusError(Code.UNIMPLEMENTED, "RangeStream does not support custom sort orders")
+        raise StatusError(Code.UNIMPLEMENTED, _NO_SORTING)
     if is_filtered(request):
         raise StatusError(Code.UNIMPLEMENTED, "RangeStream does not support revision filters")
 
@@ -68,6 +74,7 @@ class RangeChunks:
 
         Raises:
             FutureRevisionError, CompactedError
+            StatusError: Unimplemented, for a range that is too large to sort.
         """
         self._store = store
         self._bytes_target = bytes_target
@@ -81,7 +88,13 @@ class RangeChunks:
         self._revision = request.revision if request.revision > 0 else self.newest
         self.is_last = False
         store.check_readable(self._revision, self.newest)
-        store.counters.ranges += 1
+        self._sorted: bytes | None = None
+        if request.sort_target == SORT_BY_KEY or request.count_only:
+            store.counters.ranges += 1
+        else:
+            self._sorted = range_inline(store, request, b"")
+            if self._sorted is None:
+                raise StatusError(Code.UNIMPLEMENTED, _NO_SORTING)
         self._steps = self._read()
 
     def __iter__(self) -> Iterator[bytes]:
@@ -105,6 +118,10 @@ class RangeChunks:
 
     def _read(self) -> Iterator[bytes | None]:
         """Yield each chunk, and None after each step in between."""
+        if self._sorted is not None:
+            self.is_last = True
+            yield self._sorted
+            return
         counting = begin_count(self._store, self._next, self._end, self._revision)
         try:
             while True:

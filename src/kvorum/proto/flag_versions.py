@@ -84,10 +84,41 @@ FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
 }
 """The flags that accept fewer values since a version, with the remaining values."""
 
+_FILE_KEYS_SINCE_3_6 = frozenset(
+    {
+        *_RENAMED,
+        "discovery-config",
+        "experimental-peer-skip-client-san-verification",
+        "experimental-warning-unary-request-duration",
+        "max-learners",
+        "skip-client-san-verification",
+    }
+)
+_NO_FILE_KEYS = frozenset(
+    {"discovery-config.client.secure.insecure-skip-verify", "experimental-snapshot-catchup-entries"}
+)
+"""Spellings that only Kvorum reads."""
+
 
 def removed_in(flag: str) -> Version:
     """Return the version that removed a flag of `REMOVED_FLAGS`."""
     return min(version for version, flags in REMOVED_FLAGS.items() if flag in flags)
+
+
+def is_file_key(version: Version, key: str) -> bool:
+    """Return whether stock reads one of its keys at `version`. It ignores the others.
+
+    Args:
+        version: 3.5 or later. For earlier ones, the answer is also true for keys added by 3.5.
+        key: such as `max-wals` or `peer-transport-security.auto-tls`.
+    """
+    if key in _NO_FILE_KEYS or any(
+        since <= version and key in flags for since, flags in REMOVED_FLAGS.items()
+    ):
+        return False
+    if key == "experimental-snapshot-catch-up-entries":  # unlike its flag
+        return version < Version(3, 7)
+    return version >= Version(3, 6) or _FILE_KEYS_SINCE_3_6.isdisjoint(key.split("."))
 
 
 def takes_value(version: Version, flag: str, value: str) -> bool:

@@ -270,8 +270,8 @@ class StorageOptions(Options):
     backend_bbolt_freelist_type = unsupported(
         "map",
         Section.MEMBER,
-        "Only 'map' is accepted: the backend is LMDB, which has a single freelist type.",
-        inert=("",),
+        "No effect: the backend is LMDB, which has a single freelist type.",
+        inert=("", "array"),
         refusal="--backend-bbolt-freelist-type={} has no effect here: the database is LMDB, not "
         "bbolt; remove the flag",
     )

@@ -184,14 +184,14 @@ def case_of(flag: Flag) -> Case:
 
 
 WRONG_IN_FILE: dict[Kind, tuple[str, str]] = {
-    Kind.BOOL: ("'true'", "string"),
-    Kind.UINT: ("'7'", "string"),
+    Kind.BOOL: ("'maybe'", "string"),
+    Kind.UINT: ("'07'", "string"),
     Kind.UINT64: ("-7", "number -7"),
     Kind.UINT32: ("4294967296", "number 4294967296"),
-    Kind.INT: ("'7'", "string"),
+    Kind.INT: ("''", "string"),
     Kind.INT64: ("[]", "array"),
-    Kind.FLAG_DURATION: ("7s", "string"),
-    Kind.STRINGS: ("x", "string"),
-    Kind.ENDPOINTS: ("x", "string"),
+    Kind.FLAG_DURATION: ("7 s", "string"),
+    Kind.STRINGS: ("{}", "object"),
+    Kind.ENDPOINTS: ("{}", "object"),
 }
 """A value of the wrong type, as YAML, and what Go's decoder calls it; else it is a number."""

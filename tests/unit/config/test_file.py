@@ -58,6 +58,32 @@ def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
     assert config.initial_cluster == ""  # follows the name
 
 
+@pytest.mark.parametrize(
+    ("written", "wanted"),
+    [
+        ('snapshot-count: "5000"', "5000"),
+        ("grpc-keepalive-interval: 1m30s", "90000000000"),
+        ('grpc-keepalive-interval: "7000000000"', "7000000000"),
+        ("election-timeout: 2.5s", "2500"),
+        ("auth-token-ttl: 10m", "600"),
+        ('pre-vote: "False"', "false"),
+        ("auto-compaction-retention: 5", '"5"'),
+        ("log-outputs: stdout,stderr", '["stdout", "stderr"]'),
+        ("cors: [http://a:1, http://b:1]", '"http://a:1,http://b:1"'),
+    ],
+)
+def test_value_as_people_write_it_is_read_and_named(
+    written: str, wanted: str, tmp_path: Path
+) -> None:
+    key = written.partition(":")[0]
+    default, in_stock_form = load(tmp_path, ""), load(tmp_path, f"{key}: {wanted}")
+    config = load(tmp_path, written)
+    assert config == in_stock_form != default
+    (named,) = read_config_file(str(tmp_path / "etcd.yml")).rejected_by_stock(config.version)
+    assert named.startswith(f"{key}: ")
+    assert named.endswith(f" (write {wanted})")
+
+
 def test_empty_file_gives_defaults(tmp_path: Path) -> None:
     assert load(tmp_path, "") == load(tmp_path, "{}\n")
 
@@ -66,19 +92,13 @@ def test_empty_file_gives_defaults(tmp_path: Path) -> None:
     ("text", "refusal"),
     [
         (
-            "grpc-keepalive-interval: 10s",
-            f"{_DECODING} string into Go struct field "
-            "configYAML.grpc-keepalive-interval of type time.Duration; "
-            "write it in nanoseconds: 10000000000",
-        ),
-        (
             "grpc-keepalive-interval: soon",
             f"{_DECODING} string into Go struct field "
             "configYAML.grpc-keepalive-interval of type time.Duration; "
-            "write a number of nanoseconds",
+            "write it as in 5s",
         ),
         (
-            'heartbeat-interval: "100"',
+            "heartbeat-interval: 1500us",
             f"{_DECODING} string into Go struct field configYAML.heartbeat-interval of type uint",
         ),
         (
@@ -96,18 +116,22 @@ def test_empty_file_gives_defaults(tmp_path: Path) -> None:
             f"{_DECODING} string into Go struct field configYAML.snapshot-count of type uint64",
         ),
         ("name: [a]", f"{_DECODING} array into Go struct field configYAML.name of type string"),
-        ("name: 3", f"{_DECODING} number into Go struct field configYAML.name of type string"),
         (
-            'pre-vote: "true"',
+            "name: 3",
+            f"{_DECODING} number into Go struct field "
+            "configYAML.name of type string; put it in quotes",
+        ),
+        (
+            'pre-vote: ""',
             f"{_DECODING} string into Go struct field configYAML.pre-vote of type bool",
         ),
         (
-            "auto-compaction-retention: 5",
+            "auto-compaction-retention: 1.5",
             f"{_DECODING} number into Go struct field "
-            "configYAML.auto-compaction-retention of type string",
+            "configYAML.auto-compaction-retention of type string; put it in quotes",
         ),
         (
-            "log-outputs: stderr",
+            "log-outputs: ''",
             f"{_DECODING} string into Go struct field configYAML.log-outputs of type []string",
         ),
         (
@@ -116,7 +140,7 @@ def test_empty_file_gives_defaults(tmp_path: Path) -> None:
             "configYAML.client-transport-security of type embed.securityConfig",
         ),
         (
-            "listen-client-urls: [http://127.0.0.1:1]",
+            "listen-client-urls: [1]",
             f"{_DECODING} array into Go struct field configYAML.listen-client-urls of type string",
         ),
         ("- a", f"{_DECODING} array into Go value of type embed.configYAML"),
@@ -275,3 +299,11 @@ def test_list_of_only_empty_allowed_names_does_not_admit_everyone(key: str, tmp_
     for unset in ("[]", "", '[""]\nemulated-version: "3.4"', '[""]\n  client-cert-auth: false'):
         config = load(tmp_path, section + unset)
         assert config.peer_cert_allowed_cn == config.peer_cert_allowed_hostname == ()
+
+
+@pytest.mark.parametrize("version", ["3.5", "3.6", "3.7"])
+def test_old_key_skips_the_san_check_only_where_stock_reads_it(
+    version: str, tmp_path: Path
+) -> None:
+    text = f"emulated-version: {version}\nexperimental-peer-skip-client-san-verification: true"
+    assert load(tmp_path, text).peer_skip_client_san_verification == (version == "3.6")

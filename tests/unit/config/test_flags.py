@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 import kvorum
-from kvorum.config.assemble import Given, assemble
+from kvorum.config.assemble import Given, assemble, no_effect_warnings
 from kvorum.config.config import Config
 from kvorum.config.flags import FLAGS, IGNORED, SUPPORTED
 from kvorum.config.gates import GATES, feature_values
@@ -131,6 +131,7 @@ def test_invalid_gate_is_rejected(text: str, refusal: str) -> None:
 def test_fixed_gate_accepts_its_actual_value() -> None:
     gates = "AllAlpha=false, TxnModeWriteWithSharedBuffer=true,InitialCorruptCheck=false"
     assert assemble(given(feature_gates=gates)) == assemble({})
+    assert not list(no_effect_warnings(given(feature_gates=gates)))
 
 
 @pytest.mark.parametrize(
@@ -138,11 +139,14 @@ def test_fixed_gate_accepts_its_actual_value() -> None:
     [
         ("feature-gates", "TxnModeWriteWithSharedBuffer=false"),
         ("experimental-txn-mode-write-with-shared-buffer", "false"),
+        ("backend-bbolt-freelist-type", "array"),
     ],
 )
-def test_gate_without_effect_is_rejected_with_the_reason(flag: str, text: str) -> None:
-    with pytest.raises(ConfigError, match=r"^feature gate \w+=(true|false) has no effect here: ."):
-        assemble({flag: Given(FLAGS[flag].parse(text), text)})
+def test_gate_without_effect_is_accepted_with_a_warning(flag: str, text: str) -> None:
+    chosen = {flag: Given(FLAGS[flag].parse(text), text)}
+    assert assemble(chosen) == assemble({})
+    (warning,) = no_effect_warnings(chosen)
+    assert " has no effect here: " in warning
 
 
 def test_gate_is_known_only_from_its_version_on() -> None:
@@ -162,10 +166,13 @@ def test_stage_wide_setting_spares_named_gates() -> None:
     assert (config.initial_corrupt_check, config.set_member_local_addr) == (True, True)
     assert not config.lease_checkpoint
     assert config.stop_grpc_service_on_defrag is False
-    with pytest.raises(ConfigError, match="PriorityRequest=true has no effect here"):
-        assemble(given(feature_gates="AllAlpha=true", emulated_version="3.7"))
-    with pytest.raises(ConfigError, match="TxnModeWriteWithSharedBuffer=false has no effect"):
-        assemble(given(feature_gates="AllBeta=false"))
+    stages = given(feature_gates="AllAlpha=true,AllBeta=false", emulated_version="3.7")
+    assert assemble(stages).lease_checkpoint
+    assert [warning.split()[2] for warning in no_effect_warnings(stages)] == [
+        "FastLeaseKeepAlive=false",
+        "PriorityRequest=true",
+        "TxnModeWriteWithSharedBuffer=false",
+    ]
 
 
 def test_compaction_mode_is_unchecked_while_compaction_is_off() -> None:

@@ -108,7 +108,7 @@ def test_invalid_value_is_rejected_with_reason(flag: Flag) -> None:
 
 def wrong_in_file(flag: Flag) -> tuple[str, str]:
     """A line of a file with a value of the wrong type, and the refusal."""
-    yaml, shown = WRONG_IN_FILE.get(flag.kind, ("7", "number"))
+    yaml, shown = WRONG_IN_FILE.get(flag.kind, ("true", "bool"))
     return f"{flag.name}: {yaml}\n", (
         f"error unmarshaling JSON: while decoding JSON: json: cannot unmarshal {shown} into Go "
         f"struct field configYAML.{flag.name} of type {flag.kind.go_type}"
@@ -120,7 +120,9 @@ def test_value_of_the_wrong_type_in_the_file_is_rejected(flag: Flag, tmp_path: P
     path = tmp_path / "etcd.yml"
     line, refusal = wrong_in_file(flag)
     if flag.kind is Kind.FLAG_DURATION:
-        refusal += "; write it in nanoseconds: 7000000000"
+        refusal += "; write it as in 5s"
+    elif flag.kind not in WRONG_IN_FILE:
+        refusal += "; put it in quotes"
     path.write_text(line)
     expected = (0, "") if flag.name in NO_KEYS else (1, refusal)
     assert refusal_of(f"--config-file={path}") == expected

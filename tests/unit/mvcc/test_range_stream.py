@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, EmptyKeyError, FutureRevisionError, StatusError
 from kvorum.mvcc.range_stream import KEYS_MAX, RangeChunks, check_range_stream
+from kvorum.mvcc.requests import apply_range
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.unit.mvcc.stores import Client, open_client
 
@@ -195,3 +196,19 @@ def test_random_stream_equals_range(
         revision = max(client.store.revision - back, 1)
         request = {"key": start, "range_end": end, "limit": limit, "revision": revision}
         assert merged(chunks(client, bytes_target=target, **request)) == client.range(**request)
+
+
+@pytest.mark.parametrize("target", ["VERSION", "CREATE", "MOD", "VALUE"])
+def test_sort_target_without_order_sorts_as_range_or_is_rejected(
+    client: Client, target: str
+) -> None:
+    for number in (7, 3, 14, 3, 9, 0, 12, 5, 1, 13, 8, 2, 11, 4, 10, 6):
+        client.put(b"s%02d" % number, b"%d" % (number * 7 % 5))
+    fields: dict[str, Any] = {"key": b"s", "range_end": b"t", "sort_target": target}
+    for limit in (0, 12):
+        wanted = apply_range(client.store, RangeRequest(**fields, limit=limit))
+        assert merged(chunks(client, **fields, limit=limit)) == RangeResponse.FromString(wanted)
+    for number in range(100):
+        client.put(b"s%03d" % number, bytes(64 * KIB))
+    with pytest.raises(StatusError, match="does not support custom sort orders"):
+        chunks(client, **fields)

@@ -15,12 +15,12 @@ from collections.abc import Container, Iterable, Mapping, MutableMapping, Sequen
 from dataclasses import dataclass, field
 
 from kvorum.cli.etcd.help import USAGE, help_text, version_text
-from kvorum.config.assemble import assemble
+from kvorum.config.assemble import assemble, no_effect_warnings
 from kvorum.config.config import Config
 from kvorum.config.deprecated import DEPRECATED, DEPRECATED_SINCE
 from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS, IGNORED
-from kvorum.config.retired import RETIRED, flags_of, retired_warnings, why_undefined
+from kvorum.config.retired import RETIRED, flags_of, why_undefined
 from kvorum.config.values import parse_bool
 from kvorum.errors import ConfigError, KvorumError
 from kvorum.golang.quote import quote
@@ -153,6 +153,8 @@ def _from_file(path: str, line: CommandLine, environ: Mapping[str, str], log: Lo
     )
     if settings.unknown:
         log.warn("ignored unknown keys of the configuration file", path=path, keys=settings.unknown)
+    if rejected := settings.rejected_by_stock(config.version):
+        log.warn("stock etcd would reject values of the configuration file", values=rejected)
     _warn_deprecated(settings.given, config, log)
     _warn_unused(line.given, environ, beside, log)
     return config
@@ -174,8 +176,8 @@ def _warn_unused(
 
 
 def _warn_deprecated(given: Mapping[str, Given], config: Config, log: Logger) -> None:
-    """Warn about ignored old flags, and about those that the emulated version deprecates."""
-    for warning in retired_warnings(given):
+    """Warn about ignored settings, and about flags that the emulated version deprecates."""
+    for warning in no_effect_warnings(given):
         log.warn(warning)
     for name in given:
         if name in DEPRECATED and config.version >= DEPRECATED_SINCE:

@@ -160,6 +160,7 @@ ENDPOINT = Group(
         "status": f"{_COMMANDS}.endpoint:status",
     },
 )
+flag("cluster", BOOL, False, "use all members of the cluster instead of --endpoints")(ENDPOINT)
 
 MEMBER = Group(
     "member",

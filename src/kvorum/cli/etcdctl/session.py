@@ -6,11 +6,12 @@ import asyncio
 import logging
 import os
 from collections.abc import Awaitable, Callable
+from contextvars import ContextVar
 from dataclasses import dataclass
 
+from kvorum import ETCD_VERSION
 from kvorum.cli.etcdctl.connection_errors import describe_attempt
 from kvorum.cli.etcdctl.display import Display, display_of
-from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.shared.cobra import Context
 from kvorum.cli.shared.connection import (
     new_client,
@@ -19,6 +20,7 @@ from kvorum.cli.shared.connection import (
 )
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import LogLine, Stamp
+from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, Failure, describe
@@ -29,6 +31,8 @@ Body = Callable[["Session"], Awaitable[None]]
 
 HEX_FORMS = ("fields", "json")
 """Output formats in which the effect of --hex changed in 3.6."""
+_IS_QUIET = ContextVar("is_quiet", default=False)
+"""Set during a call that stock would not make, so that its failure is not logged."""
 
 # Stock etcdctl prints nothing about reconnects and lost locks.
 logging.getLogger("kvorum.client").addHandler(logging.NullHandler())
@@ -47,16 +51,21 @@ class Session:
         """The value of `--command-timeout`."""
         return self.settings.command_timeout_s
 
-    async def is_new(self) -> bool:
-        """Return whether to use the output of etcdctl 3.6, by querying the member's version.
+    async def learn_version(self, *forms: str, endpoint: str | None = None) -> None:
+        """Ask for the member's version, once, if the output has one of these formats.
 
-        For responses that carry no version; see `kvorum.cli.etcdctl.display.output_version`.
+        For responses that carry no version; see `kvorum.cli.shared.output_version`.
         """
+        if self.display.name not in forms or self.display.version:
+            return
+        quiet = _IS_QUIET.set(True)
         try:
-            status = await self.client.maintenance.status(timeout_s=self.timeout_s)
+            status = await self.client.maintenance.status(endpoint, timeout_s=self.timeout_s)
+            self.display.version = status.version
         except WireError:
-            return True  # only the wording depends on it
-        return is_new(status.version)
+            self.display.version = ETCD_VERSION  # only the form of the output depends on it
+        finally:
+            _IS_QUIET.reset(quiet)
 
 
 def run(
@@ -93,8 +102,9 @@ async def _run(settings: Settings, display: Display, body: Body) -> None:
         await log_in(client)
         try:
             session = Session(settings, display, client)
-            if settings.hex and display.name in HEX_FORMS:
-                display.hex_ids = await session.is_new()
+            if settings.hex:  # first, because the command may remove the member
+                await session.learn_version(*HEX_FORMS)
+                display.hex_ids = is_since(V3_6, display.version)
             await body(session)
         except WireError as error:
             raise CommandError(Exit.ERROR, describe(error)) from error
@@ -129,6 +139,8 @@ def make_client(
     target = endpoints[0].partition("://")[2] or endpoints[0]
 
     def log_failure(failure: Failure) -> None:
+        if _IS_QUIET.get():
+            return
         line = LogLine("warn", stamp, logger=logger, caller="v3/retry_interceptor.go:62")
         line.add("msg", "retrying of unary invoker failed")
         line.add("target", f"etcd-endpoints://{id(client):#x}/{target}")

@@ -79,6 +79,7 @@ def _run_with_library(
         response = await session.client.transport.unary(
             method, method.request(**fields), timeout_s=session.timeout_s, first=first
         )
+        await session.learn_version("table")
         show(session.display, response)
 
     run_with(settings, body)

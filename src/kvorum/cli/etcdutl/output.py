@@ -30,6 +30,8 @@ class Result:
     headings: Sequence[str]
     json: Mapping[str, int | str]
     fields: Mapping[str, int | str]
+    is_boxed: bool = False
+    """Whether a table has the borders of 3.7."""
 
 
 def check_format(form: str) -> None:
@@ -59,7 +61,7 @@ def print_result(form: str, result: Result) -> None:
         case "table":
             from kvorum.cli.shared.grid import render  # noqa: PLC0415 - imported on demand
 
-            write_text(render(result.headings, [result.cells]))
+            write_text(render(result.headings, [result.cells], is_boxed=result.is_boxed))
         case "json":
             from kvorum.golang.json import encode  # noqa: PLC0415
 

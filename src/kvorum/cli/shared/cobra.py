@@ -252,7 +252,7 @@ def distance(one: str, other: str) -> int:
 class ResolvedCommand:
     """A resolved command, its path from the root, and the rest of the command line."""
 
-    __slots__ = ("command", "line", "path", "unknown")
+    __slots__ = ("command", "group_flags", "line", "path", "unknown")
 
     def __init__(
         self,
@@ -260,20 +260,23 @@ class ResolvedCommand:
         command: Command | Group,
         line: list[str],
         unknown: str | None = None,
+        group_flags: Sequence[Flag] = (),
     ) -> None:
         self.path, self.command, self.line = path, command, line
         self.unknown = unknown
         """The argument in a subcommand's position that names none."""
+        self.group_flags = group_flags
+        """The flags of the groups between the root and the command, which it inherits."""
 
 
 def find(root: Group, line: Sequence[str]) -> ResolvedCommand:
     """Resolve the command that a command line selects."""
     path: list[str] = []
     command: Command | Group = root
-    known = flags_of(root)
+    inherited: list[Flag] = []
     rest = list(line)
     while isinstance(command, Group):
-        words = _word_positions(rest, [HELP_FLAG, *known, *flags_of(command)])
+        words = _word_positions(rest, [HELP_FLAG, *root.flags, *inherited, *command.flags])
         if not words:
             break
         name = command.named(rest[words[0]])
@@ -283,8 +286,9 @@ def find(root: Group, line: Sequence[str]) -> ResolvedCommand:
             break  # in etcd's programs a group prints its help, whatever follows
         del rest[words[0]]
         path.append(name)
+        inherited += [] if command is root else command.flags
         command = command.child(name)
-    return ResolvedCommand(tuple(path), command, rest)
+    return ResolvedCommand(tuple(path), command, rest, group_flags=inherited)
 
 
 def _word_positions(line: Sequence[str], flags: Iterable[Flag]) -> list[int]:

@@ -42,7 +42,7 @@ def candidates(root: Group, line: str) -> Candidates:
     found = find(root, words)
     if found.unknown is not None or "--" in words:
         return Candidates()
-    flags = (HELP_FLAG, *flags_of(root), *flags_of(found.command))
+    flags = (HELP_FLAG, *flags_of(root), *found.group_flags, *flags_of(found.command))
     known = {name: flag for flag in flags for name in (flag.name, *flag.aliases)}
     awaited = _awaiting_value(words, known)
     if awaited is not None:

@@ -1,8 +1,10 @@
-"""ASCII tables for `--write-out=table`: centered headers, right-aligned cells.
+"""Tables for `--write-out=table`: centered headers, right-aligned cells.
 
-A cell wider than 30 columns is wrapped at word boundaries, into lines as even as possible.
+A cell wider than 30 columns is wrapped at word boundaries, into lines as even as possible. etcd
+3.7 draws the borders with box-drawing characters instead of ASCII, and does not wrap.
 
-Source: olekukonko/tablewriter 0.0.5 (SetAlignment(ALIGN_RIGHT)), as in stock etcdctl 3.5.1.
+Source: olekukonko/tablewriter 0.0.5 (SetAlignment(ALIGN_RIGHT)), as in stock etcdctl 3.5.1;
+the output of stock etcdctl 3.7.
 """
 
 from __future__ import annotations
@@ -14,26 +16,32 @@ from itertools import zip_longest
 WRAP_COLUMNS = 30
 
 
-def render(headings: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
-    """Draw a table. `headings` are printed in capitals."""
-    cells = [[wrap(cell) for cell in row] for row in rows]
+def render(
+    headings: Sequence[str], rows: Sequence[Sequence[str]], *, is_boxed: bool = False
+) -> str:
+    """Draw a table. `headings` are printed in capitals; `is_boxed` selects the style of 3.7."""
+    cells = [[cell.split("\n") if is_boxed else wrap(cell) for cell in row] for row in rows]
+    measure = _longest_line if is_boxed else _columns
     widths = [
-        max([width(heading), *(_columns(row[column]) for row in rows)])
+        max([width(heading), *(measure(row[column]) for row in rows)])
         for column, heading in enumerate(headings)
     ]
-    rule = "+" + "+".join("-" * (columns + 2) for columns in widths) + "+\n"
-    parts = [rule]
-    parts.append(_row([_centre(h.upper(), w) for h, w in zip(headings, widths, strict=True)]))
-    parts.append(rule)
-    for row in cells:
-        for line in zip_longest(*row, fillvalue=""):
-            parts.append(_row([_right(text, w) for text, w in zip(line, widths, strict=True)]))
-    parts.append(rule)
-    return "".join(parts)
+    dash, bar, *corners = ("─", "│", "┌┬┐", "├┼┤", "└┴┘") if is_boxed else ("-", "|", *["+++"] * 3)
+    top, middle, bottom = (
+        f"{ends[0]}{ends[1].join(dash * (columns + 2) for columns in widths)}{ends[2]}\n"
+        for ends in corners
+    )
+    head = _row(bar, [_centre(h.upper(), w) for h, w in zip(headings, widths, strict=True)])
+    body = (
+        _row(bar, [_right(text, w) for text, w in zip(line, widths, strict=True)])
+        for row in cells
+        for line in zip_longest(*row, fillvalue="")
+    )
+    return "".join((top, head, middle, *body, bottom))
 
 
-def _row(cells: Sequence[str]) -> str:
-    return "|" + "|".join(f" {cell} " for cell in cells) + "|\n"
+def _row(bar: str, cells: Sequence[str]) -> str:
+    return bar + bar.join(f" {cell} " for cell in cells) + f"{bar}\n"
 
 
 def _centre(text: str, columns: int) -> str:
@@ -59,9 +67,13 @@ def width(text: str) -> int:
     )
 
 
+def _longest_line(cell: str) -> int:
+    return max(map(width, cell.split("\n")))
+
+
 def _columns(cell: str) -> int:
     """Return the width of a cell; a wrapped one always takes at least `WRAP_COLUMNS`."""
-    columns = max(map(width, cell.split("\n")))
+    columns = _longest_line(cell)
     if columns <= WRAP_COLUMNS:
         return columns
     return max(WRAP_COLUMNS, *map(width, wrap(cell)))

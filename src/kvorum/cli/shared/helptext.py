@@ -21,7 +21,7 @@ _MORE = "Run '{} {} --help' for more.\n"
 def help_of(root: Group, found: ResolvedCommand) -> str:
     """Return a command's help, wrapped to the terminal's width."""
     command = found.command
-    own = [] if command is root else command.flags
+    own = [] if command is root else [*found.group_flags, *command.flags]
     name = " ".join((root.name, *found.path))
     if isinstance(command, Group):
         text = [f"{command.summary}."]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import gc
+import os
 import sys
 from collections.abc import Callable, Sequence
 
@@ -60,7 +61,7 @@ def _run(root: Group, line: Sequence[str]) -> int:
     found = find(root, line)
     if found.unknown is not None:
         return _unknown_command(root, found, found.unknown)
-    flag_set = flag_set_of(found.command, flags_of(root))
+    flag_set = flag_set_of(found.command, [*flags_of(root), *found.group_flags])
     if found.command is unavailable:  # its flags are unknown
         unavailable.run(Context(flag_set, root))
     flag_set.is_strict = root.is_own
@@ -140,7 +141,19 @@ def help_command(call: Context) -> None:
 def version(call: Context) -> None:
     """Print the emulated etcd version or, for `kvorum`, Kvorum's own."""
     name = call.root.name
-    # The others stand in for etcd's programs
-    own = __version__ if name == "kvorum" else ETCD_VERSION
-    api = ETCD_VERSION.rpartition(".")[0]
-    write_text(f"{name} version: {own}\nAPI version: {api}\n")
+    emulated = _emulated_version()
+    own = __version__ if name == "kvorum" else emulated  # the others stand in for etcd's programs
+    write_text(f"{name} version: {own}\nAPI version: {emulated.rpartition('.')[0]}\n")
+
+
+def _emulated_version() -> str:
+    """Return the version that `etcd --version` prints in this environment, as in an image."""
+    if not (minor := os.environ.get("ETCD_EMULATED_VERSION")):
+        return ETCD_VERSION
+    from kvorum.errors import ConfigError  # noqa: PLC0415 - rarely needed
+    from kvorum.proto.versions import server_version  # noqa: PLC0415
+
+    try:
+        return str(server_version(minor))
+    except ConfigError as error:
+        raise CommandError(Exit.ERROR, f"ETCD_EMULATED_VERSION: {error}") from None

@@ -278,6 +278,8 @@ class UnaryCall:
         metrics.ok += 1
         metrics.sent_bytes += len(response)
         took_s = monotonic_s() - self._start_s
+        if metrics.request_s is not None:
+            metrics.request_s[True].observe(took_s)
         if took_s > metrics.report_above_s:
             self._report(took_s, Code.OK, response)
         self._start_s = 0.0
@@ -299,6 +301,8 @@ class UnaryCall:
         if self._start_s:
             self._metrics.count_failed(status)
             took_s = monotonic_s() - self._start_s
+            if self._metrics.request_s is not None:
+                self._metrics.request_s[False].observe(took_s)
             if took_s > self._metrics.report_above_s or self._server.metrics.audit is not None:
                 self._report(took_s, status, None, text)
             self._start_s = 0.0

@@ -14,7 +14,7 @@ from functools import cache
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from kvorum.errors import Code, StatusError
-from kvorum.histogram import Histogram
+from kvorum.histogram import SECONDS, Histogram
 from kvorum.http2.headers import Headers
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version
@@ -40,6 +40,18 @@ ALWAYS_EXPORTED: Final = frozenset(
 )
 """Services that are exported before their first use: all but Lock and Election, as in stock."""
 METHODS_SINCE: Final = {"/etcdserverpb.KV/RangeStream": Version(3, 7)}
+REQUEST_TYPES: Final = {
+    **{f"/etcdserverpb.KV/{name}": name for name in ("Range", "Put", "DeleteRange", "Txn")},
+    **{f"/etcdserverpb.Lease/{name}": name for name in ("LeaseGrant", "LeaseRevoke")},
+    **{
+        f"/etcdserverpb.Auth/{method.name}": f"Auth{method.name.removeprefix('Auth')}"
+        for method in rpc_pb2.DESCRIPTOR.services_by_name["Auth"].methods
+    },
+    "/etcdserverpb.KV/Compact": "Compaction",
+    "/etcdserverpb.Maintenance/Alarm": "Alarm",
+}
+"""The label `type` of `etcd_server_request_duration_seconds`, for the methods that it covers."""
+REQUEST_TYPES_SINCE: Final = Version(3, 7)
 API_VERSIONS_MAX: Final = 32
 """Limit on distinct client API versions: a client may send any string."""
 UNKNOWN_VERSION: Final = "unknown"
@@ -60,6 +72,7 @@ class MethodMetrics:
         "received",
         "received_bytes",
         "report_above_s",
+        "request_s",
         "seconds",
         "sent",
         "sent_bytes",
@@ -84,6 +97,8 @@ class MethodMetrics:
         self.received_bytes = 0
         self.sent_bytes = 0
         self.seconds = Histogram(HANDLING_SECONDS) if extensive else None
+        self.request_s: tuple[Histogram, Histogram] | None = None
+        """The latency of failed and of successful calls, if the emulated version exports it."""
         self.report_above_s = report_above_s
         """Calls that take longer must be reported to `CallMetrics.finished`."""
 
@@ -178,6 +193,7 @@ class CallMetrics:
         version: Version = DEFAULT_SERVER_VERSION,
     ) -> None:
         self._extensive = extensive
+        self._version = version
         self._warning_s = self._log_above_s = warning_s if slow is not None else NEVER_S
         self._slow = slow
         self.audit = audit
@@ -207,6 +223,8 @@ class CallMetrics:
             metrics = self._methods[path] = MethodMetrics(
                 path, kind, extensive=self._extensive, report_above_s=self._report_threshold_s(path)
             )
+            if path in REQUEST_TYPES and self._version >= REQUEST_TYPES_SINCE:
+                metrics.request_s = Histogram(SECONDS), Histogram(SECONDS)
         return metrics
 
     def set_log_all(self, enabled: bool) -> None:
@@ -285,6 +303,12 @@ class CallMetrics:
             "grpc_server_handled_total": _handled(methods),
             "grpc_server_handling_seconds": {
                 method.labels: method.seconds for method in methods if method.seconds is not None
+            },
+            "etcd_server_request_duration_seconds": {
+                (success, REQUEST_TYPES[method.path]): seconds
+                for method in methods
+                for success, seconds in zip(("false", "true"), method.request_s or (), strict=False)
+                if any(seconds.counts)
             },
             "etcd_network_client_grpc_received_bytes_total": sum(
                 method.received_bytes for method in methods

@@ -8,6 +8,7 @@ Source: docs/facts/client.md, "Metrics"; `/metrics` of 3.5.1.
 
 from __future__ import annotations
 
+from kvorum.histogram import SECONDS
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Family, Kind, alias, counter, gauge, histogram
 
@@ -20,6 +21,13 @@ GRPC: tuple[Family, ...] = (
     counter("grpc_server_msg_received_total", "Messages received.", *_METHOD),
     counter("grpc_server_msg_sent_total", "Messages sent.", *_METHOD),
     histogram("grpc_server_handling_seconds", HANDLING_SECONDS, "Latency of RPCs.", *_METHOD),
+    histogram(
+        "etcd_server_request_duration_seconds",
+        SECONDS,
+        "Latency of reads and proposals by clients. Since 3.7.",
+        "success",
+        "type",
+    ),
 )
 
 PROCESS: tuple[Family, ...] = (

@@ -5,8 +5,14 @@ from __future__ import annotations
 import asyncio
 from time import perf_counter_ns
 
-from kvorum.cli.etcdctl.commands.health import CLUSTER_TEXT, HEALTH_KEY
-from kvorum.cli.etcdctl.display import EndpointHash, EndpointHealth, EndpointStatus, display_of
+from kvorum.cli.etcdctl.commands.health import HEALTH_KEY
+from kvorum.cli.etcdctl.display import (
+    Display,
+    EndpointHash,
+    EndpointHealth,
+    EndpointStatus,
+    display_of,
+)
 from kvorum.cli.etcdctl.session import (
     Session,
     cluster_endpoints,
@@ -18,7 +24,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.connection import resolve_password, with_discovered
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.log import Stamp
-from kvorum.cli.shared.pflag import BOOL, INT64
+from kvorum.cli.shared.pflag import INT64
 from kvorum.cli.shared.settings import Settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, describe
@@ -29,7 +35,6 @@ from kvorum.proto.rpc_pb2 import AlarmResponse
 
 
 @command("status", "", "Show the status of each endpoint")
-@flag("cluster", BOOL, False, CLUSTER_TEXT)
 def status(call: Context) -> None:
     async def body(session: Session) -> None:
         statuses, failed = [], False
@@ -53,7 +58,6 @@ def status(call: Context) -> None:
 
 
 @command("hashkv", "", "Show the KV history hash of each endpoint")
-@flag("cluster", BOOL, False, CLUSTER_TEXT)
 @flag("rev", INT64, 0, "hash up to this revision (0 means the current revision)")
 def hash_kv(call: Context) -> None:
     async def body(session: Session) -> None:
@@ -68,6 +72,7 @@ def hash_kv(call: Context) -> None:
                 write_error(f"Failed to get the hash of endpoint {endpoint} ({describe(error)})\n")
             else:
                 hashes.append(EndpointHash(endpoint, response))
+                await session.learn_version("table", endpoint=endpoint)
         session.display.endpoint_hash_kv(hashes)
         if failure is not None:
             raise CommandError(Exit.ERROR, describe(failure))
@@ -84,23 +89,23 @@ def check_health(call: Context, settings: Settings) -> None:
     settings = with_discovered(settings)
     display = display_of(settings)
     settings = resolve_password(settings)
-    healths = asyncio.run(_healths(call, settings))
+    healths = asyncio.run(_healths(call, settings, display))
     display.endpoint_health(healths)
     if any(health.error for health in healths):
         raise CommandError(Exit.ERROR, "unhealthy cluster")
 
 
-async def _healths(call: Context, settings: Settings) -> list[EndpointHealth]:
+async def _healths(call: Context, settings: Settings, display: Display) -> list[EndpointHealth]:
     """Check all endpoints concurrently, and return the results in order of completion."""
     endpoints = settings.endpoints
     if call.get_bool("cluster"):
         async with make_client(settings, endpoints) as client:
             endpoints = await cluster_endpoints(client, settings.command_timeout_s)
-    checks = [_health(settings, endpoint) for endpoint in endpoints]
+    checks = [_health(settings, display, endpoint) for endpoint in endpoints]
     return [await check for check in asyncio.as_completed(checks)]
 
 
-async def _health(settings: Settings, endpoint: str) -> EndpointHealth:
+async def _health(settings: Settings, display: Display, endpoint: str) -> EndpointHealth:
     client = make_client(settings, (endpoint,), logger="client", stamp=Stamp.SECONDS)
     async with client:
         try:
@@ -118,6 +123,7 @@ async def _health(settings: Settings, endpoint: str) -> EndpointHealth:
         took = format_duration(perf_counter_ns() - start_ns)
         if not error_text:
             error_text = await _alarms(client, settings.command_timeout_s)
+            await Session(settings, display, client).learn_version("table")
     return EndpointHealth(endpoint=endpoint, healthy=not error_text, took=took, error=error_text)
 
 

@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 from kvorum.cli.etcdctl.unary import show_if_healthy
-from kvorum.cli.shared.cobra import Context, command, flag
-from kvorum.cli.shared.pflag import BOOL
+from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.settings import load_settings
 
-CLUSTER_TEXT = "use all members of the cluster instead of --endpoints"
 HEALTH_KEY = b"health"
 """The key that a health check reads. It need not exist."""
 
 
 @command("health", "", "Check the health of each endpoint")
-@flag("cluster", BOOL, False, CLUSTER_TEXT)
 def health(call: Context) -> None:
     settings = load_settings(call)
     if call.get_bool("cluster") or not show_if_healthy(settings, HEALTH_KEY):

@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
+from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cluster.urls import check_urls
 from kvorum.errors import ConfigError
@@ -35,7 +36,9 @@ def member_add(call: Context) -> None:
         response = await session.client.cluster.member_add(
             _checked(given), learner=call.get_bool("learner"), timeout_s=session.timeout_s
         )
-        as_learner = response.member.isLearner and await session.is_new()
+        if response.member.isLearner:
+            await session.learn_version("simple")
+        as_learner = response.member.isLearner and is_since(V3_6, session.display.version)
         session.display.member_add(name, given, response, as_learner=as_learner)
 
     run(call, body)

@@ -5,9 +5,10 @@ from __future__ import annotations
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
-from kvorum.cli.shared.passwords import prompt_new_password, read_piped
+from kvorum.cli.shared.passwords import prompt_new_password
 from kvorum.cli.shared.pflag import BOOL, STRING
-from kvorum.cli.shared.stdio import write_text
+from kvorum.cli.shared.stdio import stdin, write_error, write_text
+from kvorum.golang.quote import to_text
 
 _INTERACTIVE = "prompt for the password; if false, read it from standard input  [default: on]"
 
@@ -52,10 +53,12 @@ def _new_user(call: Context) -> tuple[str, str | None]:
 def _new_password(call: Context, hint: str = "") -> str:
     if call.get_bool("interactive"):
         return prompt_new_password(call.args[0])
-    if password := read_piped():
-        return password
-    # Stock would silently set an empty password.
-    raise bad_args(f"empty password{hint}")
+    line = stdin().readline()
+    if not line:  # stock would set an empty password, although none was given
+        raise bad_args(f"empty password{hint}")
+    if not (password := to_text(line).strip()):
+        write_error(f"Warning: the password is empty, so anyone can log in as this user{hint}\n")
+    return password
 
 
 @command("delete", "NAME", "Delete a user")

@@ -49,10 +49,13 @@ async def follow(session: Session, watcher: Watcher, command: Sequence[str]) -> 
         async for response in watcher:
             if not response.events:
                 write_text(f"progress notify: {response.header.revision}\n")
+            await session.learn_version("json")
             session.display.watch(response)
             for event in response.events if command else ():
                 await _run_command(command, event, response.header.revision)
     except WireError as error:
+        if watcher.last_response is not None:  # else no member has answered
+            await session.learn_version("json")
         _print_end(session, watcher, error)
         raise WatchEndedError from None
 

@@ -67,6 +67,8 @@ class Display:
     name = ""
     hex_ids = False
     """Whether to print IDs in hex: `--hex` is set and the member is 3.6 or later."""
+    version = ""
+    """The member's version, where the output depends on it and the response lacks it."""
 
     def _unsupported(self) -> NoReturn:
         raise CommandError(Exit.BAD_FEATURE, f"{self.name} not supported as output format")

@@ -12,8 +12,8 @@ from kvorum.cli.etcdctl.display.base import (
     EndpointHash,
     EndpointStatus,
 )
-from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.etcdctl.plain import EndpointHealth, truth
+from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.quote import quote
 from kvorum.proto.alarms import alarm_name
@@ -204,7 +204,7 @@ def _kv(prefix: str, kv: KeyValue) -> Lines:
 
 def _status(status: EndpointStatus) -> Lines:
     response = status.response
-    new = is_new(response.version)
+    new = is_since(V3_6, response.version)
     lines = [f'"Version" : {quote(response.version)}']
     if new:
         lines.append(f'"StorageVersion" : {quote(response.storageVersion)}')

@@ -10,6 +10,7 @@ from google.protobuf.message import Message
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
 from kvorum.cli.etcdctl.display.responses import ResponseDisplay
 from kvorum.cli.etcdctl.plain import EndpointHealth
+from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.stdio import write_text
 from kvorum.golang.json import encode, fields_of
 from kvorum.proto.rpc_pb2 import (
@@ -19,9 +20,22 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeResponse,
     LeaseTimeToLiveResponse,
     Member,
+    MemberAddResponse,
     MemberListResponse,
+    MemberPromoteResponse,
+    MemberRemoveResponse,
+    MemberUpdateResponse,
     WatchResponse,
 )
+
+_WITH_MEMBERS = (
+    MemberAddResponse,
+    MemberListResponse,
+    MemberPromoteResponse,
+    MemberRemoveResponse,
+    MemberUpdateResponse,
+)
+_IDS = ("ID", "cluster_id", "member_id")
 
 
 class JsonDisplay(ResponseDisplay):
@@ -33,18 +47,23 @@ class JsonDisplay(ResponseDisplay):
         self._is_hex = is_hex
 
     def show(self, value: Message | dict[str, Any] | list[Any]) -> None:
+        if self._is_hex and isinstance(value, _WITH_MEMBERS) and is_since(V3_7, self.version):
+            value = _with_hex_ids(value)
         write_text(encode(value) + "\n")
 
     def watch(self, response: WatchResponse, *, refused: bool = False) -> None:
-        self.show(
-            {
-                "Header": {} if refused else response.header,
-                "Events": None if refused else list(response.events),
-                "CompactRevision": response.compact_revision,
-                "Canceled": response.canceled,
-                "Created": False,
-            }
-        )
+        shown: dict[str, Any] = {
+            "Header": {} if refused else response.header,
+            "Events": None if refused else list(response.events),
+            "CompactRevision": response.compact_revision,
+            "Canceled": response.canceled,
+            "Created": False,
+        }
+        if is_since(V3_7, self.version):
+            # Go's client keeps the reason of a refusal in a private field.
+            reason = "" if refused else response.cancel_reason
+            shown |= {"Events": shown["Events"] or None, "CancelReason": reason}
+        self.show(shown)
 
     def grant(self, response: LeaseGrantResponse) -> None:
         self.show(
@@ -73,7 +92,7 @@ class JsonDisplay(ResponseDisplay):
         self.show(_flat(response) | {"leases": leases})
 
     def member_list(self, response: MemberListResponse) -> None:
-        if not self._is_hex:
+        if not self._is_hex or is_since(V3_7, self.version):
             self.show(response)
             return
         header = response.header
@@ -89,7 +108,7 @@ class JsonDisplay(ResponseDisplay):
         )
 
     def _hex_member(self, member: Member) -> dict[str, Any]:
-        # Stock's struct for --hex lacks isLearner, and 3.5 spells the client URLs differently.
+        # Before 3.7, stock's struct for --hex lacks isLearner, and 3.5 has `clientURLS`.
         return {
             "ID": f"{member.ID:x}",
             "name": member.name,
@@ -115,6 +134,19 @@ class JsonDisplay(ResponseDisplay):
 
     def endpoint_hash_kv(self, hashes: Sequence[EndpointHash]) -> None:
         self.show([{"Endpoint": one.endpoint, "HashKV": one.response} for one in hashes])
+
+
+def _with_hex_ids(message: Message) -> dict[str, Any]:
+    """Return the fields of a response about members, with all IDs as hexadecimal strings."""
+    fields = fields_of(message)
+    for name, value in fields.items():
+        if name in _IDS:
+            fields[name] = f"{value:x}"
+        elif name == "members":
+            fields[name] = list(map(_with_hex_ids, value))
+        elif isinstance(value, Message):
+            fields[name] = _with_hex_ids(value)
+    return fields
 
 
 def _flat(response: Message) -> dict[str, Any]:

@@ -6,8 +6,8 @@ from collections.abc import Callable, Sequence
 from typing import Final
 
 from kvorum.cli.etcdctl.display.base import EndpointHash, EndpointStatus
-from kvorum.cli.etcdctl.display.output_version import is_new
 from kvorum.cli.etcdctl.plain import truth
+from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.golang.text import format_size
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import NONE, AlarmMember, StatusResponse
@@ -36,7 +36,7 @@ STATUS_COLUMNS: Final[Sequence[Column]] = (
 
 def status_table(statuses: Sequence[EndpointStatus]) -> tuple[list[str], list[list[str]]]:
     """Return headers and rows, with 3.6's columns if every member is 3.6 or later."""
-    new = bool(statuses) and all(is_new(status.response.version) for status in statuses)
+    new = bool(statuses) and all(is_since(V3_6, one.response.version) for one in statuses)
     columns = [column for column in STATUS_COLUMNS if new or not column[2]]
     rows = [[one.endpoint, *(show(one.response) for _, show, _ in columns)] for one in statuses]
     return ["endpoint", *(heading for heading, _, _ in columns)], rows

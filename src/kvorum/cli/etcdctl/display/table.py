@@ -8,6 +8,7 @@ from kvorum.cli.etcdctl.display.base import Display, EndpointHash, EndpointStatu
 from kvorum.cli.etcdctl.display.rows import hash_table, status_table
 from kvorum.cli.etcdctl.plain import EndpointHealth, member_row, truth
 from kvorum.cli.shared.grid import render
+from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.stdio import write_text
 from kvorum.proto.rpc_pb2 import MemberListResponse
 
@@ -21,14 +22,19 @@ class TableDisplay(Display):
     name = "table"
 
     def member_list(self, response: MemberListResponse) -> None:
-        write_text(render(MEMBER_HEADINGS, [member_row(member) for member in response.members]))
+        _print(MEMBER_HEADINGS, [member_row(member) for member in response.members], [self.version])
 
     def endpoint_health(self, healths: Sequence[EndpointHealth]) -> None:
         rows = [[one.endpoint, truth(one.healthy), one.took, one.error] for one in healths]
-        write_text(render(HEALTH_HEADINGS, rows))
+        _print(HEALTH_HEADINGS, rows, [self.version])
 
     def endpoint_status(self, statuses: Sequence[EndpointStatus]) -> None:
-        write_text(render(*status_table(statuses)))
+        _print(*status_table(statuses), [one.response.version for one in statuses])
 
     def endpoint_hash_kv(self, hashes: Sequence[EndpointHash]) -> None:
-        write_text(render(*hash_table(hashes)))
+        _print(*hash_table(hashes), [self.version])
+
+
+def _print(headings: Sequence[str], rows: Sequence[Sequence[str]], versions: list[str]) -> None:
+    is_boxed = bool(versions) and all(is_since(V3_7, version) for version in versions)
+    write_text(render(headings, rows, is_boxed=is_boxed))

@@ -10,6 +10,7 @@ from kvorum.cli.etcdutl.file_work import working
 from kvorum.cli.etcdutl.output import Result, check_format, print_result
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
+from kvorum.cli.shared.output_version import V3_7, is_since
 from kvorum.cli.shared.pflag import BOOL, PATH, STRING, UINT64
 from kvorum.cli.shared.stdio import write_error
 from kvorum.golang.text import format_size
@@ -52,6 +53,7 @@ def _status_result(found: SnapshotStatus) -> Result:
         headings=(*STATUS_HEADINGS, "version"),
         json=json | {"version": found.version},
         fields=fields | {"Version": found.version},
+        is_boxed=is_since(V3_7, found.version),
     )
 
 

@@ -10,6 +10,7 @@ from typing import Final
 
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
+from kvorum.config.file import read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
@@ -57,6 +58,7 @@ def check_member(
             _check_for_kvorum(arguments, process)
         else:
             _check_for_stock(arguments, process, program)
+            _check_file_for_stock(arguments, process, target.version)
     except (KvorumError, OSError) as error:
         advice = "Change that setting and restart the member with its current binary"
         problem = f"{target} rejects its configuration: {error}".rstrip(".")
@@ -78,13 +80,26 @@ def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
             )
         return
     variables = process.variables()
-    if path := flags_of(arguments).get(_CONFIG_FILE) or variables.get("ETCD_CONFIG_FILE"):
+    if path := _config_file(arguments, process):
         arguments = [*arguments, f"--{_CONFIG_FILE}={_host_path(process, path)}"]
     with chdir(process.directory / "cwd"):
         config = _load(arguments, variables)
         if refusal := find_start_error(config, partial(_host_path, process)):
             raise KvorumError(refusal)
     _check_client_auth(config, arguments, variables)
+
+
+def _config_file(arguments: Sequence[str], process: Process) -> str:
+    """Return the path of the member's configuration file as it sees it, or "" without one."""
+    return flags_of(arguments).get(_CONFIG_FILE) or process.variables().get("ETCD_CONFIG_FILE", "")
+
+
+def _check_file_for_stock(arguments: list[str], process: Process | None, version: Version) -> None:
+    if process is None or not (path := _config_file(arguments, process)):
+        return
+    settings = read_config_file(str(process.resolve(path)), version)
+    if rejected := settings.rejected_by_stock(version):
+        raise KvorumError(f"{path} has {', '.join(rejected)}")
 
 
 def _check_client_auth(

@@ -1,0 +1,90 @@
+"""At a member of 3.7 our etcdctl prints what 3.7's does."""
+
+from __future__ import annotations
+
+import json
+import re
+import subprocess
+import sys
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from tests.servers import free_port, server_environment
+from tests.stock import StockEtcd, require_stock, start_stock_etcd
+from tests.waiting import wait_until
+
+pytestmark = pytest.mark.extended
+
+COMMAND_S = 60.0
+READS = (
+    "member list -w table",
+    "member list -w json --hex",
+    "endpoint --cluster status -w table",
+    "endpoint --cluster hashkv -w table",
+    "endpoint --cluster health -w table",
+    "watch a --rev=1 -w json",  # compacted
+    "watch b a -w json",  # refused
+    "watch a --rev=4 -w json -- false",
+    "get --stream --prefix job/ --sort-by=VALUE",
+    "get --stream --prefix job/ --sort-by=MODIFY --keys-only",
+)
+
+
+@pytest.fixture(scope="module")
+def member() -> Iterator[StockEtcd]:
+    with start_stock_etcd(require_stock("3.7")) as started:
+        for key, value in (("job/b", "2"), ("job/a", "3"), ("a", "1"), ("job/c", "1")):
+            started.etcdctl("put", key, value)
+        started.etcdctl("compact", "3", "--physical")
+        wait_until(
+            lambda: "storageVersion" in started.etcdctl("endpoint", "status", "-w", "json"),
+            "the storage version is not set",
+        )
+        yield started
+
+
+def output(program: str, *words: str, of: StockEtcd | None = None) -> str:
+    """Run stock's program, or without `of` ours."""
+    command = [str(of.bin_dir / program)] if of else [sys.executable, "-m", f"kvorum.cli.{program}"]
+    return subprocess.run(
+        [*command, *words],
+        env=server_environment(),
+        capture_output=True,
+        text=True,
+        timeout=COMMAND_S,
+        check=False,
+    ).stdout
+
+
+@pytest.mark.parametrize("line", READS)
+def test_etcdctl_output_equals_3_7(line: str, member: StockEtcd) -> None:
+    words = f"--endpoints={member.client_url}", *line.split()
+    ours, stock = output("etcdctl", *words), output("etcdctl", *words, of=member)
+    if "health" in line:  # the latency and its width differ
+        ours, stock = (re.sub(r"[0-9.]+[mµ]?s|[ ─]", "", text) for text in (ours, stock))
+    assert ours == stock != ""
+
+
+def test_etcdutl_table_equals_3_7(member: StockEtcd, tmp_path: Path) -> None:
+    member.etcdctl("snapshot", "save", f"{tmp_path}/db")
+    words = "snapshot", "status", f"{tmp_path}/db", "--write-out=table"
+    assert output("etcdutl", *words) == output("etcdutl", *words, of=member) != ""
+
+
+def test_member_changes_print_hex_ids_as_3_7() -> None:
+    with start_stock_etcd(require_stock("3.7")) as member:
+        flags = f"--endpoints={member.client_url}", "--hex", "--write-out=json", "member"
+        urls, shown = f"--peer-urls=http://127.0.0.1:{free_port()}", []
+        for of in (None, member):
+            added = output("etcdctl", *flags, "add", "new", "--learner", urls, of=of)
+            new_id = json.loads(added)["member"]["ID"]
+            updated = output("etcdctl", *flags, "update", new_id, urls, of=of)
+            removed = output("etcdctl", *flags, "remove", new_id, of=of)
+            texts = (text.replace(new_id, "new") for text in (added, updated, removed))
+            responses = list(map(json.loads, texts))
+            for response in responses:
+                response["members"].sort(key=lambda one: one["ID"])
+            shown.append(json.dumps(responses))
+        assert shown[0] == shown[1]
