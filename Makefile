@@ -46,13 +46,19 @@ COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvc
 	rpc server storage wal test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
 INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.6/.done .stock/kubernetes/.done
-EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done bundle
+EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done images
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
 LOWEST := build/lowest
 BUNDLE := build/bundle
 TOOLCHAIN := .stock/toolchain
 MACHINE := $(shell uname -m)
+ARCH := $(patsubst aarch64,arm64,$(MACHINE:x86_64=amd64))
+VERSION := $(shell sed -n 's/^version = "\(.*\)"/\1/p' pyproject.toml)
+ARCHIVE := dist/kvorum-$(VERSION)-linux-$(ARCH).tar.gz
+IMAGE = dist/kvorum-$(VERSION)-etcd$(1)-$(ARCH).oci.tar
+BASE := build/base.tar
+NODE := build/node
 # Together these use every dependency except the clients of remote backup stores.
 LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_progress.py \
 	tests/unit/config/test_file.py tests/unit/embed/test_discovery_srv.py tests/unit/embed/test_tracing.py \
@@ -61,6 +67,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
+.PHONY: test-node images
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock36 stock37 kubernetes
 
@@ -84,8 +91,11 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
 	$(MAKE) test COMPILED=1 TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
 
-test-all:  ## every tier, every Python, the optimized build, the lowest dependencies, a release
-	.ci/packages
+test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6)  ## docs/kubernetes.md on a kubeadm node in a virtual machine (as root on Debian)
+	$(SEEDED) --tier=node --capture=no tests/node
+
+test-all:  ## three tiers, every Python, the optimized build, the lowest dependencies, a release
+	.ci/packages tests images
 	$(MAKE) coverage
 	for py in $(filter-out $(IMAGE_PY),$(PYTHONS)); do $(MAKE) test PY=$$py || exit 1; done
 	$(MAKE) test-compiled PY=$(IMAGE_PY)
@@ -106,10 +116,14 @@ wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled f
 	$(BIN)/python -m hatchling build --target wheel
 	$(COMPILE)
 
-bundle: $(BUNDLE)/wheel  ## build the archive into dist/ (needs micromamba; more extras: EXTRAS=tracing)
-	$(TOOLCHAIN)/bin/python tools/bundle.py $</*.whl dist $(EXTRAS)
+PACK = $(TOOLCHAIN)/bin/python tools/bundle.py $(BUNDLE)/wheel/*.whl dist
 
-release: $(VENV)/.dev bundle  ## build the archive, the sdists and the wheels into dist/, and try each
+bundle: $(BUNDLE)/wheel  ## build the archive into dist/ (needs micromamba; more extras: EXTRAS=tracing)
+	$(PACK) $(EXTRAS)
+
+images: $(foreach version,3.4 3.5 3.6 3.7,$(call IMAGE,$(version)))  ## build the archive and an image per emulated version into dist/ (on Debian)
+
+release: $(VENV)/.dev images  ## build the archive, the images, the sdists and the wheels into dist/, and try each
 	$(BIN)/python tools/release.py dist
 
 lint: $(VENV)/.dev  ## style, types, import layers
@@ -224,6 +238,32 @@ $(BUNDLE)/wheel: $(TOOLCHAIN)/.done $(SOURCES)
 	cd $(BUNDLE)/source && HATCH_BUILD_HOOKS_ENABLE=true LDSHARED="$$CC -shared" \
 		PGO_TRAINING=tools/pgo_training.py $(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
 	mv $(BUNDLE)/source/dist $@
+
+$(ARCHIVE): $(BUNDLE)/wheel tools/bundle.py
+	$(PACK)
+
+# What debian:13-slim contains, but from Debian's packages: so no build and no test needs a
+# registry, and the images that are tested are those of the release.
+$(BASE):
+	.ci/packages images
+	mkdir -p $(@D)
+	mmdebstrap --quiet --variant=apt --format=tar \
+		$(foreach path,doc info locale man,--dpkgopt='path-exclude=/usr/share/$(path)/*') \
+		--dpkgopt='path-include=/usr/share/doc/*/copyright' \
+		--customize-hook='rm "$$1/etc/hostname" "$$1/etc/resolv.conf"' trixie $@.partial
+	mv $@.partial $@
+
+$(call IMAGE,%): $(ARCHIVE) $(BASE) tools/image.py | $(VENV)/.run
+	$(BIN)/python tools/image.py $(BASE) $* $@
+
+$(NODE)/disk.img: .stock/3.6/.done .stock/kubernetes/.done .stock/crictl/.done \
+		tests/node/disk.py $(shell find tests/node/root -type f) | $(VENV)/.dev
+	.ci/packages node
+	$(BIN)/python -m tests.node.disk $@
+
+.stock/crictl/.done: tools/crictl/go.mod tools/crictl/go.sum
+	cd $(<D) && CGO_ENABLED=0 go build -trimpath -o ../../$(@D)/bin/crictl sigs.k8s.io/cri-tools/cmd/crictl
+	@touch $@
 
 # The package's entry points are Python wrappers that need PYTHONPATH, so link to the binaries.
 $(STOCK)/.done: | $(VENV)/bin/python

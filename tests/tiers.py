@@ -6,10 +6,11 @@
 | integration | `.ci/run` | stock 3.5 and 3.6, Kubernetes, Debian packages, git history, root |
 | extended | `make test-all` | every stock version, third-party clients |
 | soak | `make soak` | time |
+| node | `make test-node` | root, qemu, time |
 
 A test is in the highest tier that its directory, its marks or its parameters call for. Whoever
 selects a tier has installed what it needs, so a skip is a failure then, unless `ALLOWED_SKIPS`
-covers it. Without `--tier`, everything but the soak tests runs, and may be skipped.
+covers it. Without `--tier`, the first three tiers run, and may be skipped.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from typing import Any
 
 import pytest
 
-TIERS = ("fast", "integration", "extended", "soak")
+TIERS = ("fast", "integration", "extended", "soak", "node")
 TESTS = Path(__file__).parent
 INTEGRATION_DIRECTORIES = tuple(
     TESTS / name
@@ -97,7 +98,7 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    tiers = config.getoption("tier") or TIERS[:-1]
+    tiers = config.getoption("tier") or TIERS[:3]
     config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in tiers])
     items[:] = [item for item in items if tier_of(item) in tiers]
 

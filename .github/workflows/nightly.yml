@@ -13,12 +13,12 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-all, soak, simulate MINUTES=120]
+        target: [test-all, test-node, soak, simulate MINUTES=120]
     runs-on: ubuntu-24.04
     timeout-minutes: 350
     container:
       image: buildpack-deps:bookworm
-      options: --privileged --init # network namespaces and mounts
+      options: --privileged --init # network namespaces, mounts and /dev/kvm
     steps:
       - uses: actions/checkout@v4
         with:

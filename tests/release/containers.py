@@ -33,6 +33,13 @@ def require_archive() -> Path:
     return found[0]
 
 
+def require_image(version: str) -> Path:
+    found = list((ROOT / "dist").glob(f"kvorum-{__version__}-etcd{version}-*.oci.tar"))
+    if not found:
+        pytest.skip("no image: run `make images`")
+    return found[0]
+
+
 def minimal_root(root: Path) -> Path:
     """Make a root file system of glibc 2.28 and a static BusyBox."""
     if subprocess.run(["unshare", "--mount", "true"], capture_output=True, check=False).returncode:

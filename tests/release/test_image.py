@@ -1,4 +1,7 @@
-"""`deploy/Containerfile`, built by Buildah on a stand-in base. The test plays the kubelet."""
+"""The release's images, and `deploy/Containerfile` on the least base.
+
+The test plays the kubelet.
+"""
 
 from __future__ import annotations
 
@@ -12,30 +15,52 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kvorum.ops.deploy.containerfile import release_image_name
+from kvorum.proto.versions import SERVER_VERSIONS
 from tests.kubernetes.control_plane import wait_for_kubernetes
 from tests.kubernetes.test_kubeadm import Node, init
 from tests.network.namespace import Namespace, why_not
 from tests.network.network import Network
-from tests.release.containers import NOBODY, ROOT, Container, minimal_root, require_archive
+from tests.release.containers import (
+    NOBODY,
+    ROOT,
+    Container,
+    minimal_root,
+    require_archive,
+    require_image,
+)
 from tests.stock import require_kubernetes
 
 pytestmark = pytest.mark.extended
 
 
 class Image:
-    def __init__(self, directory: Path) -> None:
+    """The release's image of `version`; without one, a build on BusyBox and the oldest glibc."""
+
+    def __init__(self, directory: Path, version: str | None) -> None:
+        storage = f"containers-storage:[vfs@{directory}/storage+{directory}/run]"
+
         def buildah(*words):
-            storage = [f"--root={directory}/storage", f"--runroot={directory}/run"]
-            command = ["buildah", "--storage-driver=vfs", *storage, *words]
+            places = [f"--root={directory}/storage", f"--runroot={directory}/run"]
+            command = ["buildah", "--storage-driver=vfs", *places, *words]
             return subprocess.check_output(command, text=True).strip()
 
-        context, base = require_archive().parent, minimal_root(directory / "base")
-        empty = buildah("from", "scratch")
-        buildah("add", empty, base, "/")
-        buildah("commit", empty, "localhost/base")
-        flags = ["--pull-never", "--isolation=chroot", "--build-arg=BASE=localhost/base"]
-        file = ROOT / "deploy/Containerfile"
-        buildah("bud", *flags, f"--file={file}", "--tag=localhost/built", context)
+        self.version = version or "3.6"
+        if version:
+            # skopeo fails unless the archive has an image of this name.
+            name = release_image_name(SERVER_VERSIONS[version])
+            source = f"oci-archive:{require_image(version)}:{name}"
+            subprocess.run(
+                ["skopeo", "copy", "-q", source, f"{storage}localhost/built"], check=True
+            )
+        else:
+            context, base = require_archive().parent, minimal_root(directory / "base")
+            empty = buildah("from", "scratch")
+            buildah("add", empty, base, "/")
+            buildah("commit", empty, "localhost/base")
+            flags = ["--pull-never", "--isolation=chroot", "--build-arg=BASE=localhost/base"]
+            file = ROOT / "deploy/Containerfile"
+            buildah("bud", *flags, f"--file={file}", "--tag=localhost/built", context)
         self.config = json.loads(buildah("inspect", "localhost/built"))["OCIv1"]["config"]
         self.root = Path(buildah("mount", buildah("from", "--pull-never", "localhost/built")))
 
@@ -49,11 +74,13 @@ class Image:
         )
 
 
-@pytest.fixture(scope="module")
-def image(tmp_path_factory):
+@pytest.fixture(scope="module", params=[None, "3.4", "3.5", "3.6", "3.7"])
+def image(request, tmp_path_factory):
     if reason := why_not() or (not shutil.which("buildah") and "no buildah"):
         pytest.skip(reason)
-    return Image(tmp_path_factory.mktemp("image"))
+    directory = tmp_path_factory.mktemp("image")
+    yield Image(directory, request.param)
+    shutil.rmtree(directory)  # a gigabyte
 
 
 @pytest.fixture
@@ -83,6 +110,8 @@ def test_default_command_is_stocks_and_runs_read_only_as_any_user(
     member = run(env=env)
     member.wait_for("/usr/local/bin/etcdctl", "put", "key", "value")
     assert "compiled" in member.run("/usr/local/bin/etcd", "--version")
+    (status,) = json.loads(member.run("etcdctl", "endpoint", "status", "--write-out=json"))
+    assert status["Status"]["version"] == str(SERVER_VERSIONS[image.version])
     member.run("/usr/local/bin/etcdctl", "snapshot", "save", "snapshot.db")
     member.run("/usr/local/bin/etcdutl", "snapshot", "status", "snapshot.db")
     member.run("/usr/local/bin/kvorum", "member", "list")
@@ -133,7 +162,7 @@ def test_kubeadm_pod_and_cronjobs_run_as_pid_1_under_an_api_server(image, tmp_pa
         ExitStack() as node.containers,
     ):
         node.image = image
-        init(node, "3.6")
+        init(node, image.version)
         wait_for_kubernetes(node.probe_etcd, "a probe fails")
         for name in ("kvorum-backup", "kvorum-defrag"):
             for document in yaml.safe_load_all((ROOT / f"deploy/{name}.yaml").read_text()):

@@ -56,6 +56,15 @@ def image_name(version: Version) -> str:
     return f"{REPOSITORY}/etcd:{SERVER_VERSIONS.get(version.short, version)}-0"
 
 
+def release_image_name(version: Version) -> str:
+    """Return the name of a release's image, whose build is Kvorum's version.
+
+    With one name for all releases, importing an image would upgrade a member at its next restart.
+    kubeadm compares tags as semantic versions, by which a later release is the higher one.
+    """
+    return f"{REPOSITORY}/etcd:{SERVER_VERSIONS[version.short]}-{__version__}"
+
+
 def version_of_image(image: str) -> Version | None:
     """Return the etcd version that kubeadm reads from an image name; None if it cannot use it."""
     match = _KUBEADM_IMAGE.fullmatch(image)

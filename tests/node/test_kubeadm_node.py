@@ -1,0 +1,220 @@
+"""docs/kubernetes.md on a whole kubeadm node, with a release's files, command by command."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import re
+import ssl
+import threading
+import time
+import urllib.request
+from pathlib import Path
+
+import pytest
+import yaml
+
+from kvorum.ops.deploy.containerfile import release_image_name
+from kvorum.proto.versions import DEFAULT_SERVER_VERSION
+from tests.node.guest import Guest
+from tests.release.containers import ROOT, require_archive, require_image
+from tests.runbook.backups import object_store
+
+pytestmark = pytest.mark.node
+
+PAGE = (ROOT / "docs/kubernetes.md").read_text()
+IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
+KUBECTL = "kubectl --kubeconfig=/etc/kubernetes/admin.conf"
+# The Pods of this test use the host's network, so the addons would only cost time; so would RSA.
+CONFIGURATION = """\
+apiVersion: kubeadm.k8s.io/v1beta4
+kind: ClusterConfiguration
+kubernetesVersion: $(kubeadm version --output=short)
+encryptionAlgorithm: ECDSA-P256
+dns: {disabled: true}
+proxy: {disabled: true}
+"""
+DIAGNOSIS = """
+crictl ps --all; journalctl --unit=kubelet --lines=30 --no-pager --output=cat
+tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,first}*/*/*.log
+"""
+
+
+def blocks(heading: str) -> list[str]:
+    """Return the command blocks of a section, without those of its subsections."""
+    section = re.split(r"\n#+ ", PAGE.partition(f"# {heading}\n")[2])[0]
+    return re.findall(r"```shell\n(.*?)```", section, re.DOTALL)
+
+
+class Node(Guest):
+    def kubectl(self, words: str) -> str:
+        return self.output(f"{KUBECTL} {words}")
+
+    def wait_for_api(self) -> None:
+        self.wait_for(f"{KUBECTL} get --raw=/readyz")
+
+    def objects(self) -> dict[str, str]:
+        """Return the UIDs of the test's objects, by name."""
+        items = json.loads(self.kubectl("get secrets,configmaps,deployments --output=json"))[
+            "items"
+        ]
+        return {item["metadata"]["name"]: item["metadata"]["uid"] for item in items}
+
+    def running_image(self) -> str:
+        (container,) = json.loads(self.output("crictl ps --name='^etcd$' -o json"))["containers"]
+        return container["image"]["userSpecifiedImage"]
+
+    def kubeadm_etcd(self) -> dict[str, str]:
+        field = "--output=jsonpath={.data.ClusterConfiguration}"
+        text = self.kubectl(f"--namespace=kube-system get configmap kubeadm-config {field}")
+        return yaml.safe_load(text)["etcd"]["local"]
+
+    def assert_controllers_work(self, replicas: int) -> None:
+        self.kubectl(f"scale deployment/app --replicas={replicas}")
+        self.wait_for(f"[ $({KUBECTL} get pods --output=name | wc -l) = {replicas} ]")
+
+    def is_ready(self) -> bool:
+        """Ask from the host, which costs the guest far less than to start a client."""
+        unverified = ssl.create_default_context()
+        unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
+        opener = urllib.request.build_opener(
+            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=unverified)
+        )
+        with contextlib.suppress(OSError):
+            return opener.open(f"https://127.0.0.1:{self.api_port}/readyz", timeout=5).status == 200
+        return False
+
+    @contextlib.contextmanager
+    def showing_outage(self):
+        """Print the longest time between two successes of `/readyz`, for the page's figure."""
+        successes, done = [time.monotonic()], threading.Event()
+
+        def poll():
+            while not done.wait(1):
+                if self.is_ready():
+                    successes.append(time.monotonic())
+
+        thread = threading.Thread(target=poll)
+        thread.start()
+        try:
+            yield
+            self.wait_for_api()
+        finally:
+            done.set()
+            thread.join()
+        ends = [*successes[1:], time.monotonic()]
+        longest_s = max(end - start for start, end in zip(successes, ends, strict=True))
+        print(f"\nThe API server was unavailable for {longest_s:.0f} s.")
+
+
+@contextlib.contextmanager
+def untouched_node(work: Path):
+    """Boot the node, and put the release's files and the variables of an S3 store on it."""
+    files = [require_archive(), require_image("3.6")]
+    with Node(ROOT / "build/node/disk.img", work) as node, object_store(work / "s3.log") as store:
+        node.expose(int(store.env["AWS_ENDPOINT_URL"].rpartition(":")[2]))
+        (work / "s3.env").write_text("".join(f"{key}={text}\n" for key, text in store.env.items()))
+        node.upload(work / "s3.env", *files, *(Path(f"{file}.sha256") for file in files))
+        yield node
+
+
+def init_on_stock(node):
+    node.output(f"cat > kubeadm.yaml <<END\n{CONFIGURATION}END")
+    node.run("kubeadm init --config=kubeadm.yaml --ignore-preflight-errors=NumCPU")
+    node.kubectl("create secret generic password --from-literal=password=old")
+    node.kubectl("create deployment app --image=localhost/pause:1")  # the taint keeps it pending
+    node.assert_controllers_work(1)
+    assert "kvorum" not in node.running_image()
+
+
+def migrate_in_six_commands(node):
+    (install,), (check, migrate) = blocks("1. Install"), blocks("2. Migrate")
+    assert len((install + check + migrate).splitlines()) <= 6
+    before, manifest = node.objects(), node.output("cat /etc/kubernetes/manifests/etcd.yaml")
+    node.run(install)
+    node.run(check)
+    assert node.output("cat /etc/kubernetes/manifests/etcd.yaml") == manifest
+    with node.showing_outage():
+        node.run(migrate)
+    assert node.running_image() == IMAGE
+    assert "{imageRepository}/etcd:{imageTag}".format(**node.kubeadm_etcd()) == IMAGE
+    assert node.objects() == before
+    assert "warning" not in node.run("kvorum doctor").lower()
+
+
+def run_the_cronjobs(node):
+    for block in blocks("Schedule backups and defragmentation"):
+        node.run(block)
+    node.kubectl("create configmap scheduled")
+    for name in ("kvorum-backup", "kvorum-defrag"):
+        cronjob = f"--namespace=kube-system cronjob/{name}"
+        succeeded = f"{KUBECTL} get {cronjob} --output=jsonpath={{.status.lastSuccessfulTime}}"
+        before = node.output(succeeded)  # a Job made from a CronJob counts too
+        node.kubectl(f"""patch {cronjob} --patch='{{"spec": {{"schedule": "* * * * *"}}}}'""")
+        node.wait_for(f'[ -n "$({KUBECTL} get {cronjob} -o jsonpath={{.status.active}})" ]')
+        node.kubectl(f"""patch {cronjob} --patch='{{"spec": {{"suspend": true}}}}'""")
+        node.wait_for(f'time=$({succeeded}) && [ "$time" != "{before}" ]')
+
+
+def restore_the_scheduled_backup(node):
+    before = node.objects()
+    assert "scheduled" in before
+    node.kubectl("delete secret password")
+    node.kubectl("create configmap later")
+    restore, *commands = blocks("Restore a backup")
+    steps = dict(zip("124567", commands, strict=True))
+
+    def do_step(prompt):
+        node.run(steps.pop(prompt[1]))
+        return ""
+
+    node.run(restore, {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step})
+    assert not steps
+    assert node.objects() == before
+    node.assert_controllers_work(2)
+
+
+def upgrade_with_kubeadm(node):
+    before = node.objects()
+    (upgrade,) = blocks("Upgrade Kubernetes")
+    node.run(upgrade, {r"\[y/N\]: $": lambda _: "y"})
+    node.wait_for_api()
+    assert node.running_image() == IMAGE
+    assert node.objects() == before
+
+
+def repair_stock_on_kvorums_data(node):
+    before, manifest = node.objects(), "/etc/kubernetes/manifests/etcd.yaml"
+    node.run("kubeadm init phase etcd local --config=kubeadm.yaml")
+    node.wait_for("grep --quiet 'invalid database' /var/log/pods/kube-system_etcd-*/etcd/*.log")
+    assert "image:" in node.run("kvorum doctor", code=1)
+    node.run(f"sed --in-place 's|image: .*|image: {IMAGE}|' {manifest}")
+    node.wait_for_api()
+    assert node.objects() == before
+
+
+def migrate_back(node):
+    before = node.objects()
+    (roll_back,) = blocks("Roll back")
+    with node.showing_outage():
+        node.run(roll_back)
+    assert "kvorum" not in node.running_image()
+    assert node.kubeadm_etcd() == {"dataDir": "/var/lib/etcd"}
+    assert node.objects() == before
+    node.assert_controllers_work(3)
+    assert "warning" not in node.run("kvorum doctor").lower()
+
+
+def test_from_stock_to_kvorum_and_back(tmp_path):
+    with untouched_node(tmp_path) as node:
+        try:
+            init_on_stock(node)
+            migrate_in_six_commands(node)
+            run_the_cronjobs(node)
+            restore_the_scheduled_backup(node)
+            upgrade_with_kubeadm(node)
+            repair_stock_on_kvorums_data(node)
+            migrate_back(node)
+        except AssertionError:
+            print(node.attempt(f"set +e\n{DIAGNOSIS}").stdout)
+            raise
