@@ -16,8 +16,14 @@ from pathlib import Path
 from tests.servers import free_port
 from tests.waiting import wait_until
 
-COMMAND_S_MAX = 1200
-"""Without KVM, everything takes ten to thirty times as long as on a real node."""
+COMMAND_S_MAX = 1800
+KVM = ("-accel", "kvm", "-cpu", "host", "-smp", "2")
+EMULATION = ("-accel", "tcg,tb-size=2048", "-cpu", "Westmere", "-icount", "shift=0")
+"""An emulated CPU is over ten times slower than a real one, and a control plane on it misses its own
+deadlines. With `-icount`, each instruction advances the guest's clock by 1 ns, however long it takes
+here. So the guest sees a 1 GHz CPU on any host and under any load, and no timeout has to be changed.
+qemu emulates the vector instructions of newer CPUs more slowly than the code that they replace.
+"""
 
 Answers = Mapping[str, Callable[[re.Match[str]], str]]
 """The pattern of a prompt → what returns the line to type."""
@@ -42,15 +48,12 @@ class Guest:
         drive = f"file={disk},format=raw,if=virtio,cache=unsafe"
         self._command = [
             *("qemu-system-x86_64", "-nodefaults", "-display", "none", "-no-reboot"),
-            # qemu takes the first accelerator that works. It emulates newer CPUs' vector
-            # instructions more slowly than the code that they replace.
-            *("-accel", "kvm", "-accel", "tcg,tb-size=2048", "-cpu", "Westmere"),
-            *("-smp", max(1, len(os.sched_getaffinity(0)) - 1), "-m", "6G"),
+            *(KVM if os.access("/dev/kvm", os.R_OK | os.W_OK) else EMULATION),
+            *("-m", "6G", "-device", "virtio-rng-pci", "-serial", f"file:{self.console}"),
             *("-kernel", disk.parent / "vmlinuz", "-initrd", disk.parent / "initrd.img"),
             *("-append", "root=/dev/vda rw console=ttyS0 net.ifnames=0 mitigations=off norandmaps"),
             *("-drive", drive if keeps_changes else f"{drive},snapshot=on"),
             *("-nic", f"user,model=virtio-net-pci,restrict=on,ipv6=off,{ports}"),
-            *("-device", "virtio-rng-pci", "-serial", f"file:{self.console}"),
         ]
 
     def __enter__(self) -> Guest:

@@ -7,8 +7,10 @@ import json
 import re
 import ssl
 import threading
-import time
-import urllib.request
+from datetime import datetime
+from email.utils import parsedate_to_datetime
+from http.client import HTTPException, HTTPSConnection
+from itertools import pairwise
 from pathlib import Path
 
 import pytest
@@ -73,26 +75,25 @@ class Node(Guest):
         self.kubectl(f"scale deployment/app --replicas={replicas}")
         self.wait_for(f"[ $({KUBECTL} get pods --output=name | wc -l) = {replicas} ]")
 
-    def is_ready(self) -> bool:
-        """Ask from the host, which costs the guest far less than to start a client."""
+    def ready_at(self) -> datetime | None:
+        """Return the node's time if `/readyz` succeeds. A client on the node would cost it more."""
         unverified = ssl.create_default_context()
         unverified.check_hostname, unverified.verify_mode = False, ssl.CERT_NONE
-        opener = urllib.request.build_opener(
-            urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=unverified)
-        )
-        with contextlib.suppress(OSError):
-            return opener.open(f"https://127.0.0.1:{self.api_port}/readyz", timeout=5).status == 200
-        return False
+        connection = HTTPSConnection("127.0.0.1", self.api_port, timeout=60, context=unverified)
+        with contextlib.closing(connection), contextlib.suppress(OSError, HTTPException):
+            connection.request("GET", "/readyz")
+            if (response := connection.getresponse()).status == 200:
+                return parsedate_to_datetime(response.headers["Date"])
+        return None
 
     @contextlib.contextmanager
     def showing_outage(self):
         """Print the longest time between two successes of `/readyz`, for the page's figure."""
-        successes, done = [time.monotonic()], threading.Event()
+        times, done = [self.ready_at()], threading.Event()
 
         def poll():
             while not done.wait(1):
-                if self.is_ready():
-                    successes.append(time.monotonic())
+                times.append(self.ready_at())
 
         thread = threading.Thread(target=poll)
         thread.start()
@@ -102,9 +103,9 @@ class Node(Guest):
         finally:
             done.set()
             thread.join()
-        ends = [*successes[1:], time.monotonic()]
-        longest_s = max(end - start for start, end in zip(successes, ends, strict=True))
-        print(f"\nThe API server was unavailable for {longest_s:.0f} s.")
+        successes = filter(None, [*times, self.ready_at()])
+        longest = max(end - start for start, end in pairwise(successes))
+        print(f"\nThe API server was unavailable for {longest.seconds} s of the node's time.")
 
 
 @contextlib.contextmanager
