@@ -31,6 +31,7 @@ def build(base: Path, version: Version, file: Path, work: Path) -> None:
     (work / "Containerfile").write_text(archive_containerfile_text(version))
     name = release_image_name(version)
     flags = ["--pull-never", "--isolation=chroot", "--build-arg=BASE=localhost/base"]
+    flags.append(f"--build-arg=TARGETARCH={buildah('info', '--format={{.host.arch}}')}")
     buildah("bud", "--quiet", *flags, f"--file={work}/Containerfile", f"--tag={name}", file.parent)
     partial = file.with_name(f".{file.name}")
     buildah("push", "--quiet", name, f"oci-archive:{partial}:{name}")

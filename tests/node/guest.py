@@ -19,9 +19,9 @@ from tests.waiting import wait_until
 COMMAND_S_MAX = 1800
 KVM = ("-accel", "kvm", "-cpu", "host", "-smp", "2")
 EMULATION = ("-accel", "tcg,tb-size=2048", "-cpu", "Westmere", "-icount", "shift=0")
-"""An emulated CPU is over ten times slower than a real one, and a control plane on it misses its own
-deadlines. With `-icount`, each instruction advances the guest's clock by 1 ns, however long it takes
-here. So the guest sees a 1 GHz CPU on any host and under any load, and no timeout has to be changed.
+"""An emulated CPU is over ten times slower than a real one, and a control plane on it misses its
+own deadlines. With `-icount`, each instruction advances the guest's clock by 1 ns, however long it
+takes here. So the guest sees a 1 GHz CPU on any host, under any load, and needs no longer timeouts.
 qemu emulates the vector instructions of newer CPUs more slowly than the code that they replace.
 """
 

@@ -188,7 +188,7 @@ def repair_stock_on_kvorums_data(node):
     before, manifest = node.objects(), "/etc/kubernetes/manifests/etcd.yaml"
     node.run("kubeadm init phase etcd local --config=kubeadm.yaml")
     node.wait_for("grep --quiet 'invalid database' /var/log/pods/kube-system_etcd-*/etcd/*.log")
-    assert "image:" in node.run("kvorum doctor", code=1)
+    assert f"back to {IMAGE}" in node.run("kvorum doctor", code=1)
     node.run(f"sed --in-place 's|image: .*|image: {IMAGE}|' {manifest}")
     node.wait_for_api()
     assert node.objects() == before
