@@ -150,7 +150,15 @@ def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
     assert " fault " not in text
 
 
-def test_every_mutation_still_applies_to_the_source():
-    for edits in mutations.MUTATIONS.values():
-        for name, old, _ in edits:
-            assert (mutations.ROOT / "src/kvorum" / name).read_text().count(old) == 1, old
+@pytest.mark.parametrize("mutation", mutations.MUTATIONS)
+def test_mutation_still_applies_to_the_source_and_compiles(mutation, tmp_path):
+    edits = mutations.MUTATIONS[mutation]
+    originals = {name: (mutations.ROOT / "src/kvorum" / name).read_text() for name, _, _ in edits}
+    for name, original in originals.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(original)
+    mutations.mutate(tmp_path, edits)
+    for name, original in originals.items():
+        mutated = (tmp_path / name).read_text()
+        assert mutated != original
+        compile(mutated, name, "exec")
