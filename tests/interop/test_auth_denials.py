@@ -41,7 +41,7 @@ READS = (
 
 @pytest.mark.parametrize(
     ("kind", "tokens"),
-    [("kvorum3.5", "jwt"), ("kvorum3.7", "simple"), extended("kvorum3.3", "jwt")],
+    [("kvorum3.5", "jwt"), ("kvorum3.7", "simple"), extended("kvorum3.4", "jwt")],
 )
 def test_audit_log_records_every_denied_read(kind: str, tokens: str, tmp_path: Path) -> None:
     (tmp_path / "key").write_bytes(b"secret")

@@ -75,7 +75,7 @@ def signed(header: str, claims: str, method: str, key: Any, random: Random) -> s
 def test_jwt_verdicts_equal_stock(version: str, method: str, tmp_path: Path) -> None:
     for seed in seeds(1):
         random = Random(f"{seed} {method}")
-        options, key = write_keys(method, tmp_path, random)
+        options, key = write_keys(method, tmp_path, random, version)
         flag = f"--auth-token={options}"
         with (
             secured(f"stock{version}", flag) as (_, stock),
@@ -104,7 +104,7 @@ def test_stock_starts_with_the_generated_key_files(version: str, tmp_path: Path)
     for seed in seeds(12):
         random = Random(seed)
         method = random.choice([one for one in METHODS if one != "EdDSA" or version != "3.5"])
-        flag = f"--auth-token={write_keys(method, tmp_path, random)[0]}"
+        flag = f"--auth-token={write_keys(method, tmp_path, random, version)[0]}"
         with secured(f"stock{version}", flag) as (_, stock):
             assert stock.answer(put(b"a1"), stock.token("both")) == "ok"
 

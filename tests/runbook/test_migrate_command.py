@@ -9,11 +9,14 @@ from random import Random
 import pytest
 import yaml
 
+from kvorum.auth.options import METHODS
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
-from tests.cluster import command_of
+from kvorum.tls.blocks import Block
+from kvorum.tls.pem import write_key
+from tests.cluster import command_of, start_member
 from tests.interop.params import stock_versions
 from tests.interop.test_v2_data import v2
 from tests.runbook.background import background_runs
@@ -27,6 +30,7 @@ from tests.runbook.writer import Writer
 from tests.seeds import seeds
 from tests.servers import server_command
 from tests.stock import require_stock
+from tests.unit.auth.key_files import key_of
 from tests.waiting import wait_until
 
 
@@ -201,6 +205,25 @@ def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path, monkeypat
         assert done.returncode == REFUSED, done.stderr
         for text in ('max-wals: "3" (write 3)', 'timeout: "5s" (write 5000000000)'):
             assert text in done.stderr, done.stderr
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize(("method", "text"), [("EdDSA", "needs etcd 3.6"), ("ES256", "EC PARAM")])
+def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_path, monkeypatch):
+    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")
+    key = tmp_path / "key"
+    write_key(key, key_of(METHODS[method]))
+    if method == "ES256":
+        curve = Block("EC PARAMETERS", bytes.fromhex("06082a8648ce3d030107"))
+        key.write_bytes(curve.encode() + key.read_bytes())
+    flag = f"--auth-token=jwt,sign-method={method},priv-key={key}"
+    with start_member("stock3.5", flag, wait=False) as stock:
+        assert stock.wait_exit() != 0
+    with local_cluster(["kvorum3.5"]) as cluster:
+        cluster.members[0].extra_flags.append(flag)
+        cluster.restart(0)
+        done = kvorum(*migrate(cluster, *back_to("3.5")))
+        assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
 @pytest.mark.parametrize("version", stock_versions("3.4", "3.5"))

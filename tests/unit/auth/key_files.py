@@ -35,7 +35,7 @@ def key_of(kind: str) -> Any:
     return ec.generate_private_key(getattr(ec, kind.upper())())
 
 
-def write_keys(method: str, folder: Path, random: Random) -> tuple[str, Any]:
+def write_keys(method: str, folder: Path, random: Random, version: str = "3.6") -> tuple[str, Any]:
     """Write keys in random forms. Return a value of `--auth-token`, and the signing key."""
     kind = METHODS[method]
     if kind == SECRET:
@@ -43,7 +43,10 @@ def write_keys(method: str, folder: Path, random: Random) -> tuple[str, Any]:
         public = b"ignored"
     else:
         key = key_of(kind)
-        private, public = _pem(_private_forms(kind), random), _pem(_public_forms(kind), random)
+        private, public = (
+            _pem(_private_forms(kind), random),
+            _pem(_public_forms(kind, version), random),
+        )
     (folder / "key").write_bytes(private)
     (folder / "pub").write_bytes(random.choice((public, public, public, b"")))
     options = [
@@ -69,10 +72,10 @@ def _private_forms(kind: str) -> list[bytes]:
     return [pkcs8, der.Element(der.SEQUENCE, b"".join(one.encode() for one in fields)).encode()]
 
 
-def _public_forms(kind: str) -> list[bytes]:
+def _public_forms(kind: str, version: str) -> list[bytes]:
     key = key_of(kind)
     forms = [key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo)]
-    if kind == "RSA":
+    if kind == "RSA" and version >= "3.6":
         forms.append(key.public_key().public_bytes(Encoding.DER, PublicFormat.PKCS1))
     if kind != "Ed25519":  # for which stock takes no certificate
         name, past = x509.Name.from_rfc4514_string("CN=issuer"), datetime(2020, 1, 1, tzinfo=UTC)

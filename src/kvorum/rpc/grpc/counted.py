@@ -109,7 +109,7 @@ class CountedStream:
 
 def _ended(metrics: MethodMetrics, start_s: float, status: int) -> None:
     metrics.ended(status)
-    if metrics.request_s is not None:
+    if metrics.request_s:
         metrics.request_s[status == Code.OK].observe(monotonic_s() - start_s)
     if metrics.seconds is not None:
         metrics.seconds.observe(monotonic_s() - start_s)

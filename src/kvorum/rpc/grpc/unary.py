@@ -278,7 +278,7 @@ class UnaryCall:
         metrics.ok += 1
         metrics.sent_bytes += len(response)
         took_s = monotonic_s() - self._start_s
-        if metrics.request_s is not None:
+        if metrics.request_s:
             metrics.request_s[True].observe(took_s)
         if took_s > metrics.report_above_s:
             self._report(took_s, Code.OK, response)
@@ -301,7 +301,7 @@ class UnaryCall:
         if self._start_s:
             self._metrics.count_failed(status)
             took_s = monotonic_s() - self._start_s
-            if self._metrics.request_s is not None:
+            if self._metrics.request_s:
                 self._metrics.request_s[False].observe(took_s)
             if took_s > self._metrics.report_above_s or self._server.metrics.audit is not None:
                 self._report(took_s, status, None, text)

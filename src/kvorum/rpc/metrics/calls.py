@@ -97,7 +97,7 @@ class MethodMetrics:
         self.received_bytes = 0
         self.sent_bytes = 0
         self.seconds = Histogram(HANDLING_SECONDS) if extensive else None
-        self.request_s: tuple[Histogram, Histogram] | None = None
+        self.request_s: list[Histogram] = []
         """The latency of failed and of successful calls, if the emulated version exports it."""
         self.report_above_s = report_above_s
         """Calls that take longer must be reported to `CallMetrics.finished`."""
@@ -224,7 +224,7 @@ class CallMetrics:
                 path, kind, extensive=self._extensive, report_above_s=self._report_threshold_s(path)
             )
             if path in REQUEST_TYPES and self._version >= REQUEST_TYPES_SINCE:
-                metrics.request_s = Histogram(SECONDS), Histogram(SECONDS)
+                metrics.request_s = [Histogram(SECONDS), Histogram(SECONDS)]
         return metrics
 
     def set_log_all(self, enabled: bool) -> None:
@@ -307,7 +307,7 @@ class CallMetrics:
             "etcd_server_request_duration_seconds": {
                 (success, REQUEST_TYPES[method.path]): seconds
                 for method in methods
-                for success, seconds in zip(("false", "true"), method.request_s or (), strict=False)
+                for success, seconds in zip(("false", "true"), method.request_s, strict=False)
                 if any(seconds.counts)
             },
             "etcd_network_client_grpc_received_bytes_total": sum(

@@ -8,6 +8,7 @@ from contextlib import chdir
 from functools import partial
 from typing import Final
 
+from kvorum.auth.options import METHODS, SECRET, parse_auth_token
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
 from kvorum.config.file import read_config_file
@@ -23,13 +24,17 @@ from kvorum.ops.implementation import KVORUM
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding, named
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
+from kvorum.ops.upgrade.settings import settings_of
 from kvorum.ops.upgrade.swaps import COMMAND_S_MAX, output_of
 from kvorum.ops.upgrade.target import Target
 from kvorum.option import Section
 from kvorum.proto.versions import Version
 from kvorum.server.options import V2_SKIP_CHECK
+from kvorum.tls.blocks import decode, read_file
 
 CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
+NEWER_JWT_KEYS_SINCE: Final = Version(3, 6)
+"""Stock has EdDSA, and reads PKCS #1 public keys."""
 
 _CONFIG_FILE: Final = "config-file"
 _KVORUM_ONLY: Final = {
@@ -59,7 +64,8 @@ def check_member(
         else:
             _check_for_stock(arguments, process, program)
             _check_file_for_stock(arguments, process, target.version)
-    except (KvorumError, OSError) as error:
+            _check_jwt_for_stock(arguments, process, target.version)
+    except (KvorumError, OSError, ValueError) as error:
         advice = "Change that setting and restart the member with its current binary"
         problem = f"{target} rejects its configuration: {error}".rstrip(".")
         yield Finding(member.label, problem, advice, check="config")
@@ -100,6 +106,24 @@ def _check_file_for_stock(arguments: list[str], process: Process | None, version
     settings = read_config_file(str(process.resolve(path)), version)
     if rejected := settings.rejected_by_stock(version):
         raise KvorumError(f"{path} has {', '.join(rejected)}")
+
+
+def _check_jwt_for_stock(arguments: list[str], process: Process | None, version: Version) -> None:
+    """Reject the JWT settings that only Kvorum starts with."""
+    setting = settings_of(arguments, process).get("auth-token")
+    jwt = parse_auth_token(setting.value) if setting else None
+    if process is None or jwt is None or METHODS[jwt.method] == SECRET:
+        return
+    is_old = version < NEWER_JWT_KEYS_SINCE
+    if is_old and jwt.method == "EdDSA":
+        raise KvorumError(f"--auth-token: EdDSA needs etcd {NEWER_JWT_KEYS_SINCE.short}")
+    for path in filter(None, (jwt.priv_key, jwt.pub_key)):
+        # Stock reads only the first block
+        label = next((block.label for block in decode(read_file(process.resolve(path)))), "")
+        if label == "EC PARAMETERS":  # from `openssl ecparam -genkey` without `-noout`
+            raise KvorumError(f"--auth-token: remove the block {label} from {path}")
+        if is_old and label == "RSA PUBLIC KEY":
+            raise KvorumError(f"--auth-token: convert {path} from {label} to PUBLIC KEY")
 
 
 def _check_client_auth(
