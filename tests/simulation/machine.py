@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
 from kvorum.embed import member as embed
+from kvorum.embed import resources
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
 from kvorum.peer.service import PeerService
@@ -255,9 +256,9 @@ class Machine:
 def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]) -> None:
     """Replace the listeners of `embed.Member`, and have each new server observed."""
 
-    def server(*arguments: Any) -> EtcdServer:
+    def server(*arguments: Any, **keywords: Any) -> EtcdServer:
         machine = kernel.thread.process.host
-        machine.server = EtcdServer(*arguments)
+        machine.server = EtcdServer(*arguments, **keywords)
         machine.has_joined = True
         observe(machine)
         return machine.server
@@ -270,13 +271,13 @@ def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]
         "EtcdServer": server,
         "Listener": lambda *_, **__: _PeerListener(kernel.thread.process.host),
         "ClientServices": lambda *_: _ClientListener(kernel.thread.process.host),
-        "Security": lambda *_: nothing,
         "Sockets": lambda *_: nothing,
         "TUNING": SimpleNamespace(applied=lambda mlock: contextlib.nullcontext()),
         "loading_state": contextlib.nullcontext,
         "export_data_dir": lambda *_: asyncio.sleep(0),
     }.items():
         patches.set(embed, name, value)
+    patches.set(resources, "Security", lambda *_: nothing)
 
 
 class _PeerListener:
