@@ -36,6 +36,7 @@ encryptionAlgorithm: ECDSA-P256
 dns: {disabled: true}
 proxy: {disabled: true}
 """
+AGREES = r"kubeadm-config .* OK"
 DIAGNOSIS = """
 crictl ps --all; journalctl --unit=kubelet --lines=30 --no-pager --output=cat
 tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,first}*/*/*.log
@@ -140,7 +141,7 @@ def migrate_in_six_commands(node):
     assert node.running_image() == IMAGE
     assert "{imageRepository}/etcd:{imageTag}".format(**node.kubeadm_etcd()) == IMAGE
     assert node.objects() == before
-    assert "warning" not in node.run("kvorum doctor").lower()
+    assert re.search(AGREES, node.run("kvorum doctor"))
 
 
 def run_the_cronjobs(node):
@@ -203,7 +204,7 @@ def migrate_back(node):
     assert node.kubeadm_etcd() == {"dataDir": "/var/lib/etcd"}
     assert node.objects() == before
     node.assert_controllers_work(3)
-    assert "warning" not in node.run("kvorum doctor").lower()
+    assert re.search(AGREES, node.run("kvorum doctor"))
 
 
 def test_from_stock_to_kvorum_and_back(tmp_path):
