@@ -282,7 +282,7 @@ def migrate_to_stock_and_back(node: Node, image: str) -> None:
     node.leave_rootfs()
     before = node.cluster_configuration()
     assert re.search("kubeadm-config .* OK", node.kvorum("doctor"))
-    back = f"migrate --local --to=etcd --image={STOCK_IMAGE}"
+    back = f"migrate --local --yes --to=etcd --image={STOCK_IMAGE}"
     plan = node.kvorum(f"{back} --dry-run", NOT_CHECKED)  # there is no crictl
     assert "imageRepository: unset, etcd.local.imageTag: 3.5.1-0" in plan
     assert node.cluster_configuration() == before
@@ -291,9 +291,9 @@ def migrate_to_stock_and_back(node: Node, image: str) -> None:
     assert node.cluster_configuration() == before | {"etcd": {"local": local}}
 
     # The same state as after a kill between the last member and the ConfigMap.
-    node.kvorum(f"migrate --local --image={image} --skip-check=kubeadm")
-    assert "run `kvorum migrate --local`" in re.sub(r"`\S*/", "`", node.kvorum("doctor"))
-    node.kvorum("migrate --local")
+    node.kvorum(f"migrate --local --image={image}")  # without consent
+    assert "run `kvorum migrate --local --yes`" in re.sub(r"`\S*/", "`", node.kvorum("doctor"))
+    node.kvorum("migrate --local --yes")
     assert node.cluster_configuration() == before
 
 

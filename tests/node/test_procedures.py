@@ -37,6 +37,7 @@ dns: {disabled: true}
 proxy: {disabled: true}
 """
 AGREES = r"kubeadm-config .* OK"
+YES = {r"\[y/N\]: $": lambda _: "y"}
 DIAGNOSIS = """
 crictl ps --all; journalctl --unit=kubelet --lines=30 --no-pager --output=cat
 tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,first}*/*/*.log
@@ -137,7 +138,7 @@ def migrate_in_six_commands(node):
     node.run(check)
     assert node.output("cat /etc/kubernetes/manifests/etcd.yaml") == manifest
     with node.showing_outage():
-        node.run(migrate)
+        node.run(migrate, YES)
     assert node.running_image() == IMAGE
     assert "{imageRepository}/etcd:{imageTag}".format(**node.kubeadm_etcd()) == IMAGE
     assert node.objects() == before
@@ -179,7 +180,7 @@ def restore_the_scheduled_backup(node):
 def upgrade_with_kubeadm(node):
     before = node.objects()
     (upgrade,) = blocks("Upgrade Kubernetes")
-    node.run(upgrade, {r"\[y/N\]: $": lambda _: "y"})
+    node.run(upgrade, YES)
     node.wait_for_api()
     assert node.running_image() == IMAGE
     assert node.objects() == before
@@ -199,7 +200,7 @@ def migrate_back(node):
     before = node.objects()
     (roll_back,) = blocks("Roll back")
     with node.showing_outage():
-        node.run(roll_back)
+        node.run(roll_back, YES)
     assert "kvorum" not in node.running_image()
     assert node.kubeadm_etcd() == {"dataDir": "/var/lib/etcd"}
     assert node.objects() == before

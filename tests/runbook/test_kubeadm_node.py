@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import subprocess
 from collections.abc import Iterator
@@ -47,11 +48,14 @@ class Node:
             json.dumps({"spec": {"containers": [container], "volumes": volumes}})
         )
 
-    def kvorum(self, words: str, code: int = DONE) -> subprocess.CompletedProcess[str]:
+    def kvorum(
+        self, words: str, code: int = DONE, stdin: int = subprocess.DEVNULL
+    ) -> subprocess.CompletedProcess[str]:
         env = {"PATH": str(self.bin), "XDG_STATE_HOME": str(self.folder), "KUBECONFIG": ""}
         done = subprocess.run(
             [*KVORUM_ON_NODE, self.manifest, *words.split()],
             env=server_environment() | env,
+            stdin=stdin,
             capture_output=True,
             text=True,
             timeout=DEADLINE_S,
@@ -89,26 +93,44 @@ def test_doctor_warns_until_migrate_has_told_kubeadm(node: Node) -> None:
     assert node.doctor()["severity"] == "ok"
 
 
+def test_config_map_is_changed_only_with_consent(node: Node) -> None:
+    kubectl = Kubectl(node.bin, DOCUMENT, UID)
+    assert "--yes" in node.kvorum("migrate --local").stderr
+    keyboard, terminal = os.openpty()
+    try:
+        for answer in (b"\n", b"y\n"):
+            assert kubectl.document == DOCUMENT
+            os.write(keyboard, answer)
+            assert "[y/N]" in node.kvorum("migrate --local", stdin=terminal).stderr
+    finally:
+        os.close(keyboard)
+        os.close(terminal)
+    assert "imageTag: 3.6.16-0" in kubectl.document
+
+
 @pytest.mark.extended
 def test_preflight_blocks_where_kubeadm_cannot_be_told(node: Node) -> None:
     Kubectl(node.bin, DOCUMENT, UID, is_read_only=True)
-    assert "Forbidden" in node.kvorum("migrate --local", REFUSED).stderr
+    assert "Forbidden" in node.kvorum("migrate --local --yes", REFUSED).stderr
     node.set_image("localhost/kvorum:3.6")
-    assert "REPOSITORY/etcd:TAG" in node.kvorum("migrate --local", REFUSED).stderr
-    node.kvorum("migrate --local --skip-check=kubeadm")
+    assert "REPOSITORY/etcd:TAG" in node.kvorum("migrate --local --yes", REFUSED).stderr
+    node.kvorum("migrate --local --yes --skip-check=kubeadm")
+    node.kvorum("migrate --local")  # a script for an earlier release
 
 
 def test_config_map_of_another_cluster_is_not_changed(node: Node) -> None:
     kubectl = Kubectl(node.bin, DOCUMENT, "another")
-    done = node.kvorum("migrate --local --wait=1s", FAILED)
+    done = node.kvorum("migrate --local --yes --wait=1s", FAILED)
     assert ("another cluster" in done.stderr, kubectl.document) == (True, DOCUMENT)
 
 
 @pytest.mark.extended
 def test_missing_kubectl_is_unchecked_and_the_printed_command_finishes(node: Node) -> None:
     assert node.doctor()["value"] == "could not check"
-    node.kvorum("migrate --local --dry-run", NOT_CHECKED)
-    (advice,) = re.findall(r"/kvorum ([^`,]+)`", node.kvorum("migrate --local", FAILED).stderr)
+    node.kvorum("migrate --local --yes --dry-run", NOT_CHECKED)
+    (advice,) = re.findall(
+        r"/kvorum ([^`,]+)`", node.kvorum("migrate --local --yes", FAILED).stderr
+    )
     kubectl = Kubectl(node.bin, DOCUMENT, UID, events=["down"])
     assert "connection refused" in node.kvorum(advice).stderr
     assert "imageTag: 3.6.16-0" in kubectl.document
@@ -117,7 +139,9 @@ def test_missing_kubectl_is_unchecked_and_the_printed_command_finishes(node: Nod
 @pytest.mark.extended
 def test_pod_without_kubeadm_needs_no_kubectl(node: Node) -> None:
     output_of(at(node.cluster), "del", KEY)
-    assert "found the cluster" not in node.kvorum(f"migrate --local {at(node.cluster)}").stderr
+    assert (
+        "found the cluster" not in node.kvorum(f"migrate --local --yes {at(node.cluster)}").stderr
+    )
     assert node.doctor() == {}
 
 
@@ -134,6 +158,8 @@ def test_stock_image_on_kvorums_data_is_recognized(node: Node) -> None:
 @pytest.mark.extended
 def test_upgrade_tells_kubeadm_too(node: Node) -> None:
     kubectl = Kubectl(node.bin, DOCUMENT, UID)
-    assert "would drop the new" in node.kvorum("upgrade run --local --to=3.7 --dry-run").stderr
-    node.kvorum("upgrade run --local --to=3.6")
+    assert (
+        "would drop the new" in node.kvorum("upgrade run --local --yes --to=3.7 --dry-run").stderr
+    )
+    node.kvorum("upgrade run --local --yes --to=3.6")
     assert "imageTag: 3.6.16-0" in kubectl.document

@@ -59,7 +59,7 @@ def check_image_and_data(pod: StaticPod | None) -> Findings:
     )
     fix = (
         f"Set `image:` there back to {' or '.join(known) or 'the image of Kvorum'}, and leave the"
-        " data as it is. When the member is up, `kvorum migrate --local` tells kubeadm."
+        " data as it is. When the member is up, `kvorum migrate --local --yes` tells kubeadm."
     )
     yield Finding(Severity.PROBLEM, Check.POD_IMAGE, _TARGET, "stock etcd", text, fix)
 
@@ -76,7 +76,7 @@ def _check_kubeadm(node: Kubeadm) -> Findings:
             f"{pod.path} names {pod.image}, but {CONFIG_MAP} names {named}, which `kubeadm upgrade`"
             " would start on this member's data"
         )
-        command = "kvorum migrate --local" + " --to=etcd" * (not node.runs_kvorum)
+        command = "kvorum migrate --local --yes" + " --to=etcd" * (not node.runs_kvorum)
         fix = (
             "Finish the migration or upgrade on every node first. If it is finished, run"
             f" `{command}`, or {edit_by_hand(pod.path, pod.image)}."

@@ -47,6 +47,10 @@ class RolloutOptions:
     backup: str
     wait_s: float
     save_snapshot: Callable[[MemberView, Path], Awaitable[None]]
+    yes: bool
+    """Consent to the change of kubeadm's configuration, which is outside etcd."""
+    confirm: Callable[[str], Awaitable[bool]] | None
+    """Asks for that consent; None without a terminal."""
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -62,6 +66,8 @@ class RolloutResult:
     """The members that are left for a run on their own machines."""
     kubeadm_step: str
     """The change of kubeadm's configuration that follows the last member; empty if none does."""
+    has_consent: bool
+    """To that change. In a dry run: whether the real one would have it, or ask for it."""
     kubeadm_failure: str
     """Why that has failed, and what to do."""
 
@@ -159,9 +165,12 @@ class Rollout(ABC):
         elif own:
             report(f"the preflight checks passed for {target}")
         labels = [member.label for member in own]
+        has_consent, confirm = self.options.yes, self.options.confirm
+        if confirm and kubeadm_step and not has_consent:
+            # Before the outage, so that the run needs nobody afterwards.
+            question = f"After the last member, {kubeadm_step}?"
+            has_consent = invocation.dry_run or (not elsewhere and await confirm(question))
         if own and not invocation.dry_run:
-            if kubeadm_step:
-                report(f"the run that restarts the last member will {kubeadm_step}")
             async with turn():
                 view = await rolling.wait("the cluster has not become healthy")
                 rolling.journal.backup = await self._back_up(own, target)
@@ -169,7 +178,7 @@ class Rollout(ABC):
                     view = await self._restart(rolling, view, target, pending[0][0])
                 elsewhere = pending[1]
         failure = ""
-        if kubeadm_step and not (elsewhere or invocation.dry_run):
+        if kubeadm_step and has_consent and not (elsewhere or invocation.dry_run):
             failure = await self._tell_kubeadm(view, image)
         return RolloutResult(
             target=target,
@@ -178,6 +187,7 @@ class Rollout(ABC):
             local_steps={label: swap.text for label, swap in swaps.items()},
             elsewhere=sorted(member.label for member in elsewhere),
             kubeadm_step=kubeadm_step,
+            has_consent=has_consent,
             kubeadm_failure=failure,
         )
 
@@ -203,7 +213,8 @@ class Rollout(ABC):
                 *findings,
                 Finding("", problem, f"Pass an --image of {wanted}", blocks=False),
             ]
-        self._review(target, named(KUBEADM, findings))
+        if self.options.yes or self.options.confirm:  # else it is left as it is
+            self._review(target, named(KUBEADM, findings))
         return step, image
 
     async def _tell_kubeadm(self, view: ClusterView, image: str) -> str:

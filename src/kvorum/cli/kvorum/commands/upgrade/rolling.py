@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
+import sys
 from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
@@ -12,6 +14,7 @@ from kvorum.cli.kvorum.runner import Operation, OwnerT, Work, run_operation
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
+from kvorum.cli.shared.stdio import write_error
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.errors import OperationError
@@ -44,6 +47,7 @@ _FLAGS = (
     ),
     flag("image", STRING, "", "with --local: the new image, for a static Pod"),
     flag("manifest", PATH, "", "with --local: the static Pod's manifest  [default: kubeadm's]"),
+    flag("yes", BOOL, False, "with --local: update kubeadm's configuration without asking"),
     flag("backup", PATH, "", "file for the backup  [default: before-TARGET.db]"),
     flag("wait", DURATION, WAIT_NS, "timeout for a pull, a restart, and health  [default: 10m]"),
 )
@@ -70,6 +74,8 @@ def rollout_options(operation: Operation) -> RolloutOptions:
     call = operation.call
     if not call.get_bool("local") and any(map(call.get_str, ("binary", "image", "manifest"))):
         raise ConfigError("--binary, --image and --manifest need --local")
+    if call.get_bool("yes") and not call.get_bool("local"):
+        raise ConfigError("--yes needs --local")
     if call.get_str("manifest") and not Path(call.get_str("manifest")).is_file():
         raise ConfigError(f"--manifest {call.get_str('manifest')}: no such file")
     directory = Path(call.get_str("backup")).absolute().parent
@@ -92,7 +98,21 @@ def rollout_options(operation: Operation) -> RolloutOptions:
         backup=call.get_str("backup"),
         wait_s=call.get_int("wait") / NS,
         save_snapshot=save_snapshot,
+        yes=call.get_bool("yes"),
+        confirm=_confirm if sys.stdin and sys.stdin.isatty() else None,
     )
+
+
+async def _confirm(question: str) -> bool:
+    """Ask on the terminal. The event loop keeps running, so Ctrl-C ends the command as usual."""
+    loop, has_line = asyncio.get_running_loop(), asyncio.Event()
+    write_error(f"{question} [y/N]: ")
+    loop.add_reader(sys.stdin, has_line.set)
+    try:
+        await has_line.wait()
+    finally:
+        loop.remove_reader(sys.stdin)
+    return sys.stdin.buffer.readline().strip().lower() in {b"y", b"yes"}
 
 
 def show_rollout(operation: Operation, result: RolloutResult) -> None:
@@ -103,29 +123,32 @@ def show_rollout(operation: Operation, result: RolloutResult) -> None:
     if result.elsewhere:
         last = f"Next, run the same command on the machine of {' and of '.join(result.elsewhere)}."
     document: dict[str, object] = {"to": to, "remaining": result.elsewhere}
-    document["kubeadm"] = {"step": result.kubeadm_step, "failure": result.kubeadm_failure}
+    step, failure = result.kubeadm_step, result.kubeadm_failure
+    document["kubeadm"] = {"step": step, "consent": result.has_consent, "failure": failure}
     if operation.dry_run:
-        idle = "no member needs a restart" if result.kubeadm_step else "there is nothing to do"
+        idle = "no member needs a restart" if step else "there is nothing to do"
         lines = [f"would restart {', '.join(members)}" if members else idle]
         lines += [f"{label}: would {text}" for label, text in result.local_steps.items()]
         lines += [f"{label}: is left for a run on its machine" for label in result.elsewhere]
-        if result.kubeadm_step:
-            lines.append(f"after the last member: would {result.kubeadm_step}")
+        if step:
+            condition = "" if result.has_consent else ", only with --yes or on a terminal"
+            lines.append(f"after the last member{condition}: would {step}")
         unchecked = operation.checks.unchecked
         document |= {"members": members, "local": result.local_steps, "unchecked": unchecked}
         operation.result(with_legacy_fields(document, local="here"), "\n".join(lines))
         return
     document |= {"moved": members, **cluster_document(view)}
     operation.result(document, f"{format_cluster(view)}\n{last}")
-    if result.kubeadm_failure:
-        call = operation.call
-        words = ["migrate"] if target.implementation else ["upgrade", "run"]
-        words += ["--local", f"--to={to}"]
-        words += [f"--manifest={call.get_str('manifest')}"] * bool(call.get_str("manifest"))
+    words = ["migrate"] if target.implementation else ["upgrade", "run"]
+    words += ["--local", f"--to={to}", "--yes"]
+    words += [f"--manifest={path}" for path in [operation.call.get_str("manifest")] if path]
+    untold = "kubeadm does not know the new image, so do not run `kubeadm upgrade` yet"
+    command = f"`{operation.command_line(*words)}`"
+    if failure:
         raise OperationError(
-            "the restarts are done, but kubeadm does not know the new image, so do not run `kubeadm"
-            f" upgrade` yet: {result.kubeadm_failure}. Or, once kubectl works, run"
-            f" `{operation.command_line(*words)}`"
+            f"the restarts are done, but {untold}: {failure}. Or, once kubectl works, run {command}"
         )
+    if step and not (result.has_consent or result.elsewhere):
+        operation.report_progress(f"warning: {untold}. To {step}, run {command}")
     if view.find_problems():
         raise OperationError("the restarts are done, but problems remain: see `kvorum doctor`")

@@ -26,8 +26,8 @@ units and static Pods of this machine, rolls a member back if it fails, and name
 which to go on. After each restart, every member must still have the data from before.
 
 With --local and no connection flag, the endpoint and certificates come from the Pod's manifest. On
-a kubeadm node, --local also writes the image to the ConfigMap kubeadm-config after the last member;
---skip-check=kubeadm leaves that as it is.
+a kubeadm node, --local also writes the image to the ConfigMap kubeadm-config after the last member,
+if you confirm that on a terminal or pass --yes.
 
 A Pod's new image is checked and pulled first, with crictl. --dry-run pulls nothing. It exits with 4
 if it could not check an image, or the files of a member that it would restart on another machine.
