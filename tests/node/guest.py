@@ -105,8 +105,8 @@ class Guest:
         return done.stdout.strip()
 
     def wait_for(self, script: str) -> None:
-        """Repeat a script until it succeeds."""
-        wait_until(lambda: self.succeeds(script), script, timeout_s=COMMAND_S_MAX, interval_s=5)
+        """Repeat a script until it succeeds. The pauses are in the guest's time."""
+        self.output(f"until {script}; do sleep 3; done")
 
     def run(self, script: str, answers: Answers | None = None, *, code: int = 0) -> str:
         """Run a script on a terminal, as an operator does, and show and return what it prints."""

@@ -149,14 +149,16 @@ def run_the_cronjobs(node):
     for block in blocks("Schedule backups and defragmentation"):
         node.run(block)
     node.kubectl("create configmap scheduled")
-    for name in ("kvorum-backup", "kvorum-defrag"):
-        cronjob = f"--namespace=kube-system cronjob/{name}"
-        succeeded = f"{KUBECTL} get {cronjob} --output=jsonpath={{.status.lastSuccessfulTime}}"
-        before = node.output(succeeded)  # a Job made from a CronJob counts too
-        node.kubectl(f"""patch {cronjob} --patch='{{"spec": {{"schedule": "* * * * *"}}}}'""")
-        node.wait_for(f'[ -n "$({KUBECTL} get {cronjob} -o jsonpath={{.status.active}})" ]')
-        node.kubectl(f"""patch {cronjob} --patch='{{"spec": {{"suspend": true}}}}'""")
-        node.wait_for(f'time=$({succeeded}) && [ "$time" != "{before}" ]')
+    system = "--namespace=kube-system"
+    node.kubectl(f"{system} create job defrag --from=cronjob/kvorum-defrag")
+    node.kubectl(f"{system} wait job/defrag --for=condition=complete --timeout=5m")
+
+    def set_backup(**spec):
+        node.kubectl(f"{system} patch cronjob/kvorum-backup --patch='{json.dumps({'spec': spec})}'")
+
+    set_backup(schedule="* * * * *")
+    node.wait_for(f"{KUBECTL} {system} get jobs | grep 'kvorum-backup-.* Complete'")
+    set_backup(suspend=True)
 
 
 def restore_the_scheduled_backup(node):
