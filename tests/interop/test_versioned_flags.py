@@ -13,7 +13,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.config.file import NO_KEYS
+from kvorum.config.file import KEY_ONLY_IN_3_6, NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.retired import RETIRED, flags_of
 from kvorum.errors import ConfigError
@@ -89,7 +89,7 @@ def check(version: str, flag: Flag, text: str, form: str, folder: Path) -> str:
         argv.append(f"--{flag.name}={text}")
     elif form == "variable":
         environ[flag.variable] = text
-    elif flag.name in NO_KEYS:
+    elif flag.name in NO_KEYS or (flag.name == KEY_ONLY_IN_3_6 and version != "3.6"):
         return "no key"
     else:
         path = folder / "etcd.yml"

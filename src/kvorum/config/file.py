@@ -90,8 +90,8 @@ Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and t
 """
 
 _EMULATED = "emulated-version"
-_SKIP_SAN = "experimental-peer-skip-client-san-verification"
-"""A key only in 3.6. It turns a check off, so it must not count where stock ignores it."""
+KEY_ONLY_IN_3_6 = "experimental-peer-skip-client-san-verification"
+"""It turns a check off, so it must not count where stock ignores it."""
 _SOCKET_OPTIONS = "socket-options"
 _OTHER_KEYS = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 """Keys whose names differ from their flags."""
@@ -219,7 +219,7 @@ def _settings(document: Mapping[str, Any], version: Version) -> FileSettings:
         elif (
             name not in flags
             or name in NO_KEYS
-            or (name == _SKIP_SAN and not is_file_key(version, name))
+            or (name == KEY_ONLY_IN_3_6 and not is_file_key(version, name))
         ):
             settings.unknown.append(key)
         else:

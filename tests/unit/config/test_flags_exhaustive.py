@@ -15,7 +15,7 @@ import pytest
 
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
-from kvorum.config.file import NO_KEYS
+from kvorum.config.file import KEY_ONLY_IN_3_6, NO_KEYS
 from kvorum.config.flag import Flag
 from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
@@ -213,7 +213,7 @@ def test_file_type_errors_match_stock(tmp_path: Path) -> None:
     compared = 0
     path = tmp_path / "etcd.yml"
     for flag in VALUED:
-        if flag.name in NO_KEYS or not in_stock(flag):
+        if flag.name in {*NO_KEYS, KEY_ONLY_IN_3_6} or not in_stock(flag):
             continue
         line, refusal = wrong_in_file(flag)
         path.write_text(line)
