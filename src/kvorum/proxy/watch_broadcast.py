@@ -13,6 +13,10 @@ A response is encoded once, and each receiver's watch ID field is appended to it
 A slow client leaves its feed and later resumes from the same revision, so nothing is buffered for
 it here.
 
+To resume is to create a watch, here or after a member's restart, and the member checks the token
+again. It may have ended meanwhile, and only the client can get another. So a rejected resumption
+ends the client's stream as a lost connection would, and the client logs in and resumes by itself.
+
 Source: the responses are etcd's; the idea of coalescing is its grpc-proxy's.
 """
 
@@ -21,10 +25,11 @@ from __future__ import annotations
 from typing import Final, NamedTuple, Protocol
 
 from kvorum.client.background import spawn
+from kvorum.client.calls.classify import Kind, kind_of
 from kvorum.client.options import WatchLimits
 from kvorum.client.watch_stream import PROGRESS_FOR_ALL, WatchStream
 from kvorum.client.watcher import Watcher
-from kvorum.errors import WireError
+from kvorum.errors import Code, StatusError, WireError
 from kvorum.mvcc.watch.response import id_field
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 from kvorum.proxy.connections import Caller
@@ -35,6 +40,9 @@ LIMITS: Final = WatchLimits(responses_max=100, events_size_bytes_max=16 * 1024 *
 
 FRAGMENT_BYTES_MAX: Final = 2 * 1024 * 1024
 """The maximum fragment size. Source: a member with the default `--max-request-bytes`."""
+
+NOT_RESUMED: Final = "grpcproxy: could not resume a watch"
+_TOKEN_ERRORS: Final = (Kind.BAD_TOKEN, Kind.NO_TOKEN, Kind.OLD_REVISION)
 
 
 class Topic(NamedTuple):
@@ -181,13 +189,17 @@ class Feed:
         self._feeds.ended(self)
         for receiver in receivers:
             receiver.feed = None
+        last = self.watcher.last_response
+        is_rejected = kind_of(error) in _TOKEN_ERRORS if last is None else last.created
         for receiver in receivers:
-            if self.watcher.last_response is None:
+            if is_rejected and receiver.is_created:
+                receiver.client.fail(StatusError(Code.UNAVAILABLE, f"{NOT_RESUMED}: {error}"))
+            elif last is None:
                 receiver.client.fail(error)
             elif receiver.next_revision > self.next_revision:
                 self._feeds.begin(receiver)  # the compaction may not affect this receiver
             else:
-                receiver.client.on_cancelled(receiver, self.watcher.last_response)
+                receiver.client.on_cancelled(receiver, last)
 
     def _deliver(self, response: WatchResponse) -> None:
         self._feeds.header = response.header

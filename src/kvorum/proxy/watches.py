@@ -124,8 +124,6 @@ class Watches:
         del self._receivers[receiver.watch_id]
         reply = WatchResponse()
         reply.CopyFrom(response)
-        if receiver.is_created:
-            reply.created = False  # the rejected request was a resumption
         if receiver.is_created or reply.watch_id >= 0:
             # Stock 3.5 returns the upstream ID, which may collide with another of the client's.
             reply.watch_id = receiver.watch_id

@@ -192,6 +192,8 @@ class Retry:
     def _is_retryable(self, error: WireError) -> bool:
         kind = kind_of(error)
         if kind is Kind.OLD_REVISION:  # even without a token: the user may come from a certificate
+            if self._token.is_forwarded:
+                return False
             self._old_revision_count += 1
             return self._old_revision_count < OLD_REVISION_ATTEMPTS_MAX
         if may_be_applied(error) and not self._is_read:

@@ -23,7 +23,7 @@ Authenticate = Callable[[AuthenticateRequest, float | None], Awaitable[Authentic
 class TokenSource:
     """Fetches the auth token on first use, and again when a member rejects it."""
 
-    __slots__ = ("_authenticate", "_locks", "_request", "cached")
+    __slots__ = ("_authenticate", "_locks", "_request", "cached", "is_forwarded")
 
     def __init__(
         self,
@@ -42,6 +42,8 @@ class TokenSource:
         """None until the next login."""
         if token is not None:
             self.cached = (("token", token),)
+        self.is_forwarded = False
+        """The token is that of a proxy's client, which must see a rejection to log in again."""
         self._locks = PerLoop(asyncio.Lock)
 
     @property

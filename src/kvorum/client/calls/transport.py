@@ -128,6 +128,7 @@ class Transport:
         """Return a transport on the same connections with another caller's token, for proxying."""
         other = copy(self)
         other._token = TokenSource(None, None, self._authenticate, token)
+        other._token.is_forwarded = token is not None
         other.unary_metadata = REQUIRE_LEADER if require_leader else ()
         return other
 
@@ -439,8 +440,8 @@ class Transport:
     ) -> bool:
         """Return whether a watch rejected on `stream` should be retried with a refreshed token.
 
-        Members before 3.6 reject a watch with an expired token as "permission denied". A Range on
-        the same keys gets the real error, which refreshes the token.
+        Members before 3.5.6 reject a watch with an expired token as "permission denied". A Range
+        on the same keys gets the real error, which refreshes the token.
 
         Raises:
             WireError: A transient error prevented the answer.
