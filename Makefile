@@ -45,7 +45,8 @@ COMPILED_TIERS ?= fast integration
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
 	rpc server storage wal test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
-INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.6/.done .stock/kubernetes/.done
+INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.5/.done .stock/3.6/.done \
+	.stock/kubernetes/.done
 EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done images
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
@@ -69,7 +70,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: test-node images
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
-.PHONY: stock stock32 stock33 stock36 stock37 kubernetes
+.PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -151,7 +152,7 @@ docs: $(VENV)/.docs  ## build the documentation site into build/site, checking l
 bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (15 minutes; needs Go)
 	$(BIN)/python -m bench.production $(BENCH)
 
-bench-single: $(VENV)/.interop $(STOCK)/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5.1 (half an hour)
+bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5 (half an hour; needs Go)
 	$(BIN)/python -m bench.run $(BENCH)
 
 simulate: $(VENV)/.dev  ## simulate clusters on random seeds (MINUTES=10; SEED=N replays one)
@@ -170,13 +171,15 @@ soak: $(EXTENDED_TOOLS) $(BUILD)  ## long tests, and the randomized ones on a ra
 	KVORUM_ADOPTION_KILLS=40 $(SEEDED) tests/robustness/test_adoption_kill.py
 	KVORUM_ROTATIONS=50 $(SEEDED) tests/robustness/test_certificates.py
 
-stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock, to test and measure against
+stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock: an old neighbor in mixed clusters
 
 stock32: .stock/3.2/.done  ## fetch stock etcd 3.2 from conda-forge into .stock (needs micromamba)
 
 stock33: .stock/3.3/.done  ## the same for 3.3
 
 stock36: .stock/3.6/.done  ## build stock etcd 3.6 into .stock, to test against (2 minutes; needs Go)
+
+stock35: .stock/3.5/.done  ## the same for a late 3.5, the reference of emulated 3.5
 
 stock37: .stock/3.7/.done  ## the same for 3.7
 

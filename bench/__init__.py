@@ -1,1 +1,1 @@
-"""Kvorum beside stock etcd 3.5.1, in one run. How to use it: README.md."""
+"""Kvorum beside stock etcd 3.5, in one run. How to use it: README.md."""

@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.servers import ServerError
-from tests.stock import stock_35
+from tests.stock import stock_351
 
 from bench.loadgen import LoadError, build, load, start_beside
 
@@ -193,10 +193,10 @@ JOBS = (
 def kinds_of(side: str, members: int) -> list[str]:
     """What each member of a cluster is."""
     if side == STOCK:
-        return ["stock3.5"] * members
+        return ["stock3.5.1"] * members
     if side == KVORUM:
         return ["kvorum"] * members
-    return ["stock3.5" if number % 2 else "kvorum3.5" for number in range(members)]
+    return ["stock3.5.1" if number % 2 else "kvorum3.5" for number in range(members)]
 
 
 def measure_side(job: ClusterJob, side: str, members: int, program: Path, scale: float) -> Figures:
@@ -228,7 +228,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     names = [name for name in chosen.jobs.split(",") if name] or [job.name for job in JOBS]
     if unknown := set(names) - {job.name for job in JOBS}:
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
-    if chosen.only != KVORUM and stock_35() is None:
+    if chosen.only != KVORUM and stock_351() is None:
         parser.error("stock etcd 3.5.1 is needed: run `make stock`, or set KVORUM_STOCK_DIR")
     failed = False
     try:

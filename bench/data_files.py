@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.servers import server_environment
-from tests.stock import stock_35
+from tests.stock import stock_351
 
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltLayout
@@ -169,7 +169,7 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=1024, help="size of the store")
     parser.add_argument("--rounds", type=int, default=3)
     chosen = parser.parse_args()
-    binaries = stock_35()
+    binaries = stock_351()
     if binaries is None:
         raise SystemExit("stock etcdutl 3.5.1 is needed: run `make stock`, or set KVORUM_STOCK_DIR")
     theirs: list[str | Path] = [binaries.etcd.with_name("etcdutl")]

@@ -1,4 +1,4 @@
-"""Run Kvorum and stock etcd 3.5.1 alternately and print their ratios: `python -m bench.run`."""
+"""Run Kvorum and stock etcd 3.5 alternately and print their ratios: `python -m bench.run`."""
 
 from __future__ import annotations
 
@@ -107,7 +107,7 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         "--tls", action="store_true", help="both servers and all clients with certificates"
     )
     parser.add_argument("--rsa", action="store_true", help="as --tls, with keys of RSA 2048")
-    parser.add_argument("--stock", default=STOCK, metavar="ETCD", help="another etcd than 3.5.1")
+    parser.add_argument("--stock", default=STOCK, metavar="ETCD", help="another etcd than 3.5")
     parser.add_argument(
         "--profile",
         action="store_true",

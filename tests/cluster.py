@@ -5,8 +5,8 @@
         cluster.wait_leader()           # the leader's index
         cluster.wait_equal_hashes()     # HashKV of all members at one revision
 
-Kinds: `kvorum`, `kvorum3.2` to `kvorum3.7` (with `--emulated-version`), and `stock3.2` to
-`stock3.7` (see `tests.stock`).
+Kinds: `kvorum`, `kvorum3.2` to `kvorum3.7` (with `--emulated-version`), `stock3.2` to
+`stock3.7`, and `stock3.5.1` (see `tests.stock`).
 
 `start_cluster(realistic=True)` has what loopback and a fast disk hide: fsyncs of 10 ms, a round
 trip of 2 ms, URLs with host names, and members that drop packets while they are down.

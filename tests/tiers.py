@@ -43,6 +43,7 @@ STOCK_TIERS = {
     "3.3": "extended",
     "3.4": "extended",
     "3.5": "integration",
+    "3.5.1": "integration",
     "3.6": "integration",
     "3.7": "extended",
 }
@@ -70,7 +71,7 @@ def tier_of(item: pytest.Item) -> str:
         tiers.append("integration")
     for value in item.callspec.params.values() if hasattr(item, "callspec") else ():
         for kind in value if isinstance(value, tuple | list) else [value]:
-            if isinstance(kind, str) and (stock := re.fullmatch(r"stock(3\.\d)", kind)):
+            if isinstance(kind, str) and (stock := re.fullmatch(r"stock(3\.[\d.]+)", kind)):
                 tiers.append(STOCK_TIERS[stock[1]])
     return max(tiers, key=TIERS.index)
 

@@ -195,6 +195,8 @@ class Normaliser:
         (re.compile(rb"\d[\d.]* ([kMG]?B),"), b"<size>,"),
         (re.compile(rb'"(raftIndex|raftAppliedIndex)":\d+'), rb'"\1":<index>'),
         (re.compile(rb'"(RaftIndex|RaftAppliedIndex)" : \d+'), rb'"\1" : <index>'),
+        # 3.5.26 prints the term a second time, and the reference no longer does.
+        (re.compile(rb'("RaftIndex" : <index>\n)"RaftTerm" : \d+\n'), rb"\1"),
         (re.compile(rb"(true|false), (\d+), \d+, \d+, "), rb"\1, \2, <index>, <index>, "),
         (re.compile(rb"(version: )\d+\.\d+(\.\d+)?"), rb"\1<version>"),
         (re.compile(rb"remaining\(2[6-9]\ds\)"), b"remaining(<299>s)"),
@@ -206,6 +208,10 @@ class Normaliser:
         (re.compile(rb"^\d{4}-\d\d-\d\d \d\d:\d\d:\d\d\.\d+ ", re.MULTILINE), b"<time> "),
         # Go finds a connection that the server has closed out in one of two ways.
         (re.compile(rb"write tcp \S+: use of closed network connection"), b"connection closed"),
+        # Versions of grpc-go word a failed dial differently.
+        (re.compile(rb"last connection error: |(?<=Error while dialing):"), b""),
+        # Go's client repeats a request that fails for an empty user name, and logs each attempt.
+        (re.compile(rb'{.*"attempt": [1-9]\d*, "error": ".*user name is empty"}\n'), b""),
         (re.compile(rb"endpoint://client-[-0-9a-f]{36}/"), b"endpoint://<client>/"),
     )
     _LEASE_HEX = re.compile(rb"(?<=lease )[0-9a-f]{16}|^[0-9a-f]{16}$", re.MULTILINE)
@@ -247,10 +253,11 @@ class Normaliser:
             data = pattern.sub(replacement, data)
         # With --debug the transport's own log follows the flags: it is no contract. Nor is what
         # `stty` says, which stock runs before it asks for a password, when there is no terminal.
+        # And 3.5 announces that 3.6 will pause before it deletes a range, which ours never does.
         return b"".join(
             line
             for line in data.splitlines(keepends=True)
-            if not re.match(rb"(INFO|WARNING): |[IWE]\d{4} |D\d{4} |stty: ", line)
+            if not re.match(rb"(INFO|WARNING): |[IWED]\d{4} |stty: |In etcd v3.6, the op", line)
         )
 
     @staticmethod
@@ -259,9 +266,10 @@ class Normaliser:
             fields = json.loads(line)
         except ValueError:
             return line
-        fields.pop("stacktrace", None)  # of a Go program
+        for name in ("stacktrace", "caller", "peer"):  # of a Go program, and of its connection
+            fields.pop(name, None)
         if "ts" in fields:
-            fields["ts"] = type(fields["ts"]).__name__
+            fields["ts"] = "<time>"
         if "target" in fields:
             fields["target"] = re.sub(r"0x[0-9a-f]+", "<pointer>", fields["target"])
         return json.dumps(fields).encode() + b"\n"

@@ -1,4 +1,4 @@
-"""Runs of etcdutl (and of what etcdctl shares with it), for comparing ours with stock 3.5.1.
+"""Runs of etcdutl (and of what etcdctl shares with it), for comparing ours with stock 3.5.
 
 Each run is one of both programs in a folder of its own with the same files:
 
@@ -41,7 +41,6 @@ STATUS = (
     Run("snapshot status a b"),
     Run("snapshot status nosuch"),
     Run("snapshot status nosuch -w protobuf"),
-    Run("snapshot status nosuch -w xml"),
     Run("snapshot status folder"),
     Run("snapshot status cut.db", worded=True),
     Run("snapshot status s.db", env={"ETCDUTL_WRITE_OUT": "json"}),

@@ -1,4 +1,4 @@
-"""What an alarm forbids and what it leaves, request by request, beside stock 3.5.1."""
+"""What an alarm forbids and what it leaves, request by request, beside stock 3.5."""
 
 from __future__ import annotations
 
@@ -161,11 +161,6 @@ def test_alarm_rejects_same_requests_as_stock(
             member.server.restart(wait=False)
             wait_until(member.answers, "the member is back")
         told.append((raised, member.verdicts(), member.errors()))
-    if kind == NOSPACE:
-        # Stock 3.5.1 overlooks a nested put and later versions do not, so we never propose one.
-        theirs = told[1][1]
-        assert theirs["txn nested put"] != theirs["txn put"]
-        theirs["txn nested put"] = theirs["txn put"]
     assert told[0] == told[1]
 
 

@@ -17,7 +17,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
 from tests.certificates import Certificates, Pair
 from tests.interop.auth_matrix import CALLERS, Step, Target, steps
-from tests.interop.test_auth_matrix import Answers, check_only_holes_differ, differences
+from tests.interop.test_auth_matrix import Answers, differences
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 from tests.waiting import wait_until
@@ -95,14 +95,9 @@ def test_cert_auth_matches_stock_36(certificates: Certificates) -> None:
     assert differences(ours, answers(str(require_stock_36().etcd), certificates)) == {}
 
 
-def test_cert_auth_matches_stock_35_except_for_advisories(
-    certificates: Certificates,
-) -> None:
-    check_only_holes_differ(
-        answers("kvorum", certificates, "--emulated-version=3.5"),
-        answers(str(require_stock_35().etcd), certificates),
-        answers(str(require_stock_36().etcd), certificates),
-    )
+def test_cert_auth_matches_stock_35(certificates: Certificates) -> None:
+    ours = answers("kvorum", certificates, "--emulated-version=3.5")
+    assert differences(ours, answers(str(require_stock_35().etcd), certificates)) == {}
 
 
 def test_cert_auth_yields_to_token_and_is_ignored_by_gateway(

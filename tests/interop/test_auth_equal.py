@@ -41,9 +41,8 @@ ROLES = ("r1", "r2", "root", "r0", "")
 class Requests:
     """Random requests of etcdserverpb.Auth, by the name of the method."""
 
-    def __init__(self, random: Random, version: str) -> None:
+    def __init__(self, random: Random) -> None:
         self._random = random
-        self._version = version
 
     def any(self) -> tuple[str, dict[str, Any]]:
         user, role = self._random.choice(USERS), self._random.choice(ROLES)
@@ -74,9 +73,6 @@ class Requests:
 
     def _range(self) -> dict[str, bytes]:
         key = self._random.choice((b"a", b"b", b"c", b"d", b""))
-        if self._version == "3.5":
-            # Go sorted ranges that begin alike in another order when 3.5.1 was built.
-            return {"key": key, "range_end": key and b"c"}
         return {"key": key, "range_end": self._random.choice((b"", b"c", b"\0"))}
 
 
@@ -120,7 +116,7 @@ def auth_rows(data_dir: Path, version: str) -> dict[bytes, list[tuple[bytes, byt
 @pytest.mark.parametrize("seed", [SEED, extended(SEED + 1)])
 def test_auth_responses_and_rows_match_stock(version: str, seed: int, tmp_path: Path) -> None:
     stock = str(VERSIONS[version]().etcd)
-    requests = Requests(Random(f"{version} {seed}"), version)
+    requests = Requests(Random(f"{version} {seed}"))
     flags = [f"--emulated-version={version}", QUICK]
     with (
         start_server(stock, data_dir=tmp_path / "stock", extra_flags=[QUICK]) as theirs,
@@ -129,7 +125,7 @@ def test_auth_responses_and_rows_match_stock(version: str, seed: int, tmp_path: 
         reference, member = Caller(theirs), Caller(ours)
         for step in range(STEPS):
             method, fields = requests.any()
-            if version != "3.6" and "perm" in fields and not is_range(fields["perm"]):
+            if version == "3.4" and "perm" in fields and not is_range(fields["perm"]):
                 # Old stock stores an empty range and new stock does not, so we never propose one.
                 assert member.call(method, fields) == INVALID_RANGE
                 continue

@@ -26,22 +26,6 @@ EXPIRES_S = 30.0
 TOKENS = 100
 POLL = Step("get", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a"), rpc.RangeResponse)
 
-CLOSED = (
-    "Alarm",
-    "Compact",
-    "Downgrade",
-    "Lease",
-    "MemberList",
-    "MoveLeader",
-    "Status",
-    "Txn nested",
-    "Txn put a on a lease of b",
-    "Txn put a prev_kv",
-    "Watch from a",
-)
-"""Steps, by the beginning of their names, that stock 3.5.1 lets callers through who are no good.
-Advisories have been published for them, and the newest releases of 3.5 refuse; so do we."""
-
 Answers = dict[tuple[str, str], object]
 
 
@@ -83,24 +67,5 @@ def test_auth_matrix_matches_stock_36() -> None:
 
 
 @pytest.mark.extended
-def test_auth_matrix_matches_stock_35_except_for_advisories() -> None:
-    ours = answers("3.5", stock=False)
-    check_only_holes_differ(ours, answers("3.5", stock=True), answers("3.6", stock=True))
-
-
-def with_fixed_watch_id(told: object) -> object:
-    """Since 3.5.6 a denied watch has the ID -1, because 0 may be that of another watch."""
-    if isinstance(told, tuple) and told[:3] == (0, True, True) and "denied" in told[-1]:
-        return (-1, *told[1:])
-    return told
-
-
-def check_only_holes_differ(ours: Answers, old: Answers, newest: Answers) -> None:
-    """We answer as stock 3.5.1 (`old`), and where that has a hole, as stock 3.6 (`newest`)."""
-    old = {cell: with_fixed_watch_id(told) for cell, told in old.items()}
-    found = differences(ours, old)
-    assert {cell: told for cell, told in found.items() if not cell[0].startswith(CLOSED)} == {}
-    # What 3.5.1 lets through is refused, and in the words of the release that does.
-    refusals = {cell: ours[cell] for cell in found if "Watch" not in cell[0]}
-    assert refusals == {cell: newest[cell] for cell in refusals}
-    assert found
+def test_auth_matrix_matches_stock_35() -> None:
+    assert differences(answers("3.5", stock=False), answers("3.5", stock=True)) == {}

@@ -26,7 +26,7 @@ UNUSED = ("url", "other", "third")
 A member ID is a hash of the peer URLs and the current second, and a removed ID is rejected. So no
 URL is added twice."""
 
-# Not compared: the JSON of a learner's update, which stock 3.5.1 makes a voter of in its list of
+# Not compared: the JSON of a learner's update, which stock 3.5.26 makes a voter of in its list of
 # members (and not in raft). Ours stays a learner.
 SCRIPT = (
     "member list",
@@ -208,7 +208,7 @@ def test_learner_is_added_promoted_and_removed(kinds: list[str], joiner: str) ->
 def test_update_of_a_learner_keeps_it_a_learner_on_an_old_stock_member() -> None:
     """Before 3.5.31 and 3.6.12, stock takes the role from the update too."""
     flags = ["--strict-reconfig-check=false"]
-    with start_cluster(["kvorum", "stock3.5"], flags=flags) as cluster:
+    with start_cluster(["kvorum", "stock3.5.1"], flags=flags) as cluster:
         ours, theirs = (f"--endpoints={endpoint}" for endpoint in cluster.endpoints)
         first, second = (f"--peer-urls=http://127.0.0.1:{free_port()}" for _ in range(2))
         member_id = etcdctl(ours, "member", "add", "new", "--learner", first).stdout.split()[1]

@@ -1,6 +1,6 @@
-"""The plain endpoints answer as stock 3.5.1's do: status, headers, body, for every method.
+"""The plain endpoints answer as stock 3.5's do: status, headers, body, for every method.
 
-`/livez` and `/readyz` are not in 3.5.1; `tests/unit/rpc/endpoints/test_endpoints.py` has them.
+`tests/unit/rpc/endpoints/test_endpoints.py` has `/livez` and `/readyz`.
 """
 
 from __future__ import annotations
@@ -75,7 +75,7 @@ class Pair:
     ports: dict[str, tuple[int, int]]
 
 
-def ask(port: int, method: str, target: str) -> Answer:
+def ask(port: int, method: str, target: str, *, is_stock: bool = False) -> Answer:
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
     try:
         connection.request(method, target)
@@ -84,7 +84,12 @@ def ask(port: int, method: str, target: str) -> Answer:
         if target in OWN_BODY and response.status == 200:
             body = b"(its own)"
         headers = tuple((name, response.headers[name]) for name in HEADERS)
-        return Answer(response.status, headers, body.replace(b"3.5.1", b"3.5.26"))
+        # Stock is built with Go 1.26 here, which redirects with 307. The releases have 301.
+        status = 301 if response.status == 307 and is_stock else response.status
+        if is_stock:
+            body = body.replace(b"3.5.36", b"3.5.26")
+            body = body.replace(b"Temporary Redirect", b"Moved Permanently")
+        return Answer(status, headers, body)
     finally:
         connection.close()
 
@@ -118,7 +123,7 @@ def test_http_endpoints_match_stock(pair: Pair, port: str, method: str) -> None:
 
     def both(path: str) -> tuple[Answer, Answer]:
         stock, ours = pair.ports[port]
-        return ask(stock, method, path), ask(ours, method, path)
+        return ask(stock, method, path, is_stock=True), ask(ours, method, path)
 
     with ThreadPoolExecutor(4) as pool:
         answers = dict(zip(paths, pool.map(both, paths), strict=True))

@@ -133,6 +133,10 @@ _SAME = tuple(
         (r"3\.5\.\d+", "<version>"),
         (r'(took = |"took":"|"Took" : )[\d.]+(ns|µs|ms|s)', r"\1<took>"),
         (r'"ts":"?[^",]+"?', '"ts":<time>'),
+        # As in `etcdctl_runner.Normaliser`: what differs between builds of stock's etcdctl.
+        (r'"(caller|peer)":"[^"]*",', ""),
+        (r"last connection error: |(?<=Error while dialing):", ""),
+        (r'("RaftIndex" : \S+\n)"RaftTerm" : \S+\n', r"\1"),
         (r'"target":"[^"]*/', '"target":"'),
         (r'"attempt":\d+', '"attempt":<n>'),
         (r", \d{8,10}$", ", <hash>"),

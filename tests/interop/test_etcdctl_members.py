@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -38,7 +39,9 @@ def test_member_output_matches_stock(endpoint: str, command: str, form: str) -> 
             env=server_environment(),
         )
         assert done.stdout or done.returncode
-        return done.returncode, done.stdout, done.stderr
+        # 3.5.26 prints the term a second time, and the reference no longer does.
+        stdout = re.sub(rb'("RaftIndex" : \d+\n)"RaftTerm" : \d+\n', rb"\1", done.stdout)
+        return done.returncode, stdout, done.stderr
 
     stock = str(require_stock_35().etcdctl)
     # The sizes in a status change with the commit after the member was added.

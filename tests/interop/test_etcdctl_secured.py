@@ -17,7 +17,7 @@ from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
 from tests.interop.params import extended
 from tests.servers import Server, free_port, server_environment
-from tests.stock import require_stock_35
+from tests.stock import require_stock_35, require_stock_351
 from tests.waiting import wait_until
 
 KINDS = (extended("stock3.5"), "kvorum3.5")
@@ -84,10 +84,6 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 def test_etcdctl_with_auth_matches_stock() -> None:
-    """On stock's own server: a Kvorum member tells its members only to users, as later ones of 3.5.
-
-    There the etcdctl of 3.5.1 fails with `--cluster`, for it asks without its user.
-    """
     outcomes = []
     for client in ([str(require_stock_35().etcdctl)], OURS):
         with server_with_users("stock3.5") as server:
@@ -98,6 +94,7 @@ def test_etcdctl_with_auth_matches_stock() -> None:
 
 @pytest.mark.parametrize("kind", KINDS)
 def test_etcdctl_with_tls_matches_stock(kind: str, certificates: Certificates) -> None:
+    """Our etcdctl words a failed handshake as the grpc-go in etcdctl 3.5.1 does."""
     pair = certificates.peer
     names = {
         "ca": str(certificates.ca),
@@ -107,7 +104,7 @@ def test_etcdctl_with_tls_matches_stock(kind: str, certificates: Certificates) -
     }
     flags = ("--client-cert-auth", f"--trusted-ca-file={certificates.ca}")
     outcomes = []
-    for client in ([str(require_stock_35().etcdctl)], OURS):
+    for client in ([str(require_stock_351().etcdctl)], OURS):
         with server_with_tls(kind, pair, *flags) as server:
             outcomes.append(
                 run_script(client, server.target, TLS, environment=environment(), names=names)

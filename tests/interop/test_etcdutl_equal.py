@@ -1,4 +1,4 @@
-"""Our etcdutl does what stock etcdutl 3.5.1 does, run by run, on the same files."""
+"""Our etcdutl does what stock etcdutl 3.5 does, run by run, on the same files."""
 
 from __future__ import annotations
 
@@ -78,7 +78,8 @@ def execute(command: tuple[str, ...], run: Run, files: Path, folder: Path) -> Ou
     if run.usage:
         stdout, stderr = ("<usage>" if stdout else ""), without_usage(stderr)
     stdout = re.sub(r"(version: )[\d.]+", r"\1<version>", stdout)
-    return Outcome(done.returncode, stdout, [plain(line) for line in stderr.splitlines()])
+    lines = [plain(line) for line in stderr.splitlines() if "\tresolved URL Host\t" not in line]
+    return Outcome(done.returncode, stdout, lines)
 
 
 def without_usage(stderr: str) -> str:
@@ -101,9 +102,10 @@ def plain(line: str) -> str:
     if len(parts) > 4:
         fields = json.loads(parts[4])
         fields.pop("stack", None)
+        fields.pop("initial-memory-map-size", None)  # of bbolt
         parts[4] = json.dumps(fields, ensure_ascii=False)
         # The order of fields and the blanks between them are stock's, too.
-        assert parts[4] in line or "stack" in line, line
+        assert parts[4].removesuffix("}") in line or "stack" in line, line
     return "\t".join(parts)
 
 

@@ -320,16 +320,18 @@ async def test_proxy_shares_one_keep_alive_stream_and_reconnects() -> None:
 
 async def test_proxy_member_list_shows_registered_proxies(server: Server) -> None:
     flags = [f"--endpoints={server.target}", "--resolver-prefix=proxies", "--resolver-ttl=5"]
+    port = free_port()
+    own = f"127.0.0.1:{port}"  # stock's proxy connects to what it advertises
     with (
         start_proxy("grpc-proxy", *flags, "--advertise-client-url=one:1") as proxy,
-        start_proxy("grpc-proxy", *flags, "--advertise-client-url=two:2", kind="stock"),
+        start_proxy("grpc-proxy", *flags, f"--advertise-client-url={own}", kind="stock", port=port),
     ):
         async with asyncio.timeout(DEADLINE_S), Client([proxy.target]) as client:
 
             async def lists_both() -> bool:
                 members = (await client.cluster.member_list()).members
                 urls = [url for member in members for url in member.clientURLs]
-                return sorted(urls) == ["one:1", "two:2"]
+                return sorted(urls) == [own, "one:1"]
 
             await async_wait_until(lists_both)
         assert get("127.0.0.1", "/health", proxy.port) == (200, '{"health":"true","reason":""}')

@@ -116,7 +116,7 @@ def test_mixed_cluster_enforces_same_permissions(kinds: tuple[str, str]) -> None
             targets[leader].auth("AuthDisable", root)
             cluster.move_leader(leader)
             targets[1 - leader].auth("AuthEnable")
-            _use(targets, number, newest=kinds[1] == "stock3.6")
+            _use(targets, number, stock=kinds[1])
         root = targets[0].token("root")
         targets[0].auth("AuthDisable", root)
         before = cluster.wait_equal_hashes().hash
@@ -155,7 +155,7 @@ def test_mixed_cluster_agrees_on_txn_with_empty_range(end: bytes, expected: str)
             target.close()
 
 
-def _use(targets: list[Target], number: int, *, newest: bool) -> None:
+def _use(targets: list[Target], number: int, *, stock: str) -> None:
     """Do what is permitted and what is not, at each member with tokens of each."""
     for here, login in product(targets, targets):
         root, both, nobody = (login.token(user) for user in ("root", "both", "nobody"))
@@ -167,11 +167,13 @@ def _use(targets: list[Target], number: int, *, newest: bool) -> None:
         assert here.answer(put(b"b" + key), both) == DENIED
         # What the leader has to tell or do, whoever is asked.
         assert here.answer(LIFE, root) == [b"a2"]
-        if newest:
+        if stock == "stock3.6":
             assert here.answer(PROMOTE, root) == "NOT_FOUND: etcdserver: member not found"
             assert here.answer(PROMOTE, both) == DENIED
-        # 3.5.1 and 3.4 let this one through where it is asked at a member of theirs: on all alike.
-        here.answer(nested(b"b-nested" + key), nobody)
+        # 3.4 lets this one through where it is asked at a member of its own: on all alike.
+        # For 3.5 since 3.5.28, see "Mixed clusters" in docs/differences.md.
+        if stock != "stock3.5" or here is not targets[1]:
+            here.answer(nested(b"b-nested" + key), nobody)
     # To let a lease end is to delete its keys, which the leader does for nobody in particular.
     here, key = targets[0], b"a-lease-%d" % number
     root = here.token("root")
@@ -188,7 +190,7 @@ def _use(targets: list[Target], number: int, *, newest: bool) -> None:
 
 
 def _wait_known(stock: Target, token: str) -> None:
-    """A stock member of 3.6 may not have heard of a login yet that another has answered."""
+    """A stock member may not have heard of a login yet that another has answered."""
     wait_until(
         lambda: "invalid auth token" not in str(stock.answer(get(b"a1"), token)),
         "the login does not get there",

@@ -19,7 +19,7 @@ from tests.robustness.calls import DEADLINE_S, Calls
 WRITES = 40
 
 ARRANGEMENTS = [
-    ("kvorum3.5", "kvorum3.5", "stock3.5"),
+    ("kvorum3.5", "kvorum3.5", "stock3.5.1"),
     ("kvorum3.4", "stock3.4", "stock3.4"),
     ("kvorum3.5", "stock3.4", "stock3.5"),
     ("kvorum", "kvorum", "stock3.6"),
@@ -27,7 +27,7 @@ ARRANGEMENTS = [
 MORE = [
     ("kvorum3.5", "stock3.5", "stock3.5"),
     ("kvorum3.4", "kvorum3.4", "stock3.4"),
-    ("kvorum", "stock3.5", "kvorum3.5"),
+    ("kvorum", "stock3.5.1", "kvorum3.5"),
     ("kvorum", "stock3.6", "stock3.6"),
 ]
 

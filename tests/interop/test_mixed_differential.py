@@ -22,7 +22,7 @@ GRANTS = {
     "app": {b"a": "READWRITE", b"r": "READ", b"w": "WRITE"},
     "other": {b"a": "READWRITE", b"s": "READWRITE"},
 }
-OLD_STOCK = "stock3.5"
+OLD_STOCK = "stock3.5.1"
 """Beside it, the cases that docs/differences.md lists under "Mixed clusters" are left out."""
 
 

@@ -175,6 +175,9 @@ def differences(pair: Pair, rows: list[Row]) -> list[str]:
     found = []
     for row, kind in rows_of(rows):
         ours = ask_in_pair(pair, OURS, row, kind)
+        if pair.version == "3.5" and row.message == heartbeat(to=3):
+            assert ours[0] == 204  # stock's 403 would stop the sender as removed
+            continue
         try:
             stock = ask_in_pair(pair, STOCK, row, kind)
         except http.client.RemoteDisconnected:
@@ -197,7 +200,7 @@ def test_peer_endpoints_match_stock(pair: Pair) -> None:
 
 
 def test_peer_message_from_removed_member_gets_403(pair: Pair) -> None:
-    """Only the status: the body that stock 3.5.1 sends is shorter than it says."""
+    """Only the status: the body that stock sends is shorter than it says."""
     row = Row(method="POST", path="/raft", headers=SENDER, message=heartbeat(from_=2))
     member = pair.cluster.members[OURS]
     status, text, _ = ask(member, pair.words(OURS), row)

@@ -49,7 +49,7 @@ class Gateway:
         for _ in range(chance.randint(1, PERMISSIONS_MAX)):
             key, end = chance.choice(KEYS), chance.choice(ENDS)
             if is_sound and end not in {b"", b"\0"} and end <= key:
-                continue  # 3.6 refuses it
+                continue  # later releases than 3.4.23 refuse it
             permission = {"permType": chance.randrange(3), **_range(key, end)}
             self.must("/auth/role/grant", name=name, perm=permission)
         self.must("/auth/user/grant", user=name, role=name)
@@ -78,7 +78,7 @@ def test_random_permissions_match_stock(version: str) -> None:
         gateway.must("/auth/user/add", name="root", password="p")
         gateway.must("/auth/user/grant", user="root", role="root")
         users = {
-            f"u{number}": gateway.add_user(f"u{number}", chance, is_sound=version == "3.6")
+            f"u{number}": gateway.add_user(f"u{number}", chance, is_sound=version != "3.4")
             for number in range(USERS)
         }
         gateway.must("/auth/enable")

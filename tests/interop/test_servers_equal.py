@@ -1,6 +1,6 @@
 """A Kvorum member answers stock clients as stock etcd does: the same scripts, compared.
 
-The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.1 and 3.4.23. The member emulates
+The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.36 and 3.4.23. The member emulates
 3.5 or 3.4, so that versions agree but for the patch number, which is given a name here.
 """
 
@@ -22,7 +22,7 @@ from tests.stock import require_stock_34, require_stock_35
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
-PATCHES = (b"3.5.1", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
+PATCHES = (b"3.5.36", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""
 
 
@@ -81,23 +81,15 @@ def assert_equal(
     assert not different, "\n".join(different)
 
 
-def as_in_3_5_1(script: Script) -> Script:
-    """Leave out HashKV at the compaction revision: emulated 3.5 has it, as stock since 3.5.16."""
-    if script.name != "endpoint":
-        return script
-    steps = tuple(one for one in script.steps if one.line != "endpoint hashkv --rev 2")
-    return replace(script, steps=steps)
-
-
 @pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)
 def test_server_matches_stock_for_etcdctl_35(script: Script) -> None:
-    assert_equal((str(require_stock_35().etcdctl),), as_in_3_5_1(script))
+    assert_equal((str(require_stock_35().etcdctl),), script)
 
 
 @pytest.mark.soak  # it follows from the test above and the last one, if they pass
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_server_matches_stock_for_etcdctl_34(script: Script) -> None:
-    assert_equal((str(require_stock_34().etcdctl),), as_in_3_5_1(script), modern=False)
+    assert_equal((str(require_stock_34().etcdctl),), script, modern=False)
 
 
 @pytest.mark.parametrize(
@@ -107,7 +99,7 @@ def test_server_matches_stock_for_etcdctl_34(script: Script) -> None:
 )
 def test_etcdctl_and_server_together_match_stock(script: Script) -> None:
     """Checks client and server in one run. `test_etcdctl_equal` and the tests above check each."""
-    assert_equal(OURS, as_in_3_5_1(script), reference=(str(require_stock_35().etcdctl),))
+    assert_equal(OURS, script, reference=(str(require_stock_35().etcdctl),))
 
 
 # The alarms of 3.4.23 come without a header, and its own etcdctl panics of that; ours have one.
@@ -122,6 +114,9 @@ ALARM = "alarm"
 )
 def test_server_emulating_34_matches_stock_34(script: Script) -> None:
     folder = require_stock_34()
+    if script.name == "endpoint":  # 3.4.33 has HashKV at the compaction revision, and 3.4.23 not
+        steps = tuple(one for one in script.steps if one.line != "endpoint hashkv --rev 2")
+        script = replace(script, steps=steps)
     assert_equal(
         (str(folder.etcdctl),), script, modern=False, server=str(folder.etcd), version="3.4"
     )

@@ -163,7 +163,7 @@ def test_bbolt_check_finds_wrong_page_id_as_stock(tmp_path: Path) -> None:
     set_header(data, 3, "id", 77, 4096)
     path = tmp_path / "db"
     path.write_bytes(data)
-    assert "page 77: out of bounds" in status(path).stderr
+    assert "Page expected to be: 3, but self identifies as 77" in status(path).stderr
     with BoltFile.open(path) as file:
         assert file.check() == ["page 3: Page expected to be: 3, but self identifies as 77"]
 

@@ -21,7 +21,7 @@ from kvorum.errors import WireError, status_of
 from kvorum.mvcc import checks, requests
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.txn import apply_txn
-from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6, Rules
+from kvorum.mvcc.version_compat import V3_3, V3_5, V3_6, Rules
 from kvorum.proto.rpc_pb2 import (
     CompactionRequest,
     Compare,
@@ -134,16 +134,15 @@ class Ours:
         return b""
 
     def _hash_kv(self, revision: int) -> HashKVResponse:
-        """From 3.6 on, at a revision that was compacted: the hash that the compaction made."""
+        """From 3.5 on, at a revision that was compacted: the hash that the compaction made."""
         self._finish_compaction()
         made = self.store.compaction_hashes.at(revision)
-        if made is not None:
-            return HashKVResponse(
-                hash=made.value, compact_revision=made.compact_revision, hash_revision=made.revision
-            )
-        crc, compact_revision, newest = self.store.hash_kv(revision)
+        if made is None:
+            crc, compact_revision, newest = self.store.hash_kv(revision)
+        else:
+            crc, compact_revision, newest = made.value, made.compact_revision, made.revision
         response = HashKVResponse(hash=crc, compact_revision=compact_revision)
-        if self.rules.hash_compactions:
+        if self.rules is V3_6:
             response.hash_revision = revision or newest
         return response
 
@@ -349,7 +348,7 @@ class BoltFile:
 VERSIONS = {
     "3.6": (require_stock_36, V3_6),
     "3.5": (require_stock_35, V3_5),
-    "3.4": (require_stock_34, V3_4),
+    "3.4": (require_stock_34, V3_3),  # 3.4.23 has no HashKV at the compaction revision yet
 }
 
 

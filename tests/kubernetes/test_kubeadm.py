@@ -178,7 +178,7 @@ class Node:
         ]
         program, env = [str(self.bin / name)], {"PATH": os.defpath}
         if container["image"] == STOCK_IMAGE:
-            program = command_of("stock3.5")[0]
+            program = command_of("stock3.5.1")[0]
         elif name == "etcd":
             program, env = server_command(), server_environment(variables_of(container["image"]))
         with (self.root / f"{name}.log").open("ab") as log:

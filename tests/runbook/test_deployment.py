@@ -111,7 +111,10 @@ def told(machine: Machine) -> str:
 
 @pytest.mark.parametrize(
     ("kind", "image"),
-    [("kvorum3.5", "localhost/kvorum/etcd:3.5.26-0"), ("stock3.5", "registry.k8s.io/etcd:3.5.1-0")],
+    [
+        ("kvorum3.5", "localhost/kvorum/etcd:3.5.26-0"),
+        ("stock3.5", "registry.k8s.io/etcd:3.5.36-0"),
+    ],
 )
 def test_new_members_pod_has_the_clusters_implementation(kind: str, image: str) -> None:
     with start_member(kind) as member:

@@ -17,7 +17,7 @@ def at(cluster: Cluster) -> str:
 
 
 def test_upgrade_check_names_blockers(tmp_path: Path) -> None:
-    with start_cluster(["stock3.5"], flags=["--enable-v2"]) as cluster:
+    with start_cluster(["stock3.5.1"], flags=["--enable-v2"]) as cluster:
         told = answer_of("upgrade", "check", at(cluster), code=FAILED)
         assert (told["to"], told["members"]) == ("3.6", ["m1"])
         problems = [one["problem"] for one in told["findings"] if one["blocks"]]
@@ -34,7 +34,7 @@ def test_upgrade_check_names_blockers(tmp_path: Path) -> None:
 
 
 def test_upgrade_check_finds_v2_data_in_snapshot_and_wal() -> None:
-    with start_cluster(["stock3.5"], flags=["--enable-v2", "--snapshot-count=5"]) as cluster:
+    with start_cluster(["stock3.5.1"], flags=["--enable-v2", "--snapshot-count=5"]) as cluster:
         (member,) = cluster.members
         for key in "abcd":
             put_v2(member, key, "value")

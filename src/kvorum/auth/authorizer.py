@@ -2,10 +2,10 @@
 
 The `check_*` methods serve the authorization gate, which always applies the strictest rules.
 `check_entry` repeats the check at apply, from replicated state alone, so that all members decide
-alike. Below cluster version 3.6 it follows stock 3.4 and 3.5, which check neither nested
-transactions nor what a put in a transaction reads or attaches.
+alike. Below cluster version 3.6 it follows stock 3.4.33 and 3.5.26, which check neither
+nested transactions nor what a put in a transaction reads or attaches.
 
-Source: responses of stock 3.4.23, 3.5.1 and 3.6.16, and what they apply of each other's entries.
+Source: responses of stock 3.4.23, 3.5.36 and 3.6.16, and what they apply of each other's entries.
 """
 
 from __future__ import annotations
@@ -17,9 +17,7 @@ from kvorum.auth.permissions import KeyRanges, UserPermissions
 from kvorum.auth.store import AuthStore
 from kvorum.errors import (
     AuthOldRevisionError,
-    Code,
     PermissionDeniedError,
-    StatusError,
     UserEmptyError,
     UserNotFoundError,
 )
@@ -89,7 +87,6 @@ class Authorizer:
         leases: the keys of each lease.
         is_strict: returns whether the cluster version applies entries by the rules of 3.6.
         checks_leases: returns whether it checks the keys of a lease, which 3.2 does not.
-        has_newer_texts: use the error texts of 3.6. No decision depends on it.
     """
 
     def __init__(
@@ -98,14 +95,12 @@ class Authorizer:
         leases: LeaseKeys,
         *,
         is_strict: Callable[[], bool],
-        has_newer_texts: bool,
         checks_leases: Callable[[], bool] = lambda: True,
     ) -> None:
         self._store = store
         self._leases = leases
         self._is_strict = is_strict
         self._checks_leases = checks_leases
-        self._has_newer_texts = has_newer_texts
         self._entry_checks: dict[type, Callable[[AuthInfo, Any], None]] = {
             PutRequest: self._check_put_entry,
             DeleteRangeRequest: self.check_delete_range,
@@ -237,9 +232,7 @@ class Authorizer:
         if auth_info.revision == 0:
             raise UserEmptyError
         if auth_info.revision < self._store.revision:
-            if self._has_newer_texts:
-                raise AuthOldRevisionError
-            raise StatusError(Code.UNKNOWN, "auth: revision in header is old")
+            raise AuthOldRevisionError
         permissions = self._store.permissions_of(auth_info.user)
         if permissions is None:
             raise PermissionDeniedError

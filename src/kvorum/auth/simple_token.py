@@ -3,10 +3,10 @@
 A new token is replicated through Raft, so it is valid on every member. A member drops it after
 `--auth-token-ttl` without local use, at a restart, and when the user's password changes.
 
-A token is 16 letters, a dot, and the index of its Raft entry (since 3.6, of the entry before). Only
+A token is 16 letters, a dot, and the index of its Raft entry (since 3.5, of the entry before). Only
 the letters are secret and compared, so members of both forms accept each other's tokens.
 
-Source: tokens of stock 3.4.23, 3.5.1 and 3.6.16.
+Source: tokens of stock 3.4.23, 3.5.36 and 3.6.16.
 """
 
 from __future__ import annotations

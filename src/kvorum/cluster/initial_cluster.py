@@ -1,6 +1,6 @@
 """Validates `--initial-cluster` before a bootstrap or a restore.
 
-Source: etcd server/config (VerifyBootstrap); texts checked against 3.5.1.
+Source: etcd server/config (VerifyBootstrap); texts checked against 3.5.36.
 """
 
 from __future__ import annotations
@@ -66,21 +66,21 @@ def difference(ours: tuple[str, ...], theirs: tuple[str, ...], resolve: Resolve)
         pairs = zip(_resolved(ours, resolve), _resolved(theirs, resolve), strict=True)
     except OSError as error:
         return str(error)
-    for (a, a_text), (b, b_text) in pairs:
+    for a, b in pairs:
         if a != b:
-            return f'"{a}"(resolved from "{a_text}") != "{b}"(resolved from "{b_text}")'
+            return f'resolved urls: "{a}" != "{b}"'
     return ""
 
 
-def _resolved(urls: Iterable[str], resolve: Resolve) -> list[tuple[str, str]]:
-    """Return sorted pairs of resolved and original URL. `localhost` is not resolved."""
+def _resolved(urls: Iterable[str], resolve: Resolve) -> list[str]:
+    """Return the resolved URLs, sorted. `localhost` is not resolved."""
     found = []
     for text in urls:
         url = parse_url(text)
         if url.is_unix or url.host == "localhost":
-            found.append((text, text))
+            found.append(text)
         else:
-            found.append((f"{url.scheme}://{resolve(url.host, url.port)}", text))
+            found.append(f"{url.scheme}://{resolve(url.host, url.port)}")
     return sorted(found)
 
 

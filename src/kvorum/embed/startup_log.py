@@ -1,6 +1,6 @@
 """The fields of the log line `starting an etcd server`.
 
-Source: etcd server/embed/etcd.go; names, order and formats checked against 3.5.1 and 3.6.
+Source: etcd server/embed/etcd.go; names, order and formats checked against 3.5.36 and 3.6.
 """
 
 from __future__ import annotations
@@ -26,14 +26,8 @@ _BLANK: Final = "<redacted>"
 _GO_MACHINES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 
 _SINCE_36: Final = (
-    "max_wals",
-    "max_snapshots",
     "experimental_local_address",
-    "quota_backend_bytes",
-    "max_request_bytes",
-    "max_concurrent_streams",
     "feature_gates",
-    "compact_check_time_interval",
     "discovery_token",
     "discovery_endpoints",
     "discovery_dial_timeout",
@@ -49,7 +43,7 @@ _SINCE_36: Final = (
     "max_learners",
     "v2_deprecation",
 )
-_UNTIL_35: Final = ("quota_size_bytes",)
+_UNTIL_35: Final = ("compact_check_time_enabled",)
 
 
 def go_platform() -> tuple[str, str]:
@@ -121,13 +115,11 @@ def _member(config: Config) -> dict[str, Any]:
 
 def _cluster(config: Config, initialized: bool) -> dict[str, Any]:
     members, token = ("", "") if initialized else _initial_members(config)
-    quota = config.quota_backend_bytes or QUOTA_BYTES_DEFAULT
     return {
         "initial_cluster": members,
         "initial_cluster_state": config.initial_cluster_state,
         "initial_cluster_token": token,
-        "quota_size_bytes": quota,
-        "quota_backend_bytes": quota,
+        "quota_backend_bytes": config.quota_backend_bytes or QUOTA_BYTES_DEFAULT,
         "max_request_bytes": config.max_request_bytes,
         "max_concurrent_streams": config.max_concurrent_streams,
         "pre_vote": config.pre_vote,
@@ -140,6 +132,7 @@ def _maintenance(config: Config) -> dict[str, Any]:
     return {
         "initial_corrupt_check": config.initial_corrupt_check,
         "corrupt_check_time_interval": duration_text(config.corrupt_check_time_s),
+        "compact_check_time_enabled": config.compact_hash_check,
         "compact_check_time_interval": duration_text(config.compact_hash_check_time_s),
         "auto_compaction_mode": config.auto_compaction_mode,
         "auto_compaction_retention": retention,

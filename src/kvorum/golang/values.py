@@ -4,7 +4,7 @@ Stock's programs parse flags and arguments with strconv and time, so users know 
 `kvorum.golang.text` has the formatters.
 
 Source: Go 1.16 strconv (ParseInt, ParseUint, ParseBool) and time (ParseDuration); texts and limits
-were compared with those of stock etcdctl 3.5.1.
+were compared with those of stock etcdctl 3.5.
 """
 
 from __future__ import annotations
@@ -130,7 +130,7 @@ def parse_duration_ns(text: str) -> int:
     rest = text[1:] if text[:1] in {"-", "+"} else text
     if rest == "0":
         return 0
-    invalid = GoParseError(f'time: invalid duration "{text}"')  # not escaped, unlike numbers
+    invalid = GoParseError(f"time: invalid duration {_quote_ascii(text)}")
     if not rest:
         raise invalid
     total_ns = 0
@@ -141,14 +141,23 @@ def parse_duration_ns(text: str) -> int:
         if not (match[1] or fraction) or whole > INT64_MAX:
             raise invalid
         if not unit:
-            raise GoParseError(f'time: missing unit in duration "{text}"')
+            raise GoParseError(f"time: missing unit in duration {_quote_ascii(text)}")
         if unit not in _UNIT_NS:
-            raise GoParseError(f'time: unknown unit "{unit}" in duration "{text}"')
+            raise GoParseError(
+                f"time: unknown unit {_quote_ascii(unit)} in duration {_quote_ascii(text)}"
+            )
         total_ns += whole * _UNIT_NS[unit] + _fraction_ns(fraction, _UNIT_NS[unit])
         if total_ns > INT64_MAX:
             raise invalid
         rest = rest[match.end() :]
     return -total_ns if text[0] == "-" else total_ns
+
+
+def _quote_ascii(text: str) -> str:
+    """Quote as Go's package time does: unlike `quote`, it escapes bytes, not characters."""
+    data = text.replace("\\", "\\\\").replace('"', '\\"').encode(errors="surrogateescape")
+    escaped = "".join(chr(byte) if 0x20 <= byte < 0x80 else f"\\x{byte:02x}" for byte in data)
+    return f'"{escaped}"'
 
 
 def _fraction_ns(digits: str, unit_ns: int) -> int:

@@ -8,7 +8,7 @@ Source: docs/facts/disk.md, "Compaction" and "Hashes".
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from kvorum.storage.buckets import CONSISTENT_INDEX, STORAGE_VERSION, TERM
 
@@ -39,28 +39,20 @@ class Rules:
 V3_6 = Rules()
 """etcd 3.6. Late 3.4 (from 3.4.34) and late 3.5 (from 3.5.16) compact and hash keys alike."""
 
-V3_5_LATE = Rules(
-    hash_ignored_meta=frozenset((CONSISTENT_INDEX, TERM)),
-    check_sort_options=False,
-)
-"""etcd 3.5 from 3.5.16. Its HashKV agrees with that of early 3.5."""
-
 V3_5 = Rules(
-    keep_tombstone_at_compact=False,
-    hash_skips_tombstone_at_compact=False,
-    hash_at_compact_revision=False,
-    hash_compactions=False,
     hash_ignored_meta=frozenset((CONSISTENT_INDEX, TERM)),
     check_sort_options=False,
 )
-"""Early etcd 3.5 (checked with 3.5.1)."""
+"""etcd 3.5.26. Its HashKV agrees with that of early 3.5."""
 
 V3_4 = Rules(
     keep_tombstone_at_compact=False,
     hash_skips_tombstone_at_compact=False,
-    hash_at_compact_revision=False,
     hash_compactions=False,
     hash_ignored_meta=frozenset((CONSISTENT_INDEX,)),
     check_sort_options=False,
 )
-"""Early etcd 3.4 (checked with 3.4.23)."""
+"""etcd 3.4.33."""
+
+V3_3 = replace(V3_4, hash_at_compact_revision=False)
+"""etcd 3.2 and 3.3, and early 3.4 (checked with 3.4.23)."""

@@ -17,7 +17,6 @@ from kvorum.auth.permissions import UserPermissions
 from kvorum.errors import (
     AuthOldRevisionError,
     PermissionDeniedError,
-    StatusError,
     UserEmptyError,
     WireError,
 )
@@ -80,7 +79,7 @@ class Leases:
 
 
 def guard_of(store: AuthStore, *, newer: bool = True) -> Authorizer:
-    return Authorizer(store, Leases(), is_strict=lambda: newer, has_newer_texts=newer)
+    return Authorizer(store, Leases(), is_strict=lambda: newer)
 
 
 def outcome(guard: Authorizer, who: AuthInfo, request: Any) -> type[WireError] | None:
@@ -189,7 +188,7 @@ def test_unknown_user_is_rejected(store: AuthStore) -> None:
     ann = AuthInfo(b"ann", store.revision)
     store.role_add(requests.AuthRoleAddRequest(name=b"another"))
     assert outcome(guard, ann, request) is AuthOldRevisionError
-    assert outcome(guard_of(store, newer=False), ann, request) is StatusError
+    assert outcome(guard_of(store, newer=False), ann, request) is AuthOldRevisionError
 
 
 def test_revoked_permission_applies_to_the_next_request(store: AuthStore) -> None:

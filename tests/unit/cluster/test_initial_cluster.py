@@ -1,4 +1,4 @@
-"""Texts as etcdutl 3.5.1 gave them for `snapshot restore`."""
+"""Texts as etcdutl 3.5 gave them for `snapshot restore`."""
 
 from __future__ import annotations
 
@@ -44,8 +44,8 @@ def test_equal_urls_match_without_resolving() -> None:
     [
         (
             (B,),
-            f'--initial-cluster has a={A} but missing from --initial-advertise-peer-urls={B} ("{B}"'
-            f'(resolved from "{B}") != "{A}"(resolved from "{A}"))',
+            f"--initial-cluster has a={A} but missing from --initial-advertise-peer-urls={B} "
+            f'(resolved urls: "{B}" != "{A}")',
         ),
         (
             (A, B),

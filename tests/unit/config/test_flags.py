@@ -32,6 +32,8 @@ _ONLY_35 = {
     "proxy-write-timeout",
 }
 _OTHER_DEFAULT = {"snapshot-count", "discovery-fallback", "v2-deprecation", "data-dir"}
+# Its help has Go's name of the number, or no default.
+_NOT_SHOWN = {"max-concurrent-streams", "enable-grpc-gateway", "experimental-downgrade-check-time"}
 
 
 def given(**flags: str) -> dict[str, Given]:
@@ -47,10 +49,10 @@ def test_flags_and_defaults_match_stock_help() -> None:
     defaults = dict(re.findall(r"^  --([a-z0-9-]+)(?: '?(.*?)'?)?$", stock, re.MULTILINE))
     assert len(defaults) > 80
     assert set(defaults) - set(FLAGS) == _ONLY_35
-    for name in set(defaults) - _ONLY_35 - _OTHER_DEFAULT:
+    for name in set(defaults) - _ONLY_35 - _OTHER_DEFAULT - _NOT_SHOWN:
         flag = FLAGS[name]
         # Its help leaves a zero of these kinds out.
-        zero = {Kind.FLAG_DURATION: "0s", Kind.UINT: "0"}.get(flag.kind, "")
+        zero = {Kind.FLAG_DURATION: "0s", Kind.UINT: "0", Kind.BOOL: "false"}.get(flag.kind, "")
         stocks = defaults[name] or zero
         assert flag.parse(flag.default) == flag.parse(stocks), name
 

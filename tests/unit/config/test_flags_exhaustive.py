@@ -1,11 +1,12 @@
 """Every flag, as flag, as variable and as key of the file: a right value and a wrong one each.
 
-That the texts are stock's is seen by running 3.5.1 with the same wrong values.
+That the texts are stock's is seen by running 3.5 with the same wrong values.
 """
 
 from __future__ import annotations
 
 import json
+import re
 import subprocess
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -167,20 +168,20 @@ def stock(*argv: str, env: dict[str, str] | None = None) -> tuple[int, str]:
 
 
 NOT_IN_35 = {
-    "auth-token",  # 3.5.1 looks at it when its data is open already, and says less
-    "auto-compaction-retention",  # 3.5.1 looks at it when its ports are bound already
+    "auth-token",  # 3.5 looks at it when its data is open already, and says less
+    "auto-compaction-retention",  # 3.5 looks at it when its ports are bound already
     "log-format",  # since 3.6
     "distributed-tracing-sampling-rate",
-    "metrics",  # 3.5.1 takes any
-    "log-level",  # 3.5.1 ends in a panic: unrecognized level: "x"
-    "auto-compaction-mode",  # of 3.5.1 another text, later than the start
+    "metrics",  # 3.5 takes any
+    "log-level",  # 3.5 ends in a panic: unrecognized level: "x"
+    "auto-compaction-mode",  # of 3.5 another text, later than the start
     "max-concurrent-streams",
     "emulated-version",
-    "cipher-suites",  # 3.5.1 looks at them when its ports are bound already
+    "cipher-suites",  # 3.5 looks at them when its ports are bound already
     "discovery",  # and at this when it asks
     "tls-min-version",
     "tls-max-version",
-    "initial-cluster-state",  # 3.5.1 says `invalid value "x"` without what may be
+    "initial-cluster-state",  # 3.5 says `invalid value "x"` without what may be
     "v2-deprecation",
 }
 
@@ -217,6 +218,9 @@ def test_file_type_errors_match_stock(tmp_path: Path) -> None:
             continue
         line, refusal = wrong_in_file(flag)
         path.write_text(line)
-        assert stock(f"--config-file={path}") == (1, refusal), flag.name
+        code, text = stock(f"--config-file={path}")
+        # Since Go 1.24 the name of a field includes the struct that it is embedded from.
+        text = re.sub(r"configYAML\.(Config|configJSON)\.", "configYAML.", text)
+        assert (code, text) == (1, refusal), flag.name
         compared += 1
     assert compared > 40

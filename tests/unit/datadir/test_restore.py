@@ -202,8 +202,8 @@ REFUSALS: list[tuple[Spoil, str]] = [
     (
         flag(initial_cluster=f"default={PEER}"),
         f"--initial-cluster has default={PEER} but missing from "
-        '--initial-advertise-peer-urls=http://localhost:2380 ("http://localhost:2380"(resolved '
-        f'from "http://localhost:2380") != "{PEER}"(resolved from "{PEER}"))',
+        "--initial-advertise-peer-urls=http://localhost:2380 "
+        f'(resolved urls: "http://localhost:2380" != "{PEER}")',
     ),
     (
         flag(initial_cluster=f"default={PEER}", initial_advertise_peer_urls=f"{PEER},{PEER}1"),

@@ -46,8 +46,8 @@ def test_empty_initial_cluster_means_single_member() -> None:
         (
             {"initial_cluster": "default=http://127.0.0.1:45970"},
             "--initial-cluster has default=http://127.0.0.1:45970 but missing from "
-            f'--initial-advertise-peer-urls={_PEER} ("{_PEER}"(resolved from "{_PEER}") != '
-            '"http://127.0.0.1:45970"(resolved from "http://127.0.0.1:45970"))',
+            f'--initial-advertise-peer-urls={_PEER} (resolved urls: "{_PEER}" != '
+            '"http://127.0.0.1:45970")',
         ),
         (
             {"initial_cluster": f"default=http://127.0.0.1:45970,default={_PEER}"},
@@ -75,8 +75,8 @@ def test_empty_initial_cluster_means_single_member() -> None:
         (
             {"initial_cluster": "default=http://localhost:45971"},
             "--initial-cluster has default=http://localhost:45971 but missing from "
-            f'--initial-advertise-peer-urls={_PEER} ("{_PEER}"(resolved from "{_PEER}") != '
-            '"http://localhost:45971"(resolved from "http://localhost:45971"))',
+            f'--initial-advertise-peer-urls={_PEER} (resolved urls: "{_PEER}" != '
+            '"http://localhost:45971")',
         ),
         (
             {"initial_cluster": "foo"},

@@ -15,7 +15,7 @@ from kvorum.golang.quote import UnquoteError, quote, quote_first_byte, to_bytes,
         (b'q"\\', r'"q\"\\"'),
         (b"\a\b\f\n\r\t\v", r'"\a\b\f\n\r\t\v"'),
         (b"\x00\x1b", r'"\x00\x1b"'),
-        (b"\x7f", r'"\u007f"'),  # Go 1.16; later ones write \x7f
+        (b"\x7f", r'"\x7f"'),
         (b"\xff\xc3", r'"\xff\xc3"'),
         (b"\xed\xa0\x80", r'"\xed\xa0\x80"'),
         ("é日\U0001f600".encode(), '"é日\U0001f600"'),

@@ -148,11 +148,10 @@ def test_durations_are_parsed(text: str, nanoseconds: int) -> None:
         ("5parsecs", 'time: unknown unit "parsecs" in duration "5parsecs"'),
         ("9999999h", 'time: invalid duration "9999999h"'),
         ("9999999h5", 'time: invalid duration "9999999h5"'),
-        # Seen in stock etcdctl 3.5.1, `--command-timeout=...`: the text stands there as it is.
         ("99999999999999999999", 'time: invalid duration "99999999999999999999"'),
-        ('5"', 'time: unknown unit """ in duration "5""'),
+        ('5"', r'time: unknown unit "\"" in duration "5\""'),
         ("5\x7f", 'time: unknown unit "\x7f" in duration "5\x7f"'),
-        ("5é", 'time: unknown unit "é" in duration "5é"'),
+        ("5é", r'time: unknown unit "\xc3\xa9" in duration "5\xc3\xa9"'),
     ],
 )
 def test_invalid_duration_has_gos_error(text: str, error: str) -> None:

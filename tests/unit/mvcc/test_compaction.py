@@ -9,7 +9,7 @@ from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.pins import WAIT_S_MAX
 from kvorum.mvcc.restore import build_index
 from kvorum.mvcc.revision import is_tombstone, main_of
-from kvorum.mvcc.version_compat import V3_5, V3_6
+from kvorum.mvcc.version_compat import V3_3, V3_6
 from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
     META,
@@ -101,7 +101,7 @@ def test_tombstone_at_compaction_revision_stays_until_next_one() -> None:
 
 
 def test_older_versions_drop_tombstone_at_compact_revision() -> None:
-    with open_client(rules=V3_5) as client:
+    with open_client(rules=V3_3) as client:
         client.put(b"a")
         client.delete(b"a")
         client.compact(3)
@@ -224,7 +224,7 @@ def write_randomly(client: Client, random: Random, rows: dict[bytes, list[bytes]
 def test_sweep_of_changing_index_keeps_expected_rows() -> None:
     for seed in seeds(12):
         random, rows = Random(seed), {}
-        rules = random.choice([V3_6, V3_5])
+        rules = random.choice([V3_6, V3_3])
         with open_client(rules=rules) as client:
             store = client.store
             for _ in range(3):

@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.mvcc.compaction_hash import HASHES_KEPT
 from kvorum.mvcc.hashing import HashKV
-from kvorum.mvcc.version_compat import V3_5
+from kvorum.mvcc.version_compat import V3_3
 from kvorum.storage.buckets import KEY
 from tests.unit.mvcc.stores import Client, open_client
 
@@ -94,7 +94,7 @@ def test_last_ten_compaction_hashes_are_kept(client: Client) -> None:
 
 
 def test_older_versions_hash_compactions_only_on_request() -> None:
-    with open_client(rules=V3_5) as client:
+    with open_client(rules=V3_3) as client:
         write(client)
         client.compact(7)
         assert client.store.compaction_hashes.newest_first() == []
@@ -132,7 +132,7 @@ def emptied(client: Client) -> None:
 def test_later_compaction_does_not_change_earlier_hash() -> None:
     values = []
     for together in (True, False):
-        with open_client(rules=V3_5) as client:
+        with open_client(rules=V3_3) as client:
             client.store.compaction_hashes.enabled = True
             emptied(client)
             client.compact(3)
@@ -150,7 +150,7 @@ def test_later_compaction_does_not_change_earlier_hash() -> None:
 def test_compaction_does_not_change_running_hash_kv() -> None:
     values = []
     for meanwhile in (True, False):
-        with open_client(rules=V3_5) as client:
+        with open_client(rules=V3_3) as client:
             emptied(client)
             client.compact(4)
             job = HashKV(client.store, 5)

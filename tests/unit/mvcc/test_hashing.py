@@ -7,7 +7,7 @@ import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc.hashing import HASH_CHUNK_ROWS, HashKV, hash_buckets
-from kvorum.mvcc.version_compat import V3_4, V3_5, V3_6
+from kvorum.mvcc.version_compat import V3_3, V3_4, V3_5, V3_6
 from kvorum.storage.buckets import (
     BUCKETS,
     CONSISTENT_INDEX,
@@ -81,7 +81,7 @@ def test_hash_without_live_keys_is_unsettled_after_compaction(client: Client) ->
 
 
 def test_tombstone_at_compaction_revision_does_not_count(client: Client) -> None:
-    with open_client(rules=V3_5) as older:
+    with open_client(rules=V3_3) as older:
         for each in (client, older):
             each.put(b"a")
             each.put(b"b")
@@ -105,7 +105,7 @@ def test_hash_rejects_unreadable_revisions(client: Client) -> None:
 
 
 def test_older_versions_do_not_hash_at_the_compaction_revision() -> None:
-    with open_client(rules=V3_4) as client:
+    with open_client(rules=V3_3) as client:
         for _ in range(3):
             client.put(b"a")
         client.compact(3)

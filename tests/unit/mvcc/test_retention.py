@@ -66,7 +66,7 @@ def test_revisions_are_given_as_a_number(text: str, revisions: int) -> None:
     [
         ("x", PARSING + 'invalid duration "x"'),
         (" 1", PARSING + 'invalid duration " 1"'),
-        ("µ", PARSING + 'invalid duration "µ"'),
+        ("µ", PARSING + r'invalid duration "\xc2\xb5"'),
         ("-1", PARSING + 'missing unit in duration "-1"'),
         ("1.5", PARSING + 'missing unit in duration "1.5"'),
         ("1_000", PARSING + 'unknown unit "_" in duration "1_000"'),

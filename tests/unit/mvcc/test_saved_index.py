@@ -19,7 +19,7 @@ from kvorum.mvcc import saved_index
 from kvorum.mvcc.restore import StoredIndex, build_index, open_index, pack
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
+from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV, revision_key
 from tests.seeds import SEED, seeds
@@ -98,7 +98,7 @@ def assert_equal(found: StoredIndex, wanted: StoredIndex) -> None:
     max_examples=60,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
 )
-@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]), loose_max=st.sampled_from([0, 2, 99]))
+@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_3]), loose_max=st.sampled_from([0, 2, 99]))
 def test_saved_index_equals_rebuilt_index_after_random_actions(
     actions: list[tuple[Any, ...]], rules: Rules, loose_max: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -120,7 +120,7 @@ def test_saved_index_equals_rebuilt_index_after_random_actions(
 
 
 @pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.integration)])
-@pytest.mark.parametrize("rules", [V3_6, V3_5])
+@pytest.mark.parametrize("rules", [V3_6, V3_3])
 def test_any_saved_index_with_any_database_copy_equals_rebuild(
     count: int, rules: Rules, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -243,7 +243,7 @@ def test_interrupted_compaction_is_finished(saver: Saver) -> None:
     assert_equal(saver.reopen(), build_index(client.backend))
 
 
-@pytest.mark.parametrize("rules", [V3_6, V3_5])
+@pytest.mark.parametrize("rules", [V3_6, V3_3])
 def test_index_saved_at_any_step_of_compaction_is_used(rules: Rules) -> None:
     for seed in seeds(6):
         random = Random(seed)
@@ -356,7 +356,7 @@ def test_saved_index_excludes_changes_lost_in_crash(client: Client, tmp_path: Pa
 
 def test_other_tombstone_rules_invalidate_saved_index(saver: Saver) -> None:
     saver.client.backend.commit()
-    assert not open_index(saver.client.backend, V3_5, saver.path, NO_LOG).saved
+    assert not open_index(saver.client.backend, V3_3, saver.path, NO_LOG).saved
 
 
 def test_replaced_store_is_detected(saver: Saver) -> None:

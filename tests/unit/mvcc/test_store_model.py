@@ -12,7 +12,7 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, FutureRevisionError
-from kvorum.mvcc.version_compat import V3_5, V3_6, Rules
+from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import RangeRequest
 from tests.unit.mvcc.model import Model
@@ -59,7 +59,7 @@ ACTIONS = st.lists(
 
 
 @settings(max_examples=150, suppress_health_check=[HealthCheck.too_slow])
-@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_5]))
+@given(actions=ACTIONS, rules=st.sampled_from([V3_6, V3_3]))
 def test_store_matches_model(actions: list[tuple[Any, ...]], rules: Rules) -> None:
     with open_client(*LEASES, rules=rules) as client:
         model = Model(rules)

@@ -88,8 +88,8 @@ class WatchHub:
             header: returns the encoded field `header`, with its tag, for a revision.
             limits: None for the defaults.
             wake: called, possibly repeatedly, when `sync_round` has work. Must not reenter.
-            refuses_negative_start: reject a negative start revision, as etcd 3.6 does. Otherwise
-                the watcher is cancelled as compacted, as in 3.4 and 3.5.
+            refuses_negative_start: reject a negative start revision, as etcd does since 3.5.24.
+                Otherwise the watcher is created, and then cancelled as compacted.
         """
         self.limits = limits or WatchLimits()
         self.refuses_negative_start = refuses_negative_start

@@ -10,7 +10,7 @@ A watcher is always in one of four places (`Watcher.home`):
     stream.stalled    behind, and the stream's sink is full; waits for `writable()`
     None              compacted; as in stock, its ID stays in use until the client cancels
 
-Source: docs/facts/client.md, "Watches"; IDs and the order of checks as in stock 3.5.1.
+Source: docs/facts/client.md, "Watches"; IDs and the order of checks as in stock 3.5.26.
 """
 
 from __future__ import annotations
@@ -172,11 +172,11 @@ class WatchStream:
         self.reply(response.refused(self._hub.header(), reason, id_part))
 
     def _create(self, request: WatchCreateRequest) -> None:
+        if request.start_revision < 0 and self._hub.refuses_negative_start:
+            return self._refuse(CompactedError.text)
         refusal = self._authorize(request)
         if refusal is not None:
             return self._refuse(refusal)
-        if request.start_revision < 0 and self._hub.refuses_negative_start:
-            return self._refuse(CompactedError.text)
         key, end = request.key or b"\0", request.range_end
         if end not in (ONE_KEY, TO_LAST_KEY) and key >= end:
             return self._refuse(EMPTY_RANGE_REASON)

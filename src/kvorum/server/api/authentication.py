@@ -42,7 +42,7 @@ class Authenticator:
 
     def is_to_come(self, token: bytes | None) -> bool:
         index = None if token is None or self._jwt_tokens is not None else index_of(token)
-        # Since 3.6 a token carries the index before that of its login.
+        # Since 3.5 a token carries the index before that of its login.
         return index is not None and index >= self._state.applied.index
 
     def api(self, caller: Callable[[], Caller], token: bytes | None = None) -> MemberApi:

@@ -27,7 +27,6 @@ from kvorum.errors import (
 )
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import TxnRequest, WatchCreateRequest
-from kvorum.proto.versions import Version
 from kvorum.server.api.parts import MemberParts
 from kvorum.server.api.rbac_policy import RANGE, TXN, WATCH, LongCheck, rule_of
 from kvorum.server.apply.applier import AuthorizedApply
@@ -297,9 +296,6 @@ class CallerAccess:
         try:
             self.check(WATCH, request)
         except WireError as error:
-            # 3.5 has one cancel reason for all denials
-            if self.options.version.cluster == Version(3, 5):
-                return _status_text(PermissionDeniedError())
             return _status_text(error)
         return None
 

@@ -12,10 +12,11 @@ from base64 import b64encode
 from collections.abc import Callable
 from typing import Any, Final, TypeVar
 
-from kvorum.auth import PASSWORD_BYTES_MAX, hash_password
+from kvorum.auth import hash_password
 from kvorum.auth.jwt_token import JwtTokens
 from kvorum.auth.passwords import PasswordCache, dummy_hash, is_password
 from kvorum.auth.simple_token import new_token_secret
+from kvorum.auth.validation import check_change
 from kvorum.errors import (
     AuthFailedError,
     AuthNotEnabledError,
@@ -26,13 +27,12 @@ from kvorum.errors import (
 )
 from kvorum.logs.logger import Logger
 from kvorum.proto import entries
-from kvorum.proto.capabilities import HASHED_PASSWORD
+from kvorum.proto.capabilities import AUTH_VALIDATION, HASHED_PASSWORD
 from kvorum.proto.raft_auth_pb2 import (
     AuthUserAddRequest,
     AuthUserChangePasswordRequest,
     InternalAuthenticateRequest,
 )
-from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited
 from kvorum.server.apply.state import State
 from kvorum.server.options import ServerOptions
@@ -48,9 +48,6 @@ SHOWN_BYTES_MAX: Final = 1024
 UNKNOWN_USER: Final = b""
 """The queue key shared by all unknown user names."""
 
-
-REFUSES_LONG_SINCE: Final = Version(3, 6)
-"""Earlier versions ignore the bytes of a password beyond bcrypt's limit."""
 
 T = TypeVar("T")
 
@@ -136,12 +133,10 @@ class Credentials:
         self, request: AuthUserAddRequest | AuthUserChangePasswordRequest
     ) -> None:
         """Replace the request's password with its hash, to keep it out of the WAL."""
-        own = self._options.version
+        if self._state.has(AUTH_VALIDATION):
+            check_change(request)
         if self._state.usable_version < HASHED_PASSWORD.since:
             return
-        if own >= REFUSES_LONG_SINCE and len(request.password) > PASSWORD_BYTES_MAX:
-            text = f"bcrypt: password length exceeds {PASSWORD_BYTES_MAX} bytes"
-            raise StatusError(Code.UNKNOWN, text)
         cost = self._options.bcrypt_cost
         hashed = await self._on_thread(request.name, hash_password, request.password, cost)
         request.hashedPassword = b64encode(hashed)

@@ -15,7 +15,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from kvorum.auth import ANONYMOUS, AuthInfo, Authorizer
-from kvorum.auth.permissions import is_range
+from kvorum.auth.validation import check_change
 from kvorum.cluster import v2requests
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
@@ -24,7 +24,6 @@ from kvorum.errors import (
     ConfigError,
     CorruptClusterError,
     DecodeError,
-    InvalidAuthMgmtError,
     LeaseNotFoundError,
     NoSpaceError,
 )
@@ -36,7 +35,7 @@ from kvorum.mvcc.txn_fast_path import compare_and_put
 from kvorum.mvcc.write import put_fast
 from kvorum.proto import entries
 from kvorum.proto.alarms import alarm_name
-from kvorum.proto.capabilities import CORRUPT_ALARM, LEASE_COMPARE
+from kvorum.proto.capabilities import AUTH_VALIDATION, CORRUPT_ALARM, LEASE_COMPARE
 from kvorum.proto.etcdserver_pb2 import Request as V2Request
 from kvorum.proto.fast_path import parse_fast_entry
 from kvorum.proto.fast_requests import FastPut, FastTxn
@@ -45,7 +44,7 @@ from kvorum.proto.membership_pb2 import (
     ClusterVersionSetRequest,
     DowngradeInfoSetRequest,
 )
-from kvorum.proto.raft_auth_pb2 import AuthRoleGrantPermissionRequest, InternalAuthenticateRequest
+from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import (
     NONE,
@@ -115,7 +114,6 @@ class Applier:
             for name in entries.AUTH_CHANGES
         }
         auth_changes["auth_enable"] = self._auth_enable
-        auth_changes["auth_role_grant_permission"] = self._role_grant_permission
         self._by_field: Mapping[str, ApplyMethod] = {
             **{name: getattr(self, name) for name in entries.APPLIED_FIELDS},
             **{name: partial(getattr(self, name), awaited=False) for name in LARGE_RESPONSE_KINDS},
@@ -293,16 +291,12 @@ class Applier:
 
     def _auth_method(self, change: Callable[[Any], None]) -> ApplyMethod:
         def apply(request: Any) -> bytes:
+            if self._state.has(AUTH_VALIDATION):
+                check_change(request)
             change(request)
             return self._empty_response(request)
 
         return apply
-
-    def _role_grant_permission(self, request: AuthRoleGrantPermissionRequest) -> bytes:
-        if request.HasField("perm") and self._state.is_strict() and not is_range(request.perm):
-            raise InvalidAuthMgmtError
-        self._auth.role_grant_permission(request)
-        return self._empty_response(request)
 
     def _auth_enable(self, request: AuthEnableRequest) -> bytes:
         if not self._auth.enabled:

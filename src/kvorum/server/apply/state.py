@@ -29,7 +29,7 @@ from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, open_index
 from kvorum.mvcc.store import Store
-from kvorum.mvcc.version_compat import V3_4, V3_5_LATE, V3_6, Rules
+from kvorum.mvcc.version_compat import V3_3, V3_4, V3_5, V3_6, Rules
 from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto import entries
@@ -54,6 +54,10 @@ STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """Since this version the database stores its storage version, and Status has more fields."""
 STRICT_SINCE: Final = Version(3, 6)
 """See `State.is_strict`."""
+REFUSES_NEGATIVE_START_SINCE: Final = Version(3, 5)
+"""Since 3.5.24 a watch with a negative start revision is not created."""
+TOKEN_INDEX_BEFORE_SINCE: Final = Version(3, 5)
+"""Since 3.5.3 a simple token ends with the index of the entry before its own."""
 COMPACTION_POLL_S: Final = 0.01
 """How often a compaction checks whether the read or the commit that it waits for has ended."""
 
@@ -136,7 +140,7 @@ class State:
             header=self.headers.at,
             limits=WatchLimits(fragment_bytes_max=options.message_bytes_max),
             wake=self._wake_watches,
-            refuses_negative_start=rules is V3_6,
+            refuses_negative_start=options.version >= REFUSES_NEGATIVE_START_SINCE,
         )
         # Bound directly, because every write passes here.
         self.store.on_events, self.store.watched = self.hub.notify, self.hub.index.groups
@@ -158,7 +162,6 @@ class State:
             self.lessor,
             is_strict=self.is_strict,
             checks_leases=lambda: self.has(LEASE_PERMISSIONS),
-            has_newer_texts=emulates_36,
         )
 
     def is_strict(self) -> bool:
@@ -204,7 +207,7 @@ class State:
         """Register a replicated simple token and return its full form."""
         self.tokens.add(letters, user)
         # The index suffix must match stock's, whose members check it.
-        index = self.applied.in_progress - (self._options.version >= STORAGE_VERSION_SINCE)
+        index = self.applied.in_progress - (self._options.version >= TOKEN_INDEX_BEFORE_SINCE)
         return b"%b.%d" % (letters, index)
 
     def replace(self, database: Path, snapshot: Snapshot, stored: StoredIndex | None) -> KeyIndex:
@@ -360,4 +363,6 @@ def rules_of(version: Version) -> Rules:
     """Return the compaction and hash rules of an etcd version."""
     if version >= Version(3, 6):
         return V3_6
-    return V3_5_LATE if version >= Version(3, 5) else V3_4
+    if version >= Version(3, 5):
+        return V3_5
+    return V3_4 if version >= Version(3, 4) else V3_3

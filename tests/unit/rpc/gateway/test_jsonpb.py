@@ -195,7 +195,7 @@ def test_enums_of_older_versions_have_other_names() -> None:
         ('{"a":"\\u12g4"}', "invalid character 'g' in \\u hexadecimal character escape"),
         ('{"a":"\n"}', "invalid character '\\n' in string literal"),
         ("'", "invalid character '\\'' looking for beginning of value"),
-        ("\x7f", "invalid character '\\u007f' looking for beginning of value"),
+        ("\x7f", "invalid character '\\x7f' looking for beginning of value"),
         ("\u00e9", "invalid character '\u00c3' looking for beginning of value"),
         pytest.param("[" * 500_000, "exceeded max depth", id="deeper than any Python parses"),
     ],

@@ -2,6 +2,7 @@
 
 import asyncio
 import inspect
+from contextlib import suppress
 from random import Random
 
 import pytest
@@ -217,8 +218,18 @@ async def test_apply_follows_the_cluster_version_and_not_the_flag(tmp_path, emul
         state.alarms.activate((1, rpc.NOSPACE))
         results.append(is_applied(state.applier.txn, nested))
         grant = state.applier.own_method(entries.tag_of("auth_role_grant_permission"))
-        results.append(is_applied(grant, empty))
-        assert results == [cluster == Version(3, 5)] * 3
+        assert results == [cluster == Version(3, 5)] * 2
+        assert not is_applied(grant, empty)
+
+
+@pytest.mark.parametrize("cluster", [Version(3, 3), Version(3, 4)])
+async def test_long_password_from_a_stock_member_is_rejected_from_34_on(tmp_path, cluster):
+    async with running(tmp_path, bcrypt_cost=4) as server:
+        server.state.cluster.set_version(cluster)
+        add = server.state.applier.own_method(entries.tag_of("auth_user_add"))
+        with suppress(WireError):
+            add(auth.AuthUserAddRequest(name=b"ann", password=b"x" * 73))
+        assert (b"ann" in server.state.auth.user_names()) == (cluster == Version(3, 3))
 
 
 DELETE_ONWARDS = {"request_delete_range": {"key": b"a", "range_end": b"\0"}}
