@@ -202,6 +202,7 @@ def _build(
             local_member_id="0",
             added_peer_id=hex_id(member.id),
             added_peer_peer_urls=list(member.peer_urls),
+            added_peer_is_learner=False,
         )
     snapshot = write_snapshot(snap_dir, cluster)
     write_wal(wal_dir, cluster, cluster.member_named(options.name), snapshot)

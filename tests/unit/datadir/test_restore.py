@@ -125,6 +125,7 @@ def test_restore_logs_as_stock_does(snapshot: Path, tmp_path: Path) -> None:
         "local-member-id": "0",
         "added-peer-id": "8e9e05c52164694d",
         "added-peer-peer-urls": ["http://localhost:2380"],
+        "added-peer-is-learner": False,
     }
 
 

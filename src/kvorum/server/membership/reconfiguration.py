@@ -55,7 +55,7 @@ Source: etcd (mayAddMember).
 """
 
 
-LOGS_ROLE_SINCE: Final = Version(3, 6)
+LOGS_ROLE_SINCE: Final = Version(3, 5)
 _RAFT_NAMES: Final[dict[int, str]] = {
     ConfChangeType.ADD_NODE: "ConfChangeAddNode",
     ConfChangeType.REMOVE_NODE: "ConfChangeRemoveNode",
