@@ -27,13 +27,12 @@ pytestmark = pytest.mark.node
 PAGE = (ROOT / "docs/kubernetes.md").read_text()
 IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
 KUBECTL = "kubectl --kubeconfig=/etc/kubernetes/admin.conf"
-# The Pods of this test use the host's network, so the addons would only cost time; so would RSA.
+# The Pods of this test use the host's network, so kube-proxy would only cost time; so would RSA.
 CONFIGURATION = """\
 apiVersion: kubeadm.k8s.io/v1beta4
 kind: ClusterConfiguration
 kubernetesVersion: $(kubeadm version --output=short)
 encryptionAlgorithm: ECDSA-P256
-dns: {disabled: true}
 proxy: {disabled: true}
 """
 AGREES = r"kubeadm-config .* OK"
@@ -124,6 +123,8 @@ def untouched_node(work: Path):
 def init_on_stock(node):
     node.output(f"cat > kubeadm.yaml <<END\n{CONFIGURATION}END")
     node.run("kubeadm init --config=kubeadm.yaml --ignore-preflight-errors=NumCPU")
+    # Its image is a stub, but `kubeadm upgrade` fails without the Deployment.
+    node.kubectl("--namespace=kube-system scale deployment/coredns --replicas=0")
     node.kubectl("create secret generic password --from-literal=password=old")
     node.kubectl("create deployment app --image=localhost/pause:1")  # the taint keeps it pending
     node.assert_controllers_work(1)
