@@ -7,7 +7,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from tests.interop.gateway_steps import Post, Step, run
+from tests.interop.gateway_steps import Step, run
 from tests.interop.gateway_table import (
     FLAGS,
     LATER_SCRIPTS,
@@ -20,9 +20,6 @@ from tests.interop.gateway_table import (
 from tests.interop.params import extended
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
-
-SINCE_3_5_10 = (Post("/v3/maintenance/hashkv"),)
-"""Emulated 3.5 has this route, and 3.5.1 lacks it. It is compared with 3.6."""
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
@@ -43,12 +40,24 @@ def differences(
     with ThreadPoolExecutor(2) as pool:
         theirs = pool.submit(answers, stock, steps, flags)
         ours = pool.submit(answers, "kvorum", steps, [f"--emulated-version={version}", *flags])
-        pairs = zip(theirs.result(), ours.result(), strict=True)
+        stocks = theirs.result()
+        if version == "3.5":
+            stocks = [(step, as_older_go(answer)) for step, answer in stocks]
+        pairs = zip(stocks, ours.result(), strict=True)
         return [
             f"{step}\n  stock  {expected}\n  kvorum {found}"
             for (step, expected), (_, found) in pairs
             if (without_blanks(found) != without_blanks(expected) if spaced else found != expected)
         ]
+
+
+def as_older_go(answer: object) -> object:
+    """Go 1.26 redirects with 307, and Go 1.22 has another JSON escape for a backspace."""
+    if isinstance(answer, bytes):
+        return answer.replace(b"\\u2028\\b", b"\\u2028\\u0008")
+    if isinstance(answer, tuple) and answer:
+        return (301 if answer[0] == 307 else answer[0], *map(as_older_go, answer[1:]))
+    return answer
 
 
 def without_blanks(answer: object) -> object:
@@ -65,8 +74,7 @@ def without_blanks(answer: object) -> object:
 )
 def test_json_gateway_matches_stock_35(script: Script) -> None:
     require_stock_35()
-    steps = [step for step in script.steps if step not in SINCE_3_5_10]
-    found = differences(steps, "stock")
+    found = differences(script.steps, "stock")
     assert not found, "\n".join(found)
 
 
