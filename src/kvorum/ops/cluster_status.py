@@ -366,6 +366,8 @@ def _member_view(
         elif (response.header.cluster_id, response.header.member_id) == (cluster_id, member.ID):
             reached = (url, response)
             break
+    if not member.clientURLs:  # as after a restore
+        error = "it has not been started, or has not yet published a client URL"
     return MemberView(
         id=member.ID,
         name=member.name,

@@ -10,14 +10,19 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import fetch_cluster_status, member_client
-from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
+from kvorum.ops.cluster_status import _member_view, fetch_cluster_status, member_client
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, Member
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
 from tests.seeds import SEED
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35
+
+
+def test_restored_member_that_was_never_started_is_not_said_to_be_another() -> None:
+    restored = Member(ID=1, name="m1", peerURLs=["http://m1:2380"])
+    assert "has not been started" in _member_view(restored, 1, [], {}).error
 
 
 @pytest.mark.integration
