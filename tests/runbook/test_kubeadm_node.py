@@ -17,6 +17,7 @@ from kvorum.ops.command_line import flags_of
 from tests.cluster import Cluster
 from tests.crictl import Crictl, image
 from tests.kubectl import Kubectl
+from tests.network.namespace import why_not
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_CHECKED, REFUSED
 from tests.runbook.test_upgrade_command import at
@@ -44,9 +45,8 @@ class Node:
         mounts = [{"name": "data", "mountPath": data_dir}]
         container = {"image": name, "command": ["etcd", *flags], "volumeMounts": mounts}
         volumes = [{"name": "data", "hostPath": {"path": data_dir}}]
-        self.manifest.write_text(
-            json.dumps({"spec": {"containers": [container], "volumes": volumes}})
-        )
+        spec = {"containers": [container], "volumes": volumes}
+        self.manifest.write_text(json.dumps({"metadata": {"name": "etcd"}, "spec": spec}))
 
     def kvorum(
         self, words: str, code: int = DONE, stdin: int = subprocess.DEVNULL
@@ -153,6 +153,27 @@ def test_stock_image_on_kvorums_data_is_recognized(node: Node) -> None:
     node.set_image(STOCK_IMAGE)
     for command in ("doctor", "migrate --local"):
         assert f"back to {IMAGE}," in node.kvorum(f"{command} {timeouts}", FAILED).stderr
+
+
+@pytest.mark.extended
+def test_doctor_names_a_copy_of_the_manifest(node: Node) -> None:
+    node.manifest.with_suffix(".bak").write_text(node.manifest.read_text())
+    assert "etcd.bak" in node.doctor()["text"]
+    node.cluster.stop(0)
+    timeouts = "--dial-timeout=200ms --command-timeout=300ms"
+    assert "etcd.bak" in node.kvorum(f"doctor {timeouts}", FAILED).stderr
+
+
+@pytest.mark.extended
+def test_user_who_cannot_read_the_manifest_is_told_to_be_root(tmp_path: Path) -> None:
+    if reason := why_not():
+        pytest.skip(reason)
+    (manifest := tmp_path / "etcd.yaml").touch(mode=0)
+    # The command falls back to the default endpoint, so it gets a network of its own.
+    unprivileged = ["unshare", "--net", "setpriv", "--bounding-set=-all", "--inh-caps=-all"]
+    command = [*unprivileged, *KVORUM_ON_NODE, manifest, "doctor", "--dial-timeout=200ms"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=DEADLINE_S, check=False)
+    assert (done.returncode, "run as root" in done.stderr) == (FAILED, True), done.stderr
 
 
 @pytest.mark.extended

@@ -50,6 +50,18 @@ def test_migrate_refuses_a_mistyped_tag_and_changes_nothing(
     assert (manifest.read_text(), (tmp_path / "backup.db").exists()) == (old, False)
 
 
+def test_copy_of_the_manifest_blocks_and_the_plan_names_the_old_image(
+    cluster: Cluster, tmp_path: Path
+) -> None:
+    crictl = Crictl(tmp_path / "bin", images={KVORUM_IMAGE: image(is_kvorum=True)})
+    flags = [*pod_flags(cluster, manifest := tmp_path / "etcd.yaml"), f"--image={KVORUM_IMAGE}"]
+    (tmp_path / "etcd.yaml.bak").write_text(manifest.read_text())
+    done = kvorum("migrate", *flags, "--dry-run", env=crictl.env)
+    assert (done.returncode, "etcd.yaml.bak" in done.stderr) == (REFUSED, True), done.stderr
+    done = kvorum("migrate", *flags, "--dry-run", "--skip-check=restart", env=crictl.env)
+    assert (done.returncode, "registry.example/etcd:3.5.1-0" in done.stdout) == (DONE, True)
+
+
 @pytest.mark.parametrize("kind", ["stock3.4"])
 def test_upgrade_refuses_an_image_of_another_version(kind: str, tmp_path: Path) -> None:
     crictl = Crictl(tmp_path / "bin")

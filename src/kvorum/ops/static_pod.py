@@ -1,11 +1,13 @@
 """What the manifest of a static Pod says about its member: image, flags, and files on this node.
 
-Source: kubernetes.io, "PKI certificates and requirements", for kubeadm's file names.
+Source: kubernetes.io, "PKI certificates and requirements", for kubeadm's file names; "Create
+static Pods", for the files that the kubelet reads.
 """
 
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path, PurePosixPath
 from typing import Final
@@ -15,6 +17,8 @@ from kvorum.ops.command_line import flags_of
 MANIFEST: Final = "/etc/kubernetes/manifests/etcd.yaml"
 _CLIENT_CERTIFICATES: Final = ("healthcheck-client", "../apiserver-etcd-client")
 """kubeadm's names, from the directory of etcd's CA."""
+_MANIFEST_BYTES_MAX: Final = 10 * 1024 * 1024
+"""The kubelet reads no larger file."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,3 +87,34 @@ class StaticPod:
             if all(os.access(file, os.R_OK) for file in files.values()):
                 return found | files
         return found
+
+
+def find_copies(manifest: Path) -> list[tuple[str, str]]:
+    """Return a problem and its remedy for each other file that defines the same Pod.
+
+    The kubelet reads every file in the directory, unless its name starts with a dot. Of two Pods
+    with one name it runs either, and may change its mind later. So an `etcd.yaml.bak` can hide a
+    new manifest, or bring stock etcd back on Kvorum's data.
+    """
+    files = []
+    if name := _pod_name(manifest):
+        files = [path for path in manifest.parent.glob("[!.]*") if path.name != manifest.name]
+    return [
+        (
+            f"{path} defines the same Pod as {manifest.name}, and the kubelet may run either",
+            "Move it out of that directory",
+        )
+        for path in sorted(files)
+        if _pod_name(path) == name
+    ]
+
+
+def _pod_name(path: Path) -> tuple[str, str] | None:
+    """Return the namespace and the name of the Pod in a file; None if it has none."""
+    import yaml  # noqa: PLC0415 - it takes longer to load than the rest
+
+    with suppress(OSError, yaml.YAMLError, ValueError, LookupError, TypeError, AttributeError):
+        if path.is_file() and path.stat().st_size <= _MANIFEST_BYTES_MAX:
+            metadata = yaml.safe_load(path.read_bytes())["metadata"]
+            return metadata.get("namespace") or "default", metadata["name"]
+    return None

@@ -9,7 +9,7 @@ import lmdb
 import pytest
 
 from kvorum.ops.doctor.node import check_image_and_data
-from kvorum.ops.static_pod import StaticPod
+from kvorum.ops.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade.kubeadm import Configuration
 
 
@@ -38,6 +38,24 @@ def test_connection_follows_mounts_and_finds_kubeadms_client_certificate(tmp_pat
 def test_file_that_is_no_manifest_is_ignored(text: str, tmp_path: Path) -> None:
     (tmp_path / "etcd.yaml").write_text(text)
     assert StaticPod.read(tmp_path / "etcd.yaml") is None
+
+
+def test_copies_are_the_files_that_the_kubelet_reads_as_the_same_pod(tmp_path: Path) -> None:
+    pod = "metadata: {name: etcd, namespace: kube-system}"
+    files = {
+        **dict.fromkeys(
+            ["etcd.yaml", "etcd.yaml~", "old", ".etcd.yaml.swp", "saved/etcd.yaml"], pod
+        ),
+        "events.yaml": pod.replace("etcd", "etcd-events"),
+        "other.yaml": pod.replace("kube-system", "other"),
+        "before-kvorum.db": "\0",
+    }
+    (tmp_path / "saved").mkdir()
+    for name, text in files.items():
+        (tmp_path / name).write_text(text)
+    named = [Path(problem.split()[0]).name for problem, _ in find_copies(tmp_path / "etcd.yaml")]
+    assert named == ["etcd.yaml~", "old"]
+    assert not find_copies(tmp_path / "missing.yaml")
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.settings import variable_of
 from kvorum.client import ConnectDeadlineError
 from kvorum.ops import static_pod
-from kvorum.ops.doctor.node import check_image_and_data
+from kvorum.ops.doctor.node import check_copies, check_image_and_data
 
 _ADVICE: Final = re.compile(r"`(kvorum|etcdctl|etcdutl) ([^`]+)`")
 _NEEDS_FLAGS: Final = re.compile(r"etcdctl |kvorum (defrag|keys|member|upgrade)\b(?!.* --local)")
@@ -34,12 +34,12 @@ class Node:
     def __init__(self, call: Context, manifest: str = "") -> None:
         self._call, self.manifest = call, Path(manifest or static_pod.MANIFEST)
         self._pod = static_pod.StaticPod.read(self.manifest)
-        is_told = any(
+        self._is_told = any(
             name in call.flag_set.changed or os.environ.get(variable_of(name))
             for name in CONNECTION_FLAGS
             if not name.endswith("-timeout")
         )
-        self._found = self._pod.connection() if self._pod and not is_told else {}
+        self._found = self._pod.connection() if self._pod and not self._is_told else {}
         self._flags = shlex.join(f"--{name}={value}" for name, value in self._found.items())
 
     def run(self, work: Work) -> None:
@@ -50,8 +50,12 @@ class Node:
             try:
                 await work(operation)
             except ConnectDeadlineError:
-                for finding in check_image_and_data(self._pod):
+                for finding in (*check_copies(self.manifest), *check_image_and_data(self._pod)):
                     operation.report_progress(f"{finding.text}. {finding.remediation}")
+                if not self._is_told and _is_forbidden(self.manifest):
+                    operation.report_progress(
+                        f"{self.manifest} cannot be read. To find the cluster there, run as root."
+                    )
                 raise
 
         for name, value in self._found.items():
@@ -81,3 +85,11 @@ class Node:
             return f"`{program} {words}`"
 
         return _ADVICE.sub(completed, text) if self._found else text
+
+
+def _is_forbidden(path: Path) -> bool:
+    try:
+        path.read_bytes()
+    except OSError as error:
+        return isinstance(error, PermissionError)
+    return False

@@ -44,6 +44,7 @@ class Check(Enum):
     KNOWN_BUGS = "versions", "known bugs"
     BUILD = "versions", "build"
     UPGRADE = "upgrade", "upgrade readiness"
+    POD_MANIFEST = "kubernetes", "Pod manifest"
     POD_IMAGE = "kubernetes", "Pod image"
     KUBEADM = "kubernetes", "kubeadm-config"
     QUOTA = "space", "quota usage"

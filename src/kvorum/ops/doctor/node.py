@@ -11,7 +11,7 @@ from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.static_pod import StaticPod
+from kvorum.ops.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade import runtime
 from kvorum.ops.upgrade.image import is_kvorum_image, version_in
 from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand
@@ -27,18 +27,25 @@ async def check_node(client: Client, view: ClusterView, manifest: Path) -> list[
     """Return the findings of this node; none if it has no static Pod of the cluster."""
     if (pod := StaticPod.read(manifest)) is None:
         return []
+    urls = {*pod.settings.get("advertise-client-urls", "").split(",")}
+    own = [member for member in view.members if urls & {*member.client_urls}]
+    findings = [*check_copies(manifest)] if own else []
     try:
         if node := await Kubeadm.find(client, view, manifest):
-            return await asyncio.to_thread(list, _check_kubeadm(node))
-        urls = pod.settings.get("advertise-client-urls", "").split(",")
-        for member in view.members:
-            if {*urls} & {*member.client_urls} and not find_process(view.id, member.id):
-                return [] if member.status else [*check_image_and_data(pod)]
+            await asyncio.to_thread(findings.extend, _check_kubeadm(node))
+        elif any(not (member.status or find_process(view.id, member.id)) for member in own):
+            findings += check_image_and_data(pod)
     except (OperationError, WireError, OSError) as error:
         # Not UNKNOWN: the cluster's health, and so the exit code, does not depend on it.
         text = f"could not check whether {CONFIG_MAP} names {pod.image}: {error}"
-        return [Finding(Severity.NOTE, Check.KUBEADM, _TARGET, "could not check", text)]
-    return []
+        findings.append(Finding(Severity.NOTE, Check.KUBEADM, _TARGET, "could not check", text))
+    return findings
+
+
+def check_copies(manifest: Path) -> Findings:
+    """Yield a warning for each file that the kubelet may run in place of the manifest."""
+    for text, fix in find_copies(manifest):
+        yield Finding(Severity.WARNING, Check.POD_MANIFEST, _TARGET, "has a copy", text, f"{fix}.")
 
 
 def check_image_and_data(pod: StaticPod | None) -> Findings:

@@ -129,7 +129,7 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
             kept = target.implementation if is_last else STOCK
             own = container[key]
             container[key] = own[:skipped] + _adapt_flags(own[skipped:], kept, target.version)
-    image = None
+    image, old_image = None, container.get("image")
     if not _stays_kvorum(args, target) or (target.image and is_kvorum_image(target.image)):
         if not target.image:
             kind = NAMES[_implementation(args)]
@@ -142,6 +142,8 @@ def _prepare_pod(process: Process, target: TargetBinary) -> BinarySwap | None:
         if program.name == "etcd" and program != IMAGE_PROGRAM:  # a path of the old image
             container["command"][0] = "etcd"
     swap = replace(file_swap(path, as_yaml(pod)), image=image)
+    if image:  # the way back needs the old name, and nothing else keeps it
+        swap = replace(swap, text=f"{swap.text}, and replace its image {old_image}")
     swap.record["image"] = target.image
     name = str(container.get("name", "etcd"))
     swap.record["pod"] = describe_pod(process.pid, pod_name, name, _flags_in(container), namespace)

@@ -20,7 +20,7 @@ from kvorum.ops.implementation import KVORUM, implementation_of
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Entry, Journal, open_journal
 from kvorum.ops.rolling import RollingOperation
-from kvorum.ops.static_pod import MANIFEST
+from kvorum.ops.static_pod import MANIFEST, find_copies
 from kvorum.ops.upgrade.image import check_image, version_in
 from kvorum.ops.upgrade.kubeadm import KUBEADM, Kubeadm, edit_by_hand, tell_kubeadm
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
@@ -274,6 +274,9 @@ class Rollout(ABC):
             target, [one for one in findings if one.member in labels or type(one) is not Unchecked]
         )
         swaps = {one.label: swap for one in own if (swap := self._local_swap(view, target, one))}
+        if any(swap.is_pod for swap in swaps.values()):
+            copies = [Finding("", *copy) for copy in find_copies(self._manifest)]
+            self._review(target, named("restart", copies))
         is_foreign = not any(find_process(view.id, member.id) for member in view.members)
         if options.local and pending and is_foreign:
             raise ConfigError(
