@@ -240,6 +240,16 @@ def test_migrate_to_etcd_is_blocked_by_unknown_flag(version, flag, text):
         assert (done.returncode, text in done.stderr) == (REFUSED, True), done.stderr
 
 
+def test_migrate_to_etcd_names_a_removed_flag_without_asking_a_binary():
+    with local_cluster(["kvorum3.7"]) as cluster, pytest.MonkeyPatch.context() as patch:
+        patch.setenv("PYTHONFAULTHANDLER", "1")
+        cluster.members[0].extra_flags.append("--experimental-initial-corrupt-check")
+        cluster.restart(0)
+        done = kvorum(*migrate(cluster, "--to=etcd", "--dry-run"))
+        assert done.returncode == REFUSED, done.stderr
+        assert "unknown flags --experimental-initial-corrupt-check" in done.stderr
+
+
 @pytest.mark.extended
 @pytest.mark.parametrize("side", ["--", "--peer-"])
 def test_migrate_is_blocked_by_ca_unenforced_in_33(side, tmp_path):

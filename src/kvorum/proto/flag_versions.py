@@ -84,6 +84,24 @@ FLAG_VALUES: Mapping[Version, Mapping[str, tuple[str, ...]]] = {
 }
 """The flags that accept fewer values since a version, with the remaining values."""
 
+_DISCOVERY_V3 = (
+    "cacert",
+    "cert",
+    "dial-timeout",
+    "endpoints",
+    "insecure-skip-tls-verify",
+    "insecure-transport",
+    "keepalive-time",
+    "keepalive-timeout",
+    "key",
+    "password",
+    "request-timeout",
+    "token",
+    "user",
+)
+_FLAGS_SINCE_3_6 = frozenset(
+    {*_RENAMED, *(f"discovery-{name}" for name in _DISCOVERY_V3), "feature-gates", "max-learners"}
+)
 _FILE_KEYS_SINCE_3_6 = frozenset(
     {
         *_RENAMED,
@@ -103,6 +121,13 @@ _NO_FILE_KEYS = frozenset(
 def removed_in(flag: str) -> Version:
     """Return the version that removed a flag of `REMOVED_FLAGS`."""
     return min(version for version, flags in REMOVED_FLAGS.items() if flag in flags)
+
+
+def lacks_flag(version: Version, flag: str) -> bool:
+    """Return whether no patch of stock's `version` has a flag. Those added by 3.5 are not known."""
+    if any(since <= version and flag in flags for since, flags in REMOVED_FLAGS.items()):
+        return True
+    return version < Version(3, 6) and flag in _FLAGS_SINCE_3_6
 
 
 def is_file_key(version: Version, key: str) -> bool:

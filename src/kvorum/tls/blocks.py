@@ -120,7 +120,7 @@ def read_private_key(path: str | Path, *, any_label: bool = False) -> Block:
         is_labeled = f" {label}".endswith(" PRIVATE KEY")
         if is_labeled or any_label:
             with suppress(ValueError):
-                return _private_key(content)
+                return private_key_block(content)
         if is_labeled and ("ENCRYPTED" in label or b"ENCRYPTED" in headers):
             raise ConfigError(f"{path}: the key is encrypted; decrypt it first")
         if is_labeled:
@@ -128,7 +128,7 @@ def read_private_key(path: str | Path, *, any_label: bool = False) -> Block:
     raise ConfigError(f"{path}: no PEM private key found")
 
 
-def _private_key(content: bytes) -> Block:
+def private_key_block(content: bytes) -> Block:
     """Recognize a PKCS #1, SEC 1 or PKCS #8 key. Raises ValueError."""
     version, second, *rest = der.sequence(content)
     if version.tag != der.INTEGER or len(version.value) != 1:

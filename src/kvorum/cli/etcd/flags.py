@@ -187,7 +187,9 @@ def _warn_deprecated(given: Mapping[str, Given], config: Config, log: Logger) ->
 def parse_command_line(
     argv: Sequence[str], environ: Mapping[str, str] | None = None
 ) -> CommandLine:
-    """Parse the arguments up to the first non-flag. For a repeated flag, the last one wins.
+    """Parse the arguments up to the first non-flag.
+
+    For a repeated flag, the last one wins. Only `--feature-gates` adds up, as in etcd.
 
     Raises:
         Exit: For `--help` or the first flag syntax error.
@@ -248,9 +250,12 @@ def _set(
     if flag.kind is Kind.URLS and not text:
         return  # ignored, as in etcd
     try:
-        line.given[name] = Given(flag.parse(text), text)
+        given = Given(flag.parse(text), text)
     except ConfigError as error:
         raise _usage_error(f"invalid value {quote(text)} for flag -{name}: {error}") from None
+    if flag.kind is Kind.GATES and (earlier := line.given.get(name)):
+        given = Given(earlier.value | given.value, f"{earlier.text},{text}")
+    line.given[name] = given
 
 
 def _parse_bool(name: str, text: str) -> bool:

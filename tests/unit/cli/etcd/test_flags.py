@@ -166,6 +166,12 @@ def test_repeated_flag_uses_last_value() -> None:
     assert config("--name=a", "--name", "b").name == "b"
 
 
+def test_repeated_feature_gates_add_up() -> None:
+    first, second = "LeaseCheckpoint=true,InitialCorruptCheck=true", "LeaseCheckpoint=false"
+    repeated = config(f"--feature-gates={first}", f"--feature-gates={second}")
+    assert repeated == config("--feature-gates=InitialCorruptCheck=true")
+
+
 def test_initial_cluster_follows_the_name_unless_given() -> None:
     assert config().initial_cluster == "default=http://localhost:2380"
     assert config("--name=a").initial_cluster == ""

@@ -8,11 +8,11 @@ from contextlib import chdir
 from functools import partial
 from typing import Final
 
-from kvorum.auth.options import METHODS, SECRET, parse_auth_token
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.config.config import Config
 from kvorum.config.file import read_config_file
 from kvorum.config.flags import FLAGS
+from kvorum.config.retired import flags_of as known_flags
 from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.datadir.v2data import check_no_marker
 from kvorum.embed.resources import find_start_error
@@ -25,16 +25,15 @@ from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding, named
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
 from kvorum.ops.upgrade.settings import settings_of
+from kvorum.ops.upgrade.stock_files import find_unreadable
 from kvorum.ops.upgrade.swaps import COMMAND_S_MAX, output_of
 from kvorum.ops.upgrade.target import Target
 from kvorum.option import Section
+from kvorum.proto.flag_versions import lacks_flag
 from kvorum.proto.versions import Version
 from kvorum.server.options import V2_SKIP_CHECK
-from kvorum.tls.blocks import decode, read_file
 
 CA_REQUIRES_CERTIFICATE_SINCE: Final = Version(3, 4)
-NEWER_JWT_KEYS_SINCE: Final = Version(3, 6)
-"""Stock has EdDSA, and reads PKCS #1 public keys."""
 
 _CONFIG_FILE: Final = "config-file"
 _KVORUM_ONLY: Final = {
@@ -62,9 +61,8 @@ def check_member(
         if target.implementation == KVORUM:
             _check_for_kvorum(arguments, process)
         else:
-            _check_for_stock(arguments, process, program)
-            _check_file_for_stock(arguments, process, target.version)
-            _check_jwt_for_stock(arguments, process, target.version)
+            _check_for_stock(arguments, process, program, target.version)
+            _check_files_for_stock(arguments, process, target.version)
     except (KvorumError, OSError, ValueError) as error:
         advice = "Change that setting and restart the member with its current binary"
         problem = f"{target} rejects its configuration: {error}".rstrip(".")
@@ -100,30 +98,21 @@ def _config_file(arguments: Sequence[str], process: Process) -> str:
     return flags_of(arguments).get(_CONFIG_FILE) or process.variables().get("ETCD_CONFIG_FILE", "")
 
 
-def _check_file_for_stock(arguments: list[str], process: Process | None, version: Version) -> None:
-    if process is None or not (path := _config_file(arguments, process)):
+def _check_files_for_stock(arguments: list[str], process: Process | None, version: Version) -> None:
+    """Name all that only Kvorum reads: in the configuration file, and in the files of its keys."""
+    if process is None:
         return
-    settings = read_config_file(str(process.resolve(path)), version)
-    if rejected := settings.rejected_by_stock(version):
-        raise KvorumError(f"{path} has {', '.join(rejected)}")
-
-
-def _check_jwt_for_stock(arguments: list[str], process: Process | None, version: Version) -> None:
-    """Reject the JWT settings that only Kvorum starts with."""
-    setting = settings_of(arguments, process).get("auth-token")
-    jwt = parse_auth_token(setting.value) if setting else None
-    if process is None or jwt is None or METHODS[jwt.method] == SECRET:
-        return
-    is_old = version < NEWER_JWT_KEYS_SINCE
-    if is_old and jwt.method == "EdDSA":
-        raise KvorumError(f"--auth-token: EdDSA needs etcd {NEWER_JWT_KEYS_SINCE.short}")
-    for path in filter(None, (jwt.priv_key, jwt.pub_key)):
-        # Stock reads only the first block
-        label = next((block.label for block in decode(read_file(process.resolve(path)))), "")
-        if label == "EC PARAMETERS":  # from `openssl ecparam -genkey` without `-noout`
-            raise KvorumError(f"--auth-token: remove the block {label} from {path}")
-        if is_old and label == "RSA PUBLIC KEY":
-            raise KvorumError(f"--auth-token: convert {path} from {label} to PUBLIC KEY")
+    problems = []
+    if path := _config_file(arguments, process):
+        settings = read_config_file(str(process.resolve(path)), version)
+        values = {name: given.text for name, given in settings.given.items()}
+        if rejected := settings.rejected_by_stock(version):
+            problems.append(f"{path} has {', '.join(rejected)}")
+    else:
+        values = {name: setting.value for name, setting in settings_of(arguments, process).items()}
+    known = {name: value for name, value in values.items() if name in known_flags(version)}
+    if problems := [*problems, *find_unreadable(known, version, process.resolve)]:
+        raise KvorumError("; ".join(problems))
 
 
 def _check_client_auth(
@@ -181,9 +170,14 @@ def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Findi
         return
 
 
-def _check_for_stock(arguments: list[str], process: Process | None, program: str) -> None:
-    if own := sorted(flags_of(arguments).keys() & _KVORUM_ONLY):
-        raise KvorumError(f"unknown flags {', '.join(f'--{name}' for name in own)}")
+def _check_for_stock(
+    arguments: list[str], process: Process | None, program: str, version: Version
+) -> None:
+    unknown = flags_of(arguments).keys() & _KVORUM_ONLY
+    if not (process and program):  # an image or a remote binary, which cannot be asked
+        unknown |= {name for name in flags_of(arguments) if lacks_flag(version, name)}
+    if unknown:
+        raise KvorumError(f"unknown flags {', '.join(f'--{name}' for name in sorted(unknown))}")
     if process is None:
         return
     for database in process.written("/snap/db"):
@@ -199,5 +193,5 @@ def _check_for_stock(arguments: list[str], process: Process | None, program: str
         )
         if done.returncode != 0:
             reason = done.stderr.partition("\n")[0]
-            version = output_of(program, "--version").partition("\n")[0]
-            raise KvorumError(f"{reason} ({program} reports {version!r})")
+            reported = output_of(program, "--version").partition("\n")[0]
+            raise KvorumError(f"{reason} ({program} reports {reported!r})")
