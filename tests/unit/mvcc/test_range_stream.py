@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, EmptyKeyError, FutureRevisionError, StatusError
 from kvorum.mvcc.range_stream import KEYS_MAX, RangeChunks, check_range_stream
-from kvorum.mvcc.requests import apply_range
+from kvorum.mvcc.requests import KEYS_AT_ONCE_MAX, apply_range
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from tests.unit.mvcc.stores import Client, open_client
 
@@ -208,7 +208,7 @@ def test_sort_target_without_order_sorts_as_range_or_is_rejected(
     for limit in (0, 12):
         wanted = apply_range(client.store, RangeRequest(**fields, limit=limit))
         assert merged(chunks(client, **fields, limit=limit)) == RangeResponse.FromString(wanted)
-    for number in range(100):
-        client.put(b"s%03d" % number, bytes(64 * KIB))
+    for number in range(KEYS_AT_ONCE_MAX):
+        client.put(b"s%03d" % number, b"")
     with pytest.raises(StatusError, match="does not support custom sort orders"):
         chunks(client, **fields)

@@ -301,6 +301,7 @@ async def test_watch_outlives_request_body(server: GatewayServer) -> None:
     assert (await client.answer_head())[0] == 200
     assert line(await client.answer_chunk()) == {"result": {"created": True}}
     (watching,) = server.methods.watches
+    await async_wait_until(lambda: watching.halves)
     assert watching.halves == 1
     assert watching.closes == 0
     watching.send(watch_id=5)
@@ -332,6 +333,7 @@ async def test_invalid_later_message_ends_request_stream(server: GatewayServer) 
     client.post(WATCH, CREATE + "{]}" + CREATE)
     assert (await client.answer_head())[0] == 200
     (watching,) = server.methods.watches
+    await async_wait_until(lambda: watching.halves)  # on a slow CPU, reading takes several steps
     assert (len(watching.requests), watching.halves, watching.closes) == (1, 1, 0)
 
 
