@@ -130,12 +130,11 @@ def test_cli_has_every_stock_flag(program: str, stock: BinDir) -> None:
     assert not different
 
 
-def test_cli_subcommands_have_group_flags(stock: BinDir) -> None:
+def test_cli_group_has_stocks_flag(stock: BinDir) -> None:
     assert {flag.name for flag in stock_flags(stock_help(str(stock.etcdctl), "endpoint"))} == {
         "cluster"
     }
-    for command in ("hashkv", "status", "health"):
-        assert "cluster" in own_flags("etcdctl", ("endpoint", command))
+    assert own_flags("etcdctl", ("endpoint",)).keys() == {"cluster"}
 
 
 @pytest.mark.parametrize("path", NEW_IN_37)
