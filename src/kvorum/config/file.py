@@ -5,7 +5,7 @@ list is one string, a quoted number is an error, keys are case-insensitive, and 
 ignored.
 
 People and templates also write `"100"` and `5s`. A value that can mean only one thing is rewritten
-to stock's form before it is decoded, and the rewrite is kept for whoever goes back to stock.
+to stock's form before it is decoded, and the rewrite is kept for a migration to stock etcd.
 
 Source: docs/facts/flags.md, "Variables and the file"; texts checked against 3.5.1.
 """
