@@ -23,6 +23,12 @@ pytestmark = [needs("moto", "s3fs")]
 URL = "s3://backups/of/etcd"
 
 
+def _error(line: str, code: str, message: str) -> list[bytes]:
+    """Return the body of an error. A response to HEAD has none, and Werkzeug does not drop it."""
+    body = f"<Error><Code>{code}</Code><Message>{message}</Message></Error>"
+    return [] if line.startswith("HEAD") else [body.encode()]
+
+
 class FaultyS3:
     """A WSGI application: moto, but for the requests that `fail` names."""
 
@@ -52,7 +58,7 @@ class FaultyS3:
         if self.denies(line):
             environ["wsgi.input"].read(int(environ.get("CONTENT_LENGTH") or 0))
             respond("403 Forbidden", [("Content-Type", "application/xml")])
-            return [b"<Error><Code>AccessDenied</Code><Message>Access Denied</Message></Error>"]
+            return _error(line, "AccessDenied", "Access Denied")
         due = next((fault for fault in self.faults if fault[1] in line), None)
         if due is None:
             return self._moto(environ, respond)
@@ -63,7 +69,7 @@ class FaultyS3:
         if due[0] == "stall":
             self.stopping.wait()
         respond("500 Internal Server Error", [("Content-Type", "application/xml")])
-        return [b"<Error><Code>InternalError</Code><Message>Try again.</Message></Error>"]
+        return _error(line, "InternalError", "Try again.")
 
     def _stall_in_body(self, body: bytes) -> Iterator[bytes]:
         yield body[: len(body) // 2]
