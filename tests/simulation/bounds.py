@@ -1,4 +1,4 @@
-"""Checks that nothing grows or waits without limit: logs, files, queues and leases."""
+"""Checks that nothing grows or waits without limit: logs, files and queues."""
 
 from __future__ import annotations
 
@@ -119,27 +119,3 @@ class MemberBounds:
         self._check(all(one.requested_s > late_s for one in reads), "a read is overdue")
         for peer in server.node.raw.status().progress.values():
             self._check(peer.inflight_count <= node.MAX_INFLIGHT_MESSAGES, "appends in flight")
-
-
-def check_leases(sim: Simulation, quorum_index: int = 0, catching_up_s: float = 0.0) -> None:
-    """A lease that nobody renews ends, once the cluster has had one leader and no fault.
-
-    No revoke can commit while the quorum needs a new voter that is still catching up. That time
-    does not count, as long as the voter advances.
-    """
-    oracle, kernel, leader = sim.oracle, sim.kernel, sim.leader
-    if leader is not None:
-        raft = leader.server.node.raw.raft
-        before, quorum_index = quorum_index, raft.tracker.committed_index()
-        if before < quorum_index < raft.log.committed:
-            catching_up_s = kernel.now
-    stable_s = max(oracle.term_started_s, sim.troubled_until_s, sim.elected_s, catching_up_s)
-    leases = oracle.model.now.leases
-    for lease_id in leases if leader is not None else ():
-        lease = oracle.leases[lease_id]
-        start_s = max(lease.touched_s, stable_s)
-        # A new leader adds an election timeout, and spreads the expiries.
-        bound_s = 1.1 * (lease.ttl_s + 1 + len(leases) / 2) + GRACE_S
-        if kernel.now > start_s + bound_s:
-            kernel.check(False, "lease outlives its TTL", f"lease {lease_id}: {lease}".__str__)
-    kernel.after(INTERVAL_S, check_leases, sim, quorum_index, catching_up_s)

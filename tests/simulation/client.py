@@ -24,7 +24,6 @@ from kvorum.server.scheduling.long_reads import LongRead
 from kvorum.server.scheduling.long_response import abandon
 from tests.simulation import backups, responses
 from tests.simulation.machine import Machine
-from tests.simulation.oracle import LeaseRecord
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
@@ -78,7 +77,7 @@ class Client:
         machine = machine or self.rng.choice(sim.members() or sim.machines)
         user = self.user if self.token else b""
         call = Call(machine, method, request, user, self.token, sim.kernel.now, sim.oracle.index)
-        lease = self._note_lease(method, request)
+        sim.oracle.leases.on_call(call, self.timeout_s)
         sim.kernel.note(self.name, "->", machine, method, request)
         try:
             response = await self._send(call)
@@ -89,11 +88,9 @@ class Client:
             if str(error).endswith(LOGIN_ERRORS) and method != "Auth/Authenticate":
                 await self.log_in(machine)
             raise
-        finally:
-            if lease is not None:
-                lease.touched_s = sim.kernel.now
         sim.kernel.note(self.name, "<-", machine, method, response)
         responses.check_response(sim, call, response)
+        sim.oracle.leases.on_response(call, response)
         return response
 
     async def attempt(self, method: str, request: Any, machine: Machine | None = None) -> Any:
@@ -106,17 +103,6 @@ class Client:
         self.token = None
         if response := await self.attempt("Auth/Authenticate", login, machine):
             self.token = response.token.encode()
-
-    def _note_lease(self, method: str, request: Any) -> LeaseRecord | None:
-        leases = self.sim.oracle.leases
-        if method == "Lease/LeaseGrant":
-            leases[request.ID] = LeaseRecord(request.TTL)
-        elif method == "Lease/LeaseRevoke":
-            leases[request.ID].is_revoked_by_client = True
-        elif method == "Lease/LeaseKeepAlive":
-            leases[request.ID].touched_s = self.sim.kernel.now + self.timeout_s
-            return leases[request.ID]
-        return None
 
     async def _send(self, call: Call) -> Any:
         machine, loop = call.machine, asyncio.get_running_loop()

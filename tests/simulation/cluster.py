@@ -29,6 +29,7 @@ from tests.simulation import bounds, machine, read_back, seams
 from tests.simulation.client import Client
 from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
+from tests.simulation.leases import Leases
 from tests.simulation.loop import Loop
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment, Network
@@ -68,7 +69,7 @@ class Simulation:
         self.newest_version = self.options.get("emulated_version", Config().emulated_version)
         self.kernel = Kernel(seed)
         self.network = Network(self.kernel, settings.network_latency_s, self._note_event)
-        self.oracle = Oracle(self.kernel, settings.voters, settings.drift, LEARNERS_MAX)
+        self.oracle = Oracle(self.kernel, settings.voters, Leases(self), LEARNERS_MAX)
         self.machines: list[Machine] = []
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
         self.victims: dict[int, Machine] = {}
@@ -80,6 +81,7 @@ class Simulation:
         self.on_event: list[Callable[[Machine, float], object]] = []
         """Called when a member logs or sends a message, with its rarity: 1/N the Nth time."""
         self._events: Counter[str] = Counter()
+        self.kernel.on_reach = self._note_situation
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
         self._patches = seams.Patches()
@@ -96,7 +98,6 @@ class Simulation:
                 self.add_machine(joins=False)
             for one in self.machines:
                 one.start()
-            bounds.check_leases(self)
             self._patches = patches.pop_all()
         return self
 
@@ -143,6 +144,10 @@ class Simulation:
             read_back.check_saved_index(member, self.oracle.model)
         self._note_event(member, re.sub(r"\w*\d\w*", "", message))
 
+    def _note_situation(self, name: str, member: Machine | None) -> None:
+        if member is not None:
+            self._note_event(member, name)
+
     def _note_event(self, member: Machine, kind: str) -> None:
         self._events[kind] += 1
         for callback in tuple(self.on_event):
@@ -178,7 +183,7 @@ class Simulation:
         def check_sent(message: Message) -> None:
             durability.check(message)
             if message.type == MessageType.PROP:
-                oracle.check_forwarded(name, message.entries)
+                oracle.leases.check_forwarded(name, message.entries)
 
         observed.on_send = check_sent
         read_back.observe_wal(observed)

@@ -6,7 +6,7 @@ A thread is a greenlet. It runs until it parks, and takes no time while it runs.
 from __future__ import annotations
 
 import itertools
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable
 from heapq import heappop, heappush
 from math import inf
@@ -38,6 +38,8 @@ class Kernel:
         """The running thread; None between threads."""
         self.timeline: list[tuple[float, str, tuple[object, ...]]] = []
         self.processes: list[Process] = []
+        self.reached: Counter[str] = Counter()
+        self.on_reach: Callable[[str, Any], object] = lambda name, machine: None
         self.hub = getcurrent()
         self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._order = itertools.count()
@@ -49,6 +51,11 @@ class Kernel:
 
     def note(self, source: str, *parts: object) -> None:
         self.timeline.append((self.now, source, parts))
+
+    def reach(self, situation: str, machine: Any = None) -> None:
+        """Count one of the `situations`. A fault may be aimed at the machine that is in it."""
+        self.reached[situation] += 1
+        self.on_reach(situation, machine)
 
     def after(self, delay_s: float, callback: Callable[..., object], *arguments: Any) -> None:
         heappush(self._events, (self.now + delay_s, next(self._order), callback, arguments))

@@ -6,7 +6,6 @@ That order is the linearization. Every member's state and every response is chec
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import partial
 from typing import Any
 
 from kvorum.mvcc.requests import apply_range
@@ -17,6 +16,7 @@ from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import META, STORAGE_VERSION
 from tests.simulation.kernel import Kernel
+from tests.simulation.leases import Leases
 from tests.simulation.model import Model, Rejected, Summary, read
 from tests.simulation.timeline import describe
 
@@ -32,18 +32,6 @@ class Outcome:
     """The model's response, or the `Rejected` error."""
 
 
-@dataclass
-class LeaseRecord:
-    ttl_s: int
-    promised_until_s: float = 0.0
-    """By the acknowledged grant and renewals, counted from when they were sent."""
-    touched_s: float = 0.0
-    """The last time at which a renewal may have reached a member."""
-    ended_s: float | None = None
-    is_revoked_by_client: bool = False
-    is_checkpointed: bool = False
-
-
 class Oracle:
     """Attributes:
     log, states: the entries and the model after each, by index.
@@ -51,19 +39,18 @@ class Oracle:
     elected_s: when the leader of each term was elected.
     """
 
-    def __init__(self, kernel: Kernel, voters: int, drift: float, learners_max: int) -> None:
+    def __init__(self, kernel: Kernel, voters: int, leases: Leases, learners_max: int) -> None:
         self.model = Model()
         self.log: list[Entry] = [Entry()]
         self.states: list[Summary] = [self.model.now]
         self.outcomes: dict[tuple[str, bytes], Outcome] = {}
         self.failed: set[tuple[str, bytes]] = set()
-        self.leases: dict[int, LeaseRecord] = {}
+        self.leases = leases
         self.term_started_s = 0.0
         self.elected_s: dict[int, float] = {}
         self.fewest_voters = self._first_voters = voters
         self._kernel = kernel
         self._check = kernel.check
-        self._drift = drift
         self._learners_max = learners_max
 
     @property
@@ -115,56 +102,8 @@ class Oracle:
             self.outcomes[key] = Outcome(self.index, response)
         if kind == "alarm":
             self._check(request.alarm != rpc.CORRUPT, "false alarm", lambda: describe(*shown))
-        elif kind == "lease_grant" and is_applied:
-            self.leases[request.ID].touched_s = self._kernel.now
-        elif kind == "lease_revoke" and is_applied:
-            self._end_lease(request.ID)
-        elif kind == "lease_checkpoint":
-            for one in request.checkpoints:
-                self.leases[one.ID].is_checkpointed = True
-
-    # Leases.
-
-    def renewed(self, lease_id: int, sent_s: float) -> None:
-        lease = self.leases[lease_id]
-        self._promise(lease, sent_s)
-        self._check(
-            lease.ended_s is None or lease.ended_s >= sent_s,
-            "lease renewed after its end",
-            lambda: f"lease {lease_id} ended at {lease.ended_s:.3f}",
-        )
-        self._check_lease(lease_id)
-
-    def check_forwarded(self, name: str, proposals: list[Entry]) -> None:
-        """Only the leader of the moment may decide that a lease has expired, or how long it has."""
-        for entry in proposals:
-            request = entry.type == EntryType.NORMAL and entries.decode(entry.data)
-            if isinstance(request, InternalRaftRequest):
-                is_expiry = request.HasField("lease_revoke") and (
-                    not self.leases[request.lease_revoke.ID].is_revoked_by_client
-                )
-                is_own = is_expiry or request.HasField("lease_checkpoint")
-                self._check(not is_own, "forwarded decision", partial(describe, name, request))
-
-    def _end_lease(self, lease_id: int) -> None:
-        lease = self.leases[lease_id]
-        lease.ended_s = self._kernel.now
-        if not lease.is_checkpointed:  # a new leader starts the TTL again
-            self._promise(lease, self.elected_s.get(self.log[-1].term, 0))
-        self._check_lease(lease_id)
-
-    def _promise(self, lease: LeaseRecord, start_s: float) -> None:
-        until_s = start_s + lease.ttl_s * (1 - 2 * self._drift)
-        lease.promised_until_s = max(lease.promised_until_s, until_s)
-
-    def _check_lease(self, lease_id: int) -> None:
-        lease = self.leases[lease_id]
-        if lease.ended_s is not None and not lease.is_revoked_by_client:
-            self._check(
-                lease.ended_s >= lease.promised_until_s,
-                "lease ended early",
-                lambda: f"lease {lease_id}: {lease}",
-            )
+        if is_applied:
+            self.leases.on_applied(kind, request)
 
     # Members.
 

@@ -7,13 +7,13 @@ from typing import TYPE_CHECKING, Any
 from kvorum import errors
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
+from tests.simulation import quorum
 from tests.simulation.model import ROOT, Rejected, Summary, holds, minor_of, read
 from tests.simulation.timeline import describe
 
 if TYPE_CHECKING:
     from tests.simulation.client import Call
     from tests.simulation.cluster import Simulation
-    from tests.simulation.machine import Machine
 
 WRITES = {
     "KV/Put": "put",
@@ -173,8 +173,7 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
             f" {oracle.states[call.committed_index].revision} was committed"
         ),
     )
-    is_confirmed = any(_has_heard_quorum(sim, one, call.sent_s) for one in sim.machines)
-    check(is_confirmed, "unconfirmed read", lambda: f"by {call.machine}")
+    quorum.check_linearizable(sim, call)
     check(
         any(
             not state.auth_enabled or call.user == ROOT or (call.user and state.app_has_access)
@@ -185,26 +184,9 @@ def _check_read(sim: Simulation, call: Call, response: Any) -> None:
     )
 
 
-def _has_heard_quorum(sim: Simulation, member: Machine, since_s: float) -> bool:
-    """Return whether a member has messages that a quorum has sent since a time.
-
-    Without them, only luck keeps another leader from contradicting it.
-    """
-    heard = sum(sent_s >= since_s for sent_s in member.heard_s.values())
-    return 1 + heard > sim.oracle.fewest_voters / 2
-
-
 def _check_lease(sim: Simulation, call: Call, response: Any) -> None:
     lease_id, method = call.request.ID, call.method.removeprefix("Lease/Lease")
     exists = method != "Revoke" and (response.TTL > 0 or getattr(response, "grantedTTL", 0) > 0)
-    if exists and method in {"Grant", "KeepAlive"}:
-        sim.oracle.renewed(lease_id, call.sent_s)
-        server = call.machine.server
-        if call.was_leader and call.machine.is_leader and server.node.raw.term == call.seen_term:
-            # A new leader extends the leases by only that much.
-            since_s = call.sent_s - server.options.election_timeout_s * (1 + 2 * sim.settings.drift)
-            is_confirmed = _has_heard_quorum(sim, call.machine, since_s)
-            sim.kernel.check(is_confirmed, "unconfirmed renewal", lambda: f"by {call.machine}")
     sim.kernel.check(
         any((lease_id in state.leases) == exists for state in _during(sim, call)),
         "stale lease",

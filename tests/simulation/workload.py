@@ -47,7 +47,7 @@ class Requests:
 
     def _lease(self) -> int:
         live = self._flip(0.8) and [*self._model.now.leases]
-        return self._rng.choice(live or list(self._sim.oracle.leases)[-4:] or [0])
+        return self._rng.choice(live or list(self._sim.oracle.leases.by_id)[-4:] or [0])
 
     def _compare(self) -> rpc.Compare:
         kv = self._model.keys[-1].get(key := self._key())
