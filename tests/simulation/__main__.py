@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from tests.simulation import raft_run, random_run, seams, timeline
+from tests.simulation import meter, raft_run, random_run, seams, timeline
 from tests.simulation.cluster import scratch_directory
 from tests.simulation.kernel import Violation
 
@@ -70,6 +70,7 @@ def run_all(
     context, runs = multiprocessing.get_context("fork"), iter(runs)
     running: dict[Connection, tuple[int, multiprocessing.Process]] = {}
     seams.modules()
+    meter.counting_code()
     with scratch_directory() as root:
         try:
             while True:

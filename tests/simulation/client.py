@@ -77,7 +77,6 @@ class Client:
         machine = machine or self.rng.choice(sim.members() or sim.machines)
         user = self.user if self.token else b""
         call = Call(machine, method, request, user, self.token, sim.kernel.now, sim.oracle.index)
-        sim.oracle.leases.on_call(call, self.timeout_s)
         sim.kernel.note(self.name, "->", machine, method, request)
         try:
             response = await self._send(call)

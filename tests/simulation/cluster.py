@@ -25,7 +25,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, machine, read_back, seams
+from tests.simulation import bounds, machine, meter, read_back, seams
 from tests.simulation.client import Client
 from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
@@ -34,6 +34,7 @@ from tests.simulation.loop import Loop
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment, Network
 from tests.simulation.oracle import Oracle
+from tests.simulation.quorum import Configurations
 from tests.simulation.settings import Settings
 
 RECOVERY_S = 90.0
@@ -71,6 +72,8 @@ class Simulation:
         self.network = Network(self.kernel, settings.network_latency_s, self._note_event)
         self.oracle = Oracle(self.kernel, settings.voters, Leases(self), LEARNERS_MAX)
         self.machines: list[Machine] = []
+        self.member_ids: dict[Machine, int] = {}
+        self.configurations = Configurations()
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
         self.victims: dict[int, Machine] = {}
         """By the number of a random fault."""
@@ -108,8 +111,12 @@ class Simulation:
         if gc.isenabled():  # it would run finalizers at times that the seed does not decide
             gc.disable()
             patches.callback(gc.enable)
+        meter.forget_earlier_runs(patches)
+        if self.settings.step_s:
+            meter.install(patches)
         seams.install(patches, self.kernel, self.network)
         machine.install(patches, self.kernel, self._observe)
+        self.oracle.leases.install(patches)
         for path, value in self.settings.constants.items():
             module, _, name = path.rpartition(".")
             patches.set(importlib.import_module(f"kvorum.{module}"), name, value)
@@ -159,23 +166,32 @@ class Simulation:
         apply, restore, role_changed = node._apply, node._restore, node._role_changed
 
         def checked_apply(batch: list[Any]) -> None:
-            oracle.applying(name, batch)
+            with self.kernel.unmetered():
+                oracle.applying(name, batch)
             apply(batch)
-            oracle.check_applied(name, server)
-            if observed.is_serving:
-                oracle.check_term(name, server)
+            self.configurations.note(observed)
+            with self.kernel.unmetered():
+                oracle.check_applied(name, server)
+                if observed.is_serving:
+                    oracle.check_term(name, server)
 
         def checked_restore(snapshot: Any) -> None:
             restore(snapshot)
-            oracle.check_state(name, server)
+            self.configurations.note(observed)
+            with self.kernel.unmetered():
+                oracle.check_state(name, server)
 
         def noted_role() -> None:
             self.elected_s = self.kernel.now
-            if node.is_leader():
-                oracle.elected_s.setdefault(node.raw.term, self.kernel.now)
+            is_elected = node.is_leader() and node.raw.term not in oracle.elected_s
+            if is_elected:
+                oracle.elected_s[node.raw.term] = self.kernel.now
             role_changed()
+            oracle.leases.on_role(observed, is_elected=is_elected)
 
         node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
+        self.member_ids[observed] = server.member_id
+        self.configurations.note(observed)
         oracle.check_state(name, server)
         bounds.MemberBounds(self, observed)
         durability = Durability(observed)

@@ -12,7 +12,7 @@ from typing import Any
 import lmdb
 
 from kvorum.storage.lmdb_file import is_lmdb
-from tests.simulation.kernel import Kernel
+from tests.simulation.kernel import Kernel, around
 
 SECTOR_BYTES = 512
 Listing = dict[str, "_Inode | None"]
@@ -84,7 +84,7 @@ class Disk:
 
     def _wait(self, *, grows: bool) -> None:
         kernel = self._kernel
-        kernel.thread.sleep(self.latency_s * (0.5 + self._rng.expovariate(2)))
+        kernel.thread.sleep(around(self._rng, self.latency_s))
         while self.is_stalled:
             kernel.thread.sleep(0.05)
         self.on_fsync()

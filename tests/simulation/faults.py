@@ -19,7 +19,7 @@ KINDS = {
     **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
-    **dict.fromkeys(("starved", "kill_workers", "deaf_transfer"), 0.6),
+    **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -189,6 +189,16 @@ class _Faults:
         yield
         if process is not None:
             process.resume()
+
+    @contextmanager
+    def suspend(self) -> Iterator[None]:
+        """Pause the whole machine. Only CLOCK_BOOTTIME counts that time."""
+        process, start_s = self._victim.process, self._kernel.now
+        is_running = process is not None and not process.pauses
+        with self.pause():
+            yield
+            if is_running:
+                process.suspended_s += max(0, self._kernel.now - max(start_s, process.busy_until_s))
 
     @contextmanager
     def blocked_loop(self) -> Iterator[None]:

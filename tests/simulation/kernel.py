@@ -1,13 +1,15 @@
 """Virtual time, processes and threads. The seed orders everything that they do.
 
-A thread is a greenlet. It runs until it parks, and takes no time while it runs.
+A thread is a greenlet, and runs until it parks. Meanwhile its steps (`meter`) advance the clock of
+its process. No thread of that process runs again before they are paid for, as under the GIL.
 """
 
 from __future__ import annotations
 
 import itertools
 from collections import Counter, deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from heapq import heappop, heappush
 from math import inf
 from random import Random
@@ -16,8 +18,17 @@ from typing import Any
 
 from greenlet import GreenletExit, getcurrent, greenlet
 
+from tests.simulation.meter import step
+
 EPOCH_S = 1_800_000_000
 """The Unix time at which a simulation starts."""
+SPREAD = 2.0
+"""The longest fsync or network delay, in multiples of the mean."""
+
+
+def around(rng: Random, mean_s: float) -> float:
+    """Draw a latency. It has a limit, from which `steady_load` derives its bounds."""
+    return mean_s * min(0.5 + rng.expovariate(2), SPREAD)
 
 
 class Violation(AssertionError):
@@ -41,6 +52,9 @@ class Kernel:
         self.reached: Counter[str] = Counter()
         self.on_reach: Callable[[str, Any], object] = lambda name, machine: None
         self.hub = getcurrent()
+        self.first_step = 0
+        """The count of steps when the running thread began to run."""
+        self._end_s = 0.0
         self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._order = itertools.count()
         self._violation: BaseException | None = None
@@ -62,7 +76,8 @@ class Kernel:
 
     def run(self, seconds: float, until: Callable[[], object] | None = None) -> bool:
         """Run for `seconds`, or until a condition holds. Returns whether it does."""
-        events, end_s = self._events, self.now + seconds
+        events = self._events
+        end_s = self._end_s = self.now + seconds
         while events and events[0][0] <= end_s:
             if until is not None and until():
                 return True
@@ -74,6 +89,19 @@ class Kernel:
             return True
         self.now = end_s
         return False
+
+    def is_first(self, at_s: float) -> bool:
+        """Return whether nothing else happens until a time."""
+        return at_s <= self._end_s and not (self._events and self._events[0][0] <= at_s)
+
+    @contextmanager
+    def unmetered(self) -> Iterator[None]:
+        """Charge nothing for the product's code that a check runs. It must not park."""
+        steps = step() - self.first_step
+        try:
+            yield
+        finally:
+            self.first_step = step() - steps
 
     def fail(self, violation: BaseException) -> None:
         """End the run from any thread, past the exception handlers of the code under test."""
@@ -94,6 +122,11 @@ class Process:
     Args:
         rate: the speed of its clock.
         jitter_s: the mean time that a woken thread waits for a CPU.
+
+    Attributes:
+        step_s: the CPU time of a step.
+        busy_until_s: when its steps so far are paid for.
+        suspended_s: the time that its monotonic clock has missed.
     """
 
     def __init__(self, kernel: Kernel, name: str, rate: float = 1.0, jitter_s: float = 0.0) -> None:
@@ -101,6 +134,7 @@ class Process:
         self.name = name
         self.rate = rate
         self.jitter_s = jitter_s
+        self.step_s = self.busy_until_s = self.suspended_s = 0.0
         self.pid = 1 + sum(other.name == name for other in kernel.processes)
         self.rng = kernel.rng(f"{name}/{self.pid}")
         self.is_alive = True
@@ -119,8 +153,20 @@ class Process:
         kernel.processes.append(self)
 
     def monotonic(self) -> float:
+        return self.since_boot() - self.suspended_s * self.rate
+
+    def since_boot(self) -> float:
         self._offset_s += 1e-9  # no two readings of a real clock are equal
-        return self._offset_s + self.kernel.now * self.rate
+        return self._offset_s + self.now_s() * self.rate
+
+    def now_s(self) -> float:
+        """Return the kernel's time, plus that of the steps that are not paid for yet."""
+        kernel = self.kernel
+        if not self.step_s:
+            return kernel.now
+        if kernel.thread is not None and kernel.thread.process is self:
+            return kernel.now + (step() - kernel.first_step) * self.step_s
+        return max(kernel.now, self.busy_until_s)
 
     def wait_for_cpu_s(self) -> float:
         return self.jitter_s * self.rng.expovariate(1)
@@ -170,9 +216,14 @@ class Thread:
 
     def park(self, timeout_s: float = inf) -> None:
         """Let others run, until `wake` or for `timeout_s` of virtual time."""
-        kernel = self.kernel
+        kernel, process = self.kernel, self.process
+        now_s = process.busy_until_s = process.now_s()
         if timeout_s != inf:
-            kernel.after(timeout_s, self._resume, self._ticket)
+            if process.is_alive and not process.pauses and kernel.is_first(now_s + timeout_s):
+                kernel.now, kernel.first_step = now_s + timeout_s, step()  # saves two switches
+                self._ticket += 1
+                return
+            kernel.after(now_s - kernel.now + timeout_s, self._resume, self._ticket)
         if self.loop is None:
             kernel.hub.switch()
         else:
@@ -195,8 +246,11 @@ class Thread:
         if process.pauses:
             process.deferred.append(lambda: self._resume(ticket))
             return
+        if kernel.now < process.busy_until_s:
+            kernel.after(process.busy_until_s - kernel.now + 1e-9, self._resume, ticket)
+            return
         self._ticket += 1
-        kernel.thread = self
+        kernel.thread, kernel.first_step = self, step()
         try:
             self._greenlet.switch()
         finally:
@@ -209,6 +263,7 @@ class Thread:
             if self.kernel.thread is self:
                 self.process.host.on_uncaught(error)
         self.is_done = True
+        self.process.busy_until_s = self.process.now_s()
         self.process.threads.pop(self, None)
         self._joiners.notify()
 

@@ -119,7 +119,7 @@ class Machine:
         self._is_terminated = False
         self._wake: Callable[[], object] = lambda: None
         self.process = Process(self.kernel, self.name, self._rate, self._sim.settings.jitter_s)
-        self.process.host = self
+        self.process.host, self.process.step_s = self, self._sim.settings.step_s
         self.loop = Loop(self.process.spawn(self._main))
 
     def terminate(self) -> None:

@@ -17,7 +17,7 @@ from kvorum.peer.peer import Peer, Remote
 from kvorum.peer.pipeline import Pipeline
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
-from tests.simulation.kernel import Kernel
+from tests.simulation.kernel import Kernel, around
 
 if TYPE_CHECKING:
     from tests.simulation.machine import Machine
@@ -69,7 +69,7 @@ class Network:
     def arrivals(self, sender: Machine, receiver: Machine, channel: object) -> list[float]:
         """Return the delay of each copy of a message. A channel keeps the order of its own."""
         rng, now_s = self._rng, self.kernel.now
-        at_s = now_s + self.latency_s * (0.5 + rng.expovariate(2))
+        at_s = now_s + around(rng, self.latency_s)
         late_s, copies_s = 0.0, []
         for one in self.between(sender, receiver) if self.impairments else ():
             if rng.random() < one.loss:

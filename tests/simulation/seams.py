@@ -128,8 +128,8 @@ def _clocks(kernel: Kernel) -> list[tuple[object, object]]:
     clocks = {
         "monotonic": monotonic,
         "monotonic_ns": lambda: int(monotonic() * 1e9),
-        "clock_gettime": lambda _: monotonic(),
-        "time_ns": lambda: int((EPOCH_S + monotonic()) * 1e9),
+        "clock_gettime": lambda _: kernel.thread.process.since_boot(),
+        "time_ns": lambda: int((EPOCH_S + kernel.thread.process.since_boot()) * 1e9),
         "sleep": lambda seconds: kernel.thread.sleep(seconds),  # noqa: PLW0108 - the running thread
     }
     # Nothing else of the module: a clock that is not simulated must fail.

@@ -98,6 +98,8 @@ class Settings:
     disk_latency_s: float = 0.002
     jitter_s: float = 0.00005
     """The mean time that a woken thread waits for a CPU."""
+    step_s: float = 0.0
+    """The CPU time of a call or an iteration in the product's code. CPython takes about 0.5 µs."""
     drift: float = 0.0
     """The most that a member's clock is fast or slow, as a fraction."""
 
@@ -118,5 +120,6 @@ def draw_settings(rng: Random) -> Settings:
         network_latency_s=rng.choice((0.0001, 0.001, 0.02)),
         disk_latency_s=rng.choice((0.0001, 0.002, 0.02)),
         jitter_s=rng.choice((0.00001, 0.0002, 0.002)),
+        step_s=rng.choice((0, 5e-7, 5e-6)),
         drift=rng.choice((0, 0.01, 0.05)),
     )
