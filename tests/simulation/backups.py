@@ -2,37 +2,22 @@
 
 from __future__ import annotations
 
-import asyncio
 from hashlib import sha256
 from typing import TYPE_CHECKING, Any
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.rpc.services import snapshot
 from kvorum.storage.files import open_database
 
 if TYPE_CHECKING:
     from tests.simulation.client import Call
     from tests.simulation.cluster import Simulation
 
-FRAME_HEAD_BYTES = 5
 
-
-class _Stream:
-    def __init__(self, pause_s: float) -> None:
-        self.blobs: list[bytes] = []
-        self._pause_s = pause_s
-
-    async def send(self, frame: bytes, _: int) -> None:
-        self.blobs.append(rpc.SnapshotResponse.FromString(frame[FRAME_HEAD_BYTES:]).blob)
-        await asyncio.sleep(self._pause_s)
-
-
-async def save(sim: Simulation, call: Call, api: Any, pause_s: float) -> bytes:
-    """Serve the RPC on the member's event loop. A complete stream must be a state of the model."""
-    stream, check = _Stream(pause_s), sim.kernel.check
-    await snapshot._send_all(api, stream, call.machine.log)
-    *chunks, digest = stream.blobs
+def check(sim: Simulation, call: Call, messages: list[rpc.SnapshotResponse]) -> None:
+    """A complete stream must be a state of the model."""
+    check = sim.kernel.check
+    *chunks, digest = (one.blob for one in messages)
     data = b"".join(chunks)
     check(sha256(data).digest() == digest, "backup", lambda: f"{call.machine}: wrong SHA-256")
     path = sim.directory / "backup"
@@ -49,7 +34,6 @@ async def save(sim: Simulation, call: Call, api: Any, pause_s: float) -> bytes:
     wanted = sim.oracle.model.keys[expected.revision], expected.leases
     check(found == wanted, "backup", lambda: f"{call.machine} at {index}: {found}, not {wanted}")
     check(index >= call.applied_index, "backup", lambda: f"{call.machine}: it ends at {index}")
-    return b""
 
 
 def _rows(database: Any, bucket: bytes) -> list[tuple[bytes, bytes]]:

@@ -1,7 +1,4 @@
-"""A client. It calls a member's RPC methods through the authorization gate, and checks the answers.
-
-No fault separates a client from a running member, so it also talks to those that are cut off.
-"""
+"""A client that calls one member over the simulated network, and checks the answers."""
 
 from __future__ import annotations
 
@@ -12,34 +9,24 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
-from kvorum.errors import CorruptionError, WireError
-from kvorum.mvcc.store import Store
+from kvorum.client.calls.connection import Connection
+from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.proto.fast_path import FAST_PARSERS
 from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
-from kvorum.rpc.grpc.learners import LearnerGuard
-from kvorum.rpc.services import auth, cluster, kv, maintenance
 from kvorum.server.api.member import MemberApi
-from kvorum.server.scheduling.long_reads import LongRead
-from kvorum.server.scheduling.long_response import abandon
 from tests.simulation import backups, responses
+from tests.simulation.calls import Connections, Stream, Unanswered, method_named
 from tests.simulation.machine import Machine
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
 
 TIMEOUT_S = 10.0
-SERVICES = {
-    "KV": kv.methods,
-    "Auth": auth.methods,
-    "Cluster": cluster.methods,
-    "Maintenance": maintenance.methods,
-}
 LOGIN_ERRORS = ("invalid auth token", "user name is empty")
-
-
-class Unanswered(Exception):
-    """The connection was refused or closed, or the client has given up."""
+LARGE_RESPONSES = ("KV/Range", "KV/Txn", "KV/RangeStream")
+NARROW_WINDOWS = (300, 4_000)
+"""HTTP/2 windows of a slow client: a response of ordinary size then waits in the member."""
+SNAPSHOT_WINDOW = 32 * 1024
 
 
 @dataclass
@@ -55,11 +42,11 @@ class Call:
     committed_index: int
     """The last entry that any member had applied."""
     applied_index: int = 0
-    """The last entry that this member had applied when the request arrived."""
+    """The last entry that this member had applied."""
     seen_term: int = 0
-    """The term in that member's headers then."""
+    """The term in that member's headers."""
     was_leader: bool = False
-    """That member was the leader then, so it did not forward the request."""
+    """That member was the leader. If it still is in that term, it did not forward the request."""
 
 
 class Client:
@@ -70,9 +57,13 @@ class Client:
         self.token: bytes | None = None
         self.timeout_s = TIMEOUT_S
         self.rng: Random = sim.kernel.rng(name)
+        self._connections = Connections()
 
     async def call(self, method: str, request: Any, machine: Machine | None = None) -> Any:
-        """Call `method`, such as `KV/Put`. Raises WireError or Unanswered. Logs in if asked to."""
+        """Call `method`, such as `KV/Put`. Raises WireError or Unanswered. Logs in if asked to.
+
+        A server-streaming RPC returns its messages.
+        """
         sim = self.sim
         machine = machine or self.rng.choice(sim.members() or sim.machines)
         user = self.user if self.token else b""
@@ -87,6 +78,8 @@ class Client:
             if str(error).endswith(LOGIN_ERRORS) and method != "Auth/Authenticate":
                 await self.log_in(machine)
             raise
+        if isinstance(response, list):
+            return self._checked_messages(call, response)
         sim.kernel.note(self.name, "<-", machine, method, response)
         responses.check_response(sim, call, response)
         sim.oracle.leases.on_response(call, response)
@@ -103,77 +96,66 @@ class Client:
         if response := await self.attempt("Auth/Authenticate", login, machine):
             self.token = response.token.encode()
 
+    async def open(self, method: str, machine: Machine) -> Stream:
+        """Start a streaming RPC, whose messages the caller checks. Raises Unanswered."""
+        is_slow = self.sim.is_eventful and self.rng.random() < 0.5
+        connection = await self._connect(machine, is_slow * self.rng.choice(NARROW_WINDOWS))
+        return Stream(connection, method_named(method), None, _metadata(self.token), None)
+
+    def _checked_messages(self, call: Call, messages: list[Any]) -> Any:
+        self.sim.kernel.note(self.name, "<-", call.machine, call.method, len(messages), "messages")
+        if call.method != "Maintenance/Snapshot":
+            return messages
+        backups.check(self.sim, call, messages)
+        return rpc.SnapshotResponse()
+
+    async def _connect(self, machine: Machine, window_bytes: int) -> Connection:
+        """Dial only a member that serves: waiting for one that starts would waste the run."""
+        if machine.is_serving:
+            try:
+                async with asyncio.timeout(self.timeout_s):
+                    connection = await self._connections.to(machine, window_bytes)
+            except TimeoutError:
+                raise Unanswered("connection timed out") from None
+            if machine.is_serving:
+                return connection
+        await asyncio.sleep(self.sim.network.latency_s)
+        raise Unanswered("connection refused")
+
+    def _draw_pace(self, method: str) -> tuple[int, float]:
+        """Return the window of a call, and the pause before each read."""
+        rng = self.rng
+        if self.sim.is_eventful and method == "Maintenance/Snapshot":
+            return SNAPSHOT_WINDOW, rng.choice((0, 0.3, 3))
+        if self.sim.is_eventful and method in LARGE_RESPONSES and rng.random() < 0.25:
+            return rng.choice(NARROW_WINDOWS), rng.choice((0.02, 0.2))
+        return 0, 0
+
     async def _send(self, call: Call) -> Any:
-        machine, loop = call.machine, asyncio.get_running_loop()
-        answer: asyncio.Future[Any] = loop.create_future()
-
-        def settle(result: object) -> None:
-            machine.client_connections.pop(answer, None)
-            loop.call_soon(lambda: answer.done() or answer.set_result(result))
-
-        await asyncio.sleep(self.sim.settings.network_latency_s * self.rng.random())
-        if not machine.is_serving:
-            raise Unanswered("connection refused")
-        machine.client_connections[answer] = partial(settle, Unanswered("connection closed"))
-        task = machine.loop.create_task(self._handle(call, machine.server, settle))
-        timer = loop.call_later(self.timeout_s, settle, Unanswered("deadline exceeded"))
-        result = await answer
-        timer.cancel()
-        task.get_loop().call_soon(task.cancel)
-        if isinstance(result, Exception):
-            raise result
-        name = call.method.partition("/")[2]
-        prefix = "Auth" if call.method.startswith(("Auth/User", "Auth/Role")) else ""
-        kind = getattr(rpc, f"{prefix}{'Compaction' if name == 'Compact' else name}Response")
-        return kind.FromString(result)
-
-    # On the member's event loop.
-
-    async def _handle(self, call: Call, server: Any, settle: Any) -> None:
+        method, (window_bytes, pause_s) = method_named(call.method), self._draw_pace(call.method)
+        connection = await self._connect(call.machine, window_bytes)
+        server = call.machine.server
         call.applied_index = server.state.applied.index
         call.was_leader = server.node.is_leader()
         call.seen_term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
-        raw, path = call.request.SerializeToString(), f"/etcdserverpb.{call.method}"
-        fast_parser = FAST_PARSERS.get(type(call.request))
-        request = (fast_parser and fast_parser(raw)) or type(call.request).FromString(raw)
+        left_s = max(call.sent_s + self.timeout_s - self.sim.kernel.now, 0.001)
+        stream, messages = (
+            Stream(connection, method, call.request, _metadata(call.token), left_s),
+            [],
+        )
         try:
-            api = await self.api_of(server, call.token)
-            service = call.method.partition("/")[0]
-            if call.method == "Maintenance/Snapshot":
-                pause_s = self.rng.choice((0, 0.3, 3))
-                method = lambda *_: backups.save(self.sim, call, api, pause_s)  # noqa: E731
-            else:
-                method = (SERVICES.get(service) or _lease_methods)(api)[path][1]
-            method = api.access.guarded(path, method)
-            if api.is_learner():
-                request = type(call.request).FromString(raw)
-                method = LearnerGuard(api.is_learner, server.options.version).unary(method)
-            settle(await self._receive(method(request, raw), server.state.store))
-        except WireError as error:
-            settle(error)
-        except Exception as error:
-            call.machine.on_uncaught(error)
-            settle(Unanswered("internal error"))
-
-    async def _receive(self, response: Any, store: Store) -> bytes | Exception:
-        """Take a response as `rpc.grpc.large_responses` sends it to a client that may be slow."""
-        if not isinstance(response, bytes | LongRead):
-            response = await response
-        if not isinstance(response, LongRead):
-            return bytes(response)
-        reloads, pause_s, parts = store.reloads, self.rng.choice((0, 0, 0.02, 0.2)), []
-        started = response.start(self, streamed=True)
-        try:
-            for part in await started:
-                parts.append(part)
-                await asyncio.sleep(pause_s)
-        except CorruptionError:
-            if store.reloads == reloads:
-                raise
-            return Unanswered("a snapshot has replaced the rows")
+            while True:
+                if pause_s:
+                    await asyncio.sleep(pause_s)
+                if (message := await stream.receive()) is None:
+                    break
+                messages.append(message)
         finally:
-            abandon(started)
-        return b"".join(parts)
+            stream.close()
+        if method.returns_stream and not method.takes_stream:
+            return messages
+        (response,) = messages
+        return response
 
     async def api_of(self, server: Any, token: bytes | None) -> MemberApi:
         """Bind the API to a token, as `rpc.grpc.auth` does."""
@@ -185,26 +167,5 @@ class Client:
         return callers.api(partial(callers.caller, token, b""))
 
 
-def _lease_methods(api: MemberApi) -> dict[str, Any]:
-    async def keep_alive(request: Any, _: bytes) -> bytes:
-        ttl = api.lease_renew(request.ID)
-        ttl = ttl if isinstance(ttl, int) else await ttl
-        return api.header() + rpc.LeaseKeepAliveResponse(TTL=ttl).SerializeToString()
-
-    async def time_to_live(request: Any, _: bytes) -> bytes:
-        ttl = await api.lease_time_to_live(request.ID, with_keys=request.keys)
-        fields = {"TTL": ttl.remaining_s, "grantedTTL": ttl.granted_s, "keys": ttl.keys}
-        return api.header() + rpc.LeaseTimeToLiveResponse(**fields).SerializeToString()
-
-    async def leases(*_: object) -> bytes:
-        await api.lease_ids()
-        return api.header()
-
-    methods = {
-        "Grant": lambda request, _: api.lease_grant(request),
-        "Revoke": api.lease_revoke,
-        "KeepAlive": keep_alive,
-        "TimeToLive": time_to_live,
-        "Leases": leases,
-    }
-    return {f"/etcdserverpb.Lease/Lease{name}": (None, one) for name, one in methods.items()}
+def _metadata(token: bytes | None) -> tuple[tuple[str, str], ...]:
+    return (("token", token.decode()),) if token else ()

@@ -30,10 +30,12 @@ from tests.simulation.client import Client
 from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.leases import Leases
+from tests.simulation.links import Links, Outbox
 from tests.simulation.loop import Loop
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment, Network
 from tests.simulation.oracle import Oracle
+from tests.simulation.peers import Peers
 from tests.simulation.quorum import Configurations
 from tests.simulation.settings import Settings
 
@@ -69,7 +71,10 @@ class Simulation:
         self.options = {"bcrypt_cost": 4, "max_learners": LEARNERS_MAX} | settings.options
         self.newest_version = self.options.get("emulated_version", Config().emulated_version)
         self.kernel = Kernel(seed)
-        self.network = Network(self.kernel, settings.network_latency_s, self._note_event)
+        self.network = Network(self.kernel, settings, self._note_event)
+        self.peers = Peers(self)
+        self.is_powered = True
+        """It is also the host of the clients."""
         self.oracle = Oracle(self.kernel, settings.voters, Leases(self), LEARNERS_MAX)
         self.machines: list[Machine] = []
         self.member_ids: dict[Machine, int] = {}
@@ -88,6 +93,9 @@ class Simulation:
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
         self._patches = seams.Patches()
+
+    def __repr__(self) -> str:
+        return "clients"
 
     def __enter__(self) -> Self:
         with self._patches as patches:
@@ -117,6 +125,8 @@ class Simulation:
         seams.install(patches, self.kernel, self.network)
         machine.install(patches, self.kernel, self._observe)
         self.oracle.leases.install(patches)
+        self.peers.install(patches)
+        Links(self)
         for path, value in self.settings.constants.items():
             module, _, name = path.rpartition(".")
             patches.set(importlib.import_module(f"kvorum.{module}"), name, value)
@@ -202,6 +212,7 @@ class Simulation:
                 oracle.leases.check_forwarded(name, message.entries)
 
         observed.on_send = check_sent
+        observed.outbox = Outbox(self, observed)
         read_back.observe_wal(observed)
 
     # The cluster.
@@ -209,7 +220,7 @@ class Simulation:
     def add_machine(self, *, joins: bool = True) -> Machine:
         added = Machine(self, len(self.machines) + 1, joins=joins)
         self.machines.append(added)
-        self.network.machines[added.url] = added
+        self.network.connect(added)
         return added
 
     def members(self) -> list[Machine]:
@@ -218,7 +229,7 @@ class Simulation:
 
     def id_of(self, member: Machine) -> int:
         members = self.oracle.model.now.members
-        return next(member_id for member_id, (url, _) in members.items() if url == member.url)
+        return next(member_id for member_id, (url, _) in members.items() if url in member.urls)
 
     @property
     def leader(self) -> Machine | None:

@@ -20,6 +20,7 @@ KINDS = {
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
+    **dict.fromkeys(("reset", "cut_clients"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -279,6 +280,23 @@ class _Faults:
     def hold(self) -> AbstractContextManager[None]:
         """Delay traffic until the fault ends, as TCP does during a short partition."""
         return self._separate(self._some(), held_until_s=self._kernel.now + self._duration_s)
+
+    def cut_clients(self) -> AbstractContextManager[None]:
+        """Come between the clients and some members: requests or responses are late, or lost."""
+        clients, members = [self._sim], self._some()
+        how = self._rng.choice(({"loss": 1}, {"loss": 0.3}, {"delay_s": 0.5}))
+        out, back = Impairment(clients, members, **how), Impairment(members, clients, **how)
+        return self._impair(*self._rng.choice(((out, back), (out,), (back,))))
+
+    @contextmanager
+    def reset(self) -> Iterator[None]:
+        """Break some connections of a member at one end, as a firewall does that forgets them."""
+        network, share = self._sim.network, self._rng.choice((0.1, 0.5, 1))
+        for one in tuple(network.sockets):
+            if self._victim in (one.host, one.peer.host) and self._rng.random() < share:
+                network.note_disturbed(one.host, one.peer.host, self._kernel.now)
+                one.break_off()
+        yield
 
     def deaf_transfer(self) -> AbstractContextManager[None]:
         """Transfer the leadership, while the old leader hears nothing of its successor."""

@@ -11,6 +11,7 @@ from math import inf
 from typing import Any
 
 from tests.simulation.kernel import Thread
+from tests.simulation.transport import Transport
 
 ITERATION_S = 1e-5
 """The least time between two iterations of a busy loop, in which other threads run."""
@@ -118,6 +119,30 @@ class Loop(asyncio.AbstractEventLoop):
 
         (self.process.spawn if executor is None else executor.submit)(job)
         return future
+
+    def add_reader(self, listener: Any, callback: Callable[..., object], *args: Any) -> None:
+        """Watch a listening socket."""
+
+        def poll() -> None:
+            if listener.backlog and listener.on_readable is poll_soon:
+                callback(*args)
+                poll_soon()
+
+        def poll_soon() -> None:
+            if listener.backlog:
+                self.call_soon(poll)
+
+        listener.on_readable = poll_soon
+        poll_soon()
+
+    def remove_reader(self, listener: Any) -> None:
+        listener.on_readable = lambda: None
+
+    async def create_connection(self, make_protocol: Any, sock: Any) -> tuple[Transport, Any]:
+        protocol = make_protocol()
+        return Transport(self, sock, protocol), protocol
+
+    connect_accepted_socket = create_connection
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
         if self.process.is_alive:

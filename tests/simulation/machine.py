@@ -1,6 +1,6 @@
 """A machine: its disk, its member's process, and a supervisor that restarts it, as systemd does.
 
-The member is a real `embed.Member`, without sockets and TLS.
+The member is a real `embed.Member`, without TLS.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from typing import TYPE_CHECKING, Any
 from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
 from kvorum.embed import member as embed
-from kvorum.embed import resources
+from kvorum.embed.listeners import ClientServices
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
-from kvorum.peer.service import PeerService
+from kvorum.rpc.metrics.process import GcPauses
 from kvorum.server.server import EtcdServer, RemovedError
 from tests.simulation.disk import Disk
 from tests.simulation.kernel import Kernel, Process, Violation
@@ -30,18 +30,25 @@ from tests.simulation.seams import Patches
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
+    from tests.simulation.links import Outbox
 
 RESTART_S = 1.0
 JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")
 """A member cannot join while its peers are unreachable, or do not know of it yet."""
+INTERNAL_ERRORS = (
+    "failed to handle a request",
+    "failed to handle a peer request",
+    "a stream reader crashed",
+)
+"""What a member logs for an exception that it did not expect."""
 
 
 class Machine:
     """Attributes:
+    urls: the peer URLs that it listens on. It begins with the first, `url`.
     holds: the supervisor starts the member only while this is 0.
     version: the emulated version of its next start.
     is_serving: the member accepts clients.
-    connections: what to do to each client or peer connection when the member closes it.
     troubled_until_s: the end of the last fault of its process or disk.
     heard_s: when each peer sent the newest message that has arrived here.
     worker_life_s: returns the time after which a new worker process is killed.
@@ -49,7 +56,9 @@ class Machine:
 
     def __init__(self, sim: Simulation, number: int, *, joins: bool) -> None:
         self.name = f"m{number}"
-        self.url = f"http://10.0.0.{number}:2380"
+        self.addresses = f"10.0.0.{number}", f"10.0.1.{number}"
+        self.urls = tuple(f"http://{address}:2380" for address in self.addresses)
+        self.url, self.client_url = self.urls[0], f"http://{self.addresses[0]}:2379"
         self.kernel = sim.kernel
         self.version = sim.newest_version
         self.log = Logger(self._log)
@@ -57,18 +66,18 @@ class Machine:
         self.process: Process | None = None
         self.loop: Loop | None = None
         self.server: EtcdServer | None = None
-        self.peer_service: PeerService | None = None
+        self.outbox: Outbox
         self.is_powered = True
         self.has_started = self.has_joined = False
-        self.is_listening = self.is_serving = self.is_removed = False
+        self.is_serving = self.is_removed = False
         self.holds = 0
-        self.connections: dict[object, Callable[[], object]] = {}
         self.client_connections: dict[object, Callable[[], object]] = {}
         self.troubled_until_s = 0.0
         self.heard_s: dict[Machine, float] = {}
         self._errors_at_start = 0
         self.on_log: Callable[[str], object] = lambda message: None
         self.on_send: Callable[[Any], object] = lambda message: None
+        self.on_receive: Callable[[Machine, Any, float], object] = lambda *_: None
         self.worker_life_s: Callable[[], float] = lambda: inf
         self._sim = sim
         self._joins = joins
@@ -143,7 +152,6 @@ class Machine:
             return
         self.process.kill()
         self.close_clients()
-        self.close_peers()
         self._sim.graveyard.append((self.server, self.loop))
         self.process = self.loop = self.server = None
         self.kernel.after(RESTART_S, self.start)
@@ -153,17 +161,6 @@ class Machine:
         connections, self.client_connections = self.client_connections, {}
         for close in connections.values():
             close()
-
-    def close_peers(self) -> None:
-        self.is_listening, self.peer_service = False, None
-        for close in list(self.connections.values()):
-            close()
-        self.connections.clear()
-        for other in self._sim.machines:
-            if self.server is not None and other.server is not None:
-                peer = other.server.transport.peer(self.server.member_id)
-                if peer is not None:
-                    self.kernel.after(self._sim.settings.network_latency_s, peer.poll_soon)
 
     # In the process.
 
@@ -204,8 +201,10 @@ class Machine:
         return Config(
             name=self.name,
             data_dir=self.disk.root / "data",
-            listen_peer_urls=(self.url,),
-            advertise_client_urls=(self.url.replace("2380", "2379"),),
+            listen_peer_urls=self.urls,
+            initial_advertise_peer_urls=(self.url,),
+            listen_client_urls=(self.client_url,),
+            advertise_client_urls=(self.client_url,),
             initial_cluster=",".join(
                 f"{one.name}={one.url}" for one in dict.fromkeys((*peers, self))
             ),
@@ -218,6 +217,9 @@ class Machine:
             fields = (f"{name}={value}" for name, value in event.fields.items() if name != "error")
             error = f": {event.fields['error']}" if "error" in event.fields else ""
             self.kernel.note(self.name, event.message + error, *fields)
+            if event.message in INTERNAL_ERRORS:
+                error = event.fields["error"]
+                self.on_uncaught(error if isinstance(error, Exception) else Exception(error))
             self.on_log(event.message)
             self._sim.note_log(self, event.message)
 
@@ -254,7 +256,7 @@ class Machine:
 
 
 def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]) -> None:
-    """Replace the listeners of `embed.Member`, and have each new server observed."""
+    """Keep `embed.Member` from changing this process, and have each new server observed."""
 
     def server(*arguments: Any, **keywords: Any) -> EtcdServer:
         machine = kernel.thread.process.host
@@ -263,50 +265,21 @@ def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]
         observe(machine)
         return machine.server
 
-    nothing = SimpleNamespace(
-        **dict.fromkeys(("client_urls", "http_urls", "metrics_urls", "peer", "secured"), ()),
-        **dict.fromkeys(("close", "stop", "watch_expiry", "values"), dict),
-    )
+    class Services(ClientServices):
+        async def start_clients(self) -> None:
+            await super().start_clients()
+            kernel.thread.process.host.is_serving = True
+
+        async def stop(self) -> None:
+            kernel.thread.process.host.close_clients()
+            await super().stop()
+
     for name, value in {
         "EtcdServer": server,
-        "Listener": lambda *_, **__: _PeerListener(kernel.thread.process.host),
-        "ClientServices": lambda *_: _ClientListener(kernel.thread.process.host),
-        "Sockets": lambda *_: nothing,
+        "ClientServices": Services,
         "TUNING": SimpleNamespace(applied=lambda mlock: contextlib.nullcontext()),
         "loading_state": contextlib.nullcontext,
         "export_data_dir": lambda *_: asyncio.sleep(0),
     }.items():
         patches.set(embed, name, value)
-    patches.set(resources, "Security", lambda *_: nothing)
-
-
-class _PeerListener:
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
-
-    async def start(self) -> None:
-        self._machine.is_listening = True
-
-    def set_gateway(self, service: PeerService) -> None:
-        self._machine.peer_service = service
-
-    async def stop(self) -> None:
-        self._machine.close_peers()
-
-
-class _ClientListener:
-    services = SimpleNamespace(finish_leaderless=lambda: None)
-
-    def __init__(self, machine: Machine) -> None:
-        self._machine = machine
-
-    async def start_clients(self) -> None:
-        self._machine.is_serving = True
-
-    async def stop(self) -> None:
-        self._machine.close_clients()
-
-    async def start_metrics(self) -> None:
-        """Do nothing."""
-
-    close_audit_log = start_metrics
+    patches.set(GcPauses, "start", lambda _: None)

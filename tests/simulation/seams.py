@@ -18,8 +18,9 @@ import sys
 import tempfile
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator, MutableSet
 from concurrent.futures import ThreadPoolExecutor
+from datetime import datetime, tzinfo
 from functools import cache, partial
 from types import FunctionType, ModuleType, SimpleNamespace
 from typing import Any
@@ -27,22 +28,36 @@ from typing import Any
 import bcrypt
 import lmdb
 
-from kvorum import durable, stacks
-from kvorum.peer import pipeline, transport
+from kvorum import clock, dialing, durable, stacks
+from kvorum.client.calls import dial
+from kvorum.embed import listeners
+from kvorum.peer import service
 from kvorum.server.replication import heartbeat_thread
-from kvorum.server.snapshots import sender
 from kvorum.server.workers import pool, worker
 from kvorum.storage import lmdb_file, lmdb_open
 from kvorum.wal import disposal
 from tests.simulation import kernel as primitives
-from tests.simulation import workers
+from tests.simulation import tcp, workers
 from tests.simulation.disk import Lmdb
 from tests.simulation.kernel import EPOCH_S, Kernel
 from tests.simulation.loop import Loop
-from tests.simulation.network import Connection, Network, StreamPeer
+from tests.simulation.network import Network
 
-PACKAGES = ("auth", "cluster", "datadir", "lease", "mvcc", "peer", "server", "storage", "wal")
-MODULES = ("clock", "durable", "logs.logger", "rpc.services.snapshot")
+PACKAGES = (
+    *("auth", "cluster", "datadir", "lease", "mvcc", "peer", "server", "storage", "wal"),
+    *("rpc.grpc", "rpc.services"),
+)
+MODULES = (
+    *("clock", "durable", "logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
+    *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
+    *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
+)
+ORDERED = (
+    *("peer.pipeline", "server.workers.pool", "server.snapshots.sender", "rpc.listener"),
+    *("rpc.grpc.calls", "rpc.services.lease", "client.keepalive", "client.watch_stream"),
+    *("client.calls.endpoint", "client.concurrency.claims"),
+)
+"""Modules whose sets would iterate in the order of addresses."""
 
 
 @cache
@@ -70,12 +85,24 @@ def _like(module: ModuleType, **replaced: object) -> SimpleNamespace:
     return SimpleNamespace(**(vars(module) | replaced))
 
 
-class _OrderedSet(dict[object, None]):
+class _OrderedSet(MutableSet[object]):
+    def __init__(self, items: Iterable[object] = ()) -> None:
+        self._items = dict.fromkeys(items)
+
+    def __contains__(self, item: object) -> bool:
+        return item in self._items
+
+    def __iter__(self) -> Iterator[object]:
+        return iter(self._items)
+
+    def __len__(self) -> int:
+        return len(self._items)
+
     def add(self, item: object) -> None:
-        self[item] = None
+        self._items[item] = None
 
     def discard(self, item: object) -> None:
-        self.pop(item, None)
+        self._items.pop(item, None)
 
 
 class Patches(contextlib.ExitStack):
@@ -105,8 +132,8 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
     )
     for module in modules():
         patches.add(module, "open", partial(_open, kernel))
-    for module in (pipeline, pool, sender):  # their sets would iterate in the order of addresses
-        patches.add(module, "set", _OrderedSet)
+    for name in ORDERED:
+        patches.add(importlib.import_module(f"kvorum.{name}"), "set", _OrderedSet)
     patches.set(lmdb_open, "lmdb", _like(lmdb, open=partial(Lmdb, kernel)))
     patches.set(lmdb_file, "_pinned", partial(workers.pin_copy, kernel, lmdb_file._pinned))
     patches.set(disposal, "_check_unshared", lambda _: None)  # the disk keeps every file open
@@ -116,9 +143,18 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
     patches.set(worker, "sys", SimpleNamespace(stderr=errors))
     run = lambda main: Loop(kernel.thread).run_until_complete(main)  # noqa: E731
     patches.set(heartbeat_thread, "asyncio", _like(asyncio, run=run))
-    patches.set(transport, "Peer", partial(StreamPeer, network))
-    patches.set(pipeline, "PeerConnection", partial(Connection, network))
+    _install_network(patches, network)
     patches.enter_context(_async_generators())
+
+
+def _install_network(patches: Patches, network: Network) -> None:
+    def now(zone: tzinfo) -> datetime:
+        return datetime.fromtimestamp(clock.unix_ms() / 1000, zone)
+
+    patches.replace_everywhere([(dialing.dial_tcp, partial(tcp.dial, network))])
+    patches.set(listeners, "bind", partial(tcp.ListeningSocket, network))
+    patches.set(dial, "proxy_for", lambda *_: None)
+    patches.set(service, "datetime", SimpleNamespace(now=now))
 
 
 def _clocks(kernel: Kernel) -> list[tuple[object, object]]:
@@ -172,7 +208,7 @@ def _randomness(kernel: Kernel) -> list[tuple[object, object]]:
     return [
         (secrets, simulated_secrets),
         (bcrypt, _like(bcrypt, gensalt=salt)),
-        (random, SimpleNamespace(Random=generator)),
+        (random, SimpleNamespace(Random=generator, random=lambda: rng().random())),
         (random.Random, generator),
     ]
 

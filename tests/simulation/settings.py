@@ -7,6 +7,8 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from kvorum.http2.frames import Limits
+from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.server.replication.proposal_queue import ProposalLimits
 
 OPTIONS = {
@@ -34,6 +36,7 @@ OPTIONS = {
     "max_request_bytes": (1_500, 1_500_000, 1_500_000),
     "emulated_version": ("3.5", "3.6", "3.6", "3.7"),
 }
+FEW_MESSAGES = PeerLimits(stream_bytes_max=2_000, pipeline_count_max=4, pipeline_connections=2)
 CONSTANTS = {
     "raft.leader.READS_MAX": (1,),
     "raft.readonly.READS_MAX": (2,),
@@ -84,6 +87,17 @@ CONSTANTS = {
     "lease.lease._WALKED_KEYS_MAX": (1, 2),
     "lease.queue._STALE_MIN": (1,),
     "wal.disposal.STEP_BYTES": (700,),
+    "embed.network.PeerOptions": (partial(PeerOptions, limits=FEW_MESSAGES),),
+    "peer.stream_writer.COLLECTED_BYTES_MAX": (100,),
+    "peer.download.UNWRITTEN_BYTES_MAX": (4_096,),
+    "peer.pool.IDLE_MAX": (1,),
+    "peer.pool.IDLE_S": (2.0,),
+    "rpc.listener.WRITE_BUFFER_BYTES_MAX": (1_000,),
+    "rpc.listener.Limits": (partial(Limits, stream_buffer_bytes=100, output_bytes=20_000),),
+    "rpc.grpc.large_responses.UNSENT_BYTES_MAX": (0,),
+    "rpc.grpc.large_responses.POLL_INTERVAL_S": (0.5,),
+    "rpc.services.snapshot.UNSENT_BYTES_MAX": (0,),
+    "rpc.services.lease.RUNNING_MAX": (1,),
 }
 """Values that make rare paths common, by name below `kvorum`. A run uses about half of them."""
 
@@ -95,6 +109,10 @@ class Settings:
     constants: dict[str, Any] = field(default_factory=dict)
     segment_bytes: int = 64_000
     network_latency_s: float = 0.0005
+    window_bytes: int = 4 * 1024 * 1024
+    """How far a TCP sender may be ahead of the reader."""
+    splitting: float = 0.0
+    """The chance that a write to a socket arrives in two parts, and so on for the second."""
     disk_latency_s: float = 0.002
     jitter_s: float = 0.00005
     """The mean time that a woken thread waits for a CPU."""
@@ -112,6 +130,8 @@ def draw_settings(rng: Random) -> Settings:
     constants = {name: rng.choice(some) for name, some in CONSTANTS.items() if rng.random() < 0.5}
     if "server.snapshots.sender.PACE_S" in constants:  # or a healthy follower is too slow
         constants["server.snapshots.sender.PACE_BYTES"] = 8_192
+    if rng.random() < 0.85:  # dials and probes that change nothing take much of the CPU
+        constants |= {"peer.stream_reader.RETRY_S": 0.5, "peer.prober.INTERVAL_S": 30.0}
     return Settings(
         voters=rng.choice((1, 3, 3, 3, 5, 5)),
         options=options,
@@ -122,4 +142,6 @@ def draw_settings(rng: Random) -> Settings:
         jitter_s=rng.choice((0.00001, 0.0002, 0.002)),
         step_s=rng.choice((0, 5e-7, 5e-6)),
         drift=rng.choice((0, 0.01, 0.05)),
+        window_bytes=rng.choice((4_096, 65_536, Settings.window_bytes)),
+        splitting=rng.choice((0, 0.02, 0.2)),
     )
