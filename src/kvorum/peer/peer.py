@@ -179,19 +179,15 @@ class Peer(Remote):
                 )
 
     def _streams_changed(self) -> None:
+        """Only the streams decide. A POST from before they came up may fail long after it."""
         self._logged_ignored.clear()
         if not all(reader.is_up for reader in self._readers):
-            self._set_inactive("a stream is down")
+            self._set_inactive()
         elif self.active_since is None:
             self.active_since = monotonic_s()
             self._log.info("peer became active", peer_id=f"{self.id:x}")
 
-    def _posted(self, error: PeerHttpError | None) -> None:
-        super()._posted(error)
-        if error is not None:
-            self._set_inactive(str(error))
-
-    def _set_inactive(self, reason: str) -> None:
+    def _set_inactive(self) -> None:
         if self.active_since is not None:
             self.active_since = None
             self.disconnects += 1
@@ -199,7 +195,7 @@ class Peer(Remote):
             self._log.warn(
                 "peer became inactive (message send to peer failed)",
                 peer_id=f"{self.id:x}",
-                error=reason,
+                error="a stream is down",
             )
 
 

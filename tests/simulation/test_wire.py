@@ -1,0 +1,45 @@
+"""The simulated TCP, and the real transport on it."""
+
+import pytest
+
+from kvorum.peer import msgapp
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.proto.raftpb import Message, MessageType
+from tests.simulation.calls import Unanswered
+from tests.simulation.kernel import Violation
+
+
+def test_late_failure_of_a_post_leaves_a_connected_peer_active(sim):
+    leader, follower = sim.leader, sim.followers[0]
+    peer = leader.server.transport.peer(sim.id_of(follower))
+    since_s, failures = peer.active_since, peer.failures
+    sim.isolate(follower)
+    peer.pipeline.send(Message(MessageType.HEARTBEAT, peer.id, sim.id_of(leader)))
+    sim.run_until(lambda: peer.failures > failures, "the dial times out")
+    sim.heal()
+    sim.run(seconds=3)
+    assert peer.active_since == since_s
+
+
+def test_call_to_a_host_without_power_is_reset_after_its_restart(sim):
+    member = sim.followers[0]
+    stream = sim.wait(sim.client.open("Lease/LeaseKeepAlive", member))
+    sim.crash(member)
+
+    async def renew():
+        stream.send(rpc.LeaseKeepAliveRequest(ID=1))
+        with pytest.raises(Unanswered, match="connection closed"):
+            await stream.receive()
+
+    renewal = sim.spawn(renew())
+    sim.run(seconds=4)
+    assert not renewal.done()
+    sim.restart(member)
+    sim.run_until(renewal.done, "the reset", seconds=1.5)
+
+
+def test_codec_that_changes_a_message_fails_the_check(sim, monkeypatch):
+    sim.put(b"k")
+    monkeypatch.setattr(msgapp, "Message", lambda *fields: Message(*fields[:-1], commit=0))
+    with pytest.raises(Violation, match=r"transport: .* but reads"):
+        sim.put(b"k")
