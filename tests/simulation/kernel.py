@@ -55,6 +55,7 @@ class Kernel:
         self.first_step = 0
         """The count of steps when the running thread began to run."""
         self._end_s = 0.0
+        self._until: Callable[[], object] | None = None
         self._events: list[tuple[float, int, Callable[..., object], tuple[Any, ...]]] = []
         self._order = itertools.count()
         self._violation: BaseException | None = None
@@ -76,7 +77,7 @@ class Kernel:
 
     def run(self, seconds: float, until: Callable[[], object] | None = None) -> bool:
         """Run for `seconds`, or until a condition holds. Returns whether it does."""
-        events = self._events
+        events, self._until = self._events, until
         end_s = self._end_s = self.now + seconds
         while events and events[0][0] <= end_s:
             if until is not None and until():
@@ -92,7 +93,9 @@ class Kernel:
 
     def is_first(self, at_s: float) -> bool:
         """Return whether nothing else happens until a time."""
-        return at_s <= self._end_s and not (self._events and self._events[0][0] <= at_s)
+        if at_s > self._end_s or (self._events and self._events[0][0] <= at_s):
+            return False
+        return self._until is None or not self._until()
 
     @contextmanager
     def unmetered(self) -> Iterator[None]:

@@ -14,7 +14,8 @@ def test_late_failure_of_a_post_leaves_a_connected_peer_active(sim):
     peer = leader.server.transport.peer(sim.id_of(follower))
     since_s, failures = peer.active_since, peer.failures
     sim.isolate(follower)
-    peer.pipeline.send(Message(MessageType.HEARTBEAT, peer.id, sim.id_of(leader)))
+    heartbeat = Message(MessageType.HEARTBEAT, peer.id, sim.id_of(leader))
+    leader.loop.call_soon(peer.pipeline.send, heartbeat)
     sim.run_until(lambda: peer.failures > failures, "the dial times out")
     sim.heal()
     sim.run(seconds=3)
