@@ -12,17 +12,20 @@ import signal
 import sys
 import time
 import traceback
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from tests.simulation import meter, raft_run, random_run, seams, timeline
+from tests.simulation import meter, raft_run, random_run, seams, situations, timeline
 from tests.simulation.cluster import scratch_directory
 from tests.simulation.kernel import Violation
 
 CPU_S_MAX = 300
 """A run that takes more is in a loop that never yields."""
+THOROUGH_CPU_S = 3600
+"""A search that takes this long must reach every situation."""
 STOP_SIGNALS = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP)
 CORE = -2
 """Among the skipped faults, it stands for the seed's run of the Raft core alone."""
@@ -36,6 +39,7 @@ class Result:
     detail: str = ""
     simulated_s: float = 0.0
     cpu_s: float = 0.0
+    reached: Collection[str] = ()
     timeline: Collection[str] = ()
 
 
@@ -58,6 +62,7 @@ def _run(seed: int, skipped: Collection[int], shows: bool, root: Path, pipe: Con
     except Exception:
         result.check, result.detail = "simulator", traceback.format_exc()
     result.simulated_s, result.cpu_s = sim.kernel.now, time.process_time()
+    result.reached = list(sim.kernel.reached)
     result.timeline = list(timeline.lines(sim.kernel)) if shows else ()
     shutil.rmtree(sim.directory)
     pipe.send(result)  # and exit without cleaning up
@@ -112,7 +117,11 @@ def run_one(seed: int, skipped: Collection[int] = (), *, shows: bool = False) ->
 
 def shrink(seed: int, check: str) -> set[int]:
     """Return faults without which the seed still fails the same check."""
-    kept = [*(fault.number for fault in random_run.plan(seed)[1]), random_run.LASTING]
+    kept = [
+        *(fault.number for fault in random_run.plan(seed)[1]),
+        random_run.LASTING,
+        random_run.AIMED,
+    ]
     skipped: set[int] = set()
     size = len(kept)
     while size:
@@ -129,7 +138,7 @@ def replay(seed: int, directory: Path) -> int:
     result = run_one(seed, shows=True)
     _show(result, directory / f"{seed}.txt")
     if result.check and result.timeline:
-        count = len(random_run.plan(seed)[1]) + 1
+        count = len(random_run.plan(seed)[1]) + 2
         print(f"\nshrinking its {count} faults, which takes many runs", flush=True)
         skipped = shrink(seed, result.check)
         print(f"another run, with {count - len(skipped)} of them, fails the same check:\n")
@@ -146,6 +155,7 @@ def _show(result: Result, path: Path) -> None:
 def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> int:
     print(f"running seeds from {first} for {minutes:g} minutes, {jobs} at a time", flush=True)
     started_s, count, simulated_s, cpu_s = time.monotonic(), 0, 0.0, 0.0
+    reached: Counter[str] = Counter()
     seeds = itertools.takewhile(
         lambda seed: seed == first or time.monotonic() < started_s + 60 * minutes,
         itertools.count(first),
@@ -154,12 +164,17 @@ def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> i
         count += 1
         simulated_s += result.simulated_s
         cpu_s += result.cpu_s
+        reached.update(result.reached)
         if result.check:
             took = f"{time.monotonic() - started_s:.0f} s, {cpu_s:.0f} s of CPU time"
             print(f"seed {result.seed} failed, after {count - 1} that passed and {took}")
             print(f"{result.detail}\nto study it: make simulate SEED={result.seed}")
             return 1
     print(f"{count} seeds passed: {simulated_s:.0f} s simulated in {cpu_s:.0f} s of CPU time")
+    print(*situations.table(reached), sep="\n")
+    if cpu_s >= THOROUGH_CPU_S and (missed := situations.unreached(reached)):
+        print("never reached:", *missed, sep="\n    ")
+        return 1
     return 0
 
 

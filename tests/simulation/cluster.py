@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import gc
-import importlib
 import itertools
 import os
 import re
@@ -25,7 +24,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, machine, meter, read_back, seams
+from tests.simulation import bounds, limits, machine, meter, read_back, seams, situations
 from tests.simulation.client import Client
 from tests.simulation.durability import Durability
 from tests.simulation.kernel import Kernel, Process, Violation
@@ -89,9 +88,11 @@ class Simulation:
         self.on_event: list[Callable[[Machine, float], object]] = []
         """Called when a member logs or sends a message, with its rarity: 1/N the Nth time."""
         self._events: Counter[str] = Counter()
+        self.on_situation: list[Callable[[str, Machine], object]] = [situations.Pairs(self).note]
         self.kernel.on_reach = self._note_situation
         self.client = Client(self, "script")
         self.unique = itertools.count(1).__next__
+        self._spawned: dict[asyncio.Task[Any], None] = {}
         self._patches = seams.Patches()
 
     def __repr__(self) -> str:
@@ -128,8 +129,7 @@ class Simulation:
         self.peers.install(patches)
         Links(self)
         for path, value in self.settings.constants.items():
-            module, _, name = path.rpartition(".")
-            patches.set(importlib.import_module(f"kvorum.{module}"), name, value)
+            limits.shrink(patches, path, value)
         size = self.settings.segment_bytes
         create, reopen = (partial(one, segment_bytes=size) for one in (Wal.create, Wal.open))
         patches.set(bootstrap, "Wal", SimpleNamespace(create=create, open=reopen))
@@ -159,11 +159,16 @@ class Simulation:
     def note_log(self, member: Machine, message: str) -> None:
         if message == "saved the key index":
             read_back.check_saved_index(member, self.oracle.model)
-        self._note_event(member, re.sub(r"\w*\d\w*", "", message))
+        if message in situations.LOGGED:
+            self.kernel.reach(situations.LOGGED[message], member)
+        else:
+            self._note_event(member, re.sub(r"\w*\d\w*", "", message))
 
     def _note_situation(self, name: str, member: Machine | None) -> None:
         if member is not None:
             self._note_event(member, name)
+            for callback in self.on_situation:
+                callback(name, member)
 
     def _note_event(self, member: Machine, kind: str) -> None:
         self._events[kind] += 1
@@ -256,8 +261,16 @@ class Simulation:
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run a client's coroutine in the background."""
         task = self._loop.create_task(work)
+        self._spawned[task] = None
+        task.add_done_callback(self._spawned.pop)
         task.add_done_callback(lambda _: task.cancelled() or task.result())
         return task
+
+    def end_clients(self) -> None:
+        """Cancel what `spawn` has started."""
+        for task in self._spawned:
+            self._loop.call_soon(task.cancel)
+        self.run_until(lambda: not self._spawned, "the clients end")
 
     def wait(self, work: Coroutine[Any, Any, Any], goal: str = "a response") -> Any:
         """Run a client's coroutine to its result."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from random import Random
 
@@ -307,6 +308,18 @@ class _Faults:
         sim.spawn(sim.client.attempt("Maintenance/MoveLeader", request, leader))
         until_s = self._kernel.now + self._duration_s
         return self._impair(Impairment(self._all, [leader], held_until_s=until_s))
+
+    @contextmanager
+    def transfer(self) -> Iterator[None]:
+        """Transfer the leadership to the victim or away from it, reachable or not."""
+        sim, leader = self._sim, self._sim.leader
+        if leader is not None and sim.followers:
+            target = self._rng.choice(sim.followers) if leader is self._victim else self._victim
+            server, target_id = leader.server, sim.member_ids.get(target, 0)
+            transfer = partial(server.node.transfer_leader, target_id)
+            if target_id and leader.is_staying:
+                leader.loop.call_soon(server._guarded, transfer)
+        yield
 
     def noise(self) -> AbstractContextManager[None]:
         rng = self._rng

@@ -70,7 +70,7 @@ class Machine:
         self.is_powered = True
         self.has_started = self.has_joined = False
         self.is_serving = self.is_removed = False
-        self.holds = 0
+        self.holds = self.power_losses = 0
         self.client_connections: dict[object, Callable[[], object]] = {}
         self.troubled_until_s = 0.0
         self.heard_s: dict[Machine, float] = {}
@@ -142,6 +142,7 @@ class Machine:
         self.is_powered &= not power_loss
         self._exit()
         if power_loss:
+            self.power_losses += 1
             for process in self.kernel.processes:
                 if process.host is self:
                     process.kill()

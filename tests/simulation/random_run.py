@@ -1,4 +1,7 @@
-"""One random run: faults, then a majority without any, then a healthy cluster."""
+"""One random run. Most are faults, then a majority without any, then a healthy cluster.
+
+The other seeds run a steady load (`steady_load`).
+"""
 
 from __future__ import annotations
 
@@ -10,7 +13,7 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import downgrades
+from tests.simulation import aiming, downgrades, leaks, steady_load
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject, schedule
@@ -20,22 +23,33 @@ from tests.simulation.settings import draw_settings
 from tests.simulation.workload import Workload
 
 
+def is_steady(seed: int) -> bool:
+    return seed % 8 == 7
+
+
 def plan(seed: int) -> tuple[float, list[Fault]]:
     """Return how long the faults of a seed go on, and their list."""
     rng = Kernel(seed).rng("faults")
     seconds = rng.choice((10, 25, 50))
-    return seconds, draw_faults(rng, seconds)
+    return seconds, [] if is_steady(seed) else draw_faults(rng, seconds)
 
 
 def simulation_of(seed: int, root: Path | None = None) -> Simulation:
-    return Simulation(seed, draw_settings(Kernel(seed).rng("settings")), root)
+    draw = steady_load.draw if is_steady(seed) else draw_settings
+    return Simulation(seed, draw(Kernel(seed).rng("settings")), root)
 
 
 def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
     """Run the seed of `sim`, without the faults whose numbers are `skipped`."""
     seconds, faults = plan(sim.kernel.seed)
     sim.kernel.note("settings", str(sim.settings))
+    if is_steady(sim.kernel.seed):
+        steady_load.SteadyLoad(sim).run()
+        _check_rest(sim)
+        return
     workload = Workload(sim)
+    if AIMED not in skipped:
+        aiming.start(sim, seconds)
     downgrades.start(sim, seconds)
     for fault in faults:
         if fault.number not in skipped:
@@ -48,6 +62,8 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
 
 LASTING = -1
 """The number that stands for the minority's lasting faults."""
+AIMED = -3
+"""The same for the faults that `aiming` injects."""
 
 
 def _check_majority_commits(sim: Simulation) -> None:
@@ -117,18 +133,18 @@ def _check_convergence(sim: Simulation, workload: Workload) -> None:
         "the watchers get all events",
     )
     sim.run_until(lambda: downgrades.is_version_settled(sim), "the cluster version settles")
+    _check_rest(sim)
+
+
+def _check_rest(sim: Simulation) -> None:
+    """Once the clients are gone, all members have the same state, and hold nothing for them."""
+    sim.end_clients()
     sim.run_until(lambda: not any(map(_is_defragmenting, sim.members())), "defragmentations end")
     sim.settle()
     for member in sim.members():
         sim.oracle.check_state(member.name, member.server)
     sim.wait(_compare_hashes(sim), "all members report their hash")
-    sim.run_until(lambda: not any(map(_holds_reads, sim.members())), "reads release what they hold")
-
-
-def _holds_reads(member: Machine) -> bool:
-    """The garbage collector is off, so only an explicit release counts."""
-    server = member.server
-    return server is not None and bool(server.reads.long.held_bytes or server.state.store.pins)
+    leaks.check(sim)
 
 
 def _is_defragmenting(member: Machine) -> bool:

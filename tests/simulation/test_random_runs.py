@@ -129,7 +129,7 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
         return command.Result(seed, "another check" if needed & skipped else "stale read")
 
     monkeypatch.setattr(command, "run_one", run_one)
-    numbers = {random_run.LASTING, *range(len(random_run.plan(seed)[1]))}
+    numbers = {random_run.LASTING, random_run.AIMED, *range(len(random_run.plan(seed)[1]))}
     assert numbers - command.shrink(seed, "stale read") == needed
 
 

@@ -51,11 +51,13 @@ class Watcher:
         self._is_refused = False
         task = loop.create_task(self._serve(machine))
         timer = own.call_later(self._rng.uniform(1, 15), closed.set)
-        await closed.wait()
+        try:
+            await closed.wait()
+        finally:
+            loop.call_soon(task.cancel)
         timer.cancel()
         machine.client_connections.pop(self, None)
         self._stream = None
-        loop.call_soon(task.cancel)
         if self._is_refused:
             await self.client.log_in(machine)
 
