@@ -15,7 +15,7 @@ from tests.simulation.kernel import SPREAD
 from tests.simulation.loop import ITERATION_S
 from tests.simulation.machine import Machine
 
-STEPS = 30_000
+STEPS = 12_000
 """For the CPU time of a request, and of those queued before it. A put takes about 500."""
 WAKE_UPS = 200
 """Each waits for a CPU. A put through a follower takes about 20."""

@@ -29,7 +29,6 @@ SHRUNK = {
     "lease.lessor._FEW_KEYS": (0,),
     "lease.lessor._PREDICATES_MAX": (1,),
     "lease.lessor._PROMOTED_EXPIRIES_PER_S": (2,),
-    "lease.lessor._SCAN_MAX": (2,),
     "lease.queue._STALE_MIN": (1,),
     "mvcc.checks.NESTED_INLINE_BYTES_MAX": (20,),
     "mvcc.checks.SINGLE_KEYS_MAX": (1,),

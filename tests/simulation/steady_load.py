@@ -32,8 +32,6 @@ WRITE_STEPS = 2_500
 """The least CPU time between two of them, which keeps a member from saturation."""
 OUTAGES = ("kill", "power_loss", "terminate", "pause", "isolate", "stalled_disk", "full_disk")
 HISTORY_REVISIONS, HISTORY_KEYS = 60, 20
-RATIOS: dict[str, float] = {}
-"""By operation, the largest share of its bound that one has taken in this process."""
 
 
 def draw(rng: Random) -> Settings:
@@ -114,6 +112,7 @@ class SteadyLoad:
             member.disk.latency_s = FSYNCS_S[0]
         sim.settle()
         sim.run(1)  # until all streams are open
+        self._clients = [self._connected_client(f"c{number}") for number in range(3)]
         self._history = range(0)
         if self._rng.random() < 0.4:
             first = sim.oracle.model.now.revision + 1
@@ -132,18 +131,22 @@ class SteadyLoad:
             for probe in self._probes(member):
                 self._start(self._repeat(probe, load_s / 6))
         self._start(self._maintain(rng.choice(members), load_s))
-        clients = [self._client() for _ in range(2)]
         for number in range(WRITES):
             member = writers[number % len(writers)]
-            self._start(self._write(clients[number % 2], member, b"load%d" % (number % 50)))
+            self._start(self._write(self._client(), member, b"load%d" % (number % 50)))
             sim.run(interval_s)
         self._is_running = False
 
     # Requests.
 
     def _client(self) -> Client:
-        client = Client(self._sim, f"c{self._sim.unique()}")
+        return self._rng.choice(self._clients)
+
+    def _connected_client(self, name: str) -> Client:
+        client = Client(self._sim, name)
         client.timeout_s = 60
+        for member in self._sim.members():
+            self._sim.wait(client.call("Maintenance/Status", rpc.StatusRequest(), member))
         return client
 
     def _start(self, work: Any) -> None:
@@ -156,7 +159,6 @@ class SteadyLoad:
 
     def _check(self, name: str, member: Machine, started_s: float, bound_s: float) -> None:
         took_s = self._kernel.now - started_s
-        RATIOS[name] = max(RATIOS.get(name, 0), took_s / bound_s)
         self._kernel.check(
             took_s <= bound_s,
             f"slow {name}",
@@ -213,11 +215,14 @@ class SteadyLoad:
 
     async def _keep(self, member: Machine, ttl_s: int, load_s: float) -> None:
         client, bounds = self._client(), self._bounds
-        ttl_s += ceil(bounds.write_s(member) + bounds.renewal_s())
+        ttl_s += ceil(bounds.write_s(member) + bounds.renewal_s() + bounds.read_s(self._leader))
         request = rpc.LeaseKeepAliveRequest(ID=await self._grant(client, member, ttl_s))
+        # The first renewal may find that the leader has yet to apply the grant.
+        bound_s = bounds.renewal_s() + bounds.read_s(self._leader)
         while self._is_running:
             call = client.call("Lease/LeaseKeepAlive", request, member)
-            response = await self._timed("renewal", bounds.renewal_s(), member, call)
+            response = await self._timed("renewal", bound_s, member, call)
+            bound_s = bounds.renewal_s()
             self._kernel.check(response.TTL > 0, "lease ended early", lambda: f"at {member}")
             await asyncio.sleep(max(min(load_s / 10, 0.5), 0.1))
 

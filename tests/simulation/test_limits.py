@@ -37,6 +37,7 @@ KEPT = {
         server.maintenance.remote_defrag. server.membership.leadership.LEADERLESS_MAX
         server.replication.wal_thread.READS_BESIDE_MAX
     """,
+    "it limits a rate, so leases would outlive their TTL": "lease.lessor._SCAN_MAX",
     "the run of the Raft core alone varies it": "raft.config.",
 }
 
