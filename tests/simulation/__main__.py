@@ -157,7 +157,7 @@ def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> i
     started_s, count, simulated_s, cpu_s = time.monotonic(), 0, 0.0, 0.0
     reached: Counter[str] = Counter()
     seeds = itertools.takewhile(
-        lambda seed: seed == first or time.monotonic() < started_s + 60 * minutes,
+        lambda _: cpu_s < 60 * minutes * jobs,
         itertools.count(first),
     )
     for result in run_all(((seed, skipped) for seed in seeds), jobs):
@@ -181,7 +181,7 @@ def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> i
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
     parser.add_argument("--seed", type=int, help="replay this seed; with --minutes, start at it")
-    parser.add_argument("--minutes", type=float, help="how long to run seeds (default: 10)")
+    parser.add_argument("--minutes", type=float, help="CPU time of each job (default: 10)")
     parser.add_argument("--jobs", type=int, default=len(os.sched_getaffinity(0)))
     parser.add_argument("--no-core", action="store_true", help="search with whole members only")
     parser.add_argument("--timelines", type=Path, default=Path("build/simulation"))

@@ -74,15 +74,16 @@ class LatencyBounds:
         batches = 2 + rows // options["compaction_batch_limit"]
         pauses_s = batches * options["compaction_sleep_interval_s"]
         commits_s = 2 * options["backend_batch_interval_s"] + 4 * _fsync_s(member)
-        return self.write_s(member) + 1.1 * (pauses_s + commits_s) + self._passes_s(rows)
+        return self.write_s(member) + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
 
     def catch_up_s(self, rows: int, watchers: int) -> float:
         """A few passes over the history, however many watchers resume from wherever."""
-        return self._path_s(2) + self._passes_s(rows + 10 * watchers)
+        return self._path_s(2) + self._work_s(50 * rows + 1_000 * watchers)
 
-    def _passes_s(self, rows: int) -> float:
+    def _work_s(self, steps: int) -> float:
+        """Return the time of long work, which yields to the event loop every 200 steps or so."""
         settings = self._settings
-        return rows * (150 * settings.step_s + 4 * (settings.jitter_s + ITERATION_S))
+        return steps * (settings.step_s + (settings.jitter_s + ITERATION_S) / 50)
 
 
 def _fsync_s(member: Machine) -> float:

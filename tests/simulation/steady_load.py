@@ -31,7 +31,7 @@ WRITES = 400
 WRITE_STEPS = 2_500
 """The least CPU time between two of them, which keeps a member from saturation."""
 OUTAGES = ("kill", "power_loss", "terminate", "pause", "isolate", "stalled_disk", "full_disk")
-HISTORY_REVISIONS, HISTORY_KEYS = 60, 20
+HISTORY_REVISIONS, HISTORY_KEYS = 100, 10
 
 
 def draw(rng: Random) -> Settings:
@@ -257,7 +257,7 @@ class SteadyLoad:
         waiting, started_s = len(self._history), self._kernel.now
         bound_s = self._bounds.catch_up_s(self._rows(), waiting)
         while waiting:
-            response = await self._next(stream, bound_s)
+            response = await self._next(stream, 1.01 * bound_s)
             self._check("catch-up", member, started_s, bound_s)
             waiting -= len(response.events)
         stream.close()
