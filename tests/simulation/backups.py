@@ -24,7 +24,7 @@ def check(sim: Simulation, call: Call, messages: list[rpc.SnapshotResponse]) -> 
     path.write_bytes(data)
     with open_database(path) as database:
         index = int.from_bytes(database.get(b"meta", b"consistent_index"), "big")
-        leases = {int.from_bytes(key, "big") for key, _ in _rows(database, b"lease")}
+        leases = {int.from_bytes(key, "big", signed=True) for key, _ in _rows(database, b"lease")}
         keys = {}
         for _, value in _rows(database, b"key"):
             kv = KeyValue.FromString(value)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 from dataclasses import dataclass
-from functools import partial
 from random import Random
 from typing import TYPE_CHECKING, Any
 
@@ -13,8 +12,7 @@ from kvorum.client.calls.connection import Connection
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raft_auth_pb2 import InternalAuthenticateRequest
-from kvorum.server.api.member import MemberApi
-from tests.simulation import backups, responses
+from tests.simulation import backups
 from tests.simulation.calls import Connections, Stream, Unanswered, method_named
 from tests.simulation.machine import Machine
 
@@ -22,7 +20,7 @@ if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
 
 TIMEOUT_S = 10.0
-LOGIN_ERRORS = ("invalid auth token", "user name is empty")
+LOGIN_ERRORS = ("invalid auth token", "user name is empty", "revision of auth store is old")
 LARGE_RESPONSES = ("KV/Range", "KV/Txn", "KV/RangeStream")
 NARROW_WINDOWS = (300, 4_000)
 """HTTP/2 windows of a slow client: a response of ordinary size then waits in the member."""
@@ -54,6 +52,7 @@ class Client:
         self.sim = sim
         self.name = name
         self.user = user
+        self.password = b"secret"
         self.token: bytes | None = None
         self.timeout_s = TIMEOUT_S
         self.rng: Random = sim.kernel.rng(name)
@@ -68,20 +67,22 @@ class Client:
         machine = machine or self.rng.choice(sim.members() or sim.machines)
         user = self.user if self.token else b""
         call = Call(machine, method, request, user, self.token, sim.kernel.now, sim.oracle.index)
+        visit = sim.responses.begin(call)
         sim.kernel.note(self.name, "->", machine, method, request)
         try:
             response = await self._send(call)
         except (WireError, Unanswered) as error:
             sim.kernel.note(self.name, "<-", machine, method, "failed:", str(error))
             if isinstance(error, WireError):
-                responses.check_error(sim, call, error)
+                sim.responses.check_error(visit, error)
             if str(error).endswith(LOGIN_ERRORS) and method != "Auth/Authenticate":
                 await self.log_in(machine)
             raise
-        if isinstance(response, list):
-            return self._checked_messages(call, response)
+        if method == "Maintenance/Snapshot":
+            backups.check(sim, call, response)
+            response = rpc.SnapshotResponse()
         sim.kernel.note(self.name, "<-", machine, method, response)
-        responses.check_response(sim, call, response)
+        sim.responses.check(visit, response)
         sim.oracle.leases.on_response(call, response)
         return response
 
@@ -91,7 +92,7 @@ class Client:
             return await self.call(method, request, machine)
 
     async def log_in(self, machine: Machine) -> None:
-        login = InternalAuthenticateRequest(name=self.user, password=b"secret")
+        login = InternalAuthenticateRequest(name=self.user, password=self.password)
         self.token = None
         if response := await self.attempt("Auth/Authenticate", login, machine):
             self.token = response.token.encode()
@@ -100,14 +101,8 @@ class Client:
         """Start a streaming RPC, whose messages the caller checks. Raises Unanswered."""
         is_slow = self.sim.is_eventful and self.rng.random() < 0.5
         connection = await self._connect(machine, is_slow * self.rng.choice(NARROW_WINDOWS))
+        self.sim.responses.access.hold(self.token, machine)
         return Stream(connection, method_named(method), None, _metadata(self.token), None)
-
-    def _checked_messages(self, call: Call, messages: list[Any]) -> Any:
-        self.sim.kernel.note(self.name, "<-", call.machine, call.method, len(messages), "messages")
-        if call.method != "Maintenance/Snapshot":
-            return messages
-        backups.check(self.sim, call, messages)
-        return rpc.SnapshotResponse()
 
     async def _connect(self, machine: Machine, window_bytes: int) -> Connection:
         """Dial only a member that serves: waiting for one that starts would waste the run."""
@@ -156,15 +151,6 @@ class Client:
             return messages
         (response,) = messages
         return response
-
-    async def api_of(self, server: Any, token: bytes | None) -> MemberApi:
-        """Bind the API to a token, as `rpc.grpc.auth` does."""
-        callers = server.callers
-        if not callers.users.enabled:
-            return server.api
-        if not callers.caller(token, b"").is_known and callers.is_to_come(token):
-            await callers.wait_linearizable()
-        return callers.api(partial(callers.caller, token, b""))
 
 
 def _metadata(token: bytes | None) -> tuple[tuple[str, str], ...]:

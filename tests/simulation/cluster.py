@@ -13,6 +13,7 @@ import tempfile
 from collections import Counter
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
+from dataclasses import replace
 from functools import partial
 from math import inf
 from pathlib import Path
@@ -36,6 +37,7 @@ from tests.simulation.network import Impairment, Network
 from tests.simulation.oracle import Oracle
 from tests.simulation.peers import Peers
 from tests.simulation.quorum import Configurations
+from tests.simulation.responses import Responses
 from tests.simulation.settings import Settings
 
 RECOVERY_S = 90.0
@@ -74,7 +76,9 @@ class Simulation:
         self.peers = Peers(self)
         self.is_powered = True
         """It is also the host of the clients."""
-        self.oracle = Oracle(self.kernel, settings.voters, Leases(self), LEARNERS_MAX)
+        self.config = Config(**self.options)
+        self.oracle = Oracle(self.kernel, settings.voters, Leases(self), self.config)
+        self.responses = Responses(self)
         self.machines: list[Machine] = []
         self.member_ids: dict[Machine, int] = {}
         self.configurations = Configurations()
@@ -208,6 +212,8 @@ class Simulation:
         self.member_ids[observed] = server.member_id
         self.configurations.note(observed)
         oracle.check_state(name, server)
+        hub = server.state.hub
+        hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
         bounds.MemberBounds(self, observed)
         durability = Durability(observed)
 

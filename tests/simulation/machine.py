@@ -71,7 +71,6 @@ class Machine:
         self.has_started = self.has_joined = False
         self.is_serving = self.is_removed = False
         self.holds = self.power_losses = 0
-        self.client_connections: dict[object, Callable[[], object]] = {}
         self.troubled_until_s = 0.0
         self.heard_s: dict[Machine, float] = {}
         self._errors_at_start = 0
@@ -152,16 +151,10 @@ class Machine:
         if self.process is None:
             return
         self.process.kill()
-        self.close_clients()
+        self.is_serving = False
         self._sim.graveyard.append((self.server, self.loop))
         self.process = self.loop = self.server = None
         self.kernel.after(RESTART_S, self.start)
-
-    def close_clients(self) -> None:
-        self.is_serving = False
-        connections, self.client_connections = self.client_connections, {}
-        for close in connections.values():
-            close()
 
     # In the process.
 
@@ -199,6 +192,10 @@ class Machine:
     def _config(self) -> Config:
         sim = self._sim
         peers = sim.members() if self._joins else sim.machines[: sim.settings.voters]
+        urls = {one: (one.url,) for one in (*peers, self)}
+        for member in sim.oracle.model.now.attributes.values() if self._joins else ():
+            if (other := sim.network.machines[member.peer_urls[0]]) is not self:
+                urls[other] = member.peer_urls  # which an operator may have changed
         return Config(
             name=self.name,
             data_dir=self.disk.root / "data",
@@ -206,9 +203,7 @@ class Machine:
             initial_advertise_peer_urls=(self.url,),
             listen_client_urls=(self.client_url,),
             advertise_client_urls=(self.client_url,),
-            initial_cluster=",".join(
-                f"{one.name}={one.url}" for one in dict.fromkeys((*peers, self))
-            ),
+            initial_cluster=",".join(f"{one.name}={url}" for one in urls for url in urls[one]),
             initial_cluster_state="existing" if self._joins else "new",
             **sim.options | {"emulated_version": self.version},
         )
@@ -272,7 +267,7 @@ def install(patches: Patches, kernel: Kernel, observe: Callable[[Machine], None]
             kernel.thread.process.host.is_serving = True
 
         async def stop(self) -> None:
-            kernel.thread.process.host.close_clients()
+            kernel.thread.process.host.is_serving = False
             await super().stop()
 
     for name, value in {

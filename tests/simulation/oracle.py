@@ -5,57 +5,116 @@ That order is the linearization. Every member's state and every response is chec
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any
+from collections import defaultdict
+from dataclasses import dataclass, field
+from math import inf
+from typing import TYPE_CHECKING, Any, NamedTuple
 
-from kvorum.mvcc.requests import apply_range
 from kvorum.proto import entries
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.server.server import EtcdServer
-from kvorum.storage.buckets import META, STORAGE_VERSION
+from tests.simulation import divergence
 from tests.simulation.kernel import Kernel
 from tests.simulation.leases import Leases
-from tests.simulation.model import Model, Rejected, Summary, read
+from tests.simulation.model import Model, Summary
+from tests.simulation.model_keys import Rejected
+from tests.simulation.situations import situation
 from tests.simulation.timeline import describe
 
-UNIQUE_KINDS = ("put", "delete_range", "txn", "lease_grant")
-"""No client sends the same request of these kinds twice, so its bytes identify it."""
-ALL_KEYS = rpc.RangeRequest(key=b"\0", range_end=b"\xff")
+if TYPE_CHECKING:
+    from kvorum.config.config import Config
+
+COUNTED_KINDS = ("put", "delete_range", "txn", "lease_grant")
+"""A member proposes no request of these kinds by itself, so each entry needs a client's call."""
+OPERATOR_ID = 7
+"""The member ID in the alarms that an operator raises."""
+ENTRIES_PER_COMPARISON = 40
+STALE_ENTRY = situation("a change of users or roles overtakes a write")
+REUSED_LEASE = situation("a lease's ID is granted again")
 
 
-@dataclass
-class Outcome:
+class Outcome(NamedTuple):
     index: int
+    request: Any
+    user: bytes
     response: Any
     """The model's response, or the `Rejected` error."""
 
 
+@dataclass
+class Fate:
+    """What became of equal requests. Only the calls of `Client` are counted."""
+
+    outcomes: list[Outcome] = field(default_factory=list)
+    applied: int = 0
+    sent: int = 0
+    succeeded: int = 0
+    failed: int = 0
+    """The calls that a client was told have had no effect."""
+
+
+class Login(NamedTuple):
+    user: bytes
+    index: int
+    applied_s: float
+
+
+@dataclass
+class Seen:
+    """What the oracle has seen of one member, across its restarts."""
+
+    loaded_index: int = 0
+    """The highest at which it has loaded a database. It knows no earlier login."""
+    loaded_s: float = 0.0
+    compared: tuple[int, bool] = (0, False)
+    """The index, and whether a compaction was under way, at the last full comparison."""
+    login_applied_s: dict[int, float] = field(default_factory=dict)
+    """By the index of the login."""
+
+
 class Oracle:
     """Attributes:
-    log, states: the entries and the model after each, by index.
-    failed: the requests that a client was told have had no effect.
+    log, states, applied_s: the entries, the model after each, and its time, by index.
+    logins: by the letters of the simple token.
     elected_s: when the leader of each term was elected.
     """
 
-    def __init__(self, kernel: Kernel, voters: int, leases: Leases, learners_max: int) -> None:
-        self.model = Model()
+    def __init__(self, kernel: Kernel, voters: int, leases: Leases, config: Config) -> None:
+        self.model = Model(config)
         self.log: list[Entry] = [Entry()]
         self.states: list[Summary] = [self.model.now]
-        self.outcomes: dict[tuple[str, bytes], Outcome] = {}
-        self.failed: set[tuple[str, bytes]] = set()
+        self.applied_s = [0.0]
+        self.logins: dict[bytes, Login] = {}
+        self.seen: dict[str, Seen] = defaultdict(Seen)
         self.leases = leases
-        self.term_started_s = 0.0
+        self.term_started_s = self.reconfigured_s = 0.0
         self.elected_s: dict[int, float] = {}
         self.fewest_voters = self._first_voters = voters
+        self._fates: dict[tuple[str, bytes], Fate] = defaultdict(Fate)
+        self._proposals: set[bytes] = set()
+        self._login_indexes: set[int] = set()
+        self._granted: set[int] = set()
+        self._size_bytes_max = 0
         self._kernel = kernel
         self._check = kernel.check
-        self._learners_max = learners_max
 
     @property
     def index(self) -> int:
         return len(self.log) - 1
+
+    def fate(self, kind: str, request: Any) -> Fate:
+        if kind in {"auth_user_add", "auth_user_change_password"}:
+            return self._fates[kind, request.name]  # its entry has a salted hash
+        return self._fates[kind, request.SerializeToString()]
+
+    def check_count(self, kind: str, request: Any) -> None:
+        fate = self.fate(kind, request)
+        if fate.sent and kind in COUNTED_KINDS:
+            name = "failed write" if fate.failed else "applied twice"
+            is_possible = fate.applied <= fate.sent - fate.failed
+            self._check(is_possible, name, lambda: describe(kind, request))
 
     def applying(self, name: str, batch: list[Entry]) -> None:
         for entry in batch:
@@ -68,58 +127,104 @@ class Oracle:
                 "state machine safety",
                 lambda: f"{name} applies {entry}, but another member applied {known}",  # noqa: B023
             )
+            if entry.index in self._login_indexes:
+                self.seen[name].login_applied_s[entry.index] = self._kernel.now
 
     def _append(self, entry: Entry) -> None:
         if entry.term != self.log[-1].term:
             self.term_started_s = self._kernel.now
         self.log.append(entry)
         if entry.type != EntryType.NORMAL:
-            self.model.reconfigure(ConfChange.decode(entry.data or b""), self._learners_max)
+            self.reconfigured_s = self._kernel.now
+            self.model.reconfigure(ConfChange.decode(entry.data or b""))
             if entry.index > self._first_voters:
                 self.fewest_voters = min(self.fewest_voters, len(self.model.now.voters))
         elif entry.data and isinstance(request := entries.decode(entry.data), InternalRaftRequest):
-            for field, value in request.ListFields():
-                if field.name not in {"header", "ID", "v2"}:
-                    self._apply(field.name, value, request.header)
-        elif entry.data and request.Path == "/0/version":
-            self.model.set_version(request.Val)
+            is_new = entry.data not in self._proposals  # each has an ID
+            self._check(is_new, "applied twice", lambda: describe(request))
+            self._proposals.add(bytes(entry.data))
+            for one, value in request.ListFields():
+                if one.name == "v2":
+                    self.model.apply_v2(value.Path, value.Val)
+                elif one.name not in {"header", "ID"}:
+                    self._apply(one.name, value, request.header)
+        elif entry.data:
+            self.model.apply_v2(request.Path, request.Val)
         self.states.append(self.model.now)
+        self.applied_s.append(self._kernel.now)
 
     def _apply(self, kind: str, request: Any, header: Any) -> None:
         try:
             response = self.model.apply(kind, request, header)
         except Rejected as rejection:
             response = rejection.with_traceback(None)
+            if 0 < header.auth_revision < self.model.now.auth.revision:
+                self._kernel.reach(STALE_ENTRY)
         is_applied = not isinstance(response, Rejected)
         shown = "entry", self.index, kind, request
         self._kernel.note("log", *shown, *(() if is_applied else ("is rejected:", response)))
-        if kind in UNIQUE_KINDS:
-            key = kind, request.SerializeToString()
-            self._check(key not in self.outcomes, "applied twice", lambda: describe(*shown))
-            self._check(
-                not (is_applied and key in self.failed), "failed write", lambda: describe(*shown)
-            )
-            self.outcomes[key] = Outcome(self.index, response)
-        if kind == "alarm":
-            self._check(request.alarm != rpc.CORRUPT, "false alarm", lambda: describe(*shown))
+        if kind == "txn" and _is_envelope(request):
+            request = request.success[0].request_txn
+            if is_applied:
+                response = response.responses[0].response_txn
+                response.ClearField("header")
+        fate = self.fate(kind, request)
+        fate.outcomes.append(Outcome(self.index, request, header.username, response))
         if is_applied:
-            self.leases.on_applied(kind, request)
+            fate.applied += 1
+            self.check_count(kind, request)
+            self._note_applied(kind, request, response)
+
+    def _note_applied(self, kind: str, request: Any, response: Any) -> None:
+        if kind == "authenticate":
+            self.logins[request.simple_token] = Login(request.name, self.index, self._kernel.now)
+            self._login_indexes.add(self.index)
+        elif kind == "alarm" and request.action == request.ACTIVATE:
+            self._check_alarm(request)
+        elif kind == "lease_grant":
+            if request.ID in self._granted:
+                self._kernel.reach(REUSED_LEASE)
+            self._granted.add(request.ID)
+            request = response  # which has the TTL that was granted
+        self.leases.on_applied(kind, request)
+
+    def _check_alarm(self, request: rpc.AlarmRequest) -> None:
+        """Sizes are sampled, and a request's cost counts too, so only half the quota is sure."""
+        size_bytes = self._size_bytes_max
+        is_full = 2 * size_bytes > (self.model.config.quota_backend_bytes or inf)
+        self._check(
+            request.memberID == OPERATOR_ID or (request.alarm == rpc.NOSPACE and is_full),
+            "false alarm",
+            lambda: describe(request, f"no database had more than {size_bytes} bytes"),
+        )
+
+    def note_size(self, server: EtcdServer) -> int:
+        size_bytes = server.state.backend.size()
+        self._size_bytes_max = max(self._size_bytes_max, size_bytes)
+        return size_bytes
 
     # Members.
 
     def check_applied(self, name: str, server: EtcdServer) -> None:
-        """Compare what is cheap to read, after each batch."""
-        state, expected = server.state, self.states[server.state.applied.index]
+        """After each batch, compare what is cheap to read. Now and then, compare everything."""
+        state, index = server.state, server.state.applied.index
+        expected = self.states[index]
         actual = state.store.revision, state.auth.revision, state.alarms.no_space
-        wanted = expected.revision, expected.auth_revision, bool(expected.alarms)
+        wanted = expected.revision, expected.auth.revision, bool(expected.alarms)
         self._check(
             actual == wanted,
             "divergence",
             lambda: (
-                f"{name} at index {state.applied.index} has the revision, auth revision"
+                f"{name} at index {index} has the revision, auth revision"
                 f" and NOSPACE {actual}, not {wanted}"
             ),
         )
+        self.note_size(server)
+        compared_index, compactions = self.seen[name].compared
+        # A comparison reads all rows, so a long history is compared less often.
+        interval = max(ENTRIES_PER_COMPARISON, (expected.revision - expected.compacted) // 4)
+        if index >= compared_index + interval or bool(state.store.compactions) != compactions:
+            self._compare(name, server)
 
     def check_term(self, name: str, server: EtcdServer) -> None:
         term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
@@ -128,30 +233,21 @@ class Oracle:
 
     def check_state(self, name: str, server: EtcdServer) -> None:
         """Compare the whole state, as it was loaded from disk or from a snapshot."""
-        state, index = server.state, server.state.applied.index
+        index, seen = server.state.applied.index, self.seen[name]
         self._check(index <= self.index, "divergence", lambda: f"{name} is at index {index}")
+        seen.loaded_index, seen.loaded_s = max(seen.loaded_index, index), self._kernel.now
+        self._compare(name, server)
         self.check_applied(name, server)
-        expected = self.states[index]
-        keys = self.model.keys[expected.revision]
-        members = {one.id: (one.peer_urls[0], one.is_learner) for one in state.cluster.members()}
-        stored = rpc.RangeResponse.FromString(apply_range(state.store, ALL_KEYS))
-        attached = {
-            lease_id: {key for key in keys if keys[key].lease == lease_id}
-            for lease_id in expected.leases
-        }
-        version, target = state.cluster.version, state.cluster.downgrade_target
-        storage_version = b"3.%d.0" % expected.version if (expected.version or 0) >= 6 else None
-        for subject, actual, wanted in (
-            ("keys", stored, read(keys, ALL_KEYS)),
-            ("compact revision", max(state.store.compact_revision, 0), expected.compacted),
-            ("leases", {one.id: set(one.keys or ()) for one in state.lessor.leases()}, attached),
-            ("members", members, expected.members),
-            ("voters", sorted(server._snapshotter.conf_state.voters), sorted(expected.voters)),
-            ("auth", state.auth.enabled, expected.auth_enabled),
-            ("cluster version", version and version.minor, expected.version),
-            ("storage version", state.backend.get(META, STORAGE_VERSION), storage_version),
-            ("downgrade target", target and target.minor, expected.downgrade_target),
-        ):
+
+    def _compare(self, name: str, server: EtcdServer) -> None:
+        index = server.state.applied.index
+        self.seen[name].compared = index, bool(server.state.store.compactions)
+        for subject, actual, wanted in divergence.compare(server, self.model, self.states[index]):
             if actual != wanted:
                 detail = f"{name} at index {index} has the {subject} {actual}, not {wanted}"
                 self._check(False, "divergence", detail.__str__)
+
+
+def _is_envelope(txn: rpc.TxnRequest) -> bool:
+    """A member wraps a client's transaction in another, if etcd versions would differ on it."""
+    return not txn.compare and len(txn.success) == 1 and txn.success[0].HasField("request_txn")

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
 from typing import Any
 
 from tests.simulation import limits
 
+_JWT = f"jwt,sign-method=HS256,priv-key={Path(__file__).with_name('situations.py')}"
+"""Any file serves as the secret."""
 OPTIONS = {
     "snapshot_count": (1, 5, 20, 100, 1_000),
     "snapshot_catchup_entries": (1, 5, 50),
@@ -30,6 +33,9 @@ OPTIONS = {
     "kvorum_nospace_auto_recovery": (True, False),
     "auto_compaction_retention": ("0", "0", "5s"),
     "downgrade_check_time_s": (0, 1, 1, 5),
+    "max_txn_ops": (6, 128, 128),
+    "auth_token": ("simple", "simple", f"{_JWT},ttl=5s", f"{_JWT},ttl=1h"),
+    "auth_token_ttl": (2, 300),
     "max_request_bytes": (1_500, 1_500_000, 1_500_000),
     "emulated_version": ("3.5", "3.6", "3.6", "3.7"),
 }
@@ -41,6 +47,8 @@ class Settings:
     options: dict[str, Any] = field(default_factory=dict)
     constants: dict[str, Any] = field(default_factory=dict)
     segment_bytes: int = 64_000
+    fragment_bytes: int = 2_000_000
+    """The size of a watch's fragments, which no option can make small."""
     network_latency_s: float = 0.0005
     window_bytes: int = 4 * 1024 * 1024
     """How far a TCP sender may be ahead of the reader."""
@@ -64,6 +72,7 @@ def draw_settings(rng: Random) -> Settings:
         voters=rng.choice((1, 3, 3, 3, 5, 5)),
         options=options,
         constants=limits.draw(rng),
+        fragment_bytes=rng.choice((100, 2_000)),
         segment_bytes=rng.choice((2_000, 16_000, 64_000)),
         network_latency_s=rng.choice((0.0001, 0.001, 0.02)),
         disk_latency_s=rng.choice((0.0001, 0.002, 0.02)),

@@ -1,156 +1,146 @@
-"""A watch that resumes on another member, and checks that its events are complete and in order."""
+"""A client that watches a range, and resumes on another member. `watches` checks what it gets."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
-from typing import Any
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING
 
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.kv_pb2 import Event
-from tests.simulation.client import Client
+from tests.simulation.client import Client, Unanswered
+from tests.simulation.generator import Generator
 from tests.simulation.machine import Machine
-from tests.simulation.model import is_within
-from tests.simulation.timeline import describe
+from tests.simulation.watches import Watch, Watches
+
+if TYPE_CHECKING:
+    from tests.simulation.calls import Stream
+
+WATCHES_MAX = 12
+"""On one stream."""
+
+
+def watch_request(requests: Generator, ids: list[int]) -> rpc.WatchRequest:
+    """Return a random request for a stream whose watches have these IDs."""
+    rng = requests.rng
+    if requests.flip(0.15):
+        return rpc.WatchRequest(progress_request={})
+    if ids and requests.flip(0.25 if len(ids) < WATCHES_MAX else 1):
+        return rpc.WatchRequest(cancel_request={"watch_id": rng.choice([*ids, 99])})
+    fixed: dict[str, object] = {}
+    if requests.flip(0.3):  # equal watches form a group
+        fixed |= {"key": b"k", "range_end": b"l"}
+    if requests.flip(0.4):
+        future = requests.model.now.revision + rng.randint(1, 5)
+        fixed["start_revision"] = future if requests.flip(0.2) else requests.revision()
+    return rpc.WatchRequest(create_request=requests.message(rpc.WatchCreateRequest, **fixed))
 
 
 class Watcher:
-    """Attributes:
-    next_revision: the first revision that it has not received; 0 until it is created.
+    """Args:
+    start_revision: 0 starts at the member's next one.
+    machine: the only member that it uses. By default it changes now and then.
+    others: makes the requests of further watches, which come and go on the same stream.
     """
 
-    def __init__(self, client: Client, key: bytes, range_end: bytes) -> None:
+    def __init__(
+        self,
+        client: Client,
+        key: bytes,
+        range_end: bytes,
+        start_revision: int = 0,
+        machine: Machine | None = None,
+        *,
+        others: Generator | None = None,
+    ) -> None:
         self.client = client
-        self.next_revision = 0
         self._sim, self._rng = client.sim, client.rng
-        self._model = client.sim.oracle.model
-        self._request = rpc.WatchCreateRequest(
-            key=key, range_end=range_end, prev_kv=self._rng.random() < 0.5, progress_notify=True
-        )
+        self._machine, self._others = machine, others
         self._stall_rate = self._rng.choice((0, 0.05, 0.5))
-        self._stream: Any = None
+        request = rpc.WatchCreateRequest(
+            key=key,
+            range_end=range_end,
+            start_revision=start_revision,
+            prev_kv=self._rng.random() < 0.5,
+            fragment=self._rng.random() < 0.5,
+            progress_notify=True,
+        )
+        self._watch = Watch(self._sim.oracle.model, request)
+        self._watches: Watches | None = None
+
+    @property
+    def next_revision(self) -> int:
+        """The first revision that it has not received; 0 until that is known."""
+        return self._watch.next_revision
 
     def missing(self, revision: int) -> list[Event]:
-        """Return the events up to `revision` that it has not received."""
-        history = self._model.events[self.next_revision : revision + 1]
-        return [one for events in history for one in events if is_within(one.kv.key, self._request)]
+        """Return the events up to `revision` that it, or one of its other watches, still lacks."""
+        known = self._watches.by_id.values() if self._watches else ()
+        others = (one for one in known if not one.has_ended and one is not self._watch)
+        return [event for one in (self._watch, *others) for event in one.owed(revision)]
 
     async def run(self) -> None:
+        sim, rng = self._sim, self._rng
         while True:
-            machine = self._rng.choice(self._sim.members() or self._sim.machines)
-            if machine.is_serving:
-                await self._watch(machine)
-            if self._sim.is_eventful and self._rng.random() < 0.3:
-                self.next_revision = self._rng.randint(0, self._model.now.revision)
-            await asyncio.sleep(self._rng.random())
+            machine = self._machine or rng.choice(sim.members() or sim.machines)
+            with suppress(Unanswered):
+                if sim.oracle.model.now.auth.enabled and not self.client.token:
+                    await self.client.log_in(machine)
+                with closing(await self.client.open("Watch/Watch", machine)) as stream:
+                    await self._use(stream, machine)
+            if sim.is_eventful and rng.random() < 0.3:
+                self._watch.next_revision = rng.randint(0, sim.oracle.model.now.revision)
+            await asyncio.sleep(rng.random())
 
-    async def _watch(self, machine: Machine) -> None:
-        own, loop, closed = asyncio.get_running_loop(), machine.loop, asyncio.Event()
-        self._close = machine.client_connections[self] = lambda: own.call_soon(closed.set)
-        self._is_refused = False
-        task = loop.create_task(self._serve(machine))
-        timer = own.call_later(self._rng.uniform(1, 15), closed.set)
+    async def _use(self, stream: Stream, machine: Machine) -> None:
+        watches = self._watches = Watches(self._sim, machine, self.client.token)
+        create = rpc.WatchRequest(create_request=self._watch.request)
+        create.create_request.start_revision = self.next_revision
+        self._watch = self._send(stream, create)
+        reader = self._sim.spawn(self._read(stream, watches, machine))
         try:
-            await closed.wait()
+            await self._write(stream, watches, machine, reader)
         finally:
-            loop.call_soon(task.cancel)
-        timer.cancel()
-        machine.client_connections.pop(self, None)
-        self._stream = None
-        if self._is_refused:
-            await self.client.log_in(machine)
+            reader.cancel()
+            self._watches = None
 
-    # On the member's event loop.
+    def _send(self, stream: Stream, request: rpc.WatchRequest) -> Watch | None:
+        self._sim.kernel.note(self.client.name, "-> watch", request)
+        stream.send(request)
+        return self._watches.sending(request)
 
-    async def _serve(self, machine: Machine) -> None:
+    async def _write(
+        self, stream: Stream, watches: Watches, machine: Machine, reader: asyncio.Task[None]
+    ) -> None:
+        """A calm client stays, so that a watcher that is stuck does not get a second chance."""
+        sim, rng = self._sim, self._rng
+        end_s = sim.kernel.now + rng.uniform(1, 15)
+        while not reader.done() and machine in sim.members():
+            if sim.is_eventful and sim.kernel.now > end_s:
+                return
+            if sim.is_eventful and self._others:
+                for _ in range(rng.choice((1, 1, 4))):
+                    ids = [
+                        number for number, one in watches.by_id.items() if one is not self._watch
+                    ]
+                    self._send(stream, watch_request(self._others, ids))
+            elif sim.is_eventful and rng.random() < 0.5:
+                self._send(stream, rpc.WatchRequest(progress_request={}))
+            await asyncio.wait([reader], timeout=rng.uniform(0, 2))
+
+    async def _read(self, stream: Stream, watches: Watches, machine: Machine) -> None:
+        sim, rng = self._sim, self._rng
         try:
-            api = await self.client.api_of(machine.server, self.client.token)
-        except WireError:
+            while not self._watch.has_ended and (response := await stream.receive()) is not None:
+                sim.kernel.note(self.client.name, "<-", machine, "watch", response)
+                watches.check(response)
+                if response.cancel_reason.startswith("rpc error") and rng.random() < 0.5:
+                    self.client.token = None  # it logs in for its next stream
+                if sim.is_eventful and rng.random() < self._stall_rate / len(watches.by_id or [0]):
+                    await asyncio.sleep(rng.uniform(0, 3))
+        except WireError as error:
+            sim.kernel.note(self.client.name, "<-", machine, "watch failed:", str(error))
+            watches.check_error(error)
+        except Unanswered:
             return
-        if self not in machine.client_connections:
-            return
-        sink = _Sink(self, machine)
-        sink.stream = self._stream = stream = api.new_watch_stream(sink)
-        try:
-            self._request.start_revision = self.next_revision
-            self._sim.kernel.note(
-                self.client.name, "->", machine, "watch", f"from revision {self.next_revision}"
-            )
-            stream.handle(rpc.WatchRequest(create_request=self._request))
-            while True:
-                await asyncio.sleep(self._rng.uniform(0, 4))
-                stream.handle(rpc.WatchRequest(progress_request={}))
-        finally:
-            stream.close()
-
-    def receive(self, sink: _Sink, response: rpc.WatchResponse) -> bool:
-        if sink.stream is not self._stream:
-            return True
-        self._sim.kernel.note(self.client.name, "<-", sink.machine, "watch", response)
-        self._check(response)
-        if self._sim.is_eventful and self._rng.random() < self._stall_rate:
-            stall_s = self._rng.uniform(0, 3)
-            self._sim.kernel.note(self.client.name, f"stops reading for {stall_s:.2f} s")
-            asyncio.get_running_loop().call_later(stall_s, sink.stream.writable)
-            return False
-        return True
-
-    def _check(self, response: rpc.WatchResponse) -> None:
-        check, first = self._sim.kernel.check, self.next_revision
-        if response.compact_revision:
-            is_right = first < response.compact_revision <= self._model.now.compacted
-            check(is_right, "watch", lambda: f"revision {first} is not compacted")
-            self.next_revision = response.compact_revision
-            self._stream = None
-            self._close()
-        elif response.canceled:
-            self._is_refused = True
-            self._stream = None
-            self._close()
-        elif response.created:
-            self.next_revision = first or response.header.revision + 1
-        else:
-            events = response.events
-            last = events[-1].kv.mod_revision if events else response.header.revision
-            expected = [one for one in self.missing(last) if not self._is_dropped(one, events)]
-            check(
-                len(events) == len(expected) and all(map(self._matches, events, expected)),
-                "watch",
-                lambda: (
-                    f"{self.client.name} got the revisions {_revisions(events)}, and expected"
-                    f" {_revisions(expected)}:\n{describe(*expected)}"
-                ),
-            )
-            self.next_revision = max(first, last + 1)
-
-    def _is_dropped(self, expected: Event, events: Sequence[Event]) -> bool:
-        return (
-            self._model.may_run_3_4
-            and expected.type == Event.DELETE
-            and expected.kv.mod_revision <= self._model.now.compacted
-            and all(one.kv != expected.kv for one in events)
-        )
-
-    def _matches(self, event: Event, expected: Event) -> bool:
-        if not event.HasField("prev_kv") and (
-            not self._request.prev_kv or event.kv.mod_revision <= self._model.now.compacted
-        ):
-            return (event.type, event.kv) == (expected.type, expected.kv)
-        return event == expected
-
-
-def _revisions(events: Sequence[Event]) -> list[int]:
-    return [one.kv.mod_revision for one in events]
-
-
-class _Sink:
-    def __init__(self, watcher: Watcher, machine: Machine) -> None:
-        self.watcher, self.machine = watcher, machine
-        self.stream: Any = None
-
-    def send(self, message: bytes) -> bool:
-        return self.watcher.receive(self, rpc.WatchResponse.FromString(message))
-
-    def send_parts(self, parts: Sequence[bytes]) -> bool:
-        return self.send(b"".join(parts))
