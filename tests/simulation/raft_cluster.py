@@ -16,13 +16,14 @@ from kvorum.proto.raftpb import (
     ConfChangeType,
     ConfChangeV2,
     ConfState,
+    Entry,
     Message,
     MessageType,
     Snapshot,
     SnapshotMetadata,
 )
 from kvorum.raft import Config, MemoryStorage, PeerNotFoundError, ProposalDroppedError
-from tests.simulation.raft_checks import Checks
+from tests.simulation.raft_checks import BOOTSTRAP_TERM, RaftHistory
 from tests.simulation.raft_member import Member
 
 ELECTION_TICKS = 5
@@ -39,7 +40,8 @@ class RaftCluster:
 
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
-        self.checks = Checks()
+        self.history = RaftHistory()
+        self.history.bootstrap([Entry(term=BOOTSTRAP_TERM, index=1)])
         self.network: list[Message] = []
         self.cut: set[tuple[int, int]] = set()
         self.stopped: set[int] = set()
@@ -55,7 +57,7 @@ class RaftCluster:
         start = None
         if id_ in self._founders:
             start = Snapshot(b"", SnapshotMetadata(ConfState(voters=self._founders), 1, 1))
-        return Member(self._config(id_), start, self.rng, self.checks)
+        return Member(self._config(id_), start, self.rng, self.history)
 
     def _config(self, id_: int) -> Config:
         rng = self.rng
@@ -132,7 +134,6 @@ class RaftCluster:
     def read(self) -> None:
         self._count += 1
         context = b"read-%d" % self._count
-        self.checks.read_asked(context)
         self._on(self._any, lambda member: member.node.read_index(context))
 
     def change_members(self) -> None:
@@ -222,8 +223,6 @@ class RaftCluster:
             if len(self.network) > IN_FLIGHT_MAX:
                 self._lose(self.network.pop(self.rng.randrange(len(self.network))))
             self.network.append(message)
-        if member.up:
-            self.checks.observe(member.node)
 
     def _lose(self, message: Message) -> None:
         sender = self.members[message.from_]

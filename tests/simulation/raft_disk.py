@@ -17,6 +17,7 @@ from kvorum.raft import NO_LIMIT, MemoryStorage
 from kvorum.wal import WalContents, WalSnapshot
 from kvorum.wal.reader import ContentsCollector
 from kvorum.wal.records import ENTRY, METADATA, SNAPSHOT, STATE
+from tests.simulation.raft_checks import Stored
 
 Record = tuple[int, bytes]
 
@@ -63,6 +64,7 @@ class Disk:
 
     Attributes:
         visible: what the core reads.
+        durable: the least that a crash leaves.
         kills: the next sync kills the member.
     """
 
@@ -76,6 +78,7 @@ class Disk:
         if start is not None:
             self._write_state(HardState(commit=start.metadata.index))
             self._write_snapshot(start)
+        self.durable = Stored.of(self.visible)
 
     def write(self, write: Write, *, sync: bool) -> None:
         """Persist a write, starting with a leader's snapshot.
@@ -96,6 +99,8 @@ class Disk:
         if write.snapshot is not None:
             self.visible.apply_snapshot(write.snapshot)
         self.visible.append(write.entries)
+        if self._synced == len(self._written):
+            self.durable = Stored.of(self.visible)
 
     def compact(self, index: int, state: ConfState, keep: int) -> None:
         """Snapshot the state machine, and drop what is more than `keep` entries behind it.
@@ -135,7 +140,7 @@ class Disk:
         self._synced = len(self._written)
         if whole:
             assert _log(found) == _log(self.visible), "a restart changes the log"
-        self.visible = found
+        self.visible, self.durable = found, Stored.of(found)
 
     def _read(self) -> LiveStorage:
         records = [one for one in self._written if not isinstance(one, Snapshot)]

@@ -21,30 +21,26 @@ from kvorum.raft import (
     APPLY_THREAD,
     ConfChangeError,
     Config,
-    RawNode,
-    Ready,
     StateRole,
-    TraceEvent,
-    TraceKind,
 )
-from tests.simulation.raft_checks import Checks
+from tests.simulation.raft_checks import RaftHistory
 from tests.simulation.raft_disk import Disk, KilledError, Write
+from tests.simulation.raft_observer import ObservedNode
 
 
 class Member:
     """One member, up or down."""
 
-    def __init__(self, config: Config, start: Snapshot | None, rng: Random, checks: Checks) -> None:
+    def __init__(self, config: Config, start: Snapshot | None, rng: Random, history: RaftHistory) -> None:
         self._template = config
         self._rng = rng
-        self._checks = checks
+        self._history = history
         self.id = config.id
         self.disk = Disk(start, rng)
-        self.up = False
-        self.incarnation = 0
+        self.up = self._has_crashed = False
         self.conf_state = ConfState()
         self.applied = 0
-        self.node: RawNode
+        self.node: ObservedNode
         self.append_work: list[Message] = []
         self.apply_work: list[Message] = []
         self.outbox: list[Message] = []
@@ -56,21 +52,14 @@ class Member:
         metadata = storage.stored_snapshot.metadata
         self.applied, self.conf_state = metadata.index, metadata.conf_state
         config = {name: getattr(self._template, name) for name in Config.__slots__}
-        config |= {"storage": storage, "applied": metadata.index, "trace": self._trace}
-        self.node = RawNode(Config(**config))
+        config |= {"storage": storage, "applied": metadata.index, "is_restart": self._has_crashed}
+        self.node = ObservedNode(Config(**config), self._history, lambda: self.disk.durable)
         self.up = True
-        self.incarnation += 1
 
     def crash(self) -> None:
         self.disk.crash()
         self.append_work, self.apply_work, self.outbox = [], [], []
-        self.up = False
-
-    def _trace(self, event: TraceEvent) -> None:
-        if event.kind is TraceKind.BECAME_LEADER:
-            stored_term = self.disk.visible.initial_state()[0].term
-            assert stored_term == event.term, f"{self.id} could win term {event.term} twice"
-            self._checks.became_leader(self.node)
+        self.up, self._has_crashed = False, True
 
     # -- work ----------------------------------------------------------------------------
 
@@ -83,8 +72,6 @@ class Member:
                 self._work_classic()
         except KilledError:
             self.crash()
-        else:
-            self._checks.observe(self.node)
 
     def settle(self) -> None:
         """Run all pending jobs."""
@@ -95,11 +82,10 @@ class Member:
         if not self.node.has_ready():
             return
         ready = self.node.ready()
-        self._on_read_index(ready)
         early = [message for message in ready.messages if message.type in _LEADERS_OWN]
-        self.outbox += early
+        self._send(early)
         self._write(Write(ready.hard_state, ready.entries, ready.snapshot), ready.must_sync)
-        self.outbox += [message for message in ready.messages if message.type not in _LEADERS_OWN]
+        self._send([message for message in ready.messages if message.type not in _LEADERS_OWN])
         self._apply(ready.committed_entries)
         self.node.advance(ready)
 
@@ -116,14 +102,13 @@ class Member:
 
     def _take_ready(self) -> None:
         ready = self.node.ready()
-        self._on_read_index(ready)
         for message in ready.messages:
             if message.to == APPEND_THREAD:
                 self.append_work.append(message)
             elif message.to == APPLY_THREAD:
                 self.apply_work.append(message)
             else:
-                self.outbox.append(message)
+                self._send([message])
 
     def _append_thread(self) -> None:
         work = self.append_work.pop(0)
@@ -146,17 +131,14 @@ class Member:
             if response.to == self.id:
                 self.node.step(response)
             else:
-                self.outbox.append(response)
+                self._send([response])
+
+    def _send(self, messages: list[Message]) -> None:
+        for message in messages:
+            self._history.check_sent(self.id, message)
+        self.outbox += messages
 
     def _write(self, write: Write, sync: bool) -> None:
-        if write.entries:
-            first = write.entries[0].index
-            before = (
-                write.snapshot.metadata.term
-                if write.snapshot is not None
-                else self.disk.visible.term(first - 1)
-            )
-            self._checks.stored(write.entries, before)
         self.disk.write(write, sync=sync)
         if write.snapshot is not None:
             metadata = write.snapshot.metadata
@@ -167,7 +149,6 @@ class Member:
             if entry.index <= self.applied:
                 continue  # a snapshot came in between
             assert entry.index == self.applied + 1, (self.id, entry, self.applied)
-            self._checks.apply(self.id, entry)
             self.applied = entry.index
             if entry.type != EntryType.NORMAL:
                 self._apply_change(entry)
@@ -179,10 +160,6 @@ class Member:
             self.conf_state = self.node.apply_conf_change(kind.decode(entry.data or b""))
         except ConfChangeError:
             return  # cannot be made, on any member
-
-    def _on_read_index(self, ready: Ready) -> None:
-        for read in ready.read_states:
-            self._checks.read_answered(read.context, read.index)
 
     def snapshot(self) -> None:
         """Snapshot the state machine and drop most of the log behind it."""

@@ -18,10 +18,10 @@ from kvorum.raft import (
     MalformedMessageError,
     PeerNotFoundError,
     ProposalDroppedError,
-    RawNode,
 )
 from tests.simulation.raft_cluster import RaftCluster
 from tests.simulation.raft_member import Member
+from tests.simulation.raft_observer import ObservedNode
 
 UNKNOWN = 9
 """Neither a type nor a transition of a configuration change."""
@@ -82,13 +82,13 @@ class RoughCluster(RaftCluster):
         return message
 
 
-def _promised(node: RawNode) -> tuple[object, ...]:
+def _promised(node: ObservedNode) -> tuple[object, ...]:
     raft, log = node.raft, node.raft.log
     return log.last_index, log.last_term, log.committed, raft.tracker.config, len(raft.read_states)
 
 
 def run(cluster: RaftCluster) -> None:
-    """`raft_checks` checks figure 3 of the Raft paper and linearizable reads at each step."""
+    """`raft_observer` checks each step. In the end the cluster has to make progress."""
     cluster.run_with_faults(steps=3_000)
     for _ in range(4):
         cluster.run_without_faults(ticks=25)
