@@ -25,9 +25,9 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, limits, machine, meter, read_back, seams, situations
+from tests.simulation import bounds, limits, machine, meter, seams, situations
 from tests.simulation.client import Client
-from tests.simulation.durability import Durability
+from tests.simulation.durability import Disks
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.leases import Leases
 from tests.simulation.links import Links, Outbox
@@ -79,6 +79,7 @@ class Simulation:
         self.config = Config(**self.options)
         self.oracle = Oracle(self.kernel, settings.voters, Leases(self), self.config)
         self.responses = Responses(self)
+        self.disks = Disks(self)
         self.machines: list[Machine] = []
         self.member_ids: dict[Machine, int] = {}
         self.configurations = Configurations()
@@ -127,6 +128,7 @@ class Simulation:
         meter.forget_earlier_runs(patches)
         if self.settings.step_s:
             meter.install(patches)
+        self.disks.install(patches)
         seams.install(patches, self.kernel, self.network)
         machine.install(patches, self.kernel, self._observe)
         self.oracle.leases.install(patches)
@@ -161,8 +163,7 @@ class Simulation:
         self.kernel.fail(error)
 
     def note_log(self, member: Machine, message: str) -> None:
-        if message == "saved the key index":
-            read_back.check_saved_index(member, self.oracle.model)
+        self.disks.of[member].on_log(message)
         if message in situations.LOGGED:
             self.kernel.reach(situations.LOGGED[message], member)
         else:
@@ -181,13 +182,14 @@ class Simulation:
 
     def _observe(self, observed: Machine) -> None:
         server, name, oracle = observed.server, observed.name, self.oracle
-        node = server.node
+        node, durability = server.node, self.disks.of[observed]
         apply, restore, role_changed = node._apply, node._restore, node._role_changed
 
         def checked_apply(batch: list[Any]) -> None:
             with self.kernel.unmetered():
                 oracle.applying(name, batch)
             apply(batch)
+            durability.check_voters()
             self.configurations.note(observed)
             with self.kernel.unmetered():
                 oracle.check_applied(name, server)
@@ -215,22 +217,22 @@ class Simulation:
         hub = server.state.hub
         hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
         bounds.MemberBounds(self, observed)
-        durability = Durability(observed)
+        durability.observe()
 
         def check_sent(message: Message) -> None:
-            durability.check(message)
+            durability.check_sent(message)
             if message.type == MessageType.PROP:
                 oracle.leases.check_forwarded(name, message.entries)
 
         observed.on_send = check_sent
         observed.outbox = Outbox(self, observed)
-        read_back.observe_wal(observed)
 
     # The cluster.
 
     def add_machine(self, *, joins: bool = True) -> Machine:
         added = Machine(self, len(self.machines) + 1, joins=joins)
         self.machines.append(added)
+        self.disks.add(added)
         self.network.connect(added)
         return added
 

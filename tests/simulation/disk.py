@@ -1,35 +1,66 @@
-"""A machine's disk: real files, and a record of what fsync has made durable in them."""
+"""A machine's disk: real files, and a record of what fsync has made durable in them.
+
+A power loss keeps, of each file, any of the sectors written since its fsync. Of each directory it
+keeps the changes since its fsync up to some point, whatever happens to other directories.
+"""
 
 from __future__ import annotations
 
 import errno
 import os
 import shutil
+import stat
 from collections.abc import Callable
 from pathlib import Path
-from typing import Any
+from random import Random
+from typing import TYPE_CHECKING, Any
 
 import lmdb
 
 from kvorum.storage.lmdb_file import is_lmdb
 from tests.simulation.kernel import Kernel, around
 
+if TYPE_CHECKING:
+    from tests.simulation.seams import Patches
+
 SECTOR_BYTES = 512
-Listing = dict[str, "_Inode | None"]
+Listing = dict[str, "Inode | None"]
 """A directory's entries. None is a subdirectory."""
+Image = dict[str, bytes | None]
+"""The files of a disk, by their paths below its root. None is a directory."""
+Watcher = Callable[[str, str], object]
+"""Called with an action and a file's name. It may kill the process.
+
+The actions are "fsync" just before one takes effect, and "fsynced", "rename", "unlink" and
+"truncate" just after.
+"""
+_CLEAN = (1 << 62, 0)
 
 
-class _Inode:
-    """A file, kept open: after a power loss, one that was deleted may be back."""
+class Inode:
+    """A file, kept open: after a power loss, one that was deleted may be back.
+
+    Attributes:
+        dirty: the range that `pwrite` and `ftruncate` have changed since the last fsync.
+        dropped: sectors that a failed fsync marked clean. They reach the disk only if rewritten.
+        changes, fsyncs: count the changes of `dirty`, and the fsyncs that have begun.
+        version: the number of the fsync that `durable` is from.
+    """
 
     def __init__(self, path: str) -> None:
         self.fd = os.open(path, os.O_RDONLY)
-        self.durable = b""
+        self.name = os.path.basename(os.path.realpath(path))
+        self.durable = bytearray()
+        self.dirty = _CLEAN
         self.dropped: set[int] = set()
-        """Sectors that a failed fsync marked clean. They reach the disk only if written again."""
+        self.changes = self.fsyncs = self.version = 0
 
     def read(self) -> bytes:
         return os.pread(self.fd, os.fstat(self.fd).st_size, 0)
+
+    def touch(self, start: int, stop: int) -> None:
+        self.dirty = min(start, self.dirty[0]), max(stop, self.dirty[1])
+        self.changes += 1
 
 
 class Disk:
@@ -38,69 +69,101 @@ class Disk:
     is_stalled: no fsync completes.
     is_full: whatever needs a new block fails.
     error_rate: the share of fsyncs that fail.
-    on_fsync: called before and after each fsync takes effect; it may kill the process.
     errors: counts the injected errors.
     """
 
-    def __init__(self, kernel: Kernel, root: Path, latency_s: float) -> None:
+    def __init__(
+        self, kernel: Kernel, root: Path, latency_s: float, sector_bytes: int = SECTOR_BYTES
+    ) -> None:
         root.mkdir()
         self.root = root
         self.latency_s = latency_s
+        self.sector_bytes = sector_bytes
         self.is_stalled = False
         self.is_full = False
         self.error_rate = 0.0
-        self.on_fsync: Callable[[], object] = lambda: None
         self.errors = 0
+        self.watchers: list[Watcher] = []
+        self._root = str(root)
         self._kernel = kernel
         self._rng = kernel.rng(f"{root.name}/disk")
-        self._inodes: dict[int, _Inode] = {}
-        self._listings: dict[str, Listing] = {}
+        self._inodes: dict[int, Inode] = {}
+        self._listings: dict[str, list[Listing]] = {}
 
     # System calls, on a simulated thread.
 
     def fsync(self, fd: int) -> None:
-        path = f"/proc/self/fd/{fd}"
-        if os.path.isdir(path):
+        status, path = os.fstat(fd), f"/proc/self/fd/{fd}"
+        if stat.S_ISDIR(status.st_mode):
             self._fsync_directory(os.readlink(path))
         else:
-            self.fsync_file(self.inode(path))
+            self.fsync_file(self.inode(status.st_ino, path))
 
-    def fsync_file(self, inode: _Inode) -> None:
-        content = inode.read()  # later writes are not covered
+    def fsync_file(self, inode: Inode) -> None:
+        size, durable, sector = os.fstat(inode.fd).st_size, inode.durable, self.sector_bytes
+        # Only segments are written by nothing but `pwrite`. Later writes are not covered.
+        start, stop = inode.dirty if inode.name.endswith(".wal") else (0, size)
+        start = min(start, size) // sector * sector
+        content = os.pread(inode.fd, max(min(stop, size) - start, 0), start)
+        inode.fsyncs += 1
+        number, changes = inode.fsyncs, inode.changes
         try:
-            self._wait(grows=len(content) > len(inode.durable))
+            self._wait(inode.name, grows=size > len(durable))
         except OSError:
-            if inode.durable and not is_lmdb(inode.durable):
-                inode.dropped.update(_differing(inode.durable, content))
+            if durable and not is_lmdb(durable):
+                inode.dropped.update(self._differing(durable, inode.read()))
             raise
-        inode.durable = _mixed(content, inode.durable, inode.dropped) if inode.dropped else content
-        self.on_fsync()
+        if number > inode.version:
+            inode.version = number
+            kept = {one: self._sector(durable, one) for one in inode.dropped}
+            durable += bytes(max(size - len(durable), 0))
+            durable[start : start + len(content)] = content
+            self._put_back(durable, kept, size)
+        if changes == inode.changes:
+            inode.dirty = _CLEAN
+        self._tell("fsynced", inode.name)
 
     def _fsync_directory(self, path: str) -> None:
-        listing = self._list(path)
-        self._wait(grows=False)
-        self._listings[path] = listing
-        self.on_fsync()
+        listing, name = self._note_listing(path), os.path.basename(path)
+        self._wait(name, grows=False)
+        listings = self._listings[path]
+        del listings[: next((n for n, one in enumerate(listings) if one is listing), 0)]
+        self._tell("fsynced", name)
 
-    def _wait(self, *, grows: bool) -> None:
+    def _wait(self, name: str, *, grows: bool) -> None:
         kernel = self._kernel
         kernel.thread.sleep(around(self._rng, self.latency_s))
         while self.is_stalled:
             kernel.thread.sleep(0.05)
-        self.on_fsync()
+        self._tell("fsync", name)
         if grows:
             self.allocate()
         if self.error_rate and self._rng.random() < self.error_rate:
             self._raise(errno.EIO)
 
     def pwrite(self, fd: int, data: bytes, offset: int) -> int:
-        stat = os.fstat(fd)
-        if offset + len(data) > stat.st_size:
+        status, stop = os.fstat(fd), offset + len(data)
+        if stop > status.st_size:
             self.allocate()
-        if (inode := self._inodes.get(stat.st_ino)) and inode.dropped:
-            last = offset + len(data) - 1
-            inode.dropped -= set(range(offset // SECTOR_BYTES, last // SECTOR_BYTES + 1))
+        inode = self.inode(status.st_ino, f"/proc/self/fd/{fd}")
+        inode.touch(offset, stop)
+        if inode.dropped and data:
+            sector = self.sector_bytes
+            inode.dropped -= set(range(offset // sector, (stop - 1) // sector + 1))
         return os.pwrite(fd, data, offset)
+
+    def truncated(self, fd: int, size: int) -> None:
+        inode = self.inode(os.fstat(fd).st_ino, f"/proc/self/fd/{fd}")
+        inode.touch(size, max(size, len(inode.durable)))
+        inode.dropped = {one for one in inode.dropped if (one + 1) * self.sector_bytes <= size}
+        self._tell("truncate", inode.name)
+
+    def changed(self, action: str, path: str) -> None:
+        """Record that a file was deleted, or renamed to `path`."""
+        if path.startswith(self._root) and not path.endswith("-lock"):
+            directory, name = os.path.split(path)
+            self._note_listing(directory)
+            self._tell(action, name)
 
     def allocate(self) -> None:
         if self.is_full:
@@ -110,54 +173,113 @@ class Disk:
         self.errors += 1
         raise OSError(number, os.strerror(number))
 
-    def inode(self, path: str) -> _Inode:
-        number = os.stat(path).st_ino
+    def _tell(self, action: str, name: str) -> None:
+        for watcher in tuple(self.watchers):
+            watcher(action, name)
+
+    def inode(self, number: int, path: str) -> Inode:
         if number not in self._inodes:
-            self._inodes[number] = _Inode(path)
+            self._inodes[number] = Inode(path)
         return self._inodes[number]
 
     def _list(self, directory: str) -> Listing:
-        entries = sorted(os.scandir(directory), key=lambda entry: entry.name)
-        kept = (entry for entry in entries if not entry.name.endswith("-lock"))
-        return {entry.name: None if entry.is_dir() else self.inode(entry.path) for entry in kept}
+        listing: Listing = {}
+        for entry in sorted(os.scandir(directory), key=lambda entry: entry.name):
+            if entry.is_dir():
+                listing[entry.name] = None
+            elif not entry.name.endswith("-lock"):
+                inode = listing[entry.name] = self.inode(entry.inode(), entry.path)
+                inode.name = entry.name
+        return listing
 
-    # Faults.
+    def _note_listing(self, directory: str) -> Listing:
+        listings, listing = self._listings.setdefault(directory, [{}]), self._list(directory)
+        if listing != listings[-1]:
+            listings.append(listing)
+        return listings[-1]
 
-    def lose_power(self) -> None:
-        """Keep what is durable, and a random part of the rest. No process may be left."""
-        image = self._image(str(self.root))
-        self.close()
-        shutil.rmtree(self.root)
-        for path, content in image.items():
-            if content is None:
-                os.mkdir(path, 0o700)
-            else:
-                Path(path).write_bytes(content)
-                self.inode(path).durable = content
-        self._listings = {path: self._list(path) for path in image if image[path] is None}
+    # What a power loss may leave.
 
-    def _image(self, directory: str) -> dict[str, bytes | None]:
-        listing = self._listings.get(directory, {})
-        if self._rng.random() < 0.3:
-            listing = self._list(directory)
-        image: dict[str, bytes | None] = {directory: None}
+    def listings(self, directory: str) -> list[Listing]:
+        """Return a directory below the root as it is durable, and after each later change."""
+        path = self._root
+        for name in directory.split("/"):
+            if name not in self._listings.get(path, [{}])[0]:
+                return [{}]
+            path = f"{path}/{name}"
+        return self._listings.get(path, [{}])
+
+    def image(self, rng: Random | None = None, directory: str = "") -> Image:
+        """Return what is durable, and with `rng` a random part of the rest."""
+        path = self._root + directory
+        listings = self._listings.get(path, [{}])
+        listing = listings[0]
+        if rng is not None and rng.random() < 0.6:
+            listing = rng.choice([*listings[1:], self._list(path)])
+        image: Image = {}
         for name, inode in listing.items():
-            path = f"{directory}/{name}"
-            image |= self._image(path) if inode is None else {path: self._survivor(inode)}
+            below = f"{directory}/{name}"
+            if inode is None:
+                image |= {below: None} | self.image(rng, below)
+            else:
+                image[below] = self._survivor(inode, rng) if rng else bytes(inode.durable)
         return image
 
-    def _survivor(self, inode: _Inode) -> bytes:
-        old, new = inode.durable, inode.read()
-        if old == new or self._rng.random() < 0.5:
+    def _survivor(self, inode: Inode, rng: Random) -> bytes:
+        old, new = bytes(inode.durable), inode.read()
+        if old == new or rng.random() < 0.25:
             return old
-        if is_lmdb(old):
-            return new  # its commits are atomic; tests/robustness/power_loss tears its pages
-        changed = _differing(old, new)
-        if self._rng.random() < 0.5:
-            lost = set(changed[self._rng.randint(0, len(changed)) :])
+        if is_lmdb(old):  # its commits are atomic; tests/robustness/power_loss tears its pages
+            return rng.choice((old, new))
+        changed, kind = self._differing(old, new), rng.random()
+        if kind < 0.5:
+            lost = changed[rng.randint(0, len(changed)) :]
+        elif kind < 0.75:
+            lost = rng.sample(changed, min(1, len(changed)))
         else:
-            lost = {sector for sector in changed if self._rng.random() < 0.5}
-        return _mixed(new, old, lost | inode.dropped)
+            lost = [one for one in changed if rng.random() < 0.5]
+        size = len(new)
+        if size > len(old) and rng.random() < 0.3:  # a file's size is written apart from its data
+            size = max(len(old), rng.randint(0, size) // self.sector_bytes * self.sector_bytes)
+        mixed = bytearray(new)
+        self._put_back(
+            mixed, {one: self._sector(old, one) for one in {*lost, *inode.dropped}}, size
+        )
+        return bytes(mixed)
+
+    def _sector(self, content: bytes, number: int) -> bytes:
+        size = self.sector_bytes
+        return content[number * size : (number + 1) * size].ljust(size, b"\0")
+
+    def _differing(self, old: bytes, new: bytes) -> list[int]:
+        size, old = self.sector_bytes, old[: len(new)].ljust(len(new), b"\0")
+        starts = range(0, len(new), size)
+        return [at // size for at in starts if old[at : at + size] != new[at : at + size]]
+
+    def _put_back(self, content: bytearray, sectors: dict[int, bytes], size: int) -> None:
+        for number, sector in sectors.items():
+            if (start := number * self.sector_bytes) < size:
+                content[start : start + len(sector)] = sector
+        del content[size:]
+
+    # Faults. No process may be left.
+
+    def lose_power(self) -> None:
+        self.load(self.image(self._rng))
+
+    def load(self, image: Image) -> None:
+        """Replace the disk's content with an image, all of it durable."""
+        self.close()
+        shutil.rmtree(self.root)
+        directories = [self._root + path for path in ("", *image) if image.get(path) is None]
+        for directory in directories:
+            os.mkdir(directory, 0o700)
+        for below, content in image.items():
+            if content is not None:
+                path = self._root + below
+                Path(path).write_bytes(content)
+                self.inode(os.stat(path).st_ino, path).durable += content
+        self._listings = {path: [self._list(path)] for path in directories}
 
     def close(self) -> None:
         for inode in self._inodes.values():
@@ -165,21 +287,23 @@ class Disk:
         self._inodes.clear()
 
 
-def _sector(content: bytes, number: int) -> bytes:
-    return content[number * SECTOR_BYTES : (number + 1) * SECTOR_BYTES].ljust(SECTOR_BYTES, b"\0")
+def install(patches: Patches, kernel: Kernel) -> None:
+    """Tell the disks of deletions, renames and truncations. `pathlib` calls `os` itself."""
 
+    def observe(name: str, tell: Callable[..., object]) -> None:
+        call = getattr(os, name)
 
-def _differing(old: bytes, new: bytes) -> list[int]:
-    sectors = range(-(-len(new) // SECTOR_BYTES))
-    return [number for number in sectors if _sector(old, number) != _sector(new, number)]
+        def observed(*arguments: Any, **options: Any) -> None:
+            call(*arguments, **options)
+            if disk := kernel.thread and getattr(kernel.thread.process.host, "disk", None):
+                tell(disk, *arguments)
 
+        patches.set(os, name, observed)
 
-def _mixed(new: bytes, old: bytes, old_sectors: set[int]) -> bytes:
-    mixed = bytearray(new)
-    for number in old_sectors:
-        if number * SECTOR_BYTES < len(new):
-            mixed[number * SECTOR_BYTES : (number + 1) * SECTOR_BYTES] = _sector(old, number)
-    return bytes(mixed[: len(new)])
+    observe("unlink", lambda disk, path: disk.changed("unlink", os.fspath(path)))
+    observe("ftruncate", Disk.truncated)
+    for name in ("rename", "replace"):
+        observe(name, lambda disk, _, path: disk.changed("rename", os.fspath(path)))
 
 
 class Lmdb:
@@ -194,7 +318,9 @@ class Lmdb:
         self._disk: Disk = process.host.disk
         self._syncs = sync
         self._environment = lmdb.open(path, sync=False, **options)
-        self._inode = None if options.get("readonly") else self._disk.inode(path)
+        self._inode = (
+            None if options.get("readonly") else self._disk.inode(os.stat(path).st_ino, path)
+        )
         process.resources[self] = self._environment.close
 
     def __getattr__(self, name: str) -> Any:

@@ -11,6 +11,7 @@ from random import Random
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
+from tests.simulation import disk_faults
 from tests.simulation.cluster import Simulation
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment
@@ -22,6 +23,7 @@ KINDS = {
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
     **dict.fromkeys(("reset", "cut_clients"), 0.6),
+    **dict.fromkeys(("torn_write", "lying_disk"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -145,28 +147,24 @@ class _Faults:
         victim.kill(power_loss=power_loss)
         self._kernel.after(self._rng.choice((0.01, 1)), victim.start)
 
-    @contextmanager
-    def crash_at_fsync(self) -> Iterator[None]:
-        """Crash just before or after an fsync: any, or one of those after a rare event."""
-        victim, left = self._victim, self._rng.randint(1, 16)
-        is_armed = self._rng.random() < 0.3
+    def crash_at_fsync(self) -> AbstractContextManager[None]:
+        """Crash a member at a rare step of its disk, such as one within a snapshot."""
+        of = self._sim.disks.of
+        return disk_faults.crash_at_step(
+            self._sim, self._all, self._rng, lambda one, *_: of[one].rarity / 8, self._crash
+        )
 
-        def on_log(message: str) -> None:
-            nonlocal is_armed
-            is_armed |= any(
-                word in message for word in ("snapshot", "defrag", "starting", "compact")
-            )
+    def torn_write(self) -> AbstractContextManager[None]:
+        return disk_faults.crash_at_step(
+            self._sim, [self._victim], self._rng, disk_faults.is_wal_write, self._crash
+        )
 
-        def on_fsync() -> None:
-            nonlocal left
-            left -= is_armed
-            if left == 0:
-                self._kernel.after(0, self._crash, victim)
-                self._kernel.thread.sleep(1e-6)
+    def lying_disk(self) -> AbstractContextManager[None]:
+        def stop(victim: Machine) -> None:
+            victim.kill(power_loss=True)
+            disk_faults.lie(self._sim, victim, self._rng)
 
-        victim.on_log, victim.disk.on_fsync = on_log, on_fsync
-        yield
-        victim.disk.on_fsync = lambda: None
+        return self._down([self._victim], stop)
 
     @contextmanager
     def crash_at_message(self) -> Iterator[None]:

@@ -268,7 +268,8 @@ class Thread:
         self.is_done = True
         self.process.busy_until_s = self.process.now_s()
         self.process.threads.pop(self, None)
-        self._joiners.notify()
+        if self.kernel.thread is self:  # and not `unwind`
+            self._joiners.notify()
 
     def unwind(self) -> None:
         """Free its stack, once the simulation is over."""

@@ -127,6 +127,7 @@ SHRUNK = {
     "storage.online_defrag.CHUNK_ROWS": (2,),
     "wal.batch_decoder.RUN_BYTES": (200,),
     "wal.disposal.STEP_BYTES": (700,),
+    "wal.torn_write.SECTOR_BYTES": (64,),
     "wal.writer.FILL_BYTES": (1_024,),
 }
 """A run uses about half of them."""

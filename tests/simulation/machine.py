@@ -18,10 +18,11 @@ from kvorum.cluster.versions import DowngradeError
 from kvorum.config.config import Config
 from kvorum.embed import member as embed
 from kvorum.embed.listeners import ClientServices
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Event, Logger
 from kvorum.rpc.metrics.process import GcPauses
 from kvorum.server.server import EtcdServer, RemovedError
+from tests.simulation import disk_faults
 from tests.simulation.disk import Disk
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.loop import Loop
@@ -62,7 +63,12 @@ class Machine:
         self.kernel = sim.kernel
         self.version = sim.newest_version
         self.log = Logger(self._log)
-        self.disk = Disk(sim.kernel, sim.directory / self.name, sim.settings.disk_latency_s)
+        self.disk = Disk(
+            sim.kernel,
+            sim.directory / self.name,
+            sim.settings.disk_latency_s,
+            sim.settings.sector_bytes,
+        )
         self.process: Process | None = None
         self.loop: Loop | None = None
         self.server: EtcdServer | None = None
@@ -74,7 +80,6 @@ class Machine:
         self.troubled_until_s = 0.0
         self.heard_s: dict[Machine, float] = {}
         self._errors_at_start = 0
-        self.on_log: Callable[[str], object] = lambda message: None
         self.on_send: Callable[[Any], object] = lambda message: None
         self.on_receive: Callable[[Machine, Any, float], object] = lambda *_: None
         self.worker_life_s: Callable[[], float] = lambda: inf
@@ -216,7 +221,6 @@ class Machine:
             if event.message in INTERNAL_ERRORS:
                 error = event.fields["error"]
                 self.on_uncaught(error if isinstance(error, Exception) else Exception(error))
-            self.on_log(event.message)
             self._sim.note_log(self, event.message)
 
     def _check_explained(self, error: BaseException) -> None:
@@ -236,6 +240,9 @@ class Machine:
             )
             self.kernel.check(is_too_old, "false downgrade error", lambda: f"{self.name}: {text}")
             self.version = self._sim.newest_version
+        elif isinstance(error, CorruptionError):
+            if not disk_faults.repair(self._sim, self, RESTART_S):
+                self.on_uncaught(error)
         elif not (
             self._joins and isinstance(error, ConfigError) and text.startswith(JOIN_REFUSALS)
         ):

@@ -114,11 +114,11 @@ class RaftHistory:
             if entry is not other and (other is None or _content(entry) != _content(other)):
                 self.fail("log matching", f"{who} {entry}, where the log {log} has {other}")
 
-    def bootstrap(self, entries: list[Entry]) -> None:
-        """Record the entries that each founder begins with. They count as committed."""
-        if entries and not self.committed[0]:
-            self.logs[BOOTSTRAP_TERM] += entries
-            self.committed = self._commits[0] = len(entries), BOOTSTRAP_TERM
+    def bootstrap(self, entry: Entry) -> None:
+        """Record an entry that each founder begins with. It counts as committed."""
+        if entry.index == len(self.logs[BOOTSTRAP_TERM]):
+            self.logs[BOOTSTRAP_TERM].append(entry)
+            self.committed = self._commits[0] = entry.index, BOOTSTRAP_TERM
 
     def check_storage(self, who: str, storage: MemoryStorage) -> None:
         """Check the log that a member has recovered."""
@@ -186,7 +186,9 @@ class RaftHistory:
         longest = max(before, promises, key=lambda one: (one.log_term, one.log))
         self.promises[member] = Promises(newest.term, newest.vote, longest.log, longest.log_term)
 
-    def check_kept(self, who: str, promises: Promises, stored: Stored, is_new: bool = False) -> None:
+    def check_kept(
+        self, who: str, promises: Promises, stored: Stored, is_new: bool = False
+    ) -> None:
         """Require that a member can start with all that it has promised."""
         has_vote = stored.term > promises.term or (
             stored.term == promises.term and promises.vote in {0, stored.vote}

@@ -41,7 +41,7 @@ class RaftCluster:
     def __init__(self, seed: int) -> None:
         self.rng = Random(seed)
         self.history = RaftHistory()
-        self.history.bootstrap([Entry(term=BOOTSTRAP_TERM, index=1)])
+        self.history.bootstrap(Entry(term=BOOTSTRAP_TERM, index=1))
         self.network: list[Message] = []
         self.cut: set[tuple[int, int]] = set()
         self.stopped: set[int] = set()

@@ -31,7 +31,9 @@ from tests.simulation.raft_observer import ObservedNode
 class Member:
     """One member, up or down."""
 
-    def __init__(self, config: Config, start: Snapshot | None, rng: Random, history: RaftHistory) -> None:
+    def __init__(
+        self, config: Config, start: Snapshot | None, rng: Random, history: RaftHistory
+    ) -> None:
         self._template = config
         self._rng = rng
         self._history = history

@@ -62,6 +62,11 @@ class Settings:
     drift: float = 0.0
     """The most that a member's clock is fast or slow, as a fraction."""
 
+    @property
+    def sector_bytes(self) -> int:
+        """With small sectors, nearly every write of the WAL can be torn."""
+        return self.constants.get("wal.torn_write.SECTOR_BYTES", 512)
+
 
 def draw_settings(rng: Random) -> Settings:
     options = {name: rng.choice(values) for name, values in OPTIONS.items()}

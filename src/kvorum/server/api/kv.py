@@ -31,6 +31,7 @@ from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import canonical
 from kvorum.server.scheduling.time_budget import next_turn
 from kvorum.server.workers.pool import wait_committed
+from kvorum.storage.buckets import CONSISTENT_INDEX, META, encode_u64
 
 _TxnEntry = tuple[bytes, ApplyMethod, TxnRequest, bytes]
 """The entry's bytes, its apply method, that method's argument, and the request in an envelope."""
@@ -180,10 +181,14 @@ class KvApi:
     async def _when_removed(
         self, response: asyncio.Future[bytes], done: asyncio.Future[None]
     ) -> bytes:
-        """Return a physical compaction's response once its deletions are committed."""
+        """Return a physical compaction's response once its deletions are durable."""
         result = await response
         await done
-        await wait_committed(self._state.backend, self._is_stopping)
+        backend = self._state.backend
+        await wait_committed(backend, self._is_stopping)
+        # A power loss can undo a commit until the next one has fsynced the file. So cause one.
+        backend.put(META, CONSISTENT_INDEX, encode_u64(self._state.applied.index))
+        await wait_committed(backend, self._is_stopping)
         return result
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle:
