@@ -1,4 +1,4 @@
-"""Checks a member's promises against its disk, and that a power loss always leaves it able to start.
+"""Checks a member's promises against its disk, and that it can start after any power loss.
 
 A crash exposes a missing fsync only within a few milliseconds, and only with further bad luck. So
 each change of the disk is judged at once, by the worst that a power loss could leave of it.

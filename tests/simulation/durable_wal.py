@@ -32,7 +32,7 @@ class Segment(NamedTuple):
 
 
 def frames(content: bytes, offset: int = 0, crc: int | None = None) -> Iterator[Frame]:
-    """Yield the frames from `offset`, up to the first that is missing or does not continue `crc`."""
+    """Yield the frames from `offset` that are whole and continue `crc`."""
     while length := int.from_bytes(content[offset : offset + LENGTH_BYTES - 1], "little"):
         start = offset + LENGTH_BYTES
         stop = start + length + -length % 8
@@ -109,7 +109,7 @@ class DurableWal:
         if entry.term == BOOTSTRAP_TERM:
             history.bootstrap(entry)
         if not (history.is_known(place) and history.has(last, history.at(place, entry.index - 1))):
-            # After a leader's snapshot too: a crash may keep this entry and lose the state after it.
+            # After a leader's snapshot too: a crash may keep this entry and lose the next state.
             history.fail("WAL gap", f"{self._name} writes {place} after {last}")
         if entry.index <= self.commit:
             history.fail("truncated commit", f"{self._name} writes {place} below {self.commit}")

@@ -7,6 +7,7 @@ Only damage that the formats can reveal is drawn. What they cannot is left out b
 from __future__ import annotations
 
 import re
+from itertools import pairwise
 from random import Random
 
 from tests.simulation.disk import Image
@@ -67,5 +68,5 @@ def is_revealed(content: bytes, offset: int, sector_bytes: int, *, is_last: bool
     # The last write is taken for torn if it can look so: if its part of a sector is all zeros.
     body = start + LENGTH_BYTES
     edges = [body, *range(body - body % sector_bytes + sector_bytes, stop, sector_bytes), stop]
-    parts = (content[low:high] for low, high in zip(edges, edges[1:], strict=False))
+    parts = (content[low:high] for low, high in pairwise(edges))
     return offset >= body and all(int.from_bytes(part).bit_count() > 1 for part in parts)

@@ -1,6 +1,6 @@
 """What all members of a Raft cluster have done, and the invariants that span them.
 
-The log of each term's leader is kept. By log matching, any member's log is a prefix of one of those,
+The log of each term's leader is kept. By log matching, any member's log is a prefix of one of them,
 so its last index and term name all of it. `raft_observer` checks that this stays true.
 
 Source: Raft paper, figure 3; Raft thesis 6.4 (reads).

@@ -108,10 +108,11 @@ def _sector_end(offset: int) -> int:
 def _declared_length(data: Data, start: int) -> int | None:
     """Return a record's length according to its own fields, if its header is valid.
 
-    Returns None if the header spans two sectors, since it may then be torn.
+    Returns None if the header reaches into an empty sector, since it may then be torn.
     """
     match = _HEAD.match(data, start, min(len(data), start + _HEAD_BYTES_MAX))
-    if match is None or match.end() > _sector_end(start):
+    edge = _sector_end(start)
+    if match is None or (match.end() > edge and not any(data[edge : edge + SECTOR_BYTES])):
         return None
     length = 0
     for digit in reversed(match[2]):
