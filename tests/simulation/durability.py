@@ -127,9 +127,11 @@ class Durability:
         listing = self._disk.listings(WAL)[0]
         wal.advance(listing)
         segment = segments_of(listing).get(wal.sequence)
-        if segment is None or segment.inode.durable[wal.offset :].strip(b"\0"):
+        if segment is None:
+            self._fail("WAL replay", "starts with no durable WAL")
+        if segment.inode.durable[wal.offset :].strip(b"\0"):
             # Later records could make them readable again.
-            self._fail("WAL replay", f"starts with stale bytes after {wal.offset}, or with no WAL")
+            self._fail("WAL replay", f"starts with stale bytes after {wal.offset}")
         return lambda: wal.stored
 
     def observe(self) -> None:

@@ -63,13 +63,12 @@ def test_read_without_read_index_fails_the_check(monkeypatch):
             sim.get(b"k", at=lagging)
 
 
-def test_power_loss_without_fsync_fails_a_check():
-    with Simulation(SEED, Settings(voters=1, options={"unsafe_no_fsync": True})) as sim:
+def test_member_without_fsync_fails_a_check_before_any_power_loss():
+    with (
+        Simulation(SEED, Settings(voters=1, options={"unsafe_no_fsync": True})) as sim,
+        pytest.raises(Violation, match="WAL replay"),
+    ):
         sim.put(b"k")
-        sim.crash(member := sim.leader)
-        sim.restart(member)
-        with pytest.raises(Violation):
-            sim.get(b"k")
 
 
 def add_slow_voter(sim):
