@@ -67,7 +67,7 @@ class Copy:
             self.disk = Disk(kernel, root, 0.0, self._original.sector_bytes)
             self.disk.load(image)
             image.clear()
-            options = replace(self._options, data_dir=root / "data")
+            options = replace(self._options, data_dir=root / "data", auth_token="simple")
             Loop(kernel.thread).run_until_complete(self._open(options, check))
             process.kill()
             self.disk.close()
