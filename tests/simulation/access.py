@@ -59,6 +59,7 @@ class Visit:
     token: Token | None
     process: Any
     minor: int = 0
+    leader_id: int = 0
     unix_s: float = 0.0
     idle_s: float = 0.0
     size_bytes: int = 0
@@ -88,6 +89,7 @@ class Access:
         visit = Visit(call, token, machine.process, minor_of(machine.version))
         if machine.is_serving:
             visit.minor = machine.server.options.version.minor
+            visit.leader_id = machine.server.node.leader_id()
             visit.unix_s = EPOCH_S + machine.process.monotonic()
             visit.size_bytes = sim.oracle.note_size(machine.server)
         if token and token.index:
@@ -180,6 +182,12 @@ class Access:
         except Rejected as rejection:
             return rejection.kind
         return None
+
+
+def is_administrative(method: str) -> bool:
+    """Return whether a member catches up before it checks the caller, if it can."""
+    others = ("KV/Compact", "Maintenance/Alarm", "Maintenance/MoveLeader", "Maintenance/Downgrade")
+    return method.startswith(("Auth/", "Cluster/", *others)) and method != "Cluster/MemberList"
 
 
 def _authorize(caller: Caller, method: str, request: Any, minor: int) -> None:

@@ -13,6 +13,8 @@ from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.client import Client, Unanswered
 
+TTLS_S = (2, 5, 10)
+
 
 class Contender:
     """Takes a lock or a leadership again and again, and ends it in one of several ways."""
@@ -28,6 +30,15 @@ class Contender:
             if await self._has_lease():
                 await self._contend(self._rng.choice(self._names))
             await asyncio.sleep(self._rng.expovariate(3))
+            await self._revoke_unnamed()
+
+    async def _revoke_unnamed(self) -> None:
+        """A member grants a long lease to a caller that names none. Nobody wants to wait for it."""
+        model = self._sim.oracle.model
+        for key, kv in model.keys[-1].items():
+            times = model.now.lease_times.get(kv.lease)
+            if key.startswith(b"L") and times and times.ttl_s > max(TTLS_S):
+                await self._client.attempt("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=kv.lease))
 
     async def _has_lease(self) -> bool:
         attempt = self._client.attempt
@@ -35,7 +46,7 @@ class Contender:
             await attempt("Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=self._lease))
             return True
         self._lease = self._sim.unique()
-        grant = rpc.LeaseGrantRequest(ID=self._lease, TTL=self._rng.choice((2, 5, 10)))
+        grant = rpc.LeaseGrantRequest(ID=self._lease, TTL=self._rng.choice(TTLS_S))
         return await attempt("Lease/LeaseGrant", grant) is not None
 
     def _value(self) -> bytes:
@@ -44,14 +55,15 @@ class Contender:
     async def _contend(self, name: bytes) -> None:
         sim, rng, attempt = self._sim, self._rng, self._client.attempt
         sent_index, member = sim.oracle.index, rng.choice(sim.members() or sim.machines)
+        lease = 0 if rng.random() < 0.05 else self._lease
         if rng.random() < 0.5:
-            wish = "Lock/Lock", lock.LockRequest(name=name, lease=self._lease)
+            wish = "Lock/Lock", lock.LockRequest(name=name, lease=lease)
         else:
-            fields = {"name": name, "lease": self._lease, "value": self._value()}
+            fields = {"name": name, "lease": lease, "value": self._value()}
             wish = "Election/Campaign", election.CampaignRequest(**fields)
         sent_s, granted = sim.kernel.now, await attempt(*wish, member)
         if granted is None:
-            sim.responses.queues.check_not_overlooked(name, self._lease, sent_index, sent_s)
+            sim.responses.queues.check_not_overlooked(name, lease, sent_index, sent_s)
             return
         await asyncio.sleep(rng.expovariate(5))
         if hasattr(granted, "leader"):

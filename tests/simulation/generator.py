@@ -5,13 +5,14 @@ A field's value comes from the method with its name, or else from its type.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 from typing import TYPE_CHECKING, Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
-from tests.simulation.model_auth import ROOT
+from tests.simulation.model_auth import READ, ROOT, WRITE
 from tests.simulation.model_keys import COMPARE_TARGETS, FROM_KEY
 
 if TYPE_CHECKING:
@@ -33,6 +34,7 @@ USERS = (ROOT, b"app", b"ops")
 ROLES = (b"app", b"ops", b"shared")
 PASSWORDS = (b"secret", b"other")
 NESTING_MAX = 2
+Span = tuple[bytes, bytes]
 CHANCES = {
     **dict.fromkeys(("key", "name", "user", "role", "password", "perm", "permType"), 1.0),
     **dict.fromkeys(("value", "ID", "TTL", "success", "target"), 1.0),
@@ -135,9 +137,22 @@ class Generator:
     # Values.
 
     def key(self) -> bytes:
-        return self.rng.choice(self.words.keys)
+        return self._mostly_permitted(lambda: (self.rng.choice(self.words.keys), b""))[0]
 
     def range_end(self, key: bytes) -> bytes:
+        return self._mostly_permitted(lambda: (key, self._any_range_end(key)))[1]
+
+    def _mostly_permitted(self, draw: Callable[[], Span]) -> Span:
+        """A request that is denied for two reasons would hide a missing check of either."""
+        auth, span = self.model.now.auth, draw()
+        if self.user != ROOT and auth.enabled and self.flip(0.85):
+            for _ in range(6):
+                if any(auth.permits(self.user, access, *span) for access in (READ, WRITE)):
+                    break
+                span = draw()
+        return span
+
+    def _any_range_end(self, key: bytes) -> bytes:
         other = self.key()
         ends = [FROM_KEY, key + b"\0", key + b"\xff", max(key, other) + b"\0", b"l", other]
         end = self.rng.choice(ends)

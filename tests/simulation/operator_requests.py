@@ -134,7 +134,7 @@ class Requests(ClientRequests):
                 steps.append(auth_request("RoleAdd", name=name))
             elif name != ROOT and not now.roles[name]:
                 everything = {"permType": READWRITE, "key": b"\0", "range_end": FROM_KEY}
-                permission = everything if self.flip(0.4) else self._permission()
+                permission = everything if self.flip(0.25) else self._permission()
                 steps.append(auth_request("RoleGrantPermission", name=name, perm=permission))
             has_role = name == ROOT or name in now.roles
             if has_role and name in now.users and name not in now.users[name].roles:

@@ -5,6 +5,7 @@ That order is the linearization. Every member's state and every response is chec
 
 from __future__ import annotations
 
+from bisect import bisect_left
 from collections import defaultdict
 from dataclasses import dataclass, field
 from math import inf
@@ -181,6 +182,8 @@ class Oracle:
             self._login_indexes.add(self.index)
         elif kind == "alarm" and request.action == request.ACTIVATE:
             self._check_alarm(request)
+        elif kind == "compaction" and not self.fate(kind, request).sent:
+            self._check_retention(request.revision)
         elif kind == "lease_grant":
             if request.ID in self._granted:
                 self._kernel.reach(REUSED_LEASE)
@@ -197,6 +200,15 @@ class Oracle:
             "false alarm",
             lambda: describe(request, f"no database had more than {size_bytes} bytes"),
         )
+
+    def _check_retention(self, revision: int) -> None:
+        """A periodic compaction keeps the revisions of its period, less one poll and the drift."""
+        retention = self.model.config.auto_compaction_retention
+        if retention.endswith("s") and revision > 1:
+            index = bisect_left(self.states, revision, key=lambda state: state.revision)
+            age_s = self._kernel.now - self.applied_s[index]
+            is_old = age_s >= 0.8 * float(retention.removesuffix("s"))
+            self._check(is_old, "early compaction", lambda: f"{revision} is {age_s:.2f} s old")
 
     def note_size(self, server: EtcdServer) -> int:
         size_bytes = server.state.backend.size()

@@ -129,7 +129,7 @@ def _check_convergence(sim: Simulation, workload: Workload) -> None:
     sim.run_until(lambda: not sim.oracle.model.now.leases, "all leases expire")
     revision = sim.oracle.model.now.revision
     sim.run_until(
-        lambda: not any(one.next_revision and one.missing(revision) for one in workload.watchers),
+        lambda: all(one.is_settled(revision) for one in workload.watchers),
         "the watchers get all events",
     )
     sim.run_until(lambda: downgrades.is_version_settled(sim), "the cluster version settles")

@@ -67,6 +67,14 @@ def is_quiet(sim: Simulation, since_s: float) -> bool:
     return is_whole and max(events_s) < since_s - QUIET_S
 
 
+def could_catch_up(sim: Simulation, visit: Visit) -> bool:
+    """Return whether the member has had one leader all along, and has waited for no timeout."""
+    call = visit.call
+    is_steady = visit.leader_id and sim.elected_s < call.sent_s and call.machine.is_staying
+    is_prompt = sim.kernel.now - call.sent_s < sim.config.request_timeout_s / 2
+    return bool(is_steady and is_prompt and call.machine.process is visit.process)
+
+
 def is_served_by_learner(call: Call) -> bool:
     is_range = call.method == "KV/Range" and call.request.serializable
     return is_range or call.method in {"Maintenance/Status", "Maintenance/Snapshot"}
@@ -122,6 +130,10 @@ def _is_explained_status(sim: Simulation, call: Call, error: StatusError) -> boo
     name = call.method.partition("/")[2]
     if "reopen the stream" in error.message:
         return len({one.auth.enabled for one in answers.since(sim.oracle, call.applied_index)}) > 1
+    if error.status == Code.INTERNAL and call.machine.disk.errors:
+        return True
+    if "not capable" in error.message:
+        return any(one.version == 4 for one in answers.since(sim.oracle, call.applied_index))
     if "cluster version not found" in error.message:
         server = call.machine.server
         return not (
@@ -144,12 +156,16 @@ def _denials(sim: Simulation, visit: Visit) -> Iterator[ErrorKind | None]:
         yield errors.UserEmptyError  # the member took no notice of the token
     if token and sim.responses.access.may_be_unknown(visit):
         yield errors.InvalidAuthTokenError
-    # A member that is behind catches up before it denies a request, if it can.
-    may_lag = answers.is_local(call) or call.method == "Watch/Watch"
-    if not may_lag and is_quiet(sim, call.sent_s) and call.machine in sim.members():
-        enabled = [one for one in answers.since(oracle, call.committed_index) if one.auth.enabled]
-    for state in enabled:
-        yield sim.responses.access.verdict(visit, state)
+    # A member that is behind catches up before it turns a request away. It may check again later.
+    is_local = answers.is_local(call) or call.method == "Watch/Watch"
+    may_deny = is_local or not could_catch_up(sim, visit)
+    current = oracle.states[max(call.applied_index, call.committed_index)]
+    for state in states:
+        verdict = sim.responses.access.verdict(visit, state)
+        may_deny |= verdict in {None, errors.InvalidAuthTokenError} or state is current
+        if not (may_deny and state.auth.enabled):
+            continue
+        yield verdict
         if token and not token.index and token.revision > state.auth.revision:
             yield errors.AuthOldRevisionError
         if call.method in {"Lease/LeaseTimeToLive", "Lease/LeaseLeases"}:

@@ -9,7 +9,7 @@ from kvorum import errors
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation import answers, quorum, refusals
-from tests.simulation.access import Access, Visit
+from tests.simulation.access import Access, Visit, is_administrative
 from tests.simulation.model import Summary, minor_of
 from tests.simulation.model_auth import READ, User
 from tests.simulation.model_keys import Rejected, has_put
@@ -60,7 +60,8 @@ class Responses:
     def check_error(self, visit: Visit, error: WireError) -> None:
         sim, call, error_kind = self._sim, visit.call, refusals.kind_of(error)
         kind = answers.entry_kind(call)
-        if kind and not getattr(error_kind, "maybe_done", False):  # so a client may send it again
+        is_internal = errors.status_of(error) == errors.Code.INTERNAL
+        if kind and not (is_internal or getattr(error_kind, "maybe_done", False)):
             self._oracle.fate(kind, call.request).failed += 1
             self._oracle.check_count(kind, call.request)
         self._require(refusals.is_explained(sim, visit, error), "wrong error", call, f": {error}")
@@ -89,7 +90,11 @@ class Responses:
         found = refusals.defects(self._sim, visit)
         self._require(not found, "invalid request accepted", call, found)
         states = [*answers.since(self._oracle, call.applied_index)]
-        is_permitted = any(self.access.verdict(visit, state) is None for state in states)
+        deciding = states
+        is_guarded = is_administrative(call.method) and all(one.auth.enabled for one in states)
+        if is_guarded and refusals.could_catch_up(self._sim, visit):
+            deciding = [*answers.since(self._oracle, call.committed_index)]
+        is_permitted = any(self.access.verdict(visit, state) is None for state in deciding)
         self._require(is_permitted, "unauthorized", call, f"with {visit.token}")
         if not refusals.is_served_by_learner(call):
             is_learner = all((call.machine.url, True) in one.members.values() for one in states)
@@ -121,6 +126,8 @@ class Responses:
             self.queues.check(call, response)
         elif name == "Authenticate":
             self._check_login(call, response)
+        elif name == "Status":
+            self._check_status(call, response)
         elif name == "HashKV":
             self._check_hash(call, response)
         elif service == "Auth" or name in {"Alarm", "MemberList"}:
@@ -224,6 +231,15 @@ class Responses:
             lambda state: state.auth.revision == token.revision and not self._answer(call, state),
         )
         self._require(is_right, "unauthorized login", call, f"got {token}")
+
+    def _check_status(self, call: Call, response: Any) -> None:
+        index = response.raftAppliedIndex
+        is_known = call.applied_index <= index <= min(self._oracle.index, response.raftIndex)
+        self._require(is_known, "wrong response", call, "got", response)
+        state = self._oracle.states[index]
+        alarms = [text for text in response.errors if "alarm" in text]
+        is_right = (response.header.revision, len(alarms)) == (state.revision, len(state.alarms))
+        self._require(is_right, "wrong response", call, "got", response)
 
     def _check_hash(self, call: Call, response: Any) -> None:
         revision = call.request.revision or response.hash_revision

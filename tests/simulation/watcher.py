@@ -75,10 +75,13 @@ class Watcher:
         return self._watch.next_revision
 
     def missing(self, revision: int) -> list[Event]:
-        """Return the events up to `revision` that it, or one of its other watches, still lacks."""
-        known = self._watches.by_id.values() if self._watches else ()
-        others = (one for one in known if not one.has_ended and one is not self._watch)
-        return [event for one in (self._watch, *others) for event in one.owed(revision)]
+        """Return the events up to `revision` that it has not received."""
+        return self._watch.owed(revision)
+
+    def is_settled(self, revision: int) -> bool:
+        """Return whether it has all events up to `revision`, and an answer to each request."""
+        is_behind = self.next_revision and self.missing(revision)
+        return not is_behind and (self._watches is None or self._watches.is_settled(revision))
 
     async def run(self) -> None:
         sim, rng = self._sim, self._rng
@@ -115,8 +118,8 @@ class Watcher:
     ) -> None:
         """A calm client stays, so that a watcher that is stuck does not get a second chance."""
         sim, rng = self._sim, self._rng
-        end_s = sim.kernel.now + rng.uniform(1, 15)
-        while not reader.done() and machine in sim.members():
+        end_s, process = sim.kernel.now + rng.uniform(1, 15), machine.process
+        while not reader.done() and machine in sim.members() and machine.process is process:
             if sim.is_eventful and sim.kernel.now > end_s:
                 return
             if sim.is_eventful and self._others:

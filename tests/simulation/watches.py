@@ -93,6 +93,7 @@ class Watches:
         self._cancelling: list[int] = []
         self._automatic_ids: set[int] = set()
         self._progress_requests = 0
+        self._awaits_progress = False
         self._fragmented: Watch | None = None
 
     def _applied_index(self) -> int:
@@ -104,7 +105,9 @@ class Watches:
         sim = self._sim
         if request.HasField("cancel_request"):
             self._cancelling.append(request.cancel_request.watch_id)
-        self._progress_requests += request.HasField("progress_request")
+        if request.HasField("progress_request"):
+            self._progress_requests += 1
+            self._awaits_progress = True
         if not request.HasField("create_request"):
             return None
         call = Call(
@@ -120,6 +123,13 @@ class Watches:
         watch = Watch(self._model, request.create_request)
         self._creating.append((watch, sim.responses.access.begin(call)))
         return watch
+
+    def is_settled(self, revision: int) -> bool:
+        """Return whether every request is answered, and every event up to a revision delivered."""
+        live = [one for one in self.by_id.values() if not one.has_ended]
+        has_future = any(one.next_revision > revision + 1 for one in live)  # it defers progress
+        is_waiting = self._creating or (self._awaits_progress and not has_future)
+        return not (is_waiting or any(one.owed(revision) for one in live))
 
     def check_error(self, error: errors.WireError) -> None:
         """Check an error that ends the whole stream."""
@@ -144,6 +154,7 @@ class Watches:
         elif response.watch_id == NO_ID:
             self._require(self._progress_requests, "nobody asked for", response)
             self._progress_requests -= 1
+            self._awaits_progress = False  # requests may share a response
             for one in self.by_id.values():
                 if not one.has_ended:
                     self._check_progress(one, response)

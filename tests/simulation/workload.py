@@ -21,6 +21,8 @@ from tests.simulation.watcher import Watcher
 
 AUTH_SHARE, LOCK_SHARE = 0.35, 0.2
 """Of the seeds."""
+DENSE_REQUESTS = 2_500
+"""A single member is cheap to run, so its clients send this many in haste, and of most kinds."""
 
 
 def draw_weights(rng: Random, kinds: dict[str, float], share: float) -> dict[str, float]:
@@ -45,7 +47,11 @@ class Workload:
     def __init__(self, sim: Simulation) -> None:
         self._sim, rng = sim, sim.kernel.rng("workload")
         self.is_running = True
+        is_dense = sim.settings.voters == 1 and rng.random() < 0.8
+        self._hasty_requests = is_dense * DENSE_REQUESTS
         self.weights = _draw_client_weights(rng)
+        if is_dense:
+            self.weights = draw_weights(rng, kinds.CLIENT_KINDS, 0.9) | self.weights
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
         self.words = Vocabulary(
             keys=rng.choice(KEY_SETS),
@@ -57,12 +63,12 @@ class Workload:
         self._reactor = Client(sim, "r")
         self.tasks: list[asyncio.Task[Any]] = []
         self._users = (ROOT,)
-        if rng.random() < AUTH_SHARE:
+        if rng.random() < AUTH_SHARE * (2 if is_dense else 1):
             self._start_auth(rng)
         self._start(self._send(Client(sim, "op"), self.operations, rng.choice((0.3, 2))))
         self._start_clients(rng)
         self._start_watchers(rng)
-        if rng.random() < LOCK_SHARE:
+        if rng.random() < LOCK_SHARE * (2 if is_dense else 1):
             self._start_contenders(rng)
         sim.spawn(self._start_added_members())
         if rng.random() < 0.6:
@@ -167,7 +173,10 @@ class Workload:
                     self.words.leases.append(response.ID)
                 if response is not None and rng.random() < self._reread_share:
                     self._reread(client, *request)
-            await asyncio.sleep(rng.expovariate(1 / pause_s))
+            is_served = machine is not None and machine.is_serving
+            is_hasty = self._hasty_requests > 0 and weights is not self.operations and is_served
+            self._hasty_requests -= is_hasty
+            await asyncio.sleep(rng.expovariate((10 if is_hasty else 1) / pause_s))
 
     def _learn_password(self, client: Client) -> None:
         """A user is slow to hear of its new password, and tries the old one meanwhile."""
