@@ -25,7 +25,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, limits, machine, meter, seams, situations
+from tests.simulation import bounds, guards, limits, machine, meter, seams, situations
 from tests.simulation.client import Client
 from tests.simulation.durability import Disks
 from tests.simulation.kernel import Kernel, Process, Violation
@@ -81,6 +81,7 @@ class Simulation:
         self.responses = Responses(self)
         self.disks = Disks(self)
         self.machines: list[Machine] = []
+        self.client_hosts: list[Any] = [self]
         self.member_ids: dict[Machine, int] = {}
         self.configurations = Configurations()
         self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
@@ -133,6 +134,7 @@ class Simulation:
         machine.install(patches, self.kernel, self._observe)
         self.oracle.leases.install(patches)
         self.peers.install(patches)
+        guards.install(patches, self.kernel)
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)

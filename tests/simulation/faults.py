@@ -13,6 +13,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation import disk_faults
 from tests.simulation.cluster import Simulation
+from tests.simulation.kernel import Process
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment
 from tests.simulation.workload import draw_weights
@@ -22,8 +23,8 @@ KINDS = {
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
-    **dict.fromkeys(("reset", "cut_clients"), 0.6),
     **dict.fromkeys(("torn_write", "lying_disk"), 0.6),
+    **dict.fromkeys(("reset", "cut_clients", "pause_client"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
 """The highest weight of each."""
@@ -181,9 +182,11 @@ class _Faults:
         yield
         network.on_message = lambda *_: None
 
+    def pause(self) -> AbstractContextManager[None]:
+        return self._paused(self._victim.process)
+
     @contextmanager
-    def pause(self) -> Iterator[None]:
-        process = self._victim.process
+    def _paused(self, process: Process | None) -> Iterator[None]:
         if process is not None:
             process.pauses += 1
         yield
@@ -282,10 +285,16 @@ class _Faults:
 
     def cut_clients(self) -> AbstractContextManager[None]:
         """Come between the clients and some members: requests or responses are late, or lost."""
-        clients, members = [self._sim], self._some()
+        clients = [self._rng.choice(self._sim.client_hosts)]
+        members = self._rng.choice((self._some(), self._all))
         how = self._rng.choice(({"loss": 1}, {"loss": 0.3}, {"delay_s": 0.5}))
         out, back = Impairment(clients, members, **how), Impairment(members, clients, **how)
         return self._impair(*self._rng.choice(((out, back), (out,), (back,))))
+
+    def pause_client(self) -> AbstractContextManager[None]:
+        """Pause a program that uses the client library, perhaps while it holds a lock."""
+        processes = [one.process for one in self._sim.client_hosts[1:]]
+        return self._paused(self._rng.choice(processes or [None]))
 
     @contextmanager
     def reset(self) -> Iterator[None]:

@@ -121,17 +121,17 @@ def _supersedes(later: Message, message: Message) -> bool:
 
 
 class Links:
-    """Checks each link that has been sound for longer than the transport's timeouts."""
+    """Checks each link that has been sound, or dead, for longer than the transport's timeouts."""
 
     def __init__(self, sim: Simulation) -> None:
         self._sim, self._kernel, self._network = sim, sim.kernel, sim.network
-        self._sound_since_s: dict[tuple[object, object, object], float] = {}
-        """By the sender's `Peer`, the receiver's process, and the receiver's `Peer`."""
+        self._since_s: dict[tuple[object, ...], float] = {}
+        """By a `Peer` and its member's process, and the `Peer` there while that one runs."""
         self._kernel.after(INTERVAL_S, self._round)
 
     def _round(self) -> None:
         self._kernel.after(INTERVAL_S, self._round)
-        now_s, before, self._sound_since_s = self._kernel.now, self._sound_since_s, {}
+        now_s, before, self._since_s = self._kernel.now, self._since_s, {}
         running = [one for one in self._sim.machines if self._is_sound(one)]
         for own in running:
             self._check_reports(own)
@@ -139,15 +139,25 @@ class Links:
             bound_s = 1.1 * (options.raft_read_timeout_s + options.dial_timeout_s) + SLACK_S
             for peer in own.server.transport.peers():
                 other = self._network.machines.get(peer.urls.pick())
-                if other not in running or other.server.member_id != peer.id:
-                    continue
-                key = peer, other.process, other.server.transport.peer(own.server.member_id)
-                self._sound_since_s[key] = since_s = before.get(key, now_s)
-                if now_s > max(since_s, self._troubled_s(own, other)) + bound_s:
-                    self._check_link(own, peer, other, key[2])
+                if other in running and other.server.member_id == peer.id:
+                    other_peer = other.server.transport.peer(own.server.member_id)
+                    key = peer, other.process, other_peer
+                    self._since_s[key] = since_s = before.get(key, now_s)
+                    due_s = max(since_s, self._troubled_s(own, other)) + bound_s
+                    if now_s > due_s:
+                        self._check_link(own, peer, other, other_peer, now_s - due_s)
+                elif other is not None and other.process is None:
+                    key = peer, self._last_process(other)
+                    self._since_s[key] = since_s = before.get(key, now_s)
+                    late_s = self._network.disturbed_s.get((other, own), 0)
+                    if now_s > max(since_s, own.troubled_until_s, late_s) + bound_s:
+                        self._check(not peer.is_active, f"{own} counts {other} as active")
         streams = self._sim.peers.streams
         for socket in [one for one in streams if one.is_closed]:
             del streams[socket]
+
+    def _last_process(self, machine: Machine) -> object:
+        return next((one for one in self._kernel.processes[::-1] if one.host is machine), None)
 
     def _is_sound(self, machine: Machine) -> bool:
         server = machine.server
@@ -163,13 +173,17 @@ class Links:
     def _check(self, condition: object, problem: str) -> None:
         self._kernel.check(condition, "transport", problem.__str__)
 
-    def _check_link(self, own: Machine, peer: Any, other: Machine, other_peer: Any) -> None:
+    def _check_link(
+        self, own: Machine, peer: Any, other: Machine, other_peer: Any, settled_s: float
+    ) -> None:
         if other_peer is None:
             # It has had the time to dial, and to be told.
             is_removed = other.server.raft_api.is_removed(own.server.member_id)
             self._check(not is_removed, f"{own} runs on, although {other} knows of its removal")
             return
         self._check(peer.is_active, f"{own} counts {other} as inactive")
+        active_s = (own.process.monotonic() - peer.active_since) / own.process.rate
+        self._check(active_s >= settled_s, f"{own} has lost a sound stream from {other}")
         self._check(len(peer._writers) == 2, f"{own} lacks a stream to {other}")
         for writer in peer._writers.values():
             waiting = self._sim.peers.streams[writer.socket.peer]

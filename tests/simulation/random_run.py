@@ -13,7 +13,8 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import aiming, downgrades, leaks, steady_load
+from tests.simulation import aiming, downgrades, guards, leaks, steady_load
+from tests.simulation.applications import Applications
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject, schedule
@@ -51,13 +52,14 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
     if AIMED not in skipped:
         aiming.start(sim, seconds)
     downgrades.start(sim, seconds)
+    applications = Applications(sim)
     for fault in faults:
         if fault.number not in skipped:
             schedule(sim, fault, seconds)
     sim.run(seconds + 0.001)
     if LASTING not in skipped:
         _check_majority_commits(sim)
-    _check_convergence(sim, workload)
+    _check_convergence(sim, workload, applications)
 
 
 LASTING = -1
@@ -121,11 +123,13 @@ async def _commit(sim: Simulation, broken: Collection[Machine] = ()) -> None:
         await asyncio.sleep(0.5)
 
 
-def _check_convergence(sim: Simulation, workload: Workload) -> None:
+def _check_convergence(sim: Simulation, workload: Workload, applications: Applications) -> None:
     sim.kernel.note("phase", "no more faults")
     sim.is_eventful = workload.is_running = False
     sim.run_until(lambda: all(task.done() for task in workload.tasks), "the clients finish")
     sim.wait(_commit(sim), "the cluster commits")
+    applications.finish()
+    sim.wait(guards.call_as_stranger(sim.members()[0]), "another cluster is refused")
     sim.run_until(lambda: not sim.oracle.model.now.leases, "all leases expire")
     revision = sim.oracle.model.now.revision
     sim.run_until(

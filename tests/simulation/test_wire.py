@@ -2,11 +2,15 @@
 
 import pytest
 
+from kvorum.client.calls import retry
 from kvorum.peer import msgapp
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
+from tests.simulation import holders
+from tests.simulation.applications import Applications
 from tests.simulation.calls import Unanswered
 from tests.simulation.kernel import Violation
+from tests.simulation.network import Impairment
 
 
 def test_late_failure_of_a_post_leaves_a_connected_peer_active(sim):
@@ -44,3 +48,31 @@ def test_codec_that_changes_a_message_fails_the_check(sim, monkeypatch):
     monkeypatch.setattr(msgapp, "Message", lambda *fields: Message(*fields[:-1], commit=0))
     with pytest.raises(Violation, match=r"transport: .* but reads"):
         sim.put(b"k")
+
+
+def test_lock_of_a_paused_program_passes_to_another(sim):
+    applications = Applications(sim, count=2)
+    sim.run_until(lambda: applications.holders.current, "a holder")
+    paused = applications.holders.current[0].process
+    paused.pauses += 1
+    sim.run_until(lambda: sim.kernel.reached[holders.TAKEN_OVER], "another holder")
+    paused.resume()
+    sim.is_eventful = False
+    applications.finish()
+    assert sim.kernel.reached[holders.LOST_LOCK]
+
+
+def test_library_that_repeats_a_lost_write_fails_the_check(sim, monkeypatch):
+    monkeypatch.setattr(retry, "may_be_applied", lambda _: False)
+    Applications(sim, count=3)
+    hosts = sim.client_hosts
+    sim.network.impairments.append(Impairment(sim.machines, hosts, delay_s=0.1))
+
+    def reset_connections():
+        for socket in tuple(sim.network.sockets):
+            if socket.host in hosts:
+                socket.break_off()
+        sim.run(seconds=0.5)
+
+    with pytest.raises(Violation, match="applied twice"):
+        sim.run_until(reset_connections, "a repeated write")
