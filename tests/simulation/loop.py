@@ -6,6 +6,7 @@ import asyncio
 import itertools
 from collections import deque
 from collections.abc import Callable, Coroutine
+from contextvars import Context, copy_context
 from heapq import heappop, heappush
 from math import inf
 from typing import Any
@@ -17,13 +18,32 @@ ITERATION_S = 1e-5
 """The least time between two iterations of a busy loop, in which other threads run."""
 
 
+class Handle:
+    """`asyncio.Handle` and `TimerHandle`, without their costly support for debugging."""
+
+    __slots__ = ("arguments", "callback", "context", "due_s")
+
+    def __init__(self, callback: Any, arguments: tuple[Any, ...], context: Context | None) -> None:
+        self.callback, self.arguments = callback, arguments
+        self.context = copy_context() if context is None else context
+
+    def cancel(self) -> None:
+        self.callback = self.arguments = None
+
+    def cancelled(self) -> bool:
+        return self.callback is None
+
+    def when(self) -> float:
+        return self.due_s
+
+
 class Loop(asyncio.AbstractEventLoop):
     def __init__(self, thread: Thread) -> None:
         self.thread = thread
         self.process = thread.process
         self.time = thread.process.monotonic
-        self._ready: deque[asyncio.Handle] = deque()
-        self._timers: list[tuple[float, int, asyncio.TimerHandle]] = []
+        self._ready: deque[Handle] = deque()
+        self._timers: list[tuple[float, int, Handle]] = []
         self._order = itertools.count()
         self._is_idle = False
         self._task: asyncio.Task[Any] | None = None
@@ -37,7 +57,7 @@ class Loop(asyncio.AbstractEventLoop):
             if ready:
                 thread.park(ITERATION_S + self.process.wait_for_cpu_s())
             else:
-                while timers and timers[0][2].cancelled():
+                while timers and timers[0][2].callback is None:
                     heappop(timers)
                 self._is_idle = True
                 thread.park(max(timers[0][0] - self.time(), 0) / rate + 1e-6 if timers else inf)
@@ -47,8 +67,11 @@ class Loop(asyncio.AbstractEventLoop):
                 ready.append(heappop(timers)[2])
             for _ in range(len(ready)):
                 handle = ready.popleft()
-                if not handle.cancelled():
-                    handle._run()
+                try:
+                    if handle.callback is not None:
+                        handle.context.run(handle.callback, *handle.arguments)
+                except (Exception, asyncio.CancelledError) as error:
+                    self.call_exception_handler({"exception": error})
         asyncio._set_running_loop(None)
         thread.loop = None
         return task.result()
@@ -73,7 +96,7 @@ class Loop(asyncio.AbstractEventLoop):
     # The part of the event loop's interface that the server uses.
 
     def call_soon(self, callback: Callable[..., object], *args: Any, context: Any = None) -> Any:
-        handle = asyncio.Handle(callback, args, self, context)
+        handle = Handle(callback, args, context)
         self._ready.append(handle)
         if self._is_idle:
             self._is_idle = False
@@ -83,15 +106,13 @@ class Loop(asyncio.AbstractEventLoop):
     call_soon_threadsafe = call_soon
 
     def call_at(self, when: float, callback: Any, *args: Any, context: Any = None) -> Any:
-        handle = asyncio.TimerHandle(when, callback, args, self, context)
+        handle = Handle(callback, args, context)
+        handle.due_s = when
         heappush(self._timers, (when, next(self._order), handle))
         return handle
 
     def call_later(self, delay: float, callback: Any, *args: Any, context: Any = None) -> Any:
         return self.call_at(self.time() + delay, callback, *args, context=context)
-
-    def _timer_handle_cancelled(self, handle: asyncio.TimerHandle) -> None:
-        """Leave it in the heap."""
 
     def create_future(self) -> asyncio.Future[Any]:
         return asyncio.Future(loop=self)
