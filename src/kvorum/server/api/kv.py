@@ -74,7 +74,7 @@ class KvApi:
         check_range_stream(request, self._rules)
         if not request.serializable:
             await self.wait_linearizable()
-            self._access.check(RANGE_STREAM, request)  # roles may have changed meanwhile
+        self._access.check(RANGE_STREAM, request)  # roles may have changed since the gate
         chunks = RangeChunks(self._store, request, min(self._options.max_request_bytes, STEP_BYTES))
         for chunk in chunks:
             if chunks.is_last:

@@ -1,0 +1,69 @@
+"""Requests that wait while users, roles or the state of auth change."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from kvorum.errors import UserEmptyError
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.server.interfaces.clients import Caller
+from tests.simulation.client import Client
+from tests.simulation.cluster import Simulation
+from tests.simulation.operator_requests import auth_request
+from tests.simulation.settings import Settings
+
+EVERYTHING = rpc.RangeRequest(key=b"k", range_end=b"l")
+
+
+@pytest.fixture
+def ready() -> Iterator[Simulation]:
+    """A cluster that has a root user, and whose ranges are long reads."""
+    constants = {"mvcc.requests.KEYS_AT_ONCE_MAX": 1}
+    with Simulation(1, Settings(options={"emulated_version": "3.7"}, constants=constants)) as sim:
+        sim.call(*auth_request("UserAdd", name=b"root", password=b"secret"))
+        sim.call(*auth_request("UserGrantRole", user=b"root", role=b"root"))
+        for key in (b"k1", b"k2"):
+            sim.put(key)
+        sim.settle()
+        yield sim
+
+
+def enable_and_write(sim: Simulation) -> None:
+    sim.call(*auth_request("AuthEnable"))
+    sim.wait(sim.client.log_in(sim.leader))
+    sim.put(b"k-secret")
+
+
+@pytest.mark.parametrize("method", ["KV/Range", "KV/RangeStream"])
+def test_anonymous_read_on_a_member_that_has_yet_to_enable_auth_is_denied(
+    ready: Simulation, method: str
+) -> None:
+    behind = ready.followers[0]
+    ready.cut([ready.leader], [behind])
+    enable_and_write(ready)
+
+    async def read() -> None:
+        with pytest.raises(UserEmptyError):
+            await Client(ready, "anonymous").call(method, EVERYTHING, behind)
+
+    reading = ready.spawn(read())
+    ready.run(0.05)
+    assert not behind.server.state.auth.enabled
+    ready.heal()
+    ready.run_until(reading.done, "the read ends")
+
+
+def test_serializable_range_stream_is_checked_when_it_starts_to_read(ready: Simulation) -> None:
+    """Entries may be applied between the gate and the first step of the call's task."""
+    leader = ready.leader
+    anonymous = leader.server.callers.api(lambda: Caller(b""))
+    chunks = anonymous.range_stream(rpc.RangeRequest(key=b"k-secret", serializable=True))
+    enable_and_write(ready)
+
+    async def read() -> None:
+        with pytest.raises(UserEmptyError):
+            await anext(chunks)
+
+    ready.wait(leader.call(read()))
