@@ -28,6 +28,7 @@ from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.loop import Loop
 from tests.simulation.model import minor_of
 from tests.simulation.seams import Patches
+from tests.simulation.settings import draw_own_options
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
@@ -210,7 +211,9 @@ class Machine:
             advertise_client_urls=(self.client_url,),
             initial_cluster=",".join(f"{one.name}={url}" for one in urls for url in urls[one]),
             initial_cluster_state="existing" if self._joins else "new",
-            **sim.options | {"emulated_version": self.version},
+            **sim.options
+            | draw_own_options(sim.settings, self.process.rng)
+            | {"emulated_version": self.version},
         )
 
     def _log(self, event: Event) -> None:

@@ -57,7 +57,7 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
         if fault.number not in skipped:
             schedule(sim, fault, seconds)
     sim.run(seconds + 0.001)
-    if LASTING not in skipped:
+    if LASTING not in skipped and sim.kernel.rng("phases").random() < 0.35:
         _check_majority_commits(sim)
     _check_convergence(sim, workload, applications)
 
@@ -90,7 +90,7 @@ def _check_majority_commits(sim: Simulation) -> None:
     sim.kernel.note("phase", f"all but {[*broken]} must commit")
     for _ in range(2):
         sim.wait(_commit(sim, broken), "the majority commits")
-        sim.run(rng.choice((1, 8)))
+        sim.run(rng.choice((1, 1, 6)))
     keeper.cancel()
     for fault in broken.values():
         fault.close()

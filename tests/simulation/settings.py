@@ -16,7 +16,8 @@ OPTIONS = {
     "snapshot_catchup_entries": (1, 5, 50),
     "max_wals": (1, 5),
     "max_snapshots": (1, 5),
-    "backend_batch_interval_s": (0.02, 0.1, 0.1, 0.5),
+    "backend_batch_interval_s": (0.02, 0.1, 0.1, 0.2, 0.5, 0.5),
+    "heartbeat_interval_ms": (100, 200, 200),
     "backend_batch_limit": (2, 20, 10_000),
     "compaction_batch_limit": (1, 10, 1_000),
     "compaction_sleep_interval_s": (0.01, 0.1),
@@ -39,12 +40,19 @@ OPTIONS = {
     "max_request_bytes": (1_500, 1_500_000, 1_500_000),
     "emulated_version": ("3.5", "3.6", "3.6", "3.7"),
 }
+OWN_OPTIONS = (
+    *("snapshot_count", "snapshot_catchup_entries", "max_wals", "max_snapshots"),
+    *("backend_batch_limit", "initial_election_tick_advance", "initial_corrupt_check"),
+)
+"""Those in which the members of a cluster may differ."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Settings:
     voters: int = 3
     options: dict[str, Any] = field(default_factory=dict)
+    mixes_options: bool = False
+    """Each start of a member draws its `OWN_OPTIONS`."""
     constants: dict[str, Any] = field(default_factory=dict)
     segment_bytes: int = 64_000
     fragment_bytes: int = 2_000_000
@@ -74,8 +82,9 @@ def draw_settings(rng: Random) -> Settings:
     if options["compaction_batch_limit"] == 1:  # or a compaction takes minutes
         options["compaction_sleep_interval_s"] = 0.01
     return Settings(
-        voters=rng.choice((1, 3, 3, 3, 5, 5)),
+        voters=rng.choice((1, 3, 3, 3, 3, 3, 5, 5)),
         options=options,
+        mixes_options=rng.random() < 0.3,
         constants=limits.draw(rng),
         fragment_bytes=rng.choice((100, 2_000)),
         segment_bytes=rng.choice((2_000, 16_000, 64_000)),
@@ -87,3 +96,7 @@ def draw_settings(rng: Random) -> Settings:
         window_bytes=rng.choice((4_096, 65_536, Settings.window_bytes)),
         splitting=rng.choice((0, 0.02, 0.2)),
     )
+
+
+def draw_own_options(settings: Settings, rng: Random) -> dict[str, Any]:
+    return {name: rng.choice(OPTIONS[name]) for name in OWN_OPTIONS if settings.mixes_options}
