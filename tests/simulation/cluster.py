@@ -166,7 +166,8 @@ class Simulation:
 
     def note_log(self, member: Machine, message: str) -> None:
         self.disks.of[member].on_log(message)
-        if message in situations.LOGGED:
+        # A member that starts logs the changes of the membership that it replays.
+        if message in situations.LOGGED and (member.is_serving or "member" not in message):
             self.kernel.reach(situations.LOGGED[message], member)
         else:
             self._note_event(member, re.sub(r"\w*\d\w*", "", message))

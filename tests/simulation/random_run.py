@@ -123,6 +123,24 @@ async def _commit(sim: Simulation, broken: Collection[Machine] = ()) -> None:
         await asyncio.sleep(0.5)
 
 
+async def _serve_everywhere(sim: Simulation) -> None:
+    """Have each voter log in, write, read linearizably, and ask the leader for a renewal."""
+
+    async def serve(member: Machine) -> None:
+        client = Client(sim, f"probe{sim.unique()}")
+        for method, request in (
+            ("KV/DeleteRange", lambda: rpc.DeleteRangeRequest(key=b"k-%d" % sim.unique())),
+            ("KV/Range", lambda: rpc.RangeRequest(key=b"k-")),
+            ("Lease/LeaseKeepAlive", lambda: rpc.LeaseKeepAliveRequest(ID=sim.unique())),
+        ):
+            while sim.member_ids.get(member) in sim.oracle.model.now.voters:
+                if await client.attempt(method, request(), member) is not None:
+                    break
+                await asyncio.sleep(0.2)
+
+    await asyncio.gather(*map(serve, sim.members()))
+
+
 def _check_convergence(sim: Simulation, workload: Workload, applications: Applications) -> None:
     sim.kernel.note("phase", "no more faults")
     sim.is_eventful = workload.is_running = False
@@ -130,6 +148,7 @@ def _check_convergence(sim: Simulation, workload: Workload, applications: Applic
     sim.wait(_commit(sim), "the cluster commits")
     applications.finish()
     sim.wait(guards.call_as_stranger(sim.members()[0]), "another cluster is refused")
+    sim.wait(_serve_everywhere(sim), "every voter serves")
     sim.run_until(lambda: not sim.oracle.model.now.leases, "all leases expire")
     revision = sim.oracle.model.now.revision
     sim.run_until(
