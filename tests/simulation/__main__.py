@@ -18,7 +18,7 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from tests.simulation import meter, raft_run, random_run, seams, situations, timeline
+from tests.simulation import meter, raft_run, random_run, seams, situations, sweep, timeline
 from tests.simulation.cluster import scratch_directory
 from tests.simulation.kernel import Violation
 
@@ -54,17 +54,26 @@ def _run(seed: int, skipped: Collection[int], shows: bool, root: Path, pipe: Con
     except Exception:
         pipe.send(Result(seed, "Raft core", f"Raft core: {traceback.format_exc()}"))
         return
-    sim = random_run.simulation_of(seed, root).__enter__()
+    directory = root / str(os.getpid())
+    directory.mkdir()
+    kernel = None
     try:
-        random_run.run(sim, skipped)
+        if random_run.is_sweep(seed):
+            result.reached = list(sweep.run(seed // random_run.KINDS, directory))
+        else:
+            sim = random_run.simulation_of(seed, directory).__enter__()
+            kernel = sim.kernel
+            random_run.run(sim, skipped)
     except Violation as violation:
         result.check, result.detail = violation.check, str(violation)
+        kernel = getattr(violation, "kernel", kernel)
     except Exception:
         result.check, result.detail = "simulator", traceback.format_exc()
-    result.simulated_s, result.cpu_s = sim.kernel.now, time.process_time()
-    result.reached = list(sim.kernel.reached)
-    result.timeline = list(timeline.lines(sim.kernel)) if shows else ()
-    shutil.rmtree(sim.directory)
+    result.cpu_s = time.process_time()
+    if kernel is not None:
+        result.simulated_s, result.reached = kernel.now, list(kernel.reached)
+        result.timeline = list(timeline.lines(kernel)) if shows else ()
+    shutil.rmtree(directory)
     pipe.send(result)  # and exit without cleaning up
 
 
@@ -137,7 +146,7 @@ def replay(seed: int, directory: Path) -> int:
     directory.mkdir(parents=True, exist_ok=True)
     result = run_one(seed, shows=True)
     _show(result, directory / f"{seed}.txt")
-    if result.check and result.timeline:
+    if result.check and result.timeline and random_run.plan(seed)[1]:
         count = len(random_run.plan(seed)[1]) + 2
         print(f"\nshrinking its {count} faults, which takes many runs", flush=True)
         skipped = shrink(seed, result.check)
@@ -154,7 +163,7 @@ def _show(result: Result, path: Path) -> None:
 
 def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> int:
     print(f"running seeds from {first} for {minutes:g} minutes, {jobs} at a time", flush=True)
-    started_s, count, simulated_s, cpu_s = time.monotonic(), 0, 0.0, 0.0
+    started_s, count, cpu_s = time.monotonic(), 0, 0.0
     reached: Counter[str] = Counter()
     seeds = itertools.takewhile(
         lambda _: cpu_s < 60 * minutes * jobs,
@@ -162,7 +171,6 @@ def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> i
     )
     for result in run_all(((seed, skipped) for seed in seeds), jobs):
         count += 1
-        simulated_s += result.simulated_s
         cpu_s += result.cpu_s
         reached.update(result.reached)
         if result.check:
@@ -170,7 +178,7 @@ def search(first: int, minutes: float, jobs: int, skipped: Collection[int]) -> i
             print(f"seed {result.seed} failed, after {count - 1} that passed and {took}")
             print(f"{result.detail}\nto study it: make simulate SEED={result.seed}")
             return 1
-    print(f"{count} seeds passed: {simulated_s:.0f} s simulated in {cpu_s:.0f} s of CPU time")
+    print(f"{count} seeds passed in {cpu_s:.0f} s of CPU time")
     print(*situations.table(reached), sep="\n")
     if cpu_s >= THOROUGH_CPU_S and (missed := situations.unreached(reached)):
         print("never reached:", *missed, sep="\n    ")

@@ -1,6 +1,6 @@
 """One random run. Most are faults, then a majority without any, then a healthy cluster.
 
-The other seeds run a steady load (`steady_load`).
+Of eight seeds, one runs a `steady_load` instead, and the command gives one to `sweep`.
 """
 
 from __future__ import annotations
@@ -23,16 +23,23 @@ from tests.simulation.machine import Machine
 from tests.simulation.settings import draw_settings
 from tests.simulation.workload import Workload
 
+KINDS = 8
+"""The remainder of a seed by this decides its kind."""
+
+
+def is_sweep(seed: int) -> bool:
+    return seed % KINDS == 6
+
 
 def is_steady(seed: int) -> bool:
-    return seed % 8 == 7
+    return seed % KINDS == 7
 
 
 def plan(seed: int) -> tuple[float, list[Fault]]:
     """Return how long the faults of a seed go on, and their list."""
     rng = Kernel(seed).rng("faults")
     seconds = rng.choice((10, 25, 50))
-    return seconds, [] if is_steady(seed) else draw_faults(rng, seconds)
+    return seconds, [] if is_steady(seed) or is_sweep(seed) else draw_faults(rng, seconds)
 
 
 def simulation_of(seed: int, root: Path | None = None) -> Simulation:
