@@ -273,7 +273,7 @@ def _reopen(
         )
         applied = index_of(backend.get(META, CONSISTENT_INDEX), options.wal_path)
         state = contents.hard_state
-        if not (contents.entries or start.index or state.term or options.joins):
+        if not (start.index or state.term or options.joins):
             state = _complete(initial_state, wal, contents)
         if options.force_new_cluster:
             known = None if snapshot is None else snapshot.metadata.conf_state
@@ -307,11 +307,16 @@ def _reopen(
 
 
 def _complete(initial_state: InitialState, wal: Wal, contents: WalContents) -> HardState:
-    """Write the bootstrap entries: the first start crashed after creating an empty WAL."""
+    """Write the bootstrap entries: the first start crashed before its HardState was written.
+
+    That record comes last, so a torn write may have left some of the entries.
+    """
     plan, _ = initial_state()
-    state = plan.hard_state()
-    contents.entries.extend(plan.entries())
-    wal.save(state, contents.entries, must_sync=True)
+    state, entries, count = plan.hard_state(), plan.entries(), len(contents.entries)
+    if contents.entries != entries[:count]:
+        return contents.hard_state  # they are a leader's: the member has joined a cluster
+    wal.save(state, entries[count:], must_sync=True)
+    contents.entries = entries
     return state
 
 

@@ -90,6 +90,7 @@ class ContentsCollector:
     __slots__ = (
         "_index_base",
         "_metadata",
+        "_replaced_at",
         "_snapshot_found",
         "_start_term",
         "contents",
@@ -103,6 +104,7 @@ class ContentsCollector:
         self.state: bytes | None = None
         self._index_base = start.index + 1
         self._metadata: bytes | None = None
+        self._replaced_at = 0  # a later snapshot that contradicts the entry at its index
         self._snapshot_found = False
         self._start_term = 0  # of the entry at `start`, as written so far
 
@@ -122,6 +124,8 @@ class ContentsCollector:
                 # A new leader overwrote the uncommitted entries from here on, even if this entry
                 # itself is covered by the snapshot.
                 del entries[max(place, 0) :]
+                if entry.index <= self._replaced_at:
+                    self._replaced_at = 0
                 if place >= 0:
                     entries.append(entry)
                 else:
@@ -167,6 +171,10 @@ class ContentsCollector:
             if self._start_term != start.term:
                 # A leader's snapshot, not taken from this WAL: it replaces the entries so far.
                 self.contents.entries.clear()
+                self._replaced_at = 0
+        elif start.index < snapshot.index <= self.contents.last_index:
+            if self.contents.entries[snapshot.index - self._index_base].term != snapshot.term:
+                self._replaced_at = snapshot.index
         self.written_index = max(self.written_index, snapshot.index)
 
     def check(self, directory: Path) -> None:
@@ -177,6 +185,10 @@ class ContentsCollector:
         if not self._snapshot_found:
             start = contents.start
             reason = f"wal: snapshot not found (index {start.index}, term {start.term})"
+            raise CorruptionError(directory, None, reason, ADVICE)
+        if 0 < self._replaced_at <= contents.hard_state.commit:
+            # Its entries would pass for committed, although a leader's snapshot has replaced them.
+            reason = f"the snapshot file at index {self._replaced_at} is missing or corrupt"
             raise CorruptionError(directory, None, reason, ADVICE)
         if contents.hard_state.commit > contents.last_index:
             reason = (

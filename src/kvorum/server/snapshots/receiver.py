@@ -108,11 +108,12 @@ def remove_unfinished(directory: Path, newest_index: int) -> None:
     """Delete the Raft snapshots newer than the last valid one, at startup.
 
     A crash came before the WAL recorded them as committed. Later WAL records could make one valid,
-    although its database is gone.
+    although its database is gone. So a power loss must not bring it back.
     """
     for path in directory.glob(f"{_HEX_16}-{_HEX_16}.snap"):
         if int(path.stem[17:], 16) > newest_index:
             path.unlink()
+            fsync_directory(directory)
 
 
 Replaced = Callable[[Path, Snapshot, StoredIndex | None], KeyIndex]

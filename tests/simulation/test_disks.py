@@ -1,0 +1,191 @@
+"""Power losses at chosen steps, disks that lie, and what the formats cannot reveal."""
+
+import pytest
+
+from kvorum.errors import CorruptionError
+from kvorum.proto import rpc_pb2 as rpc
+from kvorum.proto.raftpb import Entry, HardState
+from kvorum.wal import WalSnapshot, read_wal, torn_write
+from kvorum.wal.segments import list_segments
+from tests.seeds import SEED
+from tests.simulation import disk_faults, lies, sweep
+from tests.simulation.cluster import Simulation
+from tests.simulation.disk import SECTOR_BYTES
+from tests.simulation.durability import SNAP, WAL
+from tests.simulation.durable_wal import ENTRY, LENGTH_BYTES, frames
+from tests.simulation.settings import Settings
+from tests.unit.wal import logs
+
+SNAPSHOTS = Settings(options={"snapshot_count": 3, "snapshot_catchup_entries": 1})
+FIRST_SEGMENT = f"/{WAL}/{0:016x}-{0:016x}.wal"
+
+
+@pytest.mark.parametrize(
+    "operation",
+    [
+        one if one == "cut" else pytest.param(one, marks=pytest.mark.extended)
+        for one in sweep.OPERATIONS
+    ],
+)
+def test_power_loss_at_each_fsync_of_an_operation_loses_nothing(operation):
+    assert sweep.run(SEED, operation=operation, cuts_max=10**6)
+
+
+def lose_power_at(sim, victim, condition):
+    """Run until a step of the victim's disk meets a condition, and keep it down from there."""
+
+    def on_step(action, name):
+        if not victim.holds and condition(action, name):
+            sim.kernel.after(0, sim.crash, victim)
+            sim.kernel.thread.sleep(1e-6)
+
+    victim.disk.watchers.append(on_step)
+    sim.run_until(lambda: victim.holds, "the step of the disk")
+    victim.disk.watchers.remove(on_step)
+
+
+def leave_behind(sim, victim):
+    """Write until the leader's log no longer reaches a member that is cut off or down."""
+    index = sim.oracle.index
+    while sim.leader.server.node.raw.raft.log.first_index() < index + 3:
+        sim.put(b"k")
+        sim.run(0.05)
+
+
+@pytest.mark.parametrize("voters", [1, 3])
+def test_founders_whose_first_write_was_torn_form_a_cluster(voters):
+    with Simulation(SEED, Settings(voters=voters)) as sim:
+        images = {}
+        for founder in sim.machines:
+
+            def on_step(action, name, founder=founder):
+                if (action, name[-4:]) == ("fsync", ".wal") and founder not in images:
+                    segment = founder.disk.listings(WAL)[0][name].read()
+                    entry = next(one for one in frames(segment) if one.record.type == ENTRY)
+                    torn = segment[: entry.stop].ljust(len(segment), b"\0")
+                    images[founder] = founder.disk.image() | {FIRST_SEGMENT: torn}
+                    sim.kernel.thread.sleep(1e6)
+
+            founder.disk.watchers.append(on_step)
+        sim.run_until(lambda: len(images) == voters, "all founders write their entries")
+        for founder in sim.machines:
+            sim.crash(founder)
+            founder.disk.load(images[founder])
+            sim.restart(founder)
+        assert sim.put(b"k") == sim.get(b"k")
+
+
+@pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
+def test_entries_after_a_leaders_snapshot_follow_its_hard_state(sim):
+    victim = sim.followers[0]
+    sim.crash(victim)
+    leave_behind(sim, victim)
+    victim.disk.latency_s = 0.2  # so that the leader's entries queue up behind the snapshot
+    sim.restart(victim)
+    wal = sim.disks.of[victim].wal
+    while wal.stored.last <= wal.base or wal.base == (0, 0):
+        sim.put(b"k")
+        sim.run(0.1)
+    assert sim.disks.history.has(sim.disks.history.committed, wal.base)
+
+
+@pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
+def test_unfinished_snapshot_stays_deleted_after_a_second_power_loss(sim):
+    victim = sim.followers[0]
+    wal = sim.disks.of[victim].wal
+    sim.crash(victim)
+    leave_behind(sim, victim)
+    sim.restart(victim)
+    lose_power_at(sim, victim, lambda *_: wal.pending)
+    unfinished = f"{wal.pending[0][1]:016x}-{wal.pending[0][0]:016x}.snap"
+    assert unfinished in victim.disk.listings(SNAP)[0]
+    sim.restart(victim)
+    sim.run_until(lambda: victim.server, "the member opens its files", seconds=1)
+    # Its record would count as soon as the WAL commits its index.
+    assert unfinished not in victim.disk.listings(SNAP)[0]
+
+
+def test_physical_compaction_is_durable_when_it_is_acknowledged(sim):
+    sim.put(b"k")
+    sim.put(b"k")
+    member = sim.followers[0]
+    sim.call("KV/Compact", rpc.CompactionRequest(revision=3, physical=True), member)
+    image = member.disk.image()
+    sim.crash(member)
+    member.disk.load(image)
+    sim.isolate(member)
+    sim.restart(member)
+    sim.run_until(lambda: member.server, "the member opens its files")
+    assert member.server.state.store.finished_compaction() == 3
+
+
+def damage(sim, victim, change):
+    sim.crash(victim)
+    image = victim.disk.image()
+    sim.disks.of[victim].undamaged = dict(image)
+    change(image)
+    victim.disk.load(image)
+    sim.restart(victim)
+
+
+@pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
+def test_member_without_its_database_refuses_to_start_until_it_is_restored(sim):
+    victim = sim.followers[0]
+    leave_behind(sim, victim)
+    damage(sim, victim, lambda image: image.pop(f"/{SNAP}/db"))
+    sim.settle()
+    assert sim.kernel.reached[disk_faults.REFUSED_START] == 1
+
+
+def test_wal_refuses_entries_that_a_lost_snapshot_had_replaced(tmp_path):
+    with logs.create(tmp_path) as wal:
+        wal.save(HardState(1, 0, 2), logs.entries(1, 6), must_sync=True)
+        wal.save_snapshot(WalSnapshot(5, 2))
+        wal.save(HardState(2, 0, 2), [], must_sync=True)
+        assert read_wal(tmp_path, logs.START).last_index == 6  # the snapshot does not count yet
+        wal.save(HardState(2, 0, 5), [], must_sync=True)
+    assert read_wal(tmp_path, WalSnapshot(5, 2)).last_index == 5
+    with pytest.raises(CorruptionError, match="snapshot file at index 5"):
+        read_wal(tmp_path, logs.START)
+
+
+def read(directory):
+    contents = read_wal(directory, logs.START)
+    return contents.hard_state.encode(), [entry.encode() for entry in contents.entries]
+
+
+@pytest.mark.parametrize("stride", [61, pytest.param(1, marks=pytest.mark.extended)])
+def test_flipped_bit_in_a_wal_is_refused_or_harmless(tmp_path, monkeypatch, stride):
+    monkeypatch.setattr(torn_write, "SECTOR_BYTES", 64)  # so that headers cross sectors
+    batches = [([Entry(0, 2, n, bytes([n % 2]) * 11 * n)], HardState(2, 7, n)) for n in range(1, 9)]
+    path = logs.make_log(tmp_path, batches)
+    whole, right = path.read_bytes()[: logs.frame_offsets(path)[-1] + 128], read(tmp_path)
+    lengths = [8 * (frame.start + 2) for frame in frames(whole)]
+    assert any((start // 8 - 2 + LENGTH_BYTES) % 64 == 56 for start in lengths[:-4])
+    for bit in (*lengths, *range(0, 8 * (len(whole) - 128), stride)):
+        if lies.is_revealed(whole, bit // 8, 64, is_last=True):
+            path.write_bytes(lies.flipped(whole, *divmod(bit, 8)))
+            try:
+                assert read(tmp_path) == right, bit
+            except CorruptionError as error:
+                assert str(tmp_path) in str(error)  # noqa: PT017 - either outcome is right
+
+
+# The limits in docs/internals/wal.md.
+
+
+def test_damage_to_the_last_write_passes_for_a_torn_write_if_it_has_a_sector_of_zeros(tmp_path):
+    last = Entry(0, 1, 2, b"value" + bytes(2 * SECTOR_BYTES))
+    path = logs.make_log(tmp_path, [(logs.entries(1, 1), HardState(1, 1, 0)), ([last], None)])
+    whole = path.read_bytes()
+    assert not lies.is_revealed(whole, whole.index(b"value"), SECTOR_BYTES, is_last=True)
+    path.write_bytes(lies.flipped(whole, whole.index(b"value"), 0))
+    assert read_wal(tmp_path, logs.START).last_index == 1
+
+
+def test_loss_of_the_last_segment_leaves_a_valid_wal(tmp_path):
+    with logs.create(tmp_path, segment_bytes=200) as wal:
+        wal.save(HardState(1, 1, 0), logs.entries(1, 5), must_sync=True)
+        wal.save(HardState(1, 1, 5), logs.entries(6, 6), must_sync=True)
+    list_segments(tmp_path)[-1].path.unlink()
+    assert read_wal(tmp_path, logs.START).last_index == 5
