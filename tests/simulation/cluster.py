@@ -150,7 +150,9 @@ class Simulation:
             patches.set(sys, "unraisablehook", lambda _: None)
             for process in self.kernel.processes:
                 for thread in list(process.threads):
+                    asyncio._set_running_loop(thread.loop)  # for the tasks that it may start
                     thread.unwind()
+                    asyncio._set_running_loop(None)
                 while process.tasks:  # a `finally` block may start another
                     task, _ = process.tasks.popitem()
                     self.graveyard.append(task)

@@ -55,6 +55,8 @@ START_STEPS = {
 LATE_INSTALL = situation("a start installs a leader's database")
 UNCOMMITTED_SNAPSHOT = situation("a snapshot record is durable before its commit", pairs=True)
 TRUNCATION = situation("a leader's entries replace others in the WAL")
+_COMPLETE = {".wal": WAL} | dict.fromkeys(("db", "db.keys", ".snap", ".snap.db"), SNAP)
+"""The files that get their names only when they are complete, and their directories."""
 _NUMBERS = re.compile(r"[0-9a-f]{6,}-?|\d+")
 
 
@@ -164,6 +166,8 @@ class Durability:
             has_changed = action != "fsync" and kind not in {".wal", "db"}
             if action == "fsynced" and kind in {".wal", "wal"}:
                 has_changed |= self._advance()
+            if action == "rename" and kind in _COMPLETE:
+                self._check_complete(name, kind)
             if has_changed or action in {"rename", "unlink"}:
                 self._check_startable()
             if self._options and self._rng.random() < self.rarity * self._sim.disks.recovery_rate:
@@ -174,13 +178,22 @@ class Durability:
     def _advance(self) -> bool:
         """Read the WAL's new records. Returns whether another snapshot may be started from."""
         wal = self.wal
-        truncations, before = wal.truncations, (len(wal.snapshots), len(wal.pending))
+        truncations, before = len(wal.replaced), (len(wal.snapshots), len(wal.pending))
         wal.advance(self._disk.listings(WAL)[0])
-        if wal.truncations > truncations:
+        if len(wal.replaced) > truncations and self._machine.server is not None:
+            for index in (wal.replaced[-1], wal.stored.last[0]):
+                recovery.check_replay(self._machine, self._history, index, wal.stored.last)
             self._kernel.reach(TRUNCATION, self._machine)
         if len(wal.pending) > before[1]:
             self._kernel.reach(UNCOMMITTED_SNAPSHOT, self._machine)
         return (len(wal.snapshots), len(wal.pending)) != before
+
+    def _check_complete(self, name: str, kind: str) -> None:
+        inode = self._disk.listings(_COMPLETE[kind])[-1].get(name)
+        if inode is not None and inode.durable != inode.read():
+            self._fail(
+                "rename before fsync", f"has {name}, which a power loss may leave incomplete"
+            )
 
     def _recover_copy(self) -> None:
         if self.wal.stored.term:  # or it would bootstrap

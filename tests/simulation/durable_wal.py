@@ -62,14 +62,15 @@ class DurableWal:
         base: the last of a leader's snapshots that has replaced the log.
         sequence, offset, crc: the end of the last record.
         state_sequence: the newest segment with a hard state.
-        truncations: how often entries were replaced.
+        replaced: the first entry of each run that has replaced others.
     """
 
     def __init__(self, name: str, history: RaftHistory) -> None:
         self.stored, self.commit = Stored(), 0
         self.snapshots: dict[Position, int] = {}
         self.base: Position = (0, 0)
-        self.sequence = self.offset = self.crc = self.state_sequence = self.truncations = 0
+        self.sequence = self.offset = self.crc = self.state_sequence = 0
+        self.replaced: list[int] = []
         self.pending: list[Position] = []
         """Snapshot records above the commit index. They do not count yet."""
         self._name, self._history = name, history
@@ -89,7 +90,8 @@ class DurableWal:
     def check_successor(self, segment: Segment) -> None:
         """A segment may have its name only once it durably continues all that came before."""
         kinds = [one.record.type for one in frames(segment.inode.durable, 0, self.crc)]
-        if kinds[:2] != [CRC, METADATA]:
+        head = [CRC, METADATA, STATE] if self.stored.term else [CRC, METADATA]
+        if kinds[: len(head)] != head:
             self._history.fail("WAL cut", f"{self._name} has {segment.inode.name} with {kinds}")
 
     def _take(self, record: wal_pb2.Record) -> None:
@@ -114,7 +116,8 @@ class DurableWal:
         if entry.index <= self.commit:
             history.fail("truncated commit", f"{self._name} writes {place} below {self.commit}")
         history.check_entries(f"{self._name} writes", place, [entry])
-        self.truncations += entry.index <= last[0]
+        if entry.index <= last[0]:
+            self.replaced.append(entry.index)
         self.stored = self.stored._replace(last=place)
 
     def _take_state(self, state: raft_pb2.HardState) -> None:

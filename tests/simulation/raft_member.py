@@ -39,6 +39,8 @@ class Member:
         self._history = history
         self.id = config.id
         self.disk = Disk(start, rng)
+        self.disk_speed = 1.0
+        """The chance that its append thread takes a turn."""
         self.up = self._has_crashed = False
         self.conf_state = ConfState()
         self.applied = 0
@@ -95,7 +97,7 @@ class Member:
         turns = []
         if self.node.has_ready():
             turns.append(self._take_ready)
-        if self.append_work:
+        if self.append_work and (self.disk_speed == 1 or self._rng.random() < self.disk_speed):
             turns.append(self._append_thread)
         if self.apply_work:
             turns.append(self._apply_thread)

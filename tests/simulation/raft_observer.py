@@ -100,6 +100,8 @@ class ObservedNode:
         if message.from_ == self.id:
             self._history.check_sent(self.id, message)
         self._run(message, self._raw.step, message)
+        if message.type == MessageType.STORAGE_APPEND_RESP:
+            self._check_stable()
 
     def tick(self) -> None:
         self._ticks += 1
@@ -217,6 +219,14 @@ class ObservedNode:
         log = raft.log
         if not log.applied <= self._handed_out or new.committed < old.committed:
             self._fail("apply order", f"has applied {log.applied}, and goes from {old} to {new}")
+
+    def _check_stable(self) -> None:
+        """The core reads from the storage what it takes for stored, so that must be there."""
+        history, unstable = self._history, self.raft.log.unstable
+        stable = history.at(self._state.last, unstable.offset - 1)
+        stored = history.disks[self.id]()
+        if unstable.snapshot is None and not history.has(stored.last, stable):
+            self._fail("stable log", f"takes {stable} for stored, and has {stored} on disk")
 
     # Terms and elections.
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Collection
 from contextlib import suppress
 from dataclasses import replace
 
@@ -19,7 +20,7 @@ from kvorum.raft import (
     PeerNotFoundError,
     ProposalDroppedError,
 )
-from tests.simulation.raft_cluster import RaftCluster
+from tests.simulation.raft_cluster import ELECTION_TICKS, IDS, RaftCluster
 from tests.simulation.raft_member import Member
 from tests.simulation.raft_observer import ObservedNode
 
@@ -29,7 +30,73 @@ REFUSALS = (LocalMessageError, MalformedMessageError, PeerNotFoundError, Proposa
 
 
 class RoughCluster(RaftCluster):
-    """Adds rare options and invalid input. `RaftCluster` keeps the draws of its fixed seeds."""
+    """Adds rare options, slow disks, late messages and invalid input.
+
+    `RaftCluster` keeps the draws of its fixed seeds.
+    """
+
+    _late: list[Message] | None = None
+
+    def run(self, steps: int) -> None:
+        share = self.rng.choice((0, 0.2, 0.5))
+        for member in self.members.values():
+            member.disk_speed = 0.03 if self.rng.random() < share else 1
+        self._late = []
+        for _ in range(self.rng.choice((0, 1, 3))):
+            self._depose()
+        super().run(steps)
+        self._late = None
+        for member in self.members.values():
+            member.disk_speed = 1
+
+    def _depose(self) -> None:
+        """Have a new leader replace entries that the old one's minority has not stored yet."""
+        leader, rng = self.leader(), self.rng
+        if leader is None:
+            return
+        minority = {leader.id, rng.choice(IDS)}
+        slow = self.members[rng.choice(sorted(minority))]
+        speed, slow.disk_speed = slow.disk_speed, 0
+        for is_cut in (False, True):
+            self.cut = {
+                (a, b) for a in IDS for b in IDS if is_cut and (a in minority) != (b in minority)
+            }
+            self.propose()
+            self._spin(rng.randrange(1, 4))
+        for _ in range(4 * ELECTION_TICKS):
+            if self.leader() not in {leader, None}:
+                break
+            self._spin(1, ticking=set(IDS) - minority)
+        self.propose()
+        self.heal()
+        self._spin(rng.randrange(1, 8), ticking=IDS)
+        slow.disk_speed = speed
+
+    def _spin(self, rounds: int, ticking: Collection[int] = ()) -> None:
+        """Let each member work a little, and deliver what is in flight."""
+        for _ in range(rounds):
+            for member in self.members.values():
+                if member.up and member.id in ticking:
+                    member.node.tick()
+                for _ in range(3):
+                    self._on(lambda: member if member.up else None, Member.work)  # noqa: B023
+            for _ in range(len(self.network)):
+                self._deliver_one()
+
+    def _deliver_late(self, message: Message) -> None:
+        """Repeat messages much later, and send snapshots that the receiver does not need."""
+        rng, sender = self.rng, self.members[message.from_]
+        if rng.random() < 0.05:
+            self._late.append(message)
+        is_current = sender.leads and sender.node.term == message.term
+        if is_current and message.type == MessageType.APP and rng.random() < 0.05:
+            snapshot = sender.disk.visible.snapshot()
+            needless = Message(MessageType.SNAP, message.to, sender.id, message.term)
+            needless.snapshot = snapshot
+            if snapshot.metadata.index:
+                self.network.append(needless)
+        if self._late and rng.random() < 0.05:
+            self.network.append(self._late.pop(rng.randrange(len(self._late))))
 
     def _config(self, id_: int) -> Config:
         config, rng = super()._config(id_), self.rng
@@ -48,6 +115,8 @@ class RoughCluster(RaftCluster):
         return self.rng.choice((unknown_type, unknown_transition))
 
     def _hand_over(self, message: Message, receiver: Member) -> None:
+        if self._late is not None:
+            self._deliver_late(message)
         # As in etcd, a follower forwards a damaged read. It is the leader that refuses it.
         is_damaged = message.type == MessageType.READ_INDEX and not message.entries
         if is_damaged or self.rng.random() < 0.1:

@@ -17,11 +17,13 @@ from kvorum.errors import CorruptionError
 from kvorum.logs.logger import Logger
 from kvorum.server.bootstrap import open_member
 from kvorum.server.server import EtcdServer
+from kvorum.wal import WalSnapshot, reader
+from kvorum.wal.segments import segments_from
 from tests.simulation import lies
 from tests.simulation.disk import Disk, Image
 from tests.simulation.kernel import Process
 from tests.simulation.loop import Loop
-from tests.simulation.raft_checks import Promises, Stored
+from tests.simulation.raft_checks import Position, Promises, RaftHistory, Stored
 from tests.simulation.situations import situation
 
 if TYPE_CHECKING:
@@ -31,6 +33,16 @@ if TYPE_CHECKING:
 TORN_COPY = situation("a copy of a disk is recovered with a torn record")
 REFUSED_COPY = situation("a damaged copy of a disk is refused")
 ACCEPTED_COPY = situation("a damaged copy of a disk has the right data")
+
+
+def check_replay(machine: Machine, history: RaftHistory, index: int, last: Position) -> None:
+    """Replay a WAL whose entries were just replaced, from a snapshot that may be taken later."""
+    collector = reader.ContentsCollector(WalSnapshot(*history.at(last, index)))
+    segments = segments_from(machine.server.options.wal_path, index, "")
+    reader.read_segments(segments, collector.take, collector.take_run)
+    found = [(entry.index, entry.term) for entry in collector.contents.entries]
+    if found != [history.at(last, one) for one in range(index + 1, last[0] + 1)]:
+        history.fail("WAL replay", f"after entry {index} of {last}, {machine} reads {found}")
 
 
 class Copy:

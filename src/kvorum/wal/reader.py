@@ -173,7 +173,8 @@ class ContentsCollector:
                 self.contents.entries.clear()
                 self._replaced_at = 0
         elif start.index < snapshot.index <= self.contents.last_index:
-            if self.contents.entries[snapshot.index - self._index_base].term != snapshot.term:
+            entry = self.contents.entries[snapshot.index - self._index_base]
+            if entry.term != snapshot.term:
                 self._replaced_at = snapshot.index
         self.written_index = max(self.written_index, snapshot.index)
 
