@@ -88,6 +88,7 @@ class Disk:
         self._kernel = kernel
         self._rng = kernel.rng(f"{root.name}/disk")
         self._inodes: dict[int, Inode] = {}
+        self._torn: Inode | None = None
         self._listings: dict[str, list[Listing]] = {}
 
     # System calls, on a simulated thread.
@@ -227,14 +228,16 @@ class Disk:
 
     def _survivor(self, inode: Inode, rng: Random) -> bytes:
         old, new = bytes(inode.durable), inode.read()
-        if old == new or rng.random() < 0.25:
+        is_torn = inode is self._torn
+        if old == new or (rng.random() < 0.25 and not is_torn):
             return old
         if is_lmdb(old):  # its commits are atomic; tests/robustness/power_loss tears its pages
             return rng.choice((old, new))
         changed, kind = self._differing(old, new), rng.random()
         if kind < 0.5:
-            lost = changed[rng.randint(0, len(changed)) :]
-        elif kind < 0.75:
+            spared = is_torn and len(changed) > 1  # the first sector is kept, and the last lost
+            lost = changed[rng.randint(spared, len(changed) - spared) :]
+        elif kind < 0.8:
             lost = rng.sample(changed, min(1, len(changed)))
         else:
             lost = [one for one in changed if rng.random() < 0.5]
@@ -242,9 +245,8 @@ class Disk:
         if size > len(old) and rng.random() < 0.3:  # a file's size is written apart from its data
             size = max(len(old), rng.randint(0, size) // self.sector_bytes * self.sector_bytes)
         mixed = bytearray(new)
-        self._put_back(
-            mixed, {one: self._sector(old, one) for one in {*lost, *inode.dropped}}, size
-        )
+        sectors = {one: self._sector(old, one) for one in {*lost, *inode.dropped}}
+        self._put_back(mixed, sectors, size)
         return bytes(mixed)
 
     def _sector(self, content: bytes, number: int) -> bytes:
@@ -262,9 +264,18 @@ class Disk:
                 content[start : start + len(sector)] = sector
         del content[size:]
 
-    # Faults. No process may be left.
+    # Faults.
+
+    def aim_at_write(self, name: str) -> bool:
+        """Have the next power loss tear the pending write to a file, if it spans sectors."""
+        inode = next(one for one in reversed(self._inodes.values()) if one.name == name)
+        if len(self._differing(inode.durable, inode.read())) < 2:
+            return False
+        self._torn = inode
+        return True
 
     def lose_power(self) -> None:
+        """Keep what is durable, and a random part of the rest. No process may be left."""
         self.load(self.image(self._rng))
 
     def load(self, image: Image) -> None:

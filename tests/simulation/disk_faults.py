@@ -51,8 +51,9 @@ def crash_at_step(
         machine.disk.watchers.remove(watcher)
 
 
-def is_wal_write(_: Machine, action: str, name: str) -> bool:
-    return action == "fsync" and name.endswith(".wal")
+def tears_wal(machine: Machine, action: str, name: str) -> bool:
+    """Return whether a power loss at this step tears a write of the WAL, and see to it."""
+    return action == "fsync" and name.endswith(".wal") and machine.disk.aim_at_write(name)
 
 
 def lie(sim: Simulation, victim: Machine, rng: Random) -> None:

@@ -196,6 +196,7 @@ class Durability:
             )
 
     def _recover_copy(self) -> None:
+        self.wal.advance(self._disk.listings(WAL)[0])
         if self.wal.stored.term:  # or it would bootstrap
             promises = self._history.promises[self._member_id]
             copy = recovery.Copy(self._sim, self._machine, self._options, self._rng)

@@ -23,7 +23,8 @@ KINDS = {
     **dict.fromkeys(("isolate", "partition", "cut_links", "hold", "noise", "reorder"), 1.0),
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
-    **dict.fromkeys(("torn_write", "lying_disk"), 0.6),
+    "torn_write": 2.0,
+    "lying_disk": 0.6,
     **dict.fromkeys(("reset", "cut_clients", "pause_client"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
@@ -157,7 +158,7 @@ class _Faults:
 
     def torn_write(self) -> AbstractContextManager[None]:
         return disk_faults.crash_at_step(
-            self._sim, [self._victim], self._rng, disk_faults.is_wal_write, self._crash
+            self._sim, self._all, self._rng, disk_faults.tears_wal, self._crash
         )
 
     def lying_disk(self) -> AbstractContextManager[None]:

@@ -18,7 +18,7 @@ from typing import Any
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.cluster import Simulation
-from tests.simulation.disk_faults import is_wal_write
+from tests.simulation.disk_faults import tears_wal
 from tests.simulation.durability import SNAP
 from tests.simulation.kernel import Violation
 from tests.simulation.machine import Machine
@@ -277,7 +277,7 @@ class _Trial:
         sim, victim = self._sim, self._victim
 
         def tear(action: str, name: str) -> None:
-            if is_wal_write(victim, action, name):
+            if tears_wal(victim, action, name):
                 victim.disk.watchers.remove(tear)
                 self._cut_power(action, name)
 
