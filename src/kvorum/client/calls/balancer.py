@@ -111,9 +111,9 @@ class Balancer:
                     dials.append(asyncio.create_task(self._channels.connect(rival, deadline)))
             while not own.done():
                 running = [dial for dial in dials if not dial.done()]
-                done, _ = await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
-                for dial in done - {own}:
-                    if dial.exception() is None and not own.done():
+                await asyncio.wait(running, return_when=asyncio.FIRST_COMPLETED)
+                for dial in running:  # a tie goes to the first in the list of endpoints
+                    if dial.done() and not own.done() and dial.exception() is None:
                         self._ring.pass_turn(chosen, dial.result().endpoint)
                         self._ring.failed(chosen)  # until its dial succeeds
                         return dial.result().endpoint
