@@ -76,3 +76,26 @@ def test_library_that_repeats_a_lost_write_fails_the_check(sim, monkeypatch):
 
     with pytest.raises(Violation, match="applied twice"):
         sim.run_until(reset_connections, "a repeated write")
+
+
+def test_request_cancelled_in_the_same_read_leaves_no_unheard_error(sim):
+    """The event loop would print a traceback for it. Here, that fails the simulation."""
+    member = sim.followers[0]
+    sim.put(b"k", at=member)
+    sim.isolate(member)
+    member.process.pauses += 1
+    sim.client.timeout_s = 0.01
+    for method, request in {
+        "KV/Compact": rpc.CompactionRequest(revision=2, physical=True),
+        "KV/Range": rpc.RangeRequest(key=b"k"),
+        "Cluster/MemberList": rpc.MemberListRequest(linearizable=True),
+        "Maintenance/Alarm": rpc.AlarmRequest(),
+        "Lease/LeaseRevoke": rpc.LeaseRevokeRequest(ID=1),
+        "Lease/LeaseTimeToLive": rpc.LeaseTimeToLiveRequest(ID=1),
+        "Auth/AuthStatus": rpc.AuthStatusRequest(),
+    }.items():
+        assert sim.wait(sim.client.attempt(method, request, member)) is None
+    sim.run(seconds=0.01)
+    member.process.resume()
+    sim.run(seconds=10)
+    assert not member.server.proposals.pending

@@ -80,6 +80,9 @@ class Proposal:
                 future.set_result(self.response)
             else:
                 future.set_exception(self.error)
+                # Mark it as retrieved: the task that was to await it may have been cancelled
+                # before its first step, and asyncio would log a traceback.
+                future.exception()
 
         if self.is_done:
             settle(self)
