@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from collections import Counter
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import WrongTargetError
@@ -20,20 +21,32 @@ FROM_REMOVED = situation("a message of a removed member arrives")
 SNAPSHOT_FAILED = situation("a snapshot transfer fails")
 
 
+class Transfer(NamedTuple):
+    """A snapshot that is being sent."""
+
+    message: Message
+    peer: Any
+    sent_s: float
+    earlier_failures: int
+
+
 class Outbox:
     """Watches the calls between Raft and the transport, in one process of a member.
 
     Attributes:
         taken: the messages of this batch that a stream or a pipeline has accepted.
-        snapshots: by peer, the MsgSnap that Raft awaits a report on, its `Peer`, and its time.
+        snapshots: those that Raft awaits a report on, by peer.
+        unreachable: the peers that Raft was told of, since this batch began.
+        disconnects: how often Raft was told that a peer has disconnected.
     """
 
     def __init__(self, sim: Simulation, machine: Machine) -> None:
         self._sim, self._kernel, self._machine = sim, sim.kernel, machine
         self._server = server = machine.server
         self.taken: list[Message] = []
-        self.snapshots: dict[int, tuple[Message, Any, float]] = {}
-        self._unreachable: list[int] = []
+        self.snapshots: dict[int, Transfer] = {}
+        self.disconnects: Counter[int] = Counter()
+        self.unreachable: list[int] = []
         api, transport = server.raft_api, server.transport
         self._send, transport.send = transport.send, self._checked_send
         self._process, api.process = api.process, self._checked_process
@@ -41,6 +54,8 @@ class Outbox:
         self._report, api.report_snapshot = api.report_snapshot, self._checked_report
         self._report_unreachable = api.report_unreachable
         api.report_unreachable = self._noted_unreachable
+        self._report_disconnected = api.report_disconnected
+        api.report_disconnected = self._noted_disconnected
 
     def _check(self, condition: object, problem: str, message: Message | None) -> None:
         self._sim.peers.check(condition, problem, message)
@@ -50,13 +65,16 @@ class Outbox:
         for message in messages:
             self._sim.peers.announce(self._machine, message)
         self.taken.clear()
-        self._unreachable.clear()
+        self.unreachable.clear()
         self._send(messages)
         for position, message in enumerate(messages):
             peer = transport.peer(message.to)
             if message.type == MessageType.SNAP:
-                sender = peer or transport._remotes.get(message.to)
-                self.snapshots[message.to] = message, sender, self._kernel.now
+                if sender := peer or transport._remotes.get(message.to):
+                    failures = sender.snapshots.failures
+                    self.snapshots[message.to] = Transfer(
+                        message, sender, self._kernel.now, failures
+                    )
             elif not any(one is message for one in self.taken):
                 self._check_dropped(message, messages[position + 1 :])
             for writer in peer._writers.values() if peer else ():
@@ -65,7 +83,7 @@ class Outbox:
     def _check_dropped(self, message: Message, later: list[Message]) -> None:
         server = self._server
         is_explained = (
-            message.to in self._unreachable
+            message.to in self.unreachable
             or server.state.cluster.member(message.to) is None
             or server.stopping.is_set()
             or any(_supersedes(one, message) for one in later)
@@ -73,8 +91,12 @@ class Outbox:
         self._check(is_explained, "drops without telling Raft", message)
 
     def _noted_unreachable(self, member_id: int) -> None:
-        self._unreachable.append(member_id)
+        self.unreachable.append(member_id)
         self._report_unreachable(member_id)
+
+    def _noted_disconnected(self, member_id: int) -> None:
+        self.disconnects[member_id] += 1
+        self._report_disconnected(member_id)
 
     def _is_from_removed(self, message: Message) -> bool:
         removed = self._sim.oracle.states[self._server.state.applied.index].removed
@@ -100,13 +122,16 @@ class Outbox:
         self._check(not is_foreign, "accepts from a removed member, or for another", message)
 
     def _checked_report(self, member_id: int, *, ok: bool) -> None:
-        message, _, sent_s = self.snapshots.pop(member_id, (None, None, 0))
-        self._check(message, f"reports on a snapshot for {member_id:x} that is not due", None)
+        is_due = member_id in self.snapshots
+        self._check(is_due, f"reports on a snapshot for {member_id:x} that is not due", None)
+        message, peer, sent_s, earlier_failures = self.snapshots.pop(member_id)
         if ok:
             index, at_s = self._sim.peers.snapshots.get((message.from_, member_id), (0, 0))
             has_arrived = index >= message.snapshot.metadata.index and at_s >= sent_s
             self._check(has_arrived, "reports success, but the receiver lacks", message)
         else:
+            has_failed = peer.snapshots.failures > earlier_failures
+            self._check(has_failed, "reports failure without an error", message)
             self._kernel.reach(SNAPSHOT_FAILED, self._machine)
         self._report(member_id, ok=ok)
 
@@ -138,6 +163,7 @@ class Links:
             options = own.server.transport.options.config
             bound_s = 1.1 * (options.raft_read_timeout_s + options.dial_timeout_s) + SLACK_S
             for peer in own.server.transport.peers():
+                self._check_blocked(own, peer)
                 other = self._network.machines.get(peer.urls.pick())
                 if other in running and other.server.member_id == peer.id:
                     other_peer = other.server.transport.peer(own.server.member_id)
@@ -192,7 +218,18 @@ class Links:
             self._check(not is_late, f"a message from {own} does not reach {other}")
 
     def _check_reports(self, machine: Machine) -> None:
-        for member_id, (message, peer, _) in machine.outbox.snapshots.items():
-            is_abandoned = peer is not None and not peer.snapshots.is_sending
-            if is_abandoned and peer is machine.server.transport.peer(member_id):
+        outbox, transport = machine.outbox, machine.server.transport
+        for member_id, (message, peer, *_) in outbox.snapshots.items():
+            if peer is transport.peer(member_id) and not peer.snapshots.is_sending:
                 self._check(False, f"{machine} never tells Raft what became of {message}")
+        for peer in transport.peers():
+            is_told = outbox.disconnects[peer.id] >= peer.disconnects
+            self._check(is_told, f"{machine} does not tell Raft of a lost peer")
+
+    def _check_blocked(self, own: Machine, peer: Any) -> None:
+        """A stream whose reader takes nothing is closed, which frees its buffer."""
+        options = own.server.transport.options
+        bound_s = 1.1 * (options.config.raft_write_timeout_s + options.link_heartbeat_s) + SLACK_S
+        for writer in peer._writers.values():
+            since_s = max(writer.transport.write_paused_s, own.troubled_until_s)
+            self._check(self._kernel.now < since_s + bound_s, f"{own} keeps a blocked stream")

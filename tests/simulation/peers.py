@@ -210,6 +210,17 @@ class _Reader(StreamReader):
 class _Pipeline(Pipeline):
     peers: Peers
 
+    def __init__(self, *arguments: Any, done: Any, **keywords: Any) -> None:
+        def checked_done(error: Exception | None) -> None:
+            machine = self.peers.machine
+            reports = len(machine.outbox.unreachable)
+            done(error)
+            is_told = error is None or len(machine.outbox.unreachable) > reports
+            machine.kernel.check(is_told, "transport", lambda: f"{machine} hides {error} from Raft")
+
+        is_bypass = done is peer_module._ignore  # that of the heartbeat thread
+        super().__init__(*arguments, done=done if is_bypass else checked_done, **keywords)
+
     def send(self, message: Message) -> bool:
         peers, limits, queued = self.peers, self._options.limits, self._queue.qsize()
         is_taken = super().send(message)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Iterable
 from contextvars import copy_context
+from math import inf
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -21,7 +22,9 @@ class Transport(asyncio.Transport):
         self._loop, self._protocol, self._context = loop, protocol, copy_context()
         self._unsent = bytearray()
         self._high_bytes = min(HIGH_WATER_BYTES, socket.network.window_bytes)
-        self._is_read_paused = self._is_write_paused = self._is_read_due = False
+        self.write_paused_s = inf
+        """Since when the protocol is asked not to write."""
+        self._is_read_paused = self._is_read_due = False
         self._is_closing = self._is_ending = self._has_read_end = False
         socket.on_readable = self._read_soon
         socket.on_writable = lambda: loop.call_soon(self._write_unsent, context=self._context)
@@ -78,8 +81,8 @@ class Transport(asyncio.Transport):
         sent = 0 if self._unsent else self.socket.send(bytes(data))
         if sent < len(data):
             self._unsent += data[sent:]
-            if len(self._unsent) > self._high_bytes and not self._is_write_paused:
-                self._is_write_paused = True
+            if len(self._unsent) > self._high_bytes and self.write_paused_s == inf:
+                self.write_paused_s = self.socket.network.kernel.now
                 self._protocol.pause_writing()
 
     def writelines(self, parts: Iterable[bytes]) -> None:
@@ -93,8 +96,8 @@ class Transport(asyncio.Transport):
             self._end(socket.error)
             return
         del self._unsent[: socket.send(bytes(self._unsent))]
-        if self._is_write_paused and len(self._unsent) <= self._high_bytes // 4:
-            self._is_write_paused = False
+        if self.write_paused_s < inf and len(self._unsent) <= self._high_bytes // 4:
+            self.write_paused_s = inf
             self._protocol.resume_writing()
         if self._is_closing and not self._unsent:
             self._end(None)
