@@ -90,7 +90,7 @@ class Access:
         if machine.is_serving:
             visit.minor = machine.server.options.version.minor
             visit.leader_id = machine.server.node.leader_id()
-            visit.unix_s = EPOCH_S + machine.process.monotonic()
+            visit.unix_s = EPOCH_S + machine.process.since_boot()
             visit.size_bytes = sim.oracle.note_size(machine.server)
         if token and token.index:
             use = call.token, machine.name
@@ -125,7 +125,8 @@ class Access:
             use = visit.call.token, visit.call.machine.name
             is_alone = self._open[use] == 1 and self._answered_s.get(use, 0) <= visit.call.sent_s
             ttl_s = self._sim.oracle.model.config.auth_token_ttl
-            is_idle = visit.idle_s * (1 - self._sim.settings.drift) > ttl_s + 0.001
+            idle_s = visit.idle_s - (visit.process.suspended_s if visit.process else inf)
+            is_idle = idle_s * (1 - self._sim.settings.drift) > ttl_s + 0.001
             return is_alone and is_idle and visit.process is visit.call.machine.process
         return visit.unix_s > visit.token.expiry_unix_s + 0.001
 
@@ -143,7 +144,7 @@ class Access:
             is_older = token.revision < sim.oracle.states[loaded_index].auth.revision
             process = machine.process or visit.process
             is_restarted = process is not visit.process or process is None
-            return is_older or is_restarted or EPOCH_S + process.monotonic() >= token.expiry_unix_s
+            return is_older or is_restarted or EPOCH_S + process.since_boot() >= token.expiry_unix_s
         used_s = self._renewed_s.get((visit.call.token, machine.name), 0)
         used_s = used_s if used_s < visit.call.sent_s and self._was_answered(visit) else 0
         idle_s = sim.kernel.now - max(used_s, sim.oracle.applied_s[token.index])

@@ -73,6 +73,7 @@ class Seen:
     """The index, and whether a compaction was under way, at the last full comparison."""
     login_applied_s: dict[int, float] = field(default_factory=dict)
     """By the index of the login."""
+    applying_logins: list[int] = field(default_factory=list)
 
 
 class Oracle:
@@ -129,7 +130,7 @@ class Oracle:
                 lambda: f"{name} applies {entry}, but another member applied {known}",  # noqa: B023
             )
             if entry.index in self._login_indexes:
-                self.seen[name].login_applied_s[entry.index] = self._kernel.now
+                self.seen[name].applying_logins.append(entry.index)
 
     def _append(self, entry: Entry) -> None:
         if entry.term != self.log[-1].term:
@@ -232,7 +233,10 @@ class Oracle:
             ),
         )
         self.note_size(server)
-        compared_index, compactions = self.seen[name].compared
+        seen = self.seen[name]
+        while seen.applying_logins:
+            seen.login_applied_s[seen.applying_logins.pop()] = self._kernel.now
+        compared_index, compactions = seen.compared
         # A comparison reads all rows, so a long history is compared less often.
         interval = max(ENTRIES_PER_COMPARISON, (expected.revision - expected.compacted) // 4)
         if index >= compared_index + interval or bool(state.store.compactions) != compactions:

@@ -117,7 +117,7 @@ class Workload:
         self._users = USERS
         weights = draw_weights(rng, AUTH_KINDS, 0.8)
         self._start(self._administer(Client(self._sim, "admin"), weights, rng.choice((0.2, 1, 3))))
-        if rng.random() < 0.5:
+        if rng.random() < 0.7:
             self._start(self._gather_crowds())
 
     async def _administer(self, client: Client, weights: dict[str, float], pause_s: float) -> None:
@@ -133,6 +133,7 @@ class Workload:
         while self.is_running:
             await asyncio.sleep(root.rng.uniform(0.5, 4))
             if self._sim.oracle.model.now.auth.enabled:
+                self._learn_password(user)
                 await crowd(root, user)
 
     def _reread(self, client: Client, method: str, request: Any) -> None:
