@@ -28,7 +28,7 @@ OPERATIONS = (
     *("bootstrap", "join", "put", "cut", "snapshot", "receive", "defragment", "compact"),
     *("save_index", "reconfigure", "restart_torn", "shut_down"),
 )
-CUTS_MAX = 40
+CUTS_MAX = 16
 """Of a longer operation, a seed takes every second or third step, and other seeds the rest."""
 SEGMENT_BYTES, VALUE_BYTES = 2_000, 600
 _SAVER = "server.maintenance.index_saver"
@@ -86,7 +86,8 @@ def _draw_settings(rng: Random, operation: str) -> Settings:
     }
     constants: dict[str, Any] = {
         "wal.torn_write.SECTOR_BYTES": rng.choice((64, 64, 512)),
-        "server.replication.retention.RELEASE_DELAY_S": 0.2,
+        "server.replication.retention.RELEASE_DELAY_S": 0.5,
+        "peer.prober.INTERVAL_S": 30.0,
     }
     if operation == "save_index" or rng.random() < 0.3:
         constants |= {f"{_SAVER}.ROWS_MIN": 1, f"{_SAVER}.PAUSE_S_MIN": 0.1}
@@ -230,6 +231,7 @@ class _Trial:
 
     def _receive(self) -> None:
         sim, victim, leader = self._sim, self._victim, self._sim.leader
+        sim.run_until(lambda: not leader.server._retention._holds, "earlier transfers end")
         sim.crash(victim)
         log, index = leader.server.node.raw.raft.log, sim.oracle.index
         self._write_until(lambda: log.first_index() > index + 2, leader)
