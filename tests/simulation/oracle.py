@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import defaultdict
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
@@ -20,6 +21,7 @@ from tests.simulation import divergence
 from tests.simulation.kernel import Kernel
 from tests.simulation.leases import Leases
 from tests.simulation.model import Model, Summary
+from tests.simulation.model_auth import Auth
 from tests.simulation.model_keys import Rejected
 from tests.simulation.situations import situation
 from tests.simulation.timeline import describe
@@ -91,6 +93,7 @@ class Oracle:
         self.logins: dict[bytes, Login] = {}
         self.seen: dict[str, Seen] = defaultdict(Seen)
         self.leases = leases
+        self.on_auth_change: Callable[[Auth, Auth], object] = lambda before, after: None
         self.term_started_s = self.reconfigured_s = 0.0
         self.elected_s: dict[int, float] = {}
         self.fewest_voters = self._first_voters = voters
@@ -154,6 +157,8 @@ class Oracle:
             self.model.apply_v2(request.Path, request.Val)
         self.states.append(self.model.now)
         self.applied_s.append(self._kernel.now)
+        if (before := self.states[-2].auth) is not self.model.now.auth:
+            self.on_auth_change(before, self.model.now.auth)
 
     def _apply(self, kind: str, request: Any, header: Any) -> None:
         try:

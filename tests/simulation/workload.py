@@ -15,8 +15,9 @@ from tests.simulation.contenders import Contender, observe
 from tests.simulation.crowds import crowd
 from tests.simulation.generator import KEY_SETS, PASSWORDS, USERS, Vocabulary
 from tests.simulation.machine import Machine
-from tests.simulation.model_auth import ROOT
+from tests.simulation.model_auth import ROOT, Auth
 from tests.simulation.operator_requests import AUTH_KINDS, OPERATOR_KINDS, Requests, auth_request
+from tests.simulation.probes import probes
 from tests.simulation.watcher import Watcher
 
 AUTH_SHARE, LOCK_SHARE = 0.35, 0.2
@@ -115,6 +116,8 @@ class Workload:
 
     def _start_auth(self, rng: Random) -> None:
         self._users = USERS
+        self._probers = [Client(self._sim, f"p{name.decode()}", name) for name in USERS]
+        self._sim.oracle.on_auth_change = self._probe
         weights = draw_weights(rng, AUTH_KINDS, 0.8)
         self._start(self._administer(Client(self._sim, "admin"), weights, rng.choice((0.2, 1, 3))))
         if rng.random() < 0.7:
@@ -127,6 +130,15 @@ class Workload:
             await asyncio.gather(*(client.attempt(*step, self._sim.leader) for step in steps))
             await asyncio.sleep(0.1)
         await self._send(client, weights, pause_s)
+
+    def _probe(self, before: Auth, after: Auth) -> None:
+        for client in self._probers if self.is_running and after.enabled else ():
+            if client.token is None or not before.enabled:
+                self._learn_password(client)
+                self._start(client.log_in(self._sim.leader))
+            else:
+                for request, member in probes(client, self.words.keys, before, after):
+                    self._start(client.attempt(*request, member))
 
     async def _gather_crowds(self) -> None:
         root, user = Client(self._sim, "crowd"), Client(self._sim, "crowd-app", USERS[1])
