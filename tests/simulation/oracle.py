@@ -82,6 +82,7 @@ class Oracle:
     """Attributes:
     log, states, applied_s: the entries, the model after each, and its time, by index.
     logins: by the letters of the simple token.
+    had_room_s: when each member was last seen below the quota.
     elected_s: when the leader of each term was elected.
     """
 
@@ -95,6 +96,7 @@ class Oracle:
         self.leases = leases
         self.on_auth_change: Callable[[Auth, Auth], object] = lambda before, after: None
         self.term_started_s = self.reconfigured_s = 0.0
+        self.had_room_s: dict[int, float] = {}
         self.elected_s: dict[int, float] = {}
         self.fewest_voters = self._first_voters = voters
         self._fates: dict[tuple[str, bytes], Fate] = defaultdict(Fate)
@@ -219,6 +221,8 @@ class Oracle:
     def note_size(self, server: EtcdServer) -> int:
         size_bytes = server.state.backend.size()
         self._size_bytes_max = max(self._size_bytes_max, size_bytes)
+        if size_bytes < self.model.config.quota_backend_bytes:
+            self.had_room_s[server.member_id] = self._kernel.now
         return size_bytes
 
     # Members.

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from kvorum import errors
 from kvorum.errors import Code, StatusError, WireError
+from kvorum.mvcc import pins
 from tests.simulation import answers, model_keys
 from tests.simulation.access import KEY_REQUESTS, Visit
 from tests.simulation.model import TTL_S_MAX, Summary
@@ -115,7 +116,7 @@ def is_explained(sim: Simulation, visit: Visit, error: WireError) -> bool:
         return not is_served_by_learner(call) and not all(_votes(sim, call))
     if kind in DENIALS and kind in _denials(sim, visit):
         return True
-    if kind is StatusError and _is_explained_status(sim, call, error):
+    if kind is StatusError and _is_explained_status(sim, visit, error):
         return True
     return kind in defects(sim, visit) or kind in _rejections(sim, call)
 
@@ -125,15 +126,17 @@ def _votes(sim: Simulation, call: Call) -> Iterator[bool]:
         yield (call.machine.url, False) in state.members.values()
 
 
-def _is_explained_status(sim: Simulation, call: Call, error: StatusError) -> bool:
+def _is_explained_status(sim: Simulation, visit: Visit, error: StatusError) -> bool:
     """These errors have no class."""
+    call = visit.call
     name = call.method.partition("/")[2]
     if "reopen the stream" in error.message:
         return len({one.auth.enabled for one in answers.since(sim.oracle, call.applied_index)}) > 1
     if error.status == Code.INTERNAL and call.machine.disk.errors:
         return True
     if "not capable" in error.message:
-        return any(one.version == 4 for one in answers.since(sim.oracle, call.applied_index))
+        versions = {one.version for one in answers.since(sim.oracle, call.applied_index)}
+        return 4 in {visit.minor, *versions}
     if "cluster version not found" in error.message:
         server = call.machine.server
         return not (
@@ -213,8 +216,11 @@ def _rejections(sim: Simulation, call: Call) -> Iterator[ErrorKind]:
             yield errors.LearnerNotReadyError
         case "MoveLeader" if not call.was_leader or sim.elected_s >= call.sent_s:
             yield errors.NotLeaderError
-        case "RangeStream":  # it holds no compaction back
-            if oracle.model.now.compacted > oracle.states[call.applied_index].revision:
+        case "Range" | "RangeStream" | "Txn" as name:
+            # A compaction waits a while for a long read, and not at all for a RangeStream.
+            is_slow = sim.kernel.now - call.sent_s > 0.9 * pins.WAIT_S_MAX
+            is_overtaken = oracle.model.now.compacted > oracle.states[call.applied_index].revision
+            if is_overtaken and (is_slow or name == "RangeStream"):
                 yield errors.CompactedError
         case _ if call.method.startswith(("Lock/", "Election/")):
             yield from sim.responses.queues.rejections(call)

@@ -179,6 +179,9 @@ class Responses:
             has_changed = not machine.is_serving or (
                 self._oracle.note_size(machine.server) != visit.size_bytes
             )
+            has_changed |= (
+                self._oracle.had_room_s.get(self._sim.member_ids[machine], 0) >= visit.call.sent_s
+            )
             self._require(has_changed, "quota exceeded", visit.call, f"{visit.size_bytes} bytes")
 
     def _check_read(self, visit: Visit, response: Any) -> None:
