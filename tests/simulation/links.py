@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from math import inf
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvorum.proto.raftpb import Message, MessageType
@@ -214,7 +215,7 @@ class Links:
         for writer in peer._writers.values():
             waiting = self._sim.peers.streams[writer.socket.peer]
             is_late = waiting and waiting[0].at_s < self._kernel.now - SLACK_S
-            is_late = is_late and not writer.transport.get_write_buffer_size()
+            is_late = is_late and writer.socket.is_drained and writer.transport.blocked_s == inf
             self._check(not is_late, f"a message from {own} does not reach {other}")
 
     def _check_reports(self, machine: Machine) -> None:
@@ -229,7 +230,9 @@ class Links:
     def _check_blocked(self, own: Machine, peer: Any) -> None:
         """A stream whose reader takes nothing is closed, which frees its buffer."""
         options = own.server.transport.options
-        bound_s = 1.1 * (options.config.raft_write_timeout_s + options.link_heartbeat_s) + SLACK_S
+        bound_s = (
+            1.1 * (options.config.raft_write_timeout_s + 2 * options.link_heartbeat_s) + SLACK_S
+        )
         for writer in peer._writers.values():
-            since_s = max(writer.transport.write_paused_s, own.troubled_until_s)
+            since_s = max(writer.transport.blocked_s, own.troubled_until_s)
             self._check(self._kernel.now < since_s + bound_s, f"{own} keeps a blocked stream")

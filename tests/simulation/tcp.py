@@ -82,7 +82,7 @@ class Socket(_Descriptor):
         self.error: OSError | None = None
         self.on_writable: Callable[[], object] = _nothing
         self._kernel = network.kernel
-        self._room_bytes = network.window_bytes
+        self._room_bytes = self._window_bytes = network.window_bytes
         self._is_blocked = self._has_sent_end = self._has_sent_reset = False
         self._arrival_s = 0.0
         """Of the last segment that it has sent."""
@@ -90,6 +90,11 @@ class Socket(_Descriptor):
         """A segment that awaits its retransmission, and those behind it."""
         network.sockets[self] = None
         process.resources[self] = self.close
+
+    @property
+    def is_drained(self) -> bool:
+        """Whether the other end has read all that was sent."""
+        return self._room_bytes == self._window_bytes
 
     # System calls.
 

@@ -4,13 +4,16 @@ import pytest
 
 from kvorum.client.calls import retry
 from kvorum.peer import msgapp
+from kvorum.peer.stream_reader import StreamKind
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation import holders
 from tests.simulation.applications import Applications
 from tests.simulation.calls import Unanswered
+from tests.simulation.client import Client
 from tests.simulation.kernel import Violation
 from tests.simulation.network import Impairment
+from tests.simulation.settings import Settings
 
 
 def test_late_failure_of_a_post_leaves_a_connected_peer_active(sim):
@@ -99,3 +102,32 @@ def test_request_cancelled_in_the_same_read_leaves_no_unheard_error(sim):
     member.process.resume()
     sim.run(seconds=10)
     assert not member.server.proposals.pending
+
+
+SLOW_LINKS = Settings(
+    network_latency_s=0.02,
+    window_bytes=4_096,
+    constants={"rpc.listener.WRITE_BUFFER_BYTES_MAX": 1_000},
+)
+
+
+@pytest.mark.parametrize("sim", [SLOW_LINKS], indirect=True, ids=["100 kB/s"])
+def test_stream_that_drains_slowly_is_not_closed(sim):
+    followers, leader_id = sim.followers, sim.id_of(sim.leader)
+    sim.put(b"k")
+    put = rpc.PutRequest(key=b"k", value=bytes(900_000))
+    sim.network.window_bytes = Settings.window_bytes  # for the client
+    sim.spawn(Client(sim, "large").attempt("KV/Put", put, sim.leader))
+    sim.run_until(lambda: sim.oracle.model.now.revision == 3, "the put commits", seconds=30)
+    assert [one.server.transport.peer(leader_id).disconnects for one in followers] == [0, 0]
+
+
+@pytest.mark.parametrize("sim", [SLOW_LINKS], indirect=True, ids=["100 kB/s"])
+def test_stream_that_is_not_read_is_closed_after_the_write_timeout(sim):
+    follower = sim.followers[0]
+    writers = sim.leader.server.transport.peer(sim.id_of(follower))._writers
+    follower.process.pauses += 1
+    sim.call("KV/Put", rpc.PutRequest(key=b"k", value=bytes(10_000)))
+    sim.run(seconds=4)
+    assert StreamKind.MSGAPP in writers
+    sim.run_until(lambda: StreamKind.MSGAPP not in writers, "the write timeout", seconds=5)

@@ -22,9 +22,9 @@ class Transport(asyncio.Transport):
         self._loop, self._protocol, self._context = loop, protocol, copy_context()
         self._unsent = bytearray()
         self._high_bytes = min(HIGH_WATER_BYTES, socket.network.window_bytes)
-        self.write_paused_s = inf
-        """Since when the protocol is asked not to write."""
-        self._is_read_paused = self._is_read_due = False
+        self.blocked_s = inf
+        """Since when the socket has taken none of the unsent bytes."""
+        self._is_write_paused = self._is_read_paused = self._is_read_due = False
         self._is_closing = self._is_ending = self._has_read_end = False
         socket.on_readable = self._read_soon
         socket.on_writable = lambda: loop.call_soon(self._write_unsent, context=self._context)
@@ -81,8 +81,9 @@ class Transport(asyncio.Transport):
         sent = 0 if self._unsent else self.socket.send(bytes(data))
         if sent < len(data):
             self._unsent += data[sent:]
-            if len(self._unsent) > self._high_bytes and self.write_paused_s == inf:
-                self.write_paused_s = self.socket.network.kernel.now
+            self.blocked_s = min(self.blocked_s, self.socket.network.kernel.now)
+            if len(self._unsent) > self._high_bytes and not self._is_write_paused:
+                self._is_write_paused = True
                 self._protocol.pause_writing()
 
     def writelines(self, parts: Iterable[bytes]) -> None:
@@ -96,8 +97,9 @@ class Transport(asyncio.Transport):
             self._end(socket.error)
             return
         del self._unsent[: socket.send(bytes(self._unsent))]
-        if self.write_paused_s < inf and len(self._unsent) <= self._high_bytes // 4:
-            self.write_paused_s = inf
+        self.blocked_s = socket.network.kernel.now if self._unsent else inf
+        if self._is_write_paused and len(self._unsent) <= self._high_bytes // 4:
+            self._is_write_paused = False
             self._protocol.resume_writing()
         if self._is_closing and not self._unsent:
             self._end(None)

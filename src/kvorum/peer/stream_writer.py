@@ -27,7 +27,8 @@ class Encoder(Protocol):
 class StreamWriter:
     """Sends messages in one endless HTTP response.
 
-    A stream that stays blocked for the write timeout is closed; a live peer opens another.
+    A stream that takes no byte for the write timeout is closed; a live peer opens another. A slow
+    one stays, or a message that needs longer than that would never arrive.
 
     Args:
         exchange: the stream's request.
@@ -49,12 +50,13 @@ class StreamWriter:
         self._loop = asyncio.get_running_loop()
         self._is_open = True
         self._sent_at = 0.0
-        self._full_since: float | None = None
+        self._taken_bytes = 0
+        """What the socket had taken at the last beat."""
+        self._moved_at = self._loop.time()
         self._output: list[bytes] = []
         self._output_bytes = 0
         self.sent_bytes = 0
         exchange.disable_timeout()
-        exchange.on_writable = self._writable
         exchange.start(200, ())
         # Send one at once, so that the peer knows that the stream is up.
         self._send(encoder.heartbeat())
@@ -99,18 +101,14 @@ class StreamWriter:
     def _send(self, data: bytes) -> None:
         self.sent_bytes += len(data)
         self._sent_at = self._loop.time()
-        if not self._exchange.send(data) and self._full_since is None:
-            self._full_since = self._sent_at
-
-    def _writable(self) -> None:
-        self._full_since = None
+        self._exchange.send(data)
 
     def _beat(self) -> None:
-        now = self._loop.time()
-        if (
-            self._full_since is not None
-            and now - self._full_since > self._options.config.raft_write_timeout_s
-        ):
+        now, unsent_bytes = self._loop.time(), self._exchange.unsent_bytes
+        taken_before, self._taken_bytes = self._taken_bytes, self.sent_bytes - unsent_bytes
+        if not unsent_bytes or self._taken_bytes > taken_before:
+            self._moved_at = now
+        elif now - self._moved_at > self._options.config.raft_write_timeout_s:
             self._exchange.abort()
             self.lost()
             return

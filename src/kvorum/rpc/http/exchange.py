@@ -57,6 +57,11 @@ class Exchange(Protocol):
         """Send `parts` and a newline as one chunk, as `send` does, without copying them."""
         ...
 
+    @property
+    def unsent_bytes(self) -> int:
+        """The bytes of the response that the socket has not taken yet."""
+        ...
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         """Return whether at most `unsent_bytes_max` bytes are unsent."""
         ...

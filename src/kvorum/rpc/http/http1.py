@@ -443,6 +443,10 @@ class Http1Exchange:
             connection.send_chunk_parts([*parts, b"\n"])
         return not connection.is_write_paused
 
+    @property
+    def unsent_bytes(self) -> int:
+        return 0 if self._connection is None else self._connection.unsent_bytes
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         # The listener signals only a nearly empty buffer, however little it held before.
         connection = self._connection

@@ -109,6 +109,11 @@ class Http2Exchange:
     def send_line(self, parts: list[bytes]) -> bool:
         return self._stream is None or self._is_head or self._stream.send_parts([*parts, b"\n"])
 
+    @property
+    def unsent_bytes(self) -> int:
+        pending = None if self._stream is None else self._stream.pending
+        return 0 if pending is None else pending.size
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         stream = self._stream
         pending = None if stream is None else stream.pending

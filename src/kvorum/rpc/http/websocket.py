@@ -201,6 +201,10 @@ class WebSocket:
             self._transport.writelines([_text_head(sum(map(len, parts))), *parts])
         return not self._connection.is_write_paused
 
+    @property
+    def unsent_bytes(self) -> int:
+        return self._connection.unsent_bytes
+
     def has_room(self, unsent_bytes_max: int) -> bool:
         return (
             not self._connection.is_write_paused
