@@ -185,7 +185,8 @@ class _Reader(StreamReader):
         machine, self._connection = self.peers.machine, connection
         member = machine.server.state.cluster.member(self._peer_id)
         machine.kernel.check(
-            member is not None and connection.url in member.peer_urls,
+            (member is not None and connection.url in member.peer_urls)
+            or machine.server.failed.done(),  # a full disk may have stopped it within a removal
             "transport",
             lambda: f"{machine} dials {connection.url} for {member}",
         )

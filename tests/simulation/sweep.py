@@ -1,7 +1,8 @@
 """Runs one operation again and again, and cuts the power before or after each fsync in turn.
 
 After each cut the member restarts, the cluster settles, and every check of a random run must hold.
-A seed draws the operation, the settings, and what each power loss leaves.
+A seed draws the operation, the settings, and what each power loss leaves. Some seeds kill the
+member or fail the fsync instead: it then starts on files that are newer than its disk.
 """
 
 from __future__ import annotations
@@ -11,6 +12,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 from math import inf
 from pathlib import Path
 from random import Random
@@ -28,6 +30,7 @@ OPERATIONS = (
     *("bootstrap", "join", "put", "cut", "snapshot", "receive", "defragment", "compact"),
     *("save_index", "reconfigure", "restart_torn", "shut_down"),
 )
+FAULTS = ("power loss", "power loss", "power loss", "kill", "failed fsync")
 CUTS_MAX = 16
 """Of a longer operation, a seed takes every second or third step, and other seeds the rest."""
 SEGMENT_BYTES, VALUE_BYTES = 2_000, 600
@@ -35,7 +38,11 @@ _SAVER = "server.maintenance.index_saver"
 
 
 def run(
-    seed: int, root: Path | None = None, operation: str | None = None, cuts_max: float = CUTS_MAX
+    seed: int,
+    root: Path | None = None,
+    operation: str | None = None,
+    fault: str | None = None,
+    cuts_max: float = CUTS_MAX,
 ) -> Counter[str]:
     """Sweep an operation, and return the situations that it has reached.
 
@@ -45,6 +52,7 @@ def run(
     rng = Random(f"{seed}/sweep")
     operation = operation or OPERATIONS[seed % len(OPERATIONS)]
     settings, reached = _draw_settings(rng, operation), Counter()
+    fault = fault or rng.choice(FAULTS)
 
     @contextmanager
     def simulation() -> Iterator[Simulation]:
@@ -62,12 +70,12 @@ def run(
         return range(1 + rng.randrange(stride), count + 1, stride)
 
     with simulation() as sim:
-        count = _Trial(sim, rng, inf).run(operation)
+        count = _Trial(sim, rng, inf, fault).run(operation)
         for step in cuts(count) if operation != "bootstrap" else ():
-            _Trial(sim, rng, step).run(operation)
+            _Trial(sim, rng, step, fault).run(operation)
     for step in cuts(count) if operation == "bootstrap" else ():
         with simulation() as sim:
-            _Trial(sim, rng, step).run(operation)
+            _Trial(sim, rng, step, fault).run(operation)
     return reached
 
 
@@ -99,8 +107,8 @@ def _draw_settings(rng: Random, operation: str) -> Settings:
 class _Trial:
     """One run of an operation, with a power loss at one step of the victim's disk."""
 
-    def __init__(self, sim: Simulation, rng: Random, step: float) -> None:
-        self._sim, self._rng, self._step = sim, rng, step
+    def __init__(self, sim: Simulation, rng: Random, step: float, fault: str) -> None:
+        self._sim, self._rng, self._step, self._fault = sim, rng, step, fault
         self._victim = sim.machines[0]
         self._count = 0
         self._is_cut = False
@@ -108,7 +116,7 @@ class _Trial:
     def run(self, operation: str) -> int:
         """Return the number of steps that the operation has taken."""
         sim = self._sim
-        sim.kernel.note("phase", f"{operation}, with a power loss at step {self._step}")
+        sim.kernel.note("phase", f"{operation}, with a {self._fault} at step {self._step}")
         if operation != "bootstrap":
             sim.settle()
             may_lead = operation != "receive" and self._rng.random() < 0.3
@@ -118,8 +126,10 @@ class _Trial:
         getattr(self, f"_{operation}")()
         self._disarm()
         sim.run(0.001)
-        if self._is_cut:
+        if self._victim.holds:
             sim.restart(self._victim)
+        elif self._is_cut:
+            sim.run(0.5)  # until it notices the failed fsync
         self._settle()
         while learners := sim.oracle.model.now.members.keys() - sim.oracle.model.now.voters:
             self._remove(min(learners))
@@ -147,13 +157,19 @@ class _Trial:
         self._count += action in {"fsync", "fsynced"}
         if self._count >= self._step and not self._is_cut:
             self._is_cut = True
-            self._cut_power(action, name)
+            self._hit(action, name, self._fault)
 
-    def _cut_power(self, action: str, name: str) -> None:
-        kernel = self._sim.kernel
+    def _hit(self, action: str, name: str, fault: str) -> None:
+        kernel, disk = self._sim.kernel, self._victim.disk
         kernel.note("fault", f"{self._victim} is at {action} {name}")
-        kernel.after(0, self._sim.crash, self._victim)
-        kernel.thread.sleep(1e-6)
+        if fault == "failed fsync" and action == "fsync":
+            disk.error_rate, self._sim.troubled_until_s = 1, inf
+            kernel.after(0, setattr, disk, "error_rate", 0)
+        else:
+            kernel.after(
+                0, partial(self._sim.crash, self._victim, power_loss=fault == "power loss")
+            )
+            kernel.thread.sleep(1e-6)
 
     # Requests. The power loss ends any wait.
 
@@ -281,7 +297,7 @@ class _Trial:
         def tear(action: str, name: str) -> None:
             if tears_wal(victim, action, name):
                 victim.disk.watchers.remove(tear)
-                self._cut_power(action, name)
+                self._hit(action, name, "power loss")
 
         victim.disk.watchers.append(tear)
         self._write_until(lambda: victim.holds)

@@ -11,7 +11,7 @@ from tests.seeds import SEED
 from tests.simulation import disk_faults, lies, sweep
 from tests.simulation.cluster import Simulation
 from tests.simulation.disk import SECTOR_BYTES
-from tests.simulation.durability import SNAP, WAL
+from tests.simulation.durability import LATE_INSTALL, SNAP, WAL
 from tests.simulation.durable_wal import ENTRY, LENGTH_BYTES, frames
 from tests.simulation.settings import Settings
 from tests.unit.wal import logs
@@ -22,21 +22,27 @@ FIRST_SEGMENT = f"/{WAL}/{0:016x}-{0:016x}.wal"
 
 @pytest.mark.parametrize(
     "operation",
-    [
-        one if one == "cut" else pytest.param(one, marks=pytest.mark.extended)
-        for one in sweep.OPERATIONS
-    ],
+    [pytest.param(one, marks=pytest.mark.extended) for one in sweep.OPERATIONS],
 )
 def test_power_loss_at_each_fsync_of_an_operation_loses_nothing(operation):
-    assert sweep.run(SEED, operation=operation, cuts_max=10**6)
+    assert sweep.run(SEED, operation=operation, fault="power loss", cuts_max=10**6)
 
 
-def lose_power_at(sim, victim, condition):
+@pytest.mark.parametrize("fault", ["power loss", "failed fsync"])
+def test_fault_at_some_fsyncs_of_a_segment_cut_loses_nothing(fault):
+    assert sweep.run(SEED, operation="cut", fault=fault, cuts_max=3)
+
+
+def is_wal_fsync(action, name):
+    return action == "fsync" and name.endswith(".wal")
+
+
+def crash_at(sim, victim, condition, *, power_loss=True):
     """Run until a step of the victim's disk meets a condition, and keep it down from there."""
 
     def on_step(action, name):
         if not victim.holds and condition(action, name):
-            sim.kernel.after(0, sim.crash, victim)
+            sim.kernel.after(0, lambda: sim.crash(victim, power_loss=power_loss))
             sim.kernel.thread.sleep(1e-6)
 
     victim.disk.watchers.append(on_step)
@@ -59,7 +65,7 @@ def test_founders_whose_first_write_was_torn_form_a_cluster(voters):
         for founder in sim.machines:
 
             def on_step(action, name, founder=founder):
-                if (action, name[-4:]) == ("fsync", ".wal") and founder not in images:
+                if is_wal_fsync(action, name) and founder not in images:
                     segment = founder.disk.listings(WAL)[0][name].read()
                     entry = next(one for one in frames(segment) if one.record.type == ENTRY)
                     torn = segment[: entry.stop].ljust(len(segment), b"\0")
@@ -78,11 +84,16 @@ def test_founders_whose_first_write_was_torn_form_a_cluster(voters):
 @pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
 def test_entries_after_a_leaders_snapshot_follow_its_hard_state(sim):
     victim = sim.followers[0]
-    sim.crash(victim)
+    sim.crash(victim, power_loss=False)
     leave_behind(sim, victim)
-    victim.disk.latency_s = 0.2  # so that the leader's entries queue up behind the snapshot
     sim.restart(victim)
     wal = sim.disks.of[victim].wal
+
+    def delay_snapshot(action, name):  # so that the leader's entries queue up behind it
+        if action == "rename" and name.endswith(".snap"):
+            sim.kernel.thread.sleep(0.8)
+
+    victim.disk.watchers.append(delay_snapshot)
     while wal.stored.last <= wal.base or wal.base == (0, 0):
         sim.put(b"k")
         sim.run(0.1)
@@ -96,13 +107,36 @@ def test_unfinished_snapshot_stays_deleted_after_a_second_power_loss(sim):
     sim.crash(victim)
     leave_behind(sim, victim)
     sim.restart(victim)
-    lose_power_at(sim, victim, lambda *_: wal.pending)
+    crash_at(sim, victim, lambda *_: wal.pending)
     unfinished = f"{wal.pending[0][1]:016x}-{wal.pending[0][0]:016x}.snap"
     assert unfinished in victim.disk.listings(SNAP)[0]
     sim.restart(victim)
     sim.run_until(lambda: victim.server, "the member opens its files", seconds=1)
     # Its record would count as soon as the WAL commits its index.
     assert unfinished not in victim.disk.listings(SNAP)[0]
+
+
+@pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
+def test_start_fsyncs_the_wal_before_it_installs_a_leaders_database(sim):
+    victim = sim.followers[0]
+    wal = sim.disks.of[victim].wal
+    sim.crash(victim)
+    leave_behind(sim, victim)
+    sim.restart(victim)
+    crash_at(sim, victim, lambda *step: wal.pending and is_wal_fsync(*step), power_loss=False)
+    sim.restart(victim)
+    sim.settle()
+    assert sim.kernel.reached[LATE_INSTALL] == 1
+
+
+def test_start_fails_if_the_fsync_of_a_new_directory_does():
+    with Simulation(SEED, Settings(voters=1)) as sim:
+        (member,) = sim.machines
+        member.disk.error_rate = 1
+        sim.kernel.run(1, until=lambda: member.disk.errors)
+        member.disk.error_rate = 0
+        sim.put(b"k")
+        assert member.process.pid == 2
 
 
 def test_physical_compaction_is_durable_when_it_is_acknowledged(sim):
@@ -171,7 +205,7 @@ def test_flipped_bit_in_a_wal_is_refused_or_harmless(tmp_path, monkeypatch, stri
                 assert str(tmp_path) in str(error)  # noqa: PT017 - either outcome is right
 
 
-# The limits in docs/internals/wal.md.
+# The limits in docs/durability.md.
 
 
 def test_damage_to_the_last_write_passes_for_a_torn_write_if_it_has_a_sector_of_zeros(tmp_path):

@@ -14,6 +14,7 @@ Source: docs/facts/disk.md, "Data directory", "Bootstrap entries" and "Storage v
 
 from __future__ import annotations
 
+import errno
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -45,8 +46,9 @@ from kvorum.raft import MemoryStorage
 from kvorum.server.options import MIB, V2_SKIP_CHECK, ServerOptions
 from kvorum.server.snapshots.receiver import (
     received_database,
+    remove_partial,
+    remove_received,
     remove_unfinished,
-    remove_unused,
     use_database,
 )
 from kvorum.storage import Backend
@@ -136,12 +138,10 @@ def _open(
         if lock is None and exists(wal_dir):
             raise ConfigError(f"{wal_dir} was just created by another process; restart this member")
         remove_temp_files(snap_dir)
-        _use_received(backend, snap_dir, snapshot, log)
-        remove_unused(snap_dir)
-        log.info("opened backend db", path=str(database))
-        defragment_at_start(backend, options.bootstrap_defrag_threshold_mb * MIB, log)
+        remove_partial(snap_dir)
         if lock is not None:
             return _reopen(options, initial_state, backend, files, snapshot, reading, lock, log)
+        _prepare_backend(options, backend, None, log)
         if index_of(backend.get(META, CONSISTENT_INDEX), database):
             raise missing_wal_error(wal_dir)
         return _create(options, initial_state, backend, files, log)
@@ -165,6 +165,16 @@ def _find_start(wal_dir: Path, files: SnapshotFiles) -> tuple[Snapshot | None, R
             if start.index <= collector.contents.hard_state.commit:
                 return snapshot, (collector, end)
     return newest_snapshot(wal_dir, files), None
+
+
+def _prepare_backend(
+    options: ServerOptions, backend: Backend, snapshot: Snapshot | None, log: Logger
+) -> None:
+    """Install or delete the databases received from a leader, and defragment."""
+    _use_received(backend, options.snap_path, snapshot, log)
+    remove_received(options.snap_path)
+    log.info("opened backend db", path=str(backend.path))
+    defragment_at_start(backend, options.bootstrap_defrag_threshold_mb * MIB, log)
 
 
 def _use_received(backend: Backend, snap_dir: Path, snapshot: Snapshot | None, log: Logger) -> None:
@@ -199,8 +209,12 @@ def _make_directories(*directories: Path, fsync: bool) -> None:
                 "choose another --data-dir or make this one writable"
             ) from error
     for directory in sorted(named_in) if fsync else ():
-        with suppress(OSError):  # the parent of a data directory may be unreadable
+        try:
             fsync_directory(directory)
+        except OSError as error:
+            # The parent of a data directory may be unreadable, or on a file system without fsync.
+            if error.errno in {errno.EIO, errno.ENOSPC, errno.EDQUOT}:
+                raise
 
 
 def _create(
@@ -264,6 +278,9 @@ def _reopen(
     fsync = not options.unsafe_no_fsync
     wal, contents = Wal.open(options.wal_path, start, lock=lock, reading=reading, fsync=fsync)
     try:
+        # Only now is the WAL that chose the snapshot durable: a killed process may not have
+        # fsynced it, and a power loss would leave the leader's database ahead of it.
+        _prepare_backend(options, backend, snapshot, log)
         metadata = Metadata.FromString(contents.metadata)
         log.info(
             "restarting local member",

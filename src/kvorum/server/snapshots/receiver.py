@@ -97,11 +97,17 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
 
 
-def remove_unused(directory: Path) -> None:
-    """Delete partial and uninstalled downloads, at startup."""
-    for pattern in ("*.snap.db", "*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
+def remove_partial(directory: Path) -> None:
+    """Delete partial downloads, at startup."""
+    for pattern in ("*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
         for path in directory.glob(pattern):
             path.unlink()
+
+
+def remove_received(directory: Path) -> None:
+    """Delete the downloads that were not installed, at startup."""
+    for path in directory.glob("*.snap.db"):
+        path.unlink()
 
 
 def remove_unfinished(directory: Path, newest_index: int) -> None:
