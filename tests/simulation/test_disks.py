@@ -83,21 +83,25 @@ def test_founders_whose_first_write_was_torn_form_a_cluster(voters):
 
 @pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
 def test_entries_after_a_leaders_snapshot_follow_its_hard_state(sim):
-    victim = sim.followers[0]
-    sim.crash(victim, power_loss=False)
-    leave_behind(sim, victim)
-    sim.restart(victim)
+    victim, log = sim.followers[0], sim.leader.server.node.raw.raft.log
     wal = sim.disks.of[victim].wal
+    sim.isolate(victim)
+    sim.run(6)  # until the entries in flight are lost
+    leave_behind(sim, victim)
+    # Only then does the leader's next append continue the snapshot that it sends.
+    while log.snapshot().metadata.index < log.last_index:
+        sim.put(b"k")
+        sim.run(0.3)
+    index = log.last_index
 
     def delay_snapshot(action, name):  # so that the leader's entries queue up behind it
         if action == "rename" and name.endswith(".snap"):
             sim.kernel.thread.sleep(0.8)
 
     victim.disk.watchers.append(delay_snapshot)
-    while wal.stored.last <= wal.base or wal.base == (0, 0):
-        sim.put(b"k")
-        sim.run(0.1)
-    assert sim.disks.history.has(sim.disks.history.committed, wal.base)
+    sim.heal()
+    sim.run_until(lambda: wal.stored.last[0] > index, "an entry follows the snapshot")
+    assert wal.base[0] == index
 
 
 @pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
