@@ -18,10 +18,11 @@ from kvorum.client.calls.status import request_headers
 from kvorum.client.errors import ClientClosedError, TransportError
 from kvorum.client.options import ClientOptions
 from kvorum.http2.client import ClientConnection
-from kvorum.http2.frames import Limits
+from kvorum.http2.frames import SETTING, SETTING_WINDOW, SETTINGS, Limits, frame
 from kvorum.proto import election_pb2, lock_pb2, rpc_pb2
 
 if TYPE_CHECKING:
+    from tests.simulation.cluster import Simulation
     from tests.simulation.machine import Machine
 
 OPTIONS = ClientOptions(dial_timeout_s=60)
@@ -95,10 +96,19 @@ def _unanswered() -> Iterator[None]:
         raise Unanswered(str(error)) from None
 
 
+def widen(connection: Connection) -> None:
+    """Give all streams of a connection the usual window, also those that are open."""
+    http2 = connection.http2
+    if not http2.closing:
+        http2.limits = Limits()
+        http2.emit(frame(SETTINGS, 0, 0, SETTING.pack(SETTING_WINDOW, http2.limits.stream_window)))
+
+
 class Connections:
     """A client's connections: one for each process of a member, and for each size of window."""
 
-    def __init__(self) -> None:
+    def __init__(self, sim: Simulation) -> None:
+        self._sim = sim
         self._dial = Dialer(None, verify=True).dial
         self._open: dict[tuple[object, int], Connection] = {}
 
@@ -112,8 +122,16 @@ class Connections:
             if window_bytes:
                 limits = Limits(stream_window=window_bytes)
                 connection.http2 = ClientConnection(connection._schedule_flush, limits)
+                self._widen_when_calm(connection)
         while not connection.http2.can_open():
             if connection.http2.is_draining:
                 raise Unanswered(connection.http2.problem)
             await connection.wait_changed()
         return connection
+
+    def _widen_when_calm(self, connection: Connection) -> None:
+        """A client that stayed slow would take minutes for what it is owed at the end of a run."""
+        if not self._sim.is_eventful:
+            widen(connection)
+        elif not connection.http2.closing:
+            connection.loop.call_later(2, self._widen_when_calm, connection)

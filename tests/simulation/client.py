@@ -56,7 +56,7 @@ class Client:
         self.token: bytes | None = None
         self.timeout_s = TIMEOUT_S
         self.rng: Random = sim.kernel.rng(name)
-        self._connections = Connections()
+        self._connections = Connections(sim)
 
     async def call(self, method: str, request: Any, machine: Machine | None = None) -> Any:
         """Call `method`, such as `KV/Put`. Raises WireError or Unanswered. Logs in if asked to.
@@ -123,7 +123,7 @@ class Client:
         if self.sim.is_eventful and method == "Maintenance/Snapshot":
             return SNAPSHOT_WINDOW, rng.choice((0, 0.3, 3))
         if self.sim.is_eventful and method in LARGE_RESPONSES and rng.random() < 0.25:
-            return rng.choice(NARROW_WINDOWS), rng.choice((0.02, 0.2))
+            return rng.choice(NARROW_WINDOWS), rng.choice((0.02, 0.02, 0.2, 0.2, 1.2))
         return 0, 0
 
     async def _send(self, call: Call) -> Any:
