@@ -132,6 +132,7 @@ SHRUNK = {
 }
 """A run uses about half of them."""
 DEPENDENT = {
+    "peer.options.PeerLimits.stream_bytes_max": {"rpc.listener.WRITE_BUFFER_BYTES_MAX": 1_000},
     "mvcc.packed.CHUNK_KEYS_MAX": {"mvcc.saved_index.STEP_KEYS": 4},
     "server.snapshots.sender.PACE_S": {"server.snapshots.sender.PACE_BYTES": 8_192},
     "wal.writer.FILL_BYTES": {"wal.writer._ZEROS": bytes(1_024)},

@@ -7,7 +7,7 @@ from kvorum.peer import msgapp
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
-from tests.simulation import holders
+from tests.simulation import holders, peers
 from tests.simulation.applications import Applications
 from tests.simulation.calls import Unanswered
 from tests.simulation.client import Client
@@ -131,3 +131,21 @@ def test_stream_that_is_not_read_is_closed_after_the_write_timeout(sim):
     sim.run(seconds=4)
     assert StreamKind.MSGAPP in writers
     sim.run_until(lambda: StreamKind.MSGAPP not in writers, "the write timeout", seconds=5)
+
+
+SMALL_BUFFERS = Settings(
+    window_bytes=4_096,
+    constants=SLOW_LINKS.constants | {"peer.options.PeerLimits.stream_bytes_max": 2_000},
+)
+
+
+@pytest.mark.parametrize("sim", [SMALL_BUFFERS], indirect=True, ids=["small buffers"])
+def test_follower_catches_up_after_its_full_stream_has_dropped_appends(sim):
+    follower = sim.followers[0]
+    follower.process.pauses += 1
+    for _ in range(10):
+        sim.call("KV/Put", rpc.PutRequest(key=b"k%d" % sim.unique(), value=bytes(1_500)))
+    assert sim.kernel.reached[peers.STREAM_FULL]
+    follower.process.resume()
+    value = sim.put(b"k")
+    assert sim.get(b"k", at=follower) == value
