@@ -67,7 +67,6 @@ class Watcher:
             progress_notify=True,
         )
         self._watch = Watch(self._sim.oracle.model, request)
-        self._delivered_s = 0.0
         self._watches: Watches | None = None
 
     @property
@@ -117,18 +116,11 @@ class Watcher:
     async def _write(
         self, stream: Stream, watches: Watches, machine: Machine, reader: asyncio.Task[None]
     ) -> None:
-        """A calm client stays, so that a watcher that is stuck does not get a second chance.
-
-        It leaves only a stream that is still delivering, whose window may be too narrow to end.
-        """
+        """A calm client stays, so that a watcher that is stuck does not get a second chance."""
         sim, rng = self._sim, self._rng
         end_s, process = sim.kernel.now + rng.uniform(1, 15), machine.process
-        may_be_narrow = sim.is_eventful
         while not reader.done() and machine in sim.members() and machine.process is process:
-            is_delivering = may_be_narrow and self._delivered_s > max(
-                end_s + 15, sim.kernel.now - 2
-            )
-            if is_delivering or (sim.is_eventful and sim.kernel.now > end_s):
+            if sim.is_eventful and sim.kernel.now > end_s:
                 return
             if sim.is_eventful and self._others:
                 for _ in range(rng.choice((1, 1, 4))):
@@ -146,8 +138,6 @@ class Watcher:
             while not self._watch.has_ended and (response := await stream.receive()) is not None:
                 sim.kernel.note(self.client.name, "<-", machine, "watch", response)
                 watches.check(response)
-                if response.events:
-                    self._delivered_s = sim.kernel.now
                 if response.cancel_reason.startswith("rpc error") and rng.random() < 0.5:
                     self.client.token = None  # it logs in for its next stream
                 if sim.is_eventful and rng.random() < self._stall_rate / len(watches.by_id or [0]):
