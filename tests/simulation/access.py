@@ -120,6 +120,13 @@ class Access:
 
     # Tokens.
 
+    def count_invalid(self, visit: Visit) -> None:
+        """Count why a member has rightly refused a token."""
+        if self._sim.oracle.model.now.auth.has_ended(visit.token.user, visit.token.revision):
+            self._sim.kernel.reach(ENDED_TOKEN)
+        elif self._has_expired(visit):
+            self._sim.kernel.reach(EXPIRED_TOKEN)
+
     def _has_expired(self, visit: Visit) -> bool:
         if visit.token.index:
             use = visit.call.token, visit.call.machine.name
@@ -173,10 +180,8 @@ class Access:
         if not state.auth.enabled or call.method == "Auth/Authenticate":
             return None
         if token and state.auth.has_ended(token.user, token.revision):
-            self._sim.kernel.reach(ENDED_TOKEN)
             return errors.InvalidAuthTokenError
         if token and self._has_expired(visit):
-            self._sim.kernel.reach(EXPIRED_TOKEN)
             return errors.InvalidAuthTokenError
         try:
             _authorize(self.caller(visit, state), call.method, call.request, visit.minor)

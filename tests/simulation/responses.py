@@ -65,6 +65,8 @@ class Responses:
             self._oracle.fate(kind, call.request).failed += 1
             self._oracle.check_count(kind, call.request)
         self._require(refusals.is_explained(sim, visit, error), "wrong error", call, f": {error}")
+        if error_kind is errors.InvalidAuthTokenError:
+            self.access.count_invalid(visit)
         if error_kind in RARE_ERRORS:
             sim.kernel.reach(RARE_ERRORS[error_kind])
         is_denied_read = error_kind in refusals.DENIALS and call.method == "KV/Range"

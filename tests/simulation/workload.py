@@ -118,6 +118,7 @@ class Workload:
         self._users = USERS
         self._probers = [Client(self._sim, f"p{name.decode()}", name) for name in USERS]
         self._sim.oracle.on_auth_change = self._probe
+        self._start(self._read_seldom(Client(self._sim, "seldom")))
         weights = draw_weights(rng, AUTH_KINDS, 0.8)
         self._start(self._administer(Client(self._sim, "admin"), weights, rng.choice((0.2, 1, 3))))
         if rng.random() < 0.7:
@@ -139,6 +140,14 @@ class Workload:
             else:
                 for request, member in probes(client, self.words.keys, before, after):
                     self._start(client.attempt(*request, member))
+
+    async def _read_seldom(self, client: Client) -> None:
+        """Use a token about as often as the shortest TTL allows. Other clients are too busy."""
+        member = None
+        while self.is_running:
+            await asyncio.sleep(client.rng.uniform(0.5, 3.5))
+            member = member if member and member.is_serving else self._sim.leader
+            await client.attempt("KV/Range", rpc.RangeRequest(key=b"k", serializable=True), member)
 
     async def _gather_crowds(self) -> None:
         root, user = Client(self._sim, "crowd"), Client(self._sim, "crowd-app", USERS[1])
