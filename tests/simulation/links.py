@@ -163,6 +163,11 @@ class Links:
             self._check_reports(own)
             options = own.server.transport.options.config
             bound_s = 1.1 * (options.raft_read_timeout_s + options.dial_timeout_s) + SLACK_S
+            if stale := self._stale_peers(own):  # a round may fall into the middle of an apply
+                key = own.process, stale
+                self._since_s[key] = since_s = before.get(key, now_s)
+                is_recent = now_s < max(since_s, own.troubled_until_s) + SLACK_S
+                self._check(is_recent, f"the peers of {own} are not its members: {sorted(stale)}")
             for peer in own.server.transport.peers():
                 self._check_blocked(own, peer)
                 other = self._network.machines.get(peer.urls.pick())
@@ -182,6 +187,13 @@ class Links:
         streams = self._sim.peers.streams
         for socket in [one for one in streams if one.is_closed]:
             del streams[socket]
+
+    def _stale_peers(self, machine: Machine) -> frozenset[tuple[int, tuple[str, ...]]]:
+        """Return the IDs and URLs that only the transport has, or only the membership."""
+        server = machine.server
+        members = (one for one in server.state.cluster.members() if one.id != server.member_id)
+        peers = frozenset((one.id, one.urls.urls) for one in server.transport.peers())
+        return peers ^ {(one.id, tuple(one.peer_urls)) for one in members}
 
     def _last_process(self, machine: Machine) -> object:
         return next((one for one in self._kernel.processes[::-1] if one.host is machine), None)
