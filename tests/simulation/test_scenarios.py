@@ -242,3 +242,27 @@ def test_compaction_of_empty_keyspace_raises_no_alarm_for_lagging_member():
         sim.call("KV/Compact", rpc.CompactionRequest(revision=3))
         sim.run(seconds=4)
         assert not sim.oracle.model.now.alarms
+
+
+CHECKPOINTS = Settings(
+    options={"lease_checkpoint": True},
+    constants={"server.options.LEASE_CHECKPOINT_INTERVAL_S": 1.0},
+)
+
+
+@pytest.mark.parametrize("sim", [CHECKPOINTS], indirect=True, ids=["checkpoints"])
+def test_renewal_waits_until_it_has_outdated_a_checkpoint_in_flight(sim):
+    """Otherwise a new leader could go by that checkpoint, and end the lease early."""
+    leader, lease = sim.leader, sim.grant(ttl_s=10)
+    sim.run(seconds=0.2)
+    for follower in sim.followers:
+        follower.disk.is_stalled = True
+    sim.run_until(lambda: leader.server.proposals.pending, "a checkpoint is proposed")
+    renewal = send(sim, "Lease/LeaseKeepAlive", rpc.LeaseKeepAliveRequest(ID=lease), leader)
+    sim.run(seconds=0.3)
+    assert not renewal.done()
+    for follower in sim.followers:
+        follower.disk.is_stalled = False
+    sim.run_until(renewal.done, "the response")
+    assert renewal.result() is None
+    assert [one.remaining_s for one in leader.server.state.lessor.leases()] == [0]

@@ -263,6 +263,11 @@ class Lessor:
         self._renewed_total += 1
         return lease.ttl
 
+    def plan_reset(self, lease_id: int) -> None:
+        """Have `due_checkpoints` reset a lease next, although it has no checkpoint here yet."""
+        self._resets.pop(lease_id, None)
+        self._resets[lease_id] = None
+
     def extend(self, lease_id: int) -> Lease | None:
         """Restart a lease's TTL, for a renewal whose response has to wait.
 

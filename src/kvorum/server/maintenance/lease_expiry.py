@@ -20,6 +20,8 @@ waits until that can be kept:
   earlier leader may have proposed a revoke. So the leader catches up if it does not know the lease,
   or if an unapplied entry names it (`lease_changes`). Revokes and checkpoints are never forwarded,
   so none can appear later.
+- A checkpoint from before the renewal would make the next leader end the lease early. If one is
+  applied, or proposed and not applied yet, a reset must be applied after it.
 
 Source: docs/facts/client.md, "Limits" and "Leases"; etcd server (LeaseRenew, revokeExpiredLeases;
 etcd issues 15247 and 20615).
@@ -101,6 +103,8 @@ class LeaseManager:
         self._caught_up_s = -inf
         """The same for the last one that also waited for apply."""
         self._in_flight = 0
+        self._unsettled: dict[int, asyncio.Future[bytes]] = {}
+        """By lease, the last proposed checkpoint, until it is known to be applied."""
         self._revoking: asyncio.Task[None] | None = None
         self._stopped = False
         self.expired_total = 0
@@ -125,6 +129,7 @@ class LeaseManager:
     def on_elected(self) -> None:
         """Require a confirmation before the next renewal."""
         self._elected_s = since_boot_s()
+        self._unsettled.clear()  # the confirmation commits or discards those of earlier terms
 
     def stop(self) -> None:
         self._stopped = True
@@ -235,6 +240,8 @@ class LeaseManager:
             if lessor.exists(lease_id):
                 return Deferred(partial(self._wait_end, lease_id))
             raise
+        if lease_id in self._unsettled:
+            lessor.plan_reset(lease_id)
         proposed = self.renewed()
         if proposed is None:
             return ttl_s
@@ -300,7 +307,30 @@ class LeaseManager:
         future.add_done_callback(self._done)
         if done is not None:
             future.add_done_callback(done)
+        if tag == entries.LEASE_CHECKPOINT:
+            self._track(request, future)
         return future
+
+    def _track(self, request: LeaseCheckpointRequest, future: asyncio.Future[bytes]) -> None:
+        """Note proposed checkpoints. A reset counts only in the place of one that has failed.
+
+        If every reset counted, frequent renewals would keep causing resets for one another.
+        """
+        unsettled = self._unsettled
+        lease_ids = [
+            one.ID
+            for one in request.checkpoints
+            if one.remaining_TTL or (one.ID in unsettled and unsettled[one.ID].done())
+        ]
+        unsettled.update(dict.fromkeys(lease_ids, future))
+        future.add_done_callback(partial(self._settle, lease_ids))
+
+    def _settle(self, lease_ids: list[int], future: asyncio.Future[bytes]) -> None:
+        """Forget a checkpoint that was applied. After a timeout, it may still be."""
+        if not future.cancelled() and isinstance(future.exception(), LeaseNotFoundError | None):
+            for lease_id in lease_ids:
+                if self._unsettled.get(lease_id) is future:
+                    del self._unsettled[lease_id]
 
     def _expired(self, future: asyncio.Future[bytes]) -> None:
         if not future.cancelled() and future.exception() is None:
