@@ -4,6 +4,7 @@ import pytest
 
 from kvorum.client.calls import retry
 from kvorum.peer import msgapp
+from kvorum.peer.peer import Remote
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
@@ -149,3 +150,19 @@ def test_follower_catches_up_after_its_full_stream_has_dropped_appends(sim):
     follower.process.resume()
     value = sim.put(b"k")
     assert sim.get(b"k", at=follower) == value
+
+
+def test_transport_that_keeps_an_old_url_fails_the_check(sim, monkeypatch):
+    first, second = sim.followers
+    sim.call(
+        "Cluster/MemberUpdate",
+        rpc.MemberUpdateRequest(ID=sim.id_of(first), peerURLs=first.urls[1:]),
+    )
+    sim.run(seconds=6)
+    monkeypatch.setattr(Remote, "update", lambda *_: None)
+    sim.call(
+        "Cluster/MemberUpdate",
+        rpc.MemberUpdateRequest(ID=sim.id_of(second), peerURLs=second.urls[1:]),
+    )
+    with pytest.raises(Violation, match="are not its members"):
+        sim.run(seconds=6)
