@@ -69,11 +69,11 @@ class LatencyBounds:
         return ROUND_S * (1 + self._settings.drift) + self.read_s(leader) + self.write_s(leader)
 
     def compaction_s(self, member: Machine, rows: int) -> float:
-        """A write, a pause for each batch of deletes, and the commit of the database."""
+        """A write, a pause for each batch of deletes, and two commits of the database."""
         options = self._settings.options
         batches = 2 + rows // options["compaction_batch_limit"]
         pauses_s = batches * options["compaction_sleep_interval_s"]
-        commits_s = 2 * options["backend_batch_interval_s"] + 4 * _fsync_s(member)
+        commits_s = 3 * options["backend_batch_interval_s"] + 6 * _fsync_s(member)
         return self.write_s(member) + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
 
     def catch_up_s(self, rows: int, watchers: int) -> float:

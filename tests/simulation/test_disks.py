@@ -1,10 +1,13 @@
 """Power losses at chosen steps, disks that lie, and what the formats cannot reveal."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.proto.raftpb import Entry, HardState
+from kvorum.proto.raftpb import Entry, HardState, Message, Snapshot, SnapshotMetadata
+from kvorum.server.replication.wal_thread import AppendJob
 from kvorum.wal import WalSnapshot, read_wal, torn_write
 from kvorum.wal.segments import list_segments
 from tests.seeds import SEED
@@ -227,3 +230,15 @@ def test_loss_of_the_last_segment_leaves_a_valid_wal(tmp_path):
         wal.save(HardState(1, 1, 5), logs.entries(6, 6), must_sync=True)
     list_segments(tmp_path)[-1].path.unlink()
     assert read_wal(tmp_path, logs.START).last_index == 5
+
+
+@pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
+def test_hard_state_of_a_snapshot_commits_no_entry_that_came_with_it(sim):
+    victim = sim.followers[0]
+    node, jobs = victim.server.node, []
+    node.disk = SimpleNamespace(submit=jobs.append)
+    snapshot = Snapshot(metadata=SnapshotMetadata(index=50, term=2))
+    message = Message(entries=logs.entries(51, 52), snapshot=snapshot)
+    node._append_snapshot(message, snapshot, HardState(2, 0, 52))
+    appends = [job for job in jobs if isinstance(job, AppendJob)]
+    assert [(len(job.entries), job.hard_state.commit) for job in appends] == [(0, 50), (2, 52)]

@@ -511,8 +511,8 @@ class Node:
 
         The snapshot file and its WAL record come first: a WAL with a commit index beyond its
         entries could not be restarted from. The HardState, which makes the snapshot valid, is then
-        written alone. In one write with later entries it would come last, and a torn write could
-        leave entries that follow nothing.
+        written alone, and commits nothing later. In one write with later entries it would come
+        last, and a torn write could leave entries that follow nothing.
         """
 
         def stored() -> None:
@@ -528,9 +528,11 @@ class Node:
         self._appends_in_flight += 2
         self._saving.add(snapshot.metadata.index)
         self.disk.submit(WalJob(lambda: self._save_snapshot(snapshot), self._part_appended))
-        self.disk.submit(AppendJob((), state, True, noop))
+        assert state is not None, "a snapshot advances the commit index"
+        valid = HardState(state.term, state.vote, snapshot.metadata.index)
+        self.disk.submit(AppendJob((), valid, True, noop))
         self.disk.submit(WalJob(noop, noop))  # ends the group commit
-        self.disk.submit(AppendJob(message.entries, None, True, stored))
+        self.disk.submit(AppendJob(message.entries, state, True, stored))
 
     def _part_appended(self) -> None:
         self._appends_in_flight -= 1
