@@ -73,7 +73,11 @@ def could_catch_up(sim: Simulation, visit: Visit) -> bool:
     call = visit.call
     is_steady = visit.leader_id and sim.elected_s < call.sent_s and call.machine.is_staying
     is_prompt = sim.kernel.now - call.sent_s < sim.config.request_timeout_s / 2
-    return bool(is_steady and is_prompt and call.machine.process is visit.process)
+    if not (is_steady and is_prompt and call.machine.process is visit.process):
+        return False
+    # `elected_s` lags behind Raft's core, which the member asks.
+    raft = call.machine.server.node.raw.raft
+    return (raft.lead, raft.term) == (visit.leader_id, call.seen_term)
 
 
 def is_served_by_learner(call: Call) -> bool:
