@@ -3,6 +3,8 @@
 import pytest
 
 from kvorum.client.calls import retry
+from kvorum.errors import TooManyRequestsError
+from kvorum.lease import Lessor
 from kvorum.peer import msgapp
 from kvorum.peer.peer import Remote
 from kvorum.peer.stream_reader import StreamKind
@@ -166,3 +168,18 @@ def test_transport_that_keeps_an_old_url_fails_the_check(sim, monkeypatch):
     )
     with pytest.raises(Violation, match="are not its members"):
         sim.run(seconds=6)
+
+
+def test_forwarded_renewal_that_finds_the_leader_busy_is_repeated(sim, monkeypatch):
+    """The leader logs no internal error for it, which would fail the simulation."""
+    lease, renew, errors = sim.grant(ttl_s=60), Lessor.renew, [TooManyRequestsError()]
+
+    def renew_unless_busy(lessor, lease_id):
+        if errors:
+            raise errors.pop()
+        return renew(lessor, lease_id)
+
+    monkeypatch.setattr(Lessor, "renew", renew_unless_busy)
+    renewal = rpc.LeaseKeepAliveRequest(ID=lease)
+    assert sim.call("Lease/LeaseKeepAlive", renewal, sim.followers[0]).TTL == 60
+    assert not errors

@@ -19,6 +19,7 @@ from kvorum.errors import (
     MemberNotLearnerError,
     NotLeaderError,
     RequestError,
+    TooManyRequestsError,
     UnavailableError,
     WireError,
 )
@@ -184,7 +185,7 @@ class PeerApiService:
             return reject(404, "lease not found")
         except NotLeaderError:
             return reject(400, "not a primary lessor")  # as in stock; the other endpoint uses 500
-        except UnavailableError:
+        except (UnavailableError, TooManyRequestsError):
             return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseKeepAliveResponse(ID=lease_id, TTL=ttl_s)
         return HttpResponse(200, response.SerializeToString(), PROTOBUF)
@@ -203,7 +204,7 @@ class PeerApiService:
             return reject(404, "lease not found")
         except NotLeaderError:
             return reject(500, "not a primary lessor")
-        except UnavailableError:
+        except (UnavailableError, TooManyRequestsError):
             return reject(408, "waiting for node to catch up its applied index has timed out")
         response = LeaseInternalResponse(
             LeaseTimeToLiveResponse=LeaseTimeToLiveResponse(
