@@ -189,7 +189,7 @@ async def _join(
         raise ConfigError(f"cannot fetch cluster info from peer urls: {error}") from None
     # A URL that both sides spell alike needs no lookup: it may be that of a member that is down.
     listed = {url for urls in named.values() for url in urls}
-    differing = list(listed ^ {url for member in members for url in member.peer_urls})
+    differing = sorted(listed ^ {url for member in members for url in member.peer_urls})
     lookups = (_resolving(partial(_resolved, url)) for url in differing)
     resolved = dict(zip(differing, await asyncio.gather(*lookups), strict=True))
 
