@@ -291,8 +291,9 @@ class WaitQueue:
         while not condition():
             if kernel.now >= end_s:
                 return False
+            park = kernel.thread.park  # fails in a thread that `unwind` ends
             self._waiters.append(kernel.thread)
-            kernel.thread.park(end_s - kernel.now + 1e-9)
+            park(end_s - kernel.now + 1e-9)
         return True
 
     def notify(self) -> None:
