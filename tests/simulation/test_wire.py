@@ -183,3 +183,17 @@ def test_forwarded_renewal_that_finds_the_leader_busy_is_repeated(sim, monkeypat
     renewal = rpc.LeaseKeepAliveRequest(ID=lease)
     assert sim.call("Lease/LeaseKeepAlive", renewal, sim.followers[0]).TTL == 60
     assert not errors
+
+
+def test_reader_that_is_stopped_as_its_stream_times_out_stays_stopped(sim):
+    reader = sim.leader.server.transport.peers()[0]._readers[0]
+    connection = reader._connection
+
+    def time_out_and_stop():
+        connection._received_s -= 60
+        connection._end_if_silent(looked=True)
+        reader.stop()
+
+    sim.leader.loop.call_soon(time_out_and_stop)
+    sim.run(0.01)
+    assert reader._task.cancelled()

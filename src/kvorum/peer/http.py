@@ -178,7 +178,7 @@ class PeerConnection:
             else:
                 async for chunk in self._chunks():
                     receive(chunk)
-        except BaseException as error:
+        except Exception as error:  # a cancellation stays one, or the reader would dial again
             self._translate_error(TimeoutError() if self._was_silent else error)
             raise
         finally:
