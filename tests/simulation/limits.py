@@ -1,6 +1,6 @@
 """Shrinks the product's limits, so that a small cluster takes the paths of a large one.
 
-A name is a path below `kvorum`: to a module's constant, or to a field of a dataclass.
+A name is a path below `kvorum`: to a module's constant, or to a class's constant or field.
 """
 
 from __future__ import annotations
@@ -49,6 +49,7 @@ SHRUNK = {
     "mvcc.long_reads.STEP_BYTES": (50,),
     "mvcc.long_reads.STEP_KEYS": (1,),
     "mvcc.packed.CHUNK_KEYS_MAX": (4,),
+    "mvcc.pins.WAIT_S_MAX": (0.3,),
     "mvcc.range_stream.KEYS_FIRST": (1,),
     "mvcc.range_stream.KEYS_MAX": (2,),
     "mvcc.record.COPIED_BYTES_MAX": (40,),
@@ -87,6 +88,7 @@ SHRUNK = {
     "server.maintenance.index_saver.PAUSE_S_MIN": (0.5,),
     "server.maintenance.index_saver.ROWS_MIN": (1,),
     "server.maintenance.index_saver.WRITE_BYTES": (50,),
+    "server.maintenance.maintenance.RECOVERY_POLL_INTERVAL_S": (0.5,),
     "server.maintenance.lease_changes.PAGE_BYTES": (1,),
     "server.maintenance.lease_expiry.REVOKES_PER_ROUND_MAX": (2,),
     "server.options.LEASE_CHECKPOINT_INTERVAL_S": (1.0, 2.0),
@@ -103,9 +105,11 @@ SHRUNK = {
     "server.scheduling.inline_reads.SHORT_RANGE_KEYS_MAX": (0,),
     "server.scheduling.inline_reads.SMALL_GET_BYTES_MAX": (10,),
     "server.scheduling.inline_reads.TURN_WORK_MAX": (-1, 10),
-    "server.scheduling.long_reads.BYTES_MAX": (40_000,),
+    "server.scheduling.long_reads.BYTES_MAX": (4_000, 40_000),
     "server.scheduling.long_reads.PLACES": (1,),
     "server.scheduling.long_reads.PLACES_PER_CLIENT": (1,),
+    "server.scheduling.long_reads.READS_MAX": (4,),
+    "server.scheduling.long_reads.WAIT_S_MAX": (2.0,),
     "server.scheduling.long_reads.RESERVE_BYTES": (2_000,),
     "server.scheduling.long_reads.STARTING_BYTES_MAX": (0, 100),
     "server.scheduling.long_reads.STEP_WORK": (1,),
@@ -124,6 +128,7 @@ SHRUNK = {
     "storage.bulk.COMMIT_BYTES": (5_000,),
     "storage.bulk.COMMIT_ROWS": (50,),
     "storage.environment.CHUNK_BYTES_MAX": (300,),
+    "storage.environment.MAP_BYTES_DEFAULT": (65_536,),
     "storage.online_defrag.CHUNK_ROWS": (2,),
     "wal.batch_decoder.RUN_BYTES": (200,),
     "wal.disposal.STEP_BYTES": (700,),
@@ -155,7 +160,7 @@ def draw(rng: Random) -> dict[str, object]:
         limits |= DEPENDENT.get(name, {})
     if rng.random() < 0.85:  # dials and probes that change nothing take much of the CPU
         limits |= {"peer.stream_reader.RETRY_S": 0.5, "peer.prober.INTERVAL_S": 30.0}
-    return limits
+    return limits | {"server.maintenance.compactor.ByRevision.poll_interval_s": 1.0}
 
 
 def shrink(patches: Patches, path: str, value: object) -> None:
@@ -163,9 +168,11 @@ def shrink(patches: Patches, path: str, value: object) -> None:
     owner, _, name = path.rpartition(".")
     module_name, _, class_name = owner.rpartition(".")
     if class_name[0].isupper():
-        init = getattr(importlib.import_module(f"kvorum.{module_name}"), class_name).__init__
-        assert name in init.__kwdefaults__, path
-        patches.set(init, "__kwdefaults__", init.__kwdefaults__ | {name: value})
+        kind = getattr(importlib.import_module(f"kvorum.{module_name}"), class_name)
+        if name in (defaults := kind.__init__.__kwdefaults__ or {}):
+            patches.set(kind.__init__, "__kwdefaults__", defaults | {name: value})
+        else:
+            patches.set(kind, name, value)
         return
     old = getattr(importlib.import_module(f"kvorum.{owner}"), name)
     for module in _users(f"kvorum.{owner}", name):

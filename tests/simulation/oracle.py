@@ -212,7 +212,10 @@ class Oracle:
     def _check_retention(self, revision: int) -> None:
         """A periodic compaction keeps the revisions of its period, less one poll and the drift."""
         retention = self.model.config.auto_compaction_retention
-        if retention.endswith("s") and revision > 1:
+        if self.model.config.auto_compaction_mode == "revision":
+            is_old = revision <= self.model.now.revision - int(retention)
+            self._check(is_old, "early compaction", lambda: f"at {revision}")
+        elif retention.endswith("s") and revision > 1:
             index = bisect_left(self.states, revision, key=lambda state: state.revision)
             age_s = self._kernel.now - self.applied_s[index]
             is_old = age_s >= 0.8 * float(retention.removesuffix("s"))

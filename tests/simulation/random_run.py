@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import aiming, downgrades, guards, leaks, steady_load
+from tests.simulation import aiming, chores, downgrades, guards, leaks, steady_load
 from tests.simulation.applications import Applications
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
@@ -169,12 +169,14 @@ def _check_convergence(sim: Simulation, workload: Workload, applications: Applic
 def _check_rest(sim: Simulation) -> None:
     """Once the clients are gone, all members have the same state, and hold nothing for them."""
     sim.end_clients()
+    sim.run_until(lambda: chores.is_auto_compacted(sim), "auto-compaction catches up")
     sim.run_until(lambda: not any(map(_is_defragmenting, sim.members())), "defragmentations end")
     sim.settle()
     for member in sim.members():
         sim.oracle.check_state(member.name, member.server)
     sim.wait(_compare_hashes(sim), "all members report their hash")
     leaks.check(sim)
+    chores.check_corruption_is_noticed(sim)
 
 
 def _is_defragmenting(member: Machine) -> bool:

@@ -30,9 +30,9 @@ OPTIONS = {
     "corrupt_check_time_s": (0, 0, 3),
     "compact_hash_check": (True, False),
     "compact_hash_check_time_s": (2,),
-    "quota_backend_bytes": (0, 0, 0, 0, 150_000),
+    "quota_backend_bytes": (0, 0, 0, 0, 0, 120_000, 200_000),
     "kvorum_nospace_auto_recovery": (True, False),
-    "auto_compaction_retention": ("0", "0", "5s"),
+    "auto_compaction_retention": ("0", "0", "0", "2s", "10"),
     "downgrade_check_time_s": (0, 1, 1, 5),
     "max_txn_ops": (6, 128, 128),
     "auth_token": ("simple", "simple", f"{_JWT},ttl=5s", f"{_JWT},ttl=1h"),
@@ -79,6 +79,8 @@ class Settings:
 def draw_settings(rng: Random) -> Settings:
     options = {name: rng.choice(values) for name, values in OPTIONS.items()}
     options["lease_checkpoint_persist"] = options["lease_checkpoint"] and rng.random() < 0.5
+    if options["auto_compaction_retention"] == "10":
+        options["auto_compaction_mode"] = "revision"
     if options["compaction_batch_limit"] == 1:  # or a compaction takes minutes
         options["compaction_sleep_interval_s"] = 0.01
     return Settings(

@@ -114,6 +114,8 @@ class SteadyLoad:
         sim.run(1)  # until all streams are open
         self._clients = [self._connected_client(f"c{number}") for number in range(3)]
         self._history = range(0)
+        if self._rng.random() < 0.3:
+            self._delete_many()
         if self._rng.random() < 0.4:
             first = sim.oracle.model.now.revision + 1
             for _ in range(HISTORY_REVISIONS):
@@ -122,6 +124,14 @@ class SteadyLoad:
                 sim.call("KV/Txn", rpc.TxnRequest(success=puts))
             self._history = range(first, first + HISTORY_REVISIONS)
         sim.settle()
+
+    def _delete_many(self) -> None:
+        """Delete more keys in one revision than a byte can count."""
+        for first in range(0, 300, 100):
+            puts = [{"request_put": self._put(b"g%d" % (first + at))} for at in range(100)]
+            self._sim.call("KV/Txn", rpc.TxnRequest(success=puts))
+        delete = {"request_delete_range": {"key": b"g", "range_end": b"h"}}
+        self._sim.call("KV/Txn", rpc.TxnRequest(success=[{"request_put": self._put(b"f")}, delete]))
 
     def _load(self, members: list[Machine], interval_s: float) -> None:
         sim, rng, load_s = self._sim, self._rng, WRITES * interval_s
@@ -263,7 +273,7 @@ class SteadyLoad:
         stream.close()
 
     def _rows(self) -> int:
-        return WRITES + len(self._history) * HISTORY_KEYS
+        return WRITES + sum(map(len, self._sim.oracle.model.events))
 
     async def _maintain(self, member: Machine, load_s: float) -> None:
         client, rng = self._client(), self._rng
@@ -274,6 +284,10 @@ class SteadyLoad:
         if other is not None:
             call = client.call(f"Maintenance/{other}", getattr(rpc, f"{other}Request")(), member)
             await self._timed("maintenance", client.timeout_s, member, call)
+        for _ in range(rng.choice((0, 3))):  # each follows one that the leader may not have applied
+            update = rpc.MemberUpdateRequest(ID=self._sim.id_of(member), peerURLs=[member.url])
+            call = client.call("Cluster/MemberUpdate", update, member)
+            await self._timed("membership change", 2 * self._bounds.write_s(member), member, call)
         await self._write(client, member, b"probe")
         # Below the watchers, which a compaction would cancel.
         revision = self._history[-1] if self._history else 2

@@ -26,7 +26,7 @@ KEPT = {
         mvcc.watch.interfaces.WatchLimits.watchers_per_stream_max
         mvcc.watch.interfaces.WatchLimits.filters_max server.api.
         server.maintenance.defrag.HOLDS_MAX mvcc.retention.
-        server.scheduling.long_reads.READS_MAX server.scheduling.long_reads.MESSAGE_BYTES_MAX
+        server.scheduling.long_reads.MESSAGE_BYTES_MAX
         mvcc.saved_index.CHUNK_BYTES_MAX peer.messages. peer.msgapp. peer.http. peer.chunks.
         peer.bodies. peer.snapshots. peer.options.PeerLimits.remotes_max
         storage.environment.READERS_MAX

@@ -56,7 +56,9 @@ class Workload:
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
         self.words = Vocabulary(
             keys=rng.choice(KEY_SETS),
-            value_bytes=rng.choice((0, 0, 50, 1_500)),
+            value_bytes=rng.choice(
+                (1_500,) if sim.config.quota_backend_bytes else (0, 0, 50, 1_500)
+            ),
             option_chance=rng.choice((0.03, 0.1, 0.2)),
             has_fixed_members="reconfigure" not in self.operations,
         )

@@ -1,0 +1,57 @@
+"""Checks, in a cluster at rest, that the leader's periodic work has its effect."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from kvorum.server.maintenance.corruption import InconsistentError
+from tests.simulation.cluster import Simulation
+from tests.simulation.situations import situation
+
+WRONG_HASH = situation("a member reports a wrong hash")
+
+
+def is_auto_compacted(sim: Simulation) -> bool:
+    """Return whether the history is no longer than the retention. No write may be running."""
+    now, retention = sim.oracle.model.now, sim.config.auto_compaction_retention
+    kept = int(retention) if sim.config.auto_compaction_mode == "revision" else 0
+    return retention == "0" or now.compacted >= now.revision - kept
+
+
+def check_corruption_is_noticed(sim: Simulation) -> None:
+    """Have one follower report a wrong hash. The alarm is only recorded, and the run must end."""
+    followers, leader, index = sim.followers, sim.leader, sim.oracle.index
+    model = sim.oracle.model
+    # As in stock, hashes are not comparable without a key, or at the compact revision.
+    if not (followers and model.keys[-1] and model.now.revision > model.now.compacted):
+        return
+    victim = sim.kernel.rng("corruption").choice(followers)
+    checker, peer_api = leader.server.maintenance.corruption, victim.server.peer_api
+    honest = peer_api.hash_kv_here
+    accused: set[int] = set()
+    lies = []
+
+    async def lie(revision: int) -> tuple[int, ...]:
+        newest, value, *rest = await honest(revision)
+        lies.append(revision)
+        return newest, value ^ 1, *rest
+
+    async def accuse(member_id: int) -> None:
+        accused.add(member_id)
+
+    async def run_checks() -> Any:
+        await checker.check_now()
+        try:
+            await checker.check_initially()
+        except InconsistentError as error:
+            return error
+
+    sim.kernel.reach(WRONG_HASH)
+    peer_api.hash_kv_here, checker._raise_alarm = lie, accuse
+    refusal = sim.wait(leader.call(run_checks()), "the corruption checks end")
+    if len(lies) >= 2 and sim.oracle.index == index:
+        sim.kernel.check(
+            refusal and sim.member_ids[victim] in accused,
+            "unnoticed corruption",
+            lambda: f"of {victim}: the alarm is for {accused}, and a start ends with {refusal}",
+        )
