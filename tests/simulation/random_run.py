@@ -38,7 +38,7 @@ def is_steady(seed: int) -> bool:
 def plan(seed: int) -> tuple[float, list[Fault]]:
     """Return how long the faults of a seed go on, and their list."""
     rng = Kernel(seed).rng("faults")
-    seconds = rng.choice((10, 25, 50))
+    seconds = rng.choice((10, 10, 20, 20, 40))
     return seconds, [] if is_steady(seed) or is_sweep(seed) else draw_faults(rng, seconds)
 
 

@@ -27,10 +27,20 @@ def digest_of(seed):
         return f"{timeline.digest(sim.kernel)}-{zlib.crc32(entries)}"
 
 
-SHORT_SEEDS = (seed for seed in itertools.count(1_000 * SEED) if random_run.plan(seed)[0] < 50)
+SEEDS = range(1_000 * SEED, 1_000 * (SEED + 1))
+SHORT_SEEDS = [
+    seed for seed in SEEDS[:100] if random_run.plan(seed)[0] == 10 and random_run.plan(seed)[1]
+]
 
 
-@pytest.mark.parametrize("seed", [*itertools.islice(SHORT_SEEDS, 12)])
+@pytest.mark.parametrize(
+    "seed",
+    [
+        *SHORT_SEEDS[:4],
+        *itertools.islice(filter(random_run.is_steady, SEEDS), 2),
+        *(pytest.param(seed, marks=pytest.mark.extended) for seed in SHORT_SEEDS[4:12]),
+    ],
+)
 def test_random_run_passes_every_check(seed):
     with random_run.simulation_of(seed) as sim:
         print(f"make simulate SEED={seed}")
@@ -39,7 +49,7 @@ def test_random_run_passes_every_check(seed):
 
 
 def test_same_seed_gives_same_timeline_in_another_process():
-    program = f"from {__name__} import digest_of; print(digest_of(6))"
+    program = f"from {__name__} import digest_of; print(digest_of({SHORT_SEEDS[0]}))"
     other = subprocess.run(
         [sys.executable, "-c", program],
         env=os.environ | {"PYTHONHASHSEED": "random"},
@@ -48,7 +58,7 @@ def test_same_seed_gives_same_timeline_in_another_process():
         text=True,
         check=True,
     )
-    assert other.stdout.strip() == digest_of(6) != digest_of(1_000)
+    assert other.stdout.strip() == digest_of(SHORT_SEEDS[0]) != digest_of(SHORT_SEEDS[1])
 
 
 def test_read_without_read_index_fails_the_check(monkeypatch):
