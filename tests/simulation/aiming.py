@@ -1,9 +1,14 @@
-"""Aims an election, a partition or a power loss at a member that is in one of the `situations`."""
+"""Aims an election, a partition or a power loss at a member that is in one of the `situations`.
+
+It also cuts off a follower just before a rare change, which then reaches it in a snapshot.
+"""
 
 from __future__ import annotations
 
 from collections import Counter
 
+from tests.simulation import answers
+from tests.simulation.client import Call
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
 from tests.simulation.machine import Machine
@@ -13,6 +18,10 @@ KINDS = ("transfer", "isolate", "power_loss")
 FIRST_NUMBER = 2_000
 FAULTS_MAX = 12
 """With more, the cluster would be too busy recovering to get into the situations."""
+MISSED_FIRST_NUMBER = 2_500
+MISSED_MAX = 4
+SNAPSHOT_COUNT_MAX = 20
+"""With a higher `--snapshot-count`, a follower catches up from the log."""
 
 
 def start(sim: Simulation, end_s: float) -> None:
@@ -38,3 +47,37 @@ def start(sim: Simulation, end_s: float) -> None:
             kernel.after(delay_s, inject, sim, fault, member)
 
     sim.on_situation.append(on_situation)
+    if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX and rng.random() < 0.6:
+        _hide_changes(sim, end_s)
+
+
+def _hide_changes(sim: Simulation, end_s: float) -> None:
+    rng = sim.kernel.rng("missed changes")
+    hits: Counter[str] = Counter()
+
+    def on_call(call: Call) -> None:
+        chance = _chance_to_hide(sim, call) / (1 + hits[call.method])
+        if not chance or hits.total() >= MISSED_MAX or rng.random() > chance:
+            return
+        changed = getattr(call.request, "ID", None)
+        followers = [
+            one
+            for one in sim.followers
+            if one.is_serving and one is not call.machine and sim.member_ids[one] != changed
+        ]
+        duration_s = min(rng.choice((1.5, 4)), end_s - sim.kernel.now)
+        if duration_s > 0 and followers:
+            hits[call.method] += 1
+            fault = Fault(MISSED_FIRST_NUMBER + hits.total(), "isolate", 0, duration_s)
+            sim.kernel.after(0, inject, sim, fault, rng.choice(followers))
+
+    sim.on_call.append(on_call)
+
+
+def _chance_to_hide(sim: Simulation, call: Call) -> float:
+    """Changes of members are the rarest."""
+    name = call.method.partition("/")[2]
+    if name in {"MemberRemove", "MemberUpdate", "MemberPromote"}:
+        return 0.8 * (call.request.ID in sim.oracle.model.now.members)
+    is_rare = (answers.entry_kind(call) or "").startswith(("auth", "alarm"))
+    return 0.1 * (is_rare or name in {"MemberAdd", "Downgrade"})

@@ -51,7 +51,7 @@ class MemberBounds:
         try:
             async with self._open_snapshot(*arguments, **options) as snapshot:
                 yield snapshot
-            release_s = RELEASE_S / self._process.rate
+            release_s = min(RELEASE_S, retention.RELEASE_DELAY_S) / self._process.rate
         finally:
             claim[1] = self._kernel.now + release_s
 

@@ -9,6 +9,7 @@ from tests.simulation.cluster import Simulation
 from tests.simulation.situations import situation
 
 WRONG_HASH = situation("a member reports a wrong hash")
+WRONG_COMPACTION_HASH = situation("a member reports a wrong hash of a compaction")
 
 
 def is_auto_compacted(sim: Simulation) -> bool:
@@ -55,3 +56,18 @@ def check_corruption_is_noticed(sim: Simulation) -> None:
             "unnoticed corruption",
             lambda: f"of {victim}: the alarm is for {accused}, and a start ends with {refusal}",
         )
+    if _share_newest_compaction(sim):
+        sim.kernel.reach(WRONG_COMPACTION_HASH)
+        accused.clear()
+        lies.clear()
+        checker._checked_revision = 0
+        sim.wait(leader.call(checker.check_compactions()), "the compaction hash check ends")
+        # Without a majority for one hash, the alarm names no member.
+        is_found = {sim.member_ids[victim], 0} & accused or not lies or sim.oracle.index != index
+        sim.kernel.check(is_found, "unnoticed corruption", lambda: f"of a compaction on {victim}")
+
+
+def _share_newest_compaction(sim: Simulation) -> bool:
+    kept = (one.server.state.store.compaction_hashes.newest_first() for one in sim.members())
+    newest, *others = (some[0] if some else None for some in kept)
+    return newest is not None and newest.is_settled and all(one == newest for one in others)

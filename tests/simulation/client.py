@@ -68,6 +68,8 @@ class Client:
         user = self.user if self.token else b""
         call = Call(machine, method, request, user, self.token, sim.kernel.now, sim.oracle.index)
         visit = sim.responses.begin(call)
+        for callback in sim.on_call:
+            callback(call)
         sim.kernel.note(self.name, "->", machine, method, request)
         try:
             response = await self._send(call)

@@ -25,8 +25,8 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, guards, limits, machine, meter, seams, situations
-from tests.simulation.client import Client
+from tests.simulation import bounds, guards, limits, machine, meter, seams, situations, stalls
+from tests.simulation.client import Call, Client
 from tests.simulation.durability import Disks
 from tests.simulation.kernel import Kernel, Process, Violation
 from tests.simulation.leases import Leases
@@ -37,12 +37,16 @@ from tests.simulation.network import Impairment, Network
 from tests.simulation.oracle import Oracle
 from tests.simulation.peers import Peers
 from tests.simulation.quorum import Configurations
+from tests.simulation.reconfigurations import DryRuns
 from tests.simulation.responses import Responses
 from tests.simulation.settings import Settings
+from tests.simulation.space import Space
 
 RECOVERY_S = 90.0
 """The time that a cluster without faults gets for anything."""
 LEARNERS_MAX = 1
+REPLACED_COMPACTION = situations.situation("a snapshot replaces a database that is being compacted")
+REPLACED_BATCH = situations.situation("a snapshot replaces a database with uncommitted changes")
 
 
 @contextmanager
@@ -84,7 +88,8 @@ class Simulation:
         self.client_hosts: list[Any] = [self]
         self.member_ids: dict[Machine, int] = {}
         self.configurations = Configurations()
-        self.hashes: dict[tuple[int, int], tuple[str, int]] = {}
+        self.reported_room_s: dict[int, float] = {}
+        """When each member last reported a size at which NOSPACE may be disarmed."""
         self.victims: dict[int, Machine] = {}
         """By the number of a random fault."""
         self.graveyard: list[object] = []
@@ -94,6 +99,7 @@ class Simulation:
         self.on_event: list[Callable[[Machine, float], object]] = []
         """Called when a member logs or sends a message, with its rarity: 1/N the Nth time."""
         self._events: Counter[str] = Counter()
+        self.on_call: list[Callable[[Call], object]] = []
         self.on_situation: list[Callable[[str, Machine], object]] = [situations.Pairs(self).note]
         self.kernel.on_reach = self._note_situation
         self.client = Client(self, "script")
@@ -135,6 +141,7 @@ class Simulation:
         self.oracle.leases.install(patches)
         self.peers.install(patches)
         guards.install(patches, self.kernel)
+        stalls.install(patches, self.kernel)
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)
@@ -202,7 +209,14 @@ class Simulation:
                     oracle.check_term(name, server)
 
         def checked_restore(snapshot: Any) -> None:
+            compactions, is_committed = [*server.state.store.compactions], _is_committed(server)
             restore(snapshot)
+            if compactions:
+                self.kernel.reach(REPLACED_COMPACTION)
+            if not is_committed:
+                self.kernel.reach(REPLACED_BATCH)
+            are_over = all(one.done for one in compactions)
+            self.kernel.check(are_over, "leak", lambda: f"{name} never ends a compaction")
             self.configurations.note(observed)
             with self.kernel.unmetered():
                 oracle.check_state(name, server)
@@ -222,6 +236,9 @@ class Simulation:
         hub = server.state.hub
         hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
         bounds.MemberBounds(self, observed)
+        Space(self, observed)
+        DryRuns(self, observed)
+        observed.stalls = stalls.Stalls(observed)
         durability.observe()
 
         def check_sent(message: Message) -> None:
@@ -351,6 +368,11 @@ class Simulation:
         for key in keys:
             self.put(key, lease)
         return lease
+
+
+def _is_committed(server: Any) -> bool:
+    backend = server.state.backend
+    return backend.is_settled and not len(backend._pending)
 
 
 async def _forever() -> None:

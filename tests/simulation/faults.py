@@ -9,6 +9,7 @@ from functools import partial
 from math import inf
 from random import Random
 
+from kvorum.mvcc import pins
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation import disk_faults
@@ -16,6 +17,7 @@ from tests.simulation.cluster import Simulation
 from tests.simulation.kernel import Process
 from tests.simulation.machine import Machine
 from tests.simulation.network import Impairment
+from tests.simulation.situations import situation
 from tests.simulation.workload import draw_weights
 
 KINDS = {
@@ -25,6 +27,7 @@ KINDS = {
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
     "torn_write": 2.0,
     "lying_disk": 0.6,
+    "held_compaction": 0.8,
     **dict.fromkeys(("reset", "cut_clients", "pause_client"), 0.6),
     **dict.fromkeys(("full_disk", "failing_disk", "blackout"), 0.4),
 }
@@ -35,6 +38,7 @@ TRIGGERS = (
     *(MessageType.VOTE, MessageType.VOTE_RESP, MessageType.APP, MessageType.APP_RESP),
     *(MessageType.SNAP, MessageType.TIMEOUT_NOW, MessageType.HEARTBEAT),
 )
+REVOKED_PIN = situation("a compaction stops waiting for a read")
 
 
 @dataclass(frozen=True)
@@ -228,6 +232,33 @@ class _Faults:
         self._victim.worker_life_s = lambda: self._rng.expovariate(10)
         yield
         self._victim.worker_life_s = lambda: inf
+
+    @contextmanager
+    def held_compaction(self) -> Iterator[None]:
+        """Pin a revision, as a slow read does, and compact past it. The member may then lag."""
+        sim, victim, start_s = self._sim, self._victim, self._kernel.now
+        if not victim.is_serving:
+            yield
+            return
+        store, process = victim.server.state.store, victim.process
+        pin, reloads = (
+            store.pins.add(max(store.revision - 1, store.compact_revision)),
+            store.reloads,
+        )
+        request = rpc.CompactionRequest(revision=store.revision, physical=True)
+        sim.spawn(sim.client.attempt("KV/Compact", request, victim))
+        if victim is not sim.leader:
+            cut = Fault(3_000 + sim.unique(), "isolate", 0, self._duration_s / 2)
+            self._kernel.after(self._duration_s / 8, inject, sim, cut, victim)
+        yield
+        if pin.is_revoked:
+            self._kernel.reach(REVOKED_PIN)
+            is_kept = self._kernel.now - start_s > 0.9 * pins.WAIT_S_MAX
+        else:
+            is_replaced = store.reloads != reloads or not process.is_alive
+            is_kept = is_replaced or store.compactions or store.compact_revision <= pin.revision
+        self._kernel.check(is_kept, "lost rows", lambda: f"{victim} compacts what is pinned")
+        pin.release()
 
     # Disks.
 

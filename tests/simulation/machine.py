@@ -33,6 +33,7 @@ from tests.simulation.settings import draw_own_options
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
     from tests.simulation.links import Outbox
+    from tests.simulation.stalls import Stalls
 
 RESTART_S = 1.0
 JOIN_REFUSALS = ("cannot fetch cluster info", "error validating peerURLs", "incompatible with")
@@ -74,6 +75,7 @@ class Machine:
         self.loop: Loop | None = None
         self.server: EtcdServer | None = None
         self.outbox: Outbox
+        self.stalls: Stalls
         self.is_powered = True
         self.has_started = self.has_joined = False
         self.is_serving = self.is_removed = False

@@ -17,7 +17,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.raftpb import ConfChange, Entry, EntryType
 from kvorum.server.server import EtcdServer
-from tests.simulation import divergence
+from tests.simulation import caches, divergence
 from tests.simulation.kernel import Kernel
 from tests.simulation.leases import Leases
 from tests.simulation.model import Model, Summary
@@ -34,6 +34,8 @@ COUNTED_KINDS = ("put", "delete_range", "txn", "lease_grant")
 OPERATOR_ID = 7
 """The member ID in the alarms that an operator raises."""
 ENTRIES_PER_COMPARISON = 40
+BATCH_READ_CHANCE = 0.2
+"""Of the batches of entries that are applied during a backend commit."""
 STALE_ENTRY = situation("a change of users or roles overtakes a write")
 REUSED_LEASE = situation("a lease's ID is granted again")
 
@@ -84,6 +86,7 @@ class Oracle:
     logins: by the letters of the simple token.
     had_room_s: when each member was last seen below the quota.
     elected_s: when the leader of each term was elected.
+    hashes: the model's KV hashes so far, by revision and compact revision.
     """
 
     def __init__(self, kernel: Kernel, voters: int, leases: Leases, config: Config) -> None:
@@ -98,13 +101,14 @@ class Oracle:
         self.term_started_s = self.reconfigured_s = 0.0
         self.had_room_s: dict[int, float] = {}
         self.elected_s: dict[int, float] = {}
+        self.hashes: dict[tuple[int, int], int] = {}
         self.fewest_voters = self._first_voters = voters
         self._fates: dict[tuple[str, bytes], Fate] = defaultdict(Fate)
         self._proposals: set[bytes] = set()
         self._login_indexes: set[int] = set()
         self._granted: set[int] = set()
         self._size_bytes_max = 0
-        self._kernel = kernel
+        self._kernel, self._rng = kernel, kernel.rng("oracle")
         self._check = kernel.check
 
     @property
@@ -253,6 +257,8 @@ class Oracle:
         interval = max(ENTRIES_PER_COMPARISON, (expected.revision - expected.compacted) // 4)
         if index >= compared_index + interval or bool(state.store.compactions) != compactions:
             self._compare(name, server)
+        if not state.backend.is_settled and self._rng.random() < BATCH_READ_CHANCE:
+            self._require_equal(name, index, caches.read_batches(state.backend, self._rng))
 
     def check_term(self, name: str, server: EtcdServer) -> None:
         term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
@@ -270,7 +276,11 @@ class Oracle:
     def _compare(self, name: str, server: EtcdServer) -> None:
         index = server.state.applied.index
         self.seen[name].compared = index, bool(server.state.store.compactions)
-        for subject, actual, wanted in divergence.compare(server, self.model, self.states[index]):
+        self._require_equal(name, index, divergence.compare(server, self.model, self.states[index]))
+        self._require_equal(name, index, caches.compare(server.state, self))
+
+    def _require_equal(self, name: str, index: int, comparisons: divergence.Comparisons) -> None:
+        for subject, actual, wanted in comparisons:
             if actual != wanted:
                 detail = f"{name} at index {index} has the {subject} {actual}, not {wanted}"
                 self._check(False, "divergence", detail.__str__)

@@ -224,10 +224,12 @@ class _Pipeline(Pipeline):
 
     def send(self, message: Message) -> bool:
         peers, limits, queued = self.peers, self._options.limits, self._queue.qsize()
+        before = sum(not task.done() for task in self._tasks)
         is_taken = super().send(message)
         peers.check(is_taken == (queued < limits.pipeline_count_max), "misjudges a queue", message)
         working = sum(not task.done() for task in self._tasks)
-        peers.check(0 < working <= limits.pipeline_connections, f"has {working} posters", message)
+        wanted = min(before + is_taken, limits.pipeline_connections)
+        peers.check(0 < working == wanted, f"has {working} posters, not {wanted}", message)
         if is_taken:
             peers.posted(message)
             peers.machine.outbox.taken.append(message)

@@ -209,6 +209,9 @@ class Leadership:
             count = len(progress.inflights)
             if count != len(peer.window) or count > self._raft.config.max_inflight_msgs:
                 self._fail("flow control", f"counts {count} appends in flight to {peer}")
+            inflights = progress.inflights
+            if inflights.bytes_total != sum(size for _, size in inflights._window):
+                self._fail("flow control", f"counts {inflights.bytes_total} bytes for {peer}")
 
     # Reads.
 

@@ -13,7 +13,7 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import aiming, chores, downgrades, guards, leaks, steady_load
+from tests.simulation import aiming, chores, downgrades, guards, leaks, space, steady_load
 from tests.simulation.applications import Applications
 from tests.simulation.client import Client
 from tests.simulation.cluster import Simulation
@@ -170,6 +170,7 @@ def _check_rest(sim: Simulation) -> None:
     """Once the clients are gone, all members have the same state, and hold nothing for them."""
     sim.end_clients()
     sim.run_until(lambda: chores.is_auto_compacted(sim), "auto-compaction catches up")
+    space.check_recovery(sim)
     sim.run_until(lambda: not any(map(_is_defragmenting, sim.members())), "defragmentations end")
     sim.settle()
     for member in sim.members():

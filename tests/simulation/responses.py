@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum import errors
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
-from tests.simulation import answers, quorum, refusals
+from tests.simulation import answers, hashes, quorum, refusals
 from tests.simulation.access import Access, Visit, is_administrative
 from tests.simulation.model import Summary, minor_of
 from tests.simulation.model_auth import READ, User
@@ -249,11 +249,8 @@ class Responses:
     def _check_hash(self, call: Call, response: Any) -> None:
         revision = call.request.revision or response.hash_revision
         self._require(revision <= self._oracle.model.now.revision, "wrong response", call)
-        # Without a live key, the hash depends on the progress of compaction, as in stock.
-        if self._oracle.model.keys[revision]:
-            key = revision, response.compact_revision
-            name, value = self._sim.hashes.setdefault(key, (call.machine.name, response.hash))
-            self._require(value == response.hash, "unequal hashes", call, f"and {name} at {key}")
+        wanted = hashes.of(self._oracle, revision, response.compact_revision)
+        self._require(wanted in {None, response.hash}, "wrong hash", call, "got", response)
 
     def _is_done(self, call: Call, response: Any, state: Summary) -> bool:
         """Return whether a state explains the success of a membership or downgrade request."""

@@ -33,10 +33,11 @@ OPTIONS = {
     "quota_backend_bytes": (0, 0, 0, 0, 0, 120_000, 200_000),
     "kvorum_nospace_auto_recovery": (True, False),
     "auto_compaction_retention": ("0", "0", "0", "2s", "10"),
+    "kvorum_defrag_schedule": ("", "", "* * * * *"),
     "downgrade_check_time_s": (0, 1, 1, 5),
     "max_txn_ops": (6, 128, 128),
     "auth_token": ("simple", "simple", f"{_JWT},ttl=5s", f"{_JWT},ttl=1h"),
-    "auth_token_ttl": (2, 300),
+    "auth_token_ttl": (2, 2, 300),
     "max_request_bytes": (1_500, 1_500_000, 1_500_000),
     "emulated_version": ("3.5", "3.6", "3.6", "3.7"),
 }
@@ -83,11 +84,14 @@ def draw_settings(rng: Random) -> Settings:
         options["auto_compaction_mode"] = "revision"
     if options["compaction_batch_limit"] == 1:  # or a compaction takes minutes
         options["compaction_sleep_interval_s"] = 0.01
+    constants = limits.draw(rng)
+    if options["lease_checkpoint"]:  # which does nothing at an interval longer than the run
+        constants.setdefault("server.options.LEASE_CHECKPOINT_INTERVAL_S", 1.0)
     return Settings(
         voters=rng.choice((1, 3, 3, 3, 3, 3, 5, 5)),
         options=options,
         mixes_options=rng.random() < 0.3,
-        constants=limits.draw(rng),
+        constants=constants,
         fragment_bytes=rng.choice((100, 2_000)),
         segment_bytes=rng.choice((2_000, 16_000, 64_000)),
         network_latency_s=rng.choice((0.0001, 0.001, 0.02)),

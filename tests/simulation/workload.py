@@ -9,7 +9,7 @@ from typing import Any
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation import client_requests as kinds
-from tests.simulation.client import Client
+from tests.simulation.client import Call, Client
 from tests.simulation.cluster import Simulation
 from tests.simulation.contenders import Contender, observe
 from tests.simulation.crowds import crowd
@@ -120,6 +120,7 @@ class Workload:
         self._users = USERS
         self._probers = [Client(self._sim, f"p{name.decode()}", name) for name in USERS]
         self._sim.oracle.on_auth_change = self._probe
+        self._sim.on_call.append(self._race_logins)
         self._start(self._read_seldom(Client(self._sim, "seldom")))
         weights = draw_weights(rng, AUTH_KINDS, 0.8)
         self._start(self._administer(Client(self._sim, "admin"), weights, rng.choice((0.2, 1, 3))))
@@ -142,6 +143,22 @@ class Workload:
             else:
                 for request, member in probes(client, self.words.keys, before, after):
                     self._start(client.attempt(*request, member))
+
+    def _race_logins(self, call: Call) -> None:
+        """Log in with a password while it is changed, or its user deleted."""
+        is_ending = call.method in {"Auth/UserChangePassword", "Auth/UserDelete"}
+        user = is_ending and self._sim.oracle.model.now.auth.users.get(call.request.name)
+        if user and self.is_running and call.request.name != ROOT:
+            client = Client(self._sim, f"racer{self._sim.unique()}", call.request.name)
+            client.password = next(filter(user.accepts, PASSWORDS), client.password)
+            for _ in range(2):
+                self._start(self._log_in_soon(client))
+
+    async def _log_in_soon(self, client: Client) -> None:
+        settings = self._sim.settings
+        commit_s = 2 * (settings.network_latency_s + settings.disk_latency_s)
+        await asyncio.sleep(commit_s * client.rng.random())
+        await client.log_in(self._sim.leader)
 
     async def _read_seldom(self, client: Client) -> None:
         """Use a token about as often as the shortest TTL allows. Other clients are too busy."""
