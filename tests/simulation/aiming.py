@@ -1,4 +1,4 @@
-"""Aims an election, a partition or a power loss at a member that is in one of the `situations`.
+"""Aims an election, a partition, a power loss or SIGTERM at a member in one of the `situations`.
 
 It also cuts off a follower just before a rare change, which then reaches it in a snapshot.
 """
@@ -14,12 +14,13 @@ from tests.simulation.faults import Fault, inject
 from tests.simulation.machine import Machine
 from tests.simulation.situations import DECLARED
 
-KINDS = ("transfer", "isolate", "power_loss")
+KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate")
 FIRST_NUMBER = 2_000
 FAULTS_MAX = 12
 """With more, the cluster would be too busy recovering to get into the situations."""
 MISSED_FIRST_NUMBER = 2_500
 MISSED_MAX = 4
+HELD_S = 3.0
 SNAPSHOT_COUNT_MAX = 20
 """With a higher `--snapshot-count`, a follower catches up from the log."""
 
@@ -47,17 +48,27 @@ def start(sim: Simulation, end_s: float) -> None:
             kernel.after(delay_s, inject, sim, fault, member)
 
     sim.on_situation.append(on_situation)
-    if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX and rng.random() < 0.6:
+    if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX:
         _hide_changes(sim, end_s)
+        if rng.random() < 0.3:
+            kernel.after(rng.uniform(2, end_s - HELD_S), _hold_compaction, sim)
+
+
+def _hold_compaction(sim: Simulation) -> None:
+    """Most random faults are too short for a follower to need a snapshot meanwhile."""
+    if sim.followers:
+        inject(sim, Fault(FIRST_NUMBER, "held_compaction", 0, HELD_S), sim.followers[0])
 
 
 def _hide_changes(sim: Simulation, end_s: float) -> None:
     rng = sim.kernel.rng("missed changes")
     hits: Counter[str] = Counter()
+    others_chance = rng.choice((0, 0.1))
 
     def on_call(call: Call) -> None:
-        chance = _chance_to_hide(sim, call) / (1 + hits[call.method])
-        if not chance or hits.total() >= MISSED_MAX or rng.random() > chance:
+        chance = _chance_to_hide(sim, call, others_chance) / (1 + hits[call.method])
+        is_allowed = hits.total() < MISSED_MAX or call.method == "Cluster/MemberRemove"
+        if not (chance and is_allowed and rng.random() < chance):
             return
         changed = getattr(call.request, "ID", None)
         followers = [
@@ -74,10 +85,10 @@ def _hide_changes(sim: Simulation, end_s: float) -> None:
     sim.on_call.append(on_call)
 
 
-def _chance_to_hide(sim: Simulation, call: Call) -> float:
+def _chance_to_hide(sim: Simulation, call: Call, others_chance: float) -> float:
     """Changes of members are the rarest."""
     name = call.method.partition("/")[2]
-    if name in {"MemberRemove", "MemberUpdate", "MemberPromote"}:
-        return 0.8 * (call.request.ID in sim.oracle.model.now.members)
-    is_rare = (answers.entry_kind(call) or "").startswith(("auth", "alarm"))
-    return 0.1 * (is_rare or name in {"MemberAdd", "Downgrade"})
+    if chance := {"MemberRemove": 1.0, "MemberUpdate": 0.4, "MemberPromote": 0.3}.get(name):
+        return chance * (call.request.ID in sim.oracle.model.now.members)
+    is_rare = (answers.entry_kind(call) or "").startswith(("auth", "alarm", "compaction"))
+    return others_chance * (is_rare or name in {"MemberAdd", "Downgrade"})

@@ -12,6 +12,7 @@ from kvorum.server.apply.state import State
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, META, TABLES
 from tests.simulation import hashes
+from tests.simulation.model_auth import WRITE
 
 if TYPE_CHECKING:
     from tests.simulation.divergence import Comparisons
@@ -26,6 +27,7 @@ def compare(state: State, oracle: Oracle) -> Comparisons:
     yield "consistent index", int.from_bytes(stored, "big"), state.applied.index
     yield from _tokens(state, oracle)
     yield from _keys_of_leases(state)
+    yield from _access_to_leases(state, oracle)
     for made in state.store.compaction_hashes.newest_first():
         if (wanted := hashes.of(oracle, made.revision, made.compact_revision)) is not None:
             yield f"hash of the compaction at {made.revision}", made.value, wanted
@@ -55,6 +57,19 @@ def _keys_of_leases(state: State) -> Comparisons:
             wrong = [key for key in keys - unchecked if not permits(key)]
             yield f"wrongly permitted keys of {lease}", wrong, []
             yield f"detached keys to check of {lease}", unchecked - keys, set()
+
+
+def _access_to_leases(state: State, oracle: Oracle) -> Comparisons:
+    """Ask what a renewal asks. That also fills the caches, which the next comparison checks."""
+    auth = oracle.states[state.applied.index].auth
+    for name in (one for one in auth.users if not auth.is_root(one)):
+        ranges = state.auth.permissions_of(name).writes
+        for lease in state.lessor.leases():
+            yield (
+                f"access of {name!r} to {lease}",
+                state.lessor.all_keys(lease.id, ranges.covers, ranges.covers_between),
+                all(auth.permits(name, WRITE, key) for key in lease.keys or ()),
+            )
 
 
 def read_batches(backend: Backend, rng: Random) -> Comparisons:

@@ -45,8 +45,15 @@ from tests.simulation.space import Space
 RECOVERY_S = 90.0
 """The time that a cluster without faults gets for anything."""
 LEARNERS_MAX = 1
-REPLACED_COMPACTION = situations.situation("a snapshot replaces a database that is being compacted")
-REPLACED_BATCH = situations.situation("a snapshot replaces a database with uncommitted changes")
+REPLACED = {
+    situations.situation(f"a snapshot replaces a database {which}"): is_running
+    for which, is_running in {
+        "that is being compacted": lambda state: state.store.compactions,
+        "that is being defragmented": lambda state: state.backend._rewrite,
+        "that is being read": lambda state: state.store.pins,
+        "with uncommitted changes": lambda state: len(state.backend._pending),
+    }.items()
+}
 
 
 @contextmanager
@@ -209,12 +216,11 @@ class Simulation:
                     oracle.check_term(name, server)
 
         def checked_restore(snapshot: Any) -> None:
-            compactions, is_committed = [*server.state.store.compactions], _is_committed(server)
+            compactions = [*server.state.store.compactions]
+            for work, is_running in REPLACED.items():
+                if is_running(server.state):
+                    self.kernel.reach(work)
             restore(snapshot)
-            if compactions:
-                self.kernel.reach(REPLACED_COMPACTION)
-            if not is_committed:
-                self.kernel.reach(REPLACED_BATCH)
             are_over = all(one.done for one in compactions)
             self.kernel.check(are_over, "leak", lambda: f"{name} never ends a compaction")
             self.configurations.note(observed)
@@ -368,11 +374,6 @@ class Simulation:
         for key in keys:
             self.put(key, lease)
         return lease
-
-
-def _is_committed(server: Any) -> bool:
-    backend = server.state.backend
-    return backend.is_settled and not len(backend._pending)
 
 
 async def _forever() -> None:

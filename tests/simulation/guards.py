@@ -23,7 +23,10 @@ DROPPED_RESPONSE = situation("a large response is given up halfway")
 
 
 async def call_as_stranger(machine: Machine) -> None:
-    """Act as a member of another cluster that has the same member IDs, as after a restore."""
+    """Act as a member of another cluster that has the same member IDs, as after a restore.
+
+    Then act as a peer that takes this member for the one that had its URL before.
+    """
     if machine.server is None or not (peers := machine.server.transport.peers()):
         return
     own, sender = machine.server.transport.options, peers[0].id
@@ -39,6 +42,15 @@ async def call_as_stranger(machine: Machine) -> None:
         statuses = {posted.status, opened.status}
         is_refused = statuses <= {412, 503}  # the latter while it starts
         machine.kernel.check(is_refused, "transport", lambda: f"another cluster gets {statuses}")
+    options = replace(own, member_id=sender)
+    headers = [*request_headers(options), ("X-Raft-To", f"{own.member_id ^ 1:x}")]
+    with (
+        contextlib.closing(connection_to(machine.url, options)) as connection,
+        contextlib.suppress(PeerHttpError),
+    ):
+        opened = await connection.open(f"/raft/stream/message/{sender:x}", headers)
+        is_refused = opened.status != 200
+        machine.kernel.check(is_refused, "transport", lambda: "another member's stream is opened")
 
 
 def install(patches: Patches, kernel: Kernel) -> None:

@@ -37,6 +37,7 @@ def held(member: Machine) -> dict[str, object]:
         "watch streams": (len(hub._streams), len(hub._progress_requests)),
         "watchers": (len(hub.index.groups), len(hub._progress_watchers), len(hub._queue.revisions)),
         "lease proposals": (server.maintenance.leases._in_flight, len(lessor._resets)),
+        "alarm proposal": state.quota._raising,
         "hashes": len(server.maintenance.key_hashes._runs),
         "changes of members": len(server.membership.reconfiguration._waiting),
         "paused commits": (state.backend.is_holding, state.backend._rewrite is not None),

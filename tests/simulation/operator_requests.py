@@ -21,7 +21,10 @@ OPERATOR_KINDS = {
     "reconfigure": 1.5,
     "misconfigure": 0.7,
 }
-AUTH_KINDS = {"change_permission": 3.0, "change_user": 1.5, "switch_auth": 1.0, "read_auth": 0.7}
+AUTH_KINDS = {
+    **{"change_permission": 3.0, "change_user": 1.5, "switch_auth": 1.0},
+    **dict.fromkeys(("read_auth", "misadminister", "rotate_password"), 0.7),
+}
 
 
 def auth_request(name: str, /, **fields: Any) -> Request:
@@ -185,6 +188,26 @@ class Requests(ClientRequests):
                 self._auth("RoleDelete", role=role),
             ]
         )
+
+    def rotate_password(self) -> Request:
+        name = self.rng.choice(USERS[1:])
+        user = self.model.now.auth.users.get(name)
+        password = PASSWORDS[bool(user and user.accepts(PASSWORDS[0]))]
+        return auth_request("UserChangePassword", name=name, password=password)
+
+    def misadminister(self) -> Request:
+        """Return a request that must fail or do nothing. Some would lock everyone out."""
+        mistakes = [auth_request("UserAdd", password=PASSWORDS[0]), auth_request("RoleAdd")]
+        if self.model.now.auth.enabled:
+            mistakes += [
+                auth_request("AuthEnable"),
+                auth_request("RoleDelete", role=ROOT),
+                auth_request("UserDelete", name=ROOT),
+                auth_request("UserRevokeRole", name=ROOT, role=ROOT),
+            ]
+        else:
+            mistakes += [auth_request("AuthDisable")] * 2
+        return self.rng.choice(mistakes)
 
     def switch_auth(self) -> Request:
         is_disabling = self.model.now.auth.enabled and self.flip(0.4)

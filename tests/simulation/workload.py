@@ -18,10 +18,13 @@ from tests.simulation.machine import Machine
 from tests.simulation.model_auth import ROOT, Auth
 from tests.simulation.operator_requests import AUTH_KINDS, OPERATOR_KINDS, Requests, auth_request
 from tests.simulation.probes import probes
+from tests.simulation.situations import LOGGED
 from tests.simulation.watcher import Watcher
 
 AUTH_SHARE, LOCK_SHARE = 0.35, 0.2
 """Of the seeds."""
+OCCUPATIONS_MAX = 24
+"""The requests for members that are receiving a snapshot."""
 DENSE_REQUESTS = 2_500
 """A single member is cheap to run, so its clients send this many in haste, and of most kinds."""
 
@@ -64,6 +67,7 @@ class Workload:
         )
         self._reread_share = rng.choice((0, 0.2, 1))
         self._reactor = Client(sim, "r")
+        self._occupations = OCCUPATIONS_MAX
         self.tasks: list[asyncio.Task[Any]] = []
         self._users = (ROOT,)
         if rng.random() < AUTH_SHARE * (2 if is_dense else 1):
@@ -76,6 +80,8 @@ class Workload:
         sim.spawn(self._start_added_members())
         if rng.random() < 0.6:
             sim.on_event.append(self._react)
+        if rng.random() < 0.7:
+            sim.on_situation.append(self._occupy_receivers)
 
     def _start(self, work: Coroutine[Any, Any, Any]) -> None:
         self.tasks.append(self._sim.spawn(work))
@@ -130,6 +136,8 @@ class Workload:
     async def _administer(self, client: Client, weights: dict[str, float], pause_s: float) -> None:
         requests, model = self.requests(client), self._sim.oracle.model
         while self.is_running and not model.now.auth.enabled:
+            if not model.now.auth.is_root(ROOT):  # which must fail
+                await client.attempt(*auth_request("AuthEnable"), self._sim.leader)
             steps = requests.missing_setup() or [auth_request("AuthEnable")]
             await asyncio.gather(*(client.attempt(*step, self._sim.leader) for step in steps))
             await asyncio.sleep(0.1)
@@ -198,6 +206,26 @@ class Workload:
             # Members are changed in order, by the operator alone.
             if name != "reconfigure" and (request := getattr(self.requests(client), name)()):
                 self._start(client.attempt(*request, member))
+
+    def _occupy_receivers(self, situation: str, leader: Machine) -> None:
+        """Keep a member at work on its database until a snapshot has replaced that."""
+        if situation == LOGGED["sending database snapshot"] and self.is_running:
+            for member in self._sim.followers:
+                if member.is_serving and self._sim.member_ids[member] in leader.outbox.snapshots:
+                    self._start(self._occupy(member))
+
+    async def _occupy(self, member: Machine) -> None:
+        client, seen = self._reactor, self._sim.oracle.seen[member.name]
+        requests, loaded_s = self.requests(client), seen.loaded_s
+        everything = "KV/Range", rpc.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
+        hashing = "Maintenance/HashKV", rpc.HashKVRequest()
+        work = client.rng.choice(
+            (*[requests.defragment()] * 3, requests.backup(), hashing, everything)
+        )
+        for _ in range(OCCUPATIONS_MAX // 4):
+            if self._occupations > 0 and seen.loaded_s == loaded_s:
+                self._occupations -= 1
+                await client.attempt(*work, member)
 
     async def _send(self, client: Client, weights: dict[str, float], pause_s: float) -> None:
         rng, sim, requests = client.rng, self._sim, self.requests(client)
