@@ -109,8 +109,9 @@ class Responses:
         oracle = self._oracle
         revision = oracle.states[call.applied_index].revision
         term = max(call.seen_term, oracle.log[call.applied_index].term)
+        is_led = term <= header.raft_term <= max(oracle.elected_s, default=term)
         self._sim.kernel.check(
-            revision <= header.revision <= oracle.model.now.revision and header.raft_term >= term,
+            revision <= header.revision <= oracle.model.now.revision and is_led,
             "header",
             lambda: f"{call.machine} was at revision {revision} and term {term}",
         )

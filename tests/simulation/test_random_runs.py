@@ -144,7 +144,7 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
 
 def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
     package = shutil.copytree(mutations.ROOT / "src/kvorum", tmp_path / "kvorum")
-    mutations.mutate(package, [("server/server.py", "state.headers.set_term(raft.term)", "pass")])
+    mutations.mutate(package, [("server/server.py", "set_term(self._header_term)", "set_term(0)")])
 
     def simulate(*arguments):
         done = mutations.simulate(tmp_path, "--seed=1", *arguments)

@@ -266,3 +266,12 @@ def test_renewal_waits_until_it_has_outdated_a_checkpoint_in_flight(sim):
     sim.run_until(renewal.done, "the response")
     assert renewal.result() is None
     assert [one.remaining_s for one in leader.server.state.lessor.leases()] == [0]
+
+
+@pytest.mark.parametrize("sim", [Settings(options={"pre_vote": False})], indirect=True, ids=[""])
+def test_header_never_has_the_term_of_a_candidate(sim):
+    follower, term = sim.followers[0], sim.leader.server.node.raw.term
+    sim.isolate(follower)
+    sim.run_until(lambda: follower.server.node.raw.term > term, "the follower campaigns")
+    response = sim.call("KV/Range", rpc.RangeRequest(key=b"k", serializable=True), follower)
+    assert response.header.raft_term == term

@@ -99,6 +99,7 @@ class EtcdServer:
         self._timers: list[asyncio.TimerHandle] = []
         self._led_term = 0
         """The term in which this member is the leader, or 0."""
+        self._header_term = 0
 
         self.counters = counters = MemberCounters()
         self.slow = SlowRequests(options.warning_apply_duration_s, counters, log)
@@ -392,7 +393,11 @@ class EtcdServer:
     def _role_changed(self) -> None:
         """React to a change of leader, term or role."""
         raft, state = self.node.raw.raft, self.state
-        state.headers.set_term(raft.term)
+        # As in stock, a header has no candidate's term. That may be ahead of the cluster's, and a
+        # client would take the next header for a restored cluster's.
+        led_term = raft.term if raft.lead else raft.log.term(raft.log.last_index)
+        self._header_term = max(self._header_term, led_term)
+        state.headers.set_term(self._header_term)
         self.counters.note_leader(raft.lead)
         before, self._led_term = self._led_term, raft.term if self.node.is_leader() else 0
         if self._led_term > before:
