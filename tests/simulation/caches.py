@@ -26,8 +26,7 @@ def compare(state: State, oracle: Oracle) -> Comparisons:
     stored = state.backend.get(META, CONSISTENT_INDEX) or b""
     yield "consistent index", int.from_bytes(stored, "big"), state.applied.index
     yield from _tokens(state, oracle)
-    yield from _keys_of_leases(state)
-    yield from _access_to_leases(state, oracle)
+    yield from leases(state, oracle)
     for made in state.store.compaction_hashes.newest_first():
         if (wanted := hashes.of(oracle, made.revision, made.compact_revision)) is not None:
             yield f"hash of the compaction at {made.revision}", made.value, wanted
@@ -48,6 +47,11 @@ def _tokens(state: State, oracle: Oracle) -> Comparisons:
     yield "ended JWTs of", valid, []
 
 
+def leases(state: State, oracle: Oracle) -> Comparisons:
+    yield from _keys_of_leases(state)
+    yield from _access_to_leases(state, oracle)
+
+
 def _keys_of_leases(state: State) -> Comparisons:
     for lease in state.lessor.leases():
         keys = lease.keys or set()
@@ -62,6 +66,12 @@ def _keys_of_leases(state: State) -> Comparisons:
 def _access_to_leases(state: State, oracle: Oracle) -> Comparisons:
     """Ask what a renewal asks. That also fills the caches, which the next comparison checks."""
     auth = oracle.states[state.applied.index].auth
+    for lease in () if auth.users else state.lessor.leases():
+        # Few runs have users. Imagine one who may write the keys that the lease had at first.
+        keys = frozenset(lease.keys or ())
+        permits = next(iter(lease.unchecked or ()), keys.__contains__)
+        is_permitted = state.lessor.all_keys(lease.id, permits)
+        yield f"access of an imagined user to {lease}", is_permitted, all(map(permits, keys))
     for name in (one for one in auth.users if not auth.is_root(one)):
         ranges = state.auth.permissions_of(name).writes
         for lease in state.lessor.leases():

@@ -34,8 +34,8 @@ COUNTED_KINDS = ("put", "delete_range", "txn", "lease_grant")
 OPERATOR_ID = 7
 """The member ID in the alarms that an operator raises."""
 ENTRIES_PER_COMPARISON = 40
-BATCH_READ_CHANCE = 0.2
-"""Of the batches of entries that are applied during a backend commit."""
+CACHE_CHECK_CHANCE = 0.2
+"""After a batch of entries, for the caches that seldom last until a full comparison."""
 STALE_ENTRY = situation("a change of users or roles overtakes a write")
 REUSED_LEASE = situation("a lease's ID is granted again")
 
@@ -257,8 +257,10 @@ class Oracle:
         interval = max(ENTRIES_PER_COMPARISON, (expected.revision - expected.compacted) // 4)
         if index >= compared_index + interval or bool(state.store.compactions) != compactions:
             self._compare(name, server)
-        if not state.backend.is_settled and self._rng.random() < BATCH_READ_CHANCE:
-            self._require_equal(name, index, caches.read_batches(state.backend, self._rng))
+        if self._rng.random() < CACHE_CHECK_CHANCE:
+            self._require_equal(name, index, caches.leases(state, self))
+            if not state.backend.is_settled:
+                self._require_equal(name, index, caches.read_batches(state.backend, self._rng))
 
     def check_term(self, name: str, server: EtcdServer) -> None:
         term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
