@@ -18,9 +18,11 @@ from dataclasses import dataclass
 from multiprocessing.connection import Connection, wait
 from pathlib import Path
 
-from tests.simulation import meter, raft_run, random_run, seams, situations, sweep, timeline
+from tests.simulation import random_run, situations, sweep
 from tests.simulation.cluster import scratch_directory
-from tests.simulation.kernel import Violation
+from tests.simulation.core import raft_run
+from tests.simulation.world import meter, seams, timeline
+from tests.simulation.world.kernel import Violation
 
 CPU_S_MAX = 300
 """A run that takes more is in a loop that never yields."""

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections import Counter
 
-from tests.simulation import answers
-from tests.simulation.client import Call
+from tests.simulation.clients.client import Call
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
-from tests.simulation.machine import Machine
+from tests.simulation.model import answers
 from tests.simulation.situations import DECLARED
+from tests.simulation.world.machine import Machine
 
 KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate")
 FIRST_NUMBER = 2_000

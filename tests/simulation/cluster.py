@@ -25,22 +25,24 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
-from tests.simulation import bounds, guards, limits, machine, meter, seams, situations, stalls
-from tests.simulation.client import Call, Client
-from tests.simulation.durability import Disks
-from tests.simulation.kernel import Kernel, Process, Violation
-from tests.simulation.leases import Leases
-from tests.simulation.links import Links, Outbox
-from tests.simulation.loop import Loop
-from tests.simulation.machine import Machine
-from tests.simulation.network import Impairment, Network
-from tests.simulation.oracle import Oracle
-from tests.simulation.peers import Peers
-from tests.simulation.quorum import Configurations
-from tests.simulation.reconfigurations import DryRuns
-from tests.simulation.responses import Responses
+from tests.simulation import limits, situations
+from tests.simulation.checks import bounds, guards, stalls
+from tests.simulation.checks.durability import Disks
+from tests.simulation.checks.leases import Leases
+from tests.simulation.checks.links import Links, Outbox
+from tests.simulation.checks.peers import Peers
+from tests.simulation.checks.quorum import Configurations
+from tests.simulation.checks.reconfigurations import DryRuns
+from tests.simulation.checks.responses import Responses
+from tests.simulation.checks.space import Space
+from tests.simulation.clients.client import Call, Client
+from tests.simulation.model.oracle import Oracle
 from tests.simulation.settings import Settings
-from tests.simulation.space import Space
+from tests.simulation.world import machine, meter, seams
+from tests.simulation.world.kernel import Kernel, Process, Violation
+from tests.simulation.world.loop import Loop
+from tests.simulation.world.machine import Machine
+from tests.simulation.world.network import Impairment, Network
 
 RECOVERY_S = 90.0
 """The time that a cluster without faults gets for anything."""

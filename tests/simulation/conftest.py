@@ -3,8 +3,8 @@
 import pytest
 
 from tests.seeds import SEED
-from tests.simulation import timeline
 from tests.simulation.cluster import Simulation
+from tests.simulation.world import timeline
 
 
 @pytest.fixture

@@ -8,12 +8,12 @@ from functools import partial
 from random import Random
 from typing import TYPE_CHECKING
 
-from tests.simulation import lies
 from tests.simulation.situations import situation
+from tests.simulation.world import lies
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
-    from tests.simulation.machine import Machine
+    from tests.simulation.world.machine import Machine
 
 SECOND_CRASH = situation("a member crashes while it recovers")
 REFUSED_START = situation("a member refuses to start on a damaged disk")

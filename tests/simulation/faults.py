@@ -13,12 +13,12 @@ from kvorum.mvcc import pins
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from tests.simulation import disk_faults
+from tests.simulation.clients.workload import draw_weights
 from tests.simulation.cluster import Simulation
-from tests.simulation.kernel import Process
-from tests.simulation.machine import Machine
-from tests.simulation.network import Impairment
 from tests.simulation.situations import situation
-from tests.simulation.workload import draw_weights
+from tests.simulation.world.kernel import Process
+from tests.simulation.world.machine import Machine
+from tests.simulation.world.network import Impairment
 
 KINDS = {
     **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),

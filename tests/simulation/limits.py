@@ -14,7 +14,7 @@ from types import FunctionType, ModuleType
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
-    from tests.simulation.seams import Patches
+    from tests.simulation.world.seams import Patches
 
 SHRUNK = {
     "auth.jwt_token.VERIFIED_MAX": (1,),

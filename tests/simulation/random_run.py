@@ -13,15 +13,17 @@ from pathlib import Path
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.server import EtcdServer
-from tests.simulation import aiming, chores, downgrades, guards, leaks, space, steady_load
-from tests.simulation.applications import Applications
-from tests.simulation.client import Client
+from tests.simulation import aiming, steady_load
+from tests.simulation.checks import chores, guards, leaks, space
+from tests.simulation.clients import downgrades
+from tests.simulation.clients.applications import Applications
+from tests.simulation.clients.client import Client
+from tests.simulation.clients.workload import Workload
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import LASTING_KINDS, Fault, draw_faults, inject, schedule
-from tests.simulation.kernel import Kernel
-from tests.simulation.machine import Machine
 from tests.simulation.settings import draw_settings
-from tests.simulation.workload import Workload
+from tests.simulation.world.kernel import Kernel
+from tests.simulation.world.machine import Machine
 
 KINDS = 8
 """The remainder of a seed by this decides its kind."""

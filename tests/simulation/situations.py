@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
-    from tests.simulation.machine import Machine
+    from tests.simulation.world.machine import Machine
 
 DECLARED: dict[str, bool] = {}
 """Each situation, and whether it has pairs."""

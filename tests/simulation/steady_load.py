@@ -16,13 +16,13 @@ from typing import Any
 from kvorum.errors import WireError
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation import limits
-from tests.simulation.client import Client, Unanswered
+from tests.simulation.checks.latency_bounds import LatencyBounds
+from tests.simulation.clients.client import Client, Unanswered
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
-from tests.simulation.kernel import SPREAD
-from tests.simulation.latency_bounds import LatencyBounds
-from tests.simulation.machine import Machine
 from tests.simulation.settings import Settings, draw_settings
+from tests.simulation.world.kernel import SPREAD
+from tests.simulation.world.machine import Machine
 
 FSYNCS_S = (0.0001, 0.002, 0.01, 0.05, 0.2)
 ONE_WAY_S = (0.00005, 0.001, 0.015, 0.05)

@@ -19,12 +19,12 @@ from random import Random
 from typing import Any
 
 from kvorum.proto import rpc_pb2 as rpc
+from tests.simulation.checks.durability import SNAP
 from tests.simulation.cluster import Simulation
 from tests.simulation.disk_faults import tears_wal
-from tests.simulation.durability import SNAP
-from tests.simulation.kernel import Violation
-from tests.simulation.machine import Machine
 from tests.simulation.settings import Settings
+from tests.simulation.world.kernel import Violation
+from tests.simulation.world.machine import Machine
 
 OPERATIONS = (
     *("bootstrap", "join", "put", "cut", "snapshot", "receive", "defragment", "compact"),

@@ -9,9 +9,9 @@ import pytest
 from kvorum.errors import UserEmptyError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.interfaces.clients import Caller
-from tests.simulation.client import Client
+from tests.simulation.clients.client import Client
+from tests.simulation.clients.operator_requests import auth_request
 from tests.simulation.cluster import Simulation
-from tests.simulation.operator_requests import auth_request
 from tests.simulation.settings import Settings
 
 EVERYTHING = rpc.RangeRequest(key=b"k", range_end=b"l")

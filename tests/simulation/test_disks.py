@@ -11,12 +11,13 @@ from kvorum.server.replication.wal_thread import AppendJob
 from kvorum.wal import WalSnapshot, read_wal, torn_write
 from kvorum.wal.segments import list_segments
 from tests.seeds import SEED
-from tests.simulation import disk_faults, lies, sweep
+from tests.simulation import disk_faults, sweep
+from tests.simulation.checks.durability import LATE_INSTALL, SNAP, WAL
+from tests.simulation.checks.durable_wal import ENTRY, LENGTH_BYTES, frames
 from tests.simulation.cluster import Simulation
-from tests.simulation.disk import SECTOR_BYTES
-from tests.simulation.durability import LATE_INSTALL, SNAP, WAL
-from tests.simulation.durable_wal import ENTRY, LENGTH_BYTES, frames
 from tests.simulation.settings import Settings
+from tests.simulation.world import lies
+from tests.simulation.world.disk import SECTOR_BYTES
 from tests.unit.wal import logs
 
 SNAPSHOTS = Settings(options={"snapshot_count": 3, "snapshot_catchup_entries": 1})

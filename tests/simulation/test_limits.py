@@ -8,8 +8,9 @@ from pathlib import Path
 from kvorum.mvcc import restore
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.storage import Backend
-from tests.simulation import limits, meter
-from tests.simulation.seams import Patches
+from tests.simulation import limits
+from tests.simulation.world import meter
+from tests.simulation.world.seams import Patches
 
 LIMIT = re.compile(r".*(_MAX|_MIN|(CHUNK|STEP|RUN|PAGE|BATCH|COMMIT|READ|WRITE)_[A-Z]{4,})", re.I)
 KEPT = {

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from tests.seeds import seeds
-from tests.simulation.raft_cluster import RaftCluster
-from tests.simulation.raft_run import RoughCluster, run
+from tests.simulation.core.raft_cluster import RaftCluster
+from tests.simulation.core.raft_run import RoughCluster, run
 
 
 @pytest.mark.parametrize(

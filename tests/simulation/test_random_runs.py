@@ -13,10 +13,11 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.replication.read_index import Reads
 from tests.seeds import SEED
 from tests.simulation import __main__ as command
-from tests.simulation import mutations, random_run, timeline
+from tests.simulation import mutations, random_run
 from tests.simulation.cluster import Simulation
-from tests.simulation.kernel import Violation
 from tests.simulation.settings import Settings
+from tests.simulation.world import timeline
+from tests.simulation.world.kernel import Violation
 
 
 def digest_of(seed):

@@ -10,14 +10,14 @@ from google.protobuf.descriptor import Descriptor
 
 from kvorum import errors
 from kvorum.proto import rpc_pb2 as rpc
-from tests.simulation.client import Call, Client
-from tests.simulation.client_requests import CLIENT_KINDS
+from tests.simulation.clients.client import Call, Client
+from tests.simulation.clients.client_requests import CLIENT_KINDS
+from tests.simulation.clients.generator import AWKWARD_KEYS, Vocabulary
+from tests.simulation.clients.operator_requests import AUTH_KINDS, OPERATOR_KINDS, Requests
+from tests.simulation.clients.watcher import watch_request
 from tests.simulation.cluster import Simulation
-from tests.simulation.generator import AWKWARD_KEYS, Vocabulary
-from tests.simulation.kernel import Violation
-from tests.simulation.operator_requests import AUTH_KINDS, OPERATOR_KINDS, Requests
 from tests.simulation.settings import Settings
-from tests.simulation.watcher import watch_request
+from tests.simulation.world.kernel import Violation
 
 NEVER_SET = {
     "AuthUserAddRequest.hashedPassword": "a member sets it, for the Raft entry",

@@ -10,13 +10,13 @@ from kvorum.peer.peer import Remote
 from kvorum.peer.stream_reader import StreamKind
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
-from tests.simulation import holders, peers
-from tests.simulation.applications import Applications
-from tests.simulation.calls import Unanswered
-from tests.simulation.client import Client
-from tests.simulation.kernel import Violation
-from tests.simulation.network import Impairment
+from tests.simulation.checks import holders, peers
+from tests.simulation.clients.applications import Applications
+from tests.simulation.clients.calls import Unanswered
+from tests.simulation.clients.client import Client
 from tests.simulation.settings import Settings
+from tests.simulation.world.kernel import Violation
+from tests.simulation.world.network import Impairment
 
 
 def test_late_failure_of_a_post_leaves_a_connected_peer_active(sim):

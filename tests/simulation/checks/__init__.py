@@ -1,0 +1,1 @@
+"""The invariants, each tested at the moment that it is relied on."""

@@ -1,0 +1,1 @@
+"""The workload: what clients, applications and operators send."""

@@ -1,0 +1,1 @@
+"""A cluster of Raft cores, without the server."""

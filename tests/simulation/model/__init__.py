@@ -1,0 +1,1 @@
+"""A sequential model of etcd, and the history of its states."""

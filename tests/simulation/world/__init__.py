@@ -1,0 +1,1 @@
+"""The simulated machines: their CPUs, disks and network."""
