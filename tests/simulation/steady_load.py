@@ -80,6 +80,8 @@ class SteadyLoad:
         term = self._leader.server.node.raw.term
         for member in rng.choice((sim.members(), [sim.leader], followers[:1], followers)):
             member.disk.latency_s = settings.disk_latency_s
+        sim.put(b"probe")  # the first slow fsync is on the event loop, and moves the next ones off
+        sim.settle()
         victim = followers[-1] if followers and rng.random() < 0.3 else None
         members = [one for one in sim.members() if one is not victim]
         self._bounds = LatencyBounds(
