@@ -243,3 +243,23 @@ def test_hard_state_of_a_snapshot_commits_no_entry_that_came_with_it(sim):
     node._append_snapshot(message, snapshot, HardState(2, 0, 52))
     appends = [job for job in jobs if isinstance(job, AppendJob)]
     assert [(len(job.entries), job.hard_state.commit) for job in appends] == [(0, 50), (2, 52)]
+
+
+def test_torn_tail_is_cleared_although_the_first_start_failed_to_fsync(sim):
+    victim = sim.followers[0]
+    end = sim.disks.of[victim].wal.offset
+    sim.crash(victim)
+    image = victim.disk.image()
+    segment = bytearray(image[FIRST_SEGMENT])
+    beyond = end + 2 * SECTOR_BYTES  # a later sector of a write whose first ones were lost
+    segment[beyond : beyond + 5] = b"stale"
+    victim.disk.load(image | {FIRST_SEGMENT: bytes(segment)})
+
+    def fail_once(action, name):
+        victim.disk.error_rate = float(is_wal_fsync(action, name) and not victim.disk.errors)
+
+    victim.disk.watchers.append(fail_once)
+    sim.restart(victim)
+    sim.settle()
+    assert victim.disk.errors == 1
+    assert b"stale" not in victim.disk.listings(WAL)[0][FIRST_SEGMENT.rpartition("/")[2]].durable

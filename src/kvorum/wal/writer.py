@@ -29,7 +29,6 @@ from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.reader import ADVICE, Reading, WalContents, WalEnd, mapped, read_to_end
 from kvorum.wal.records import METADATA, SNAPSHOT, STATE, Encoder, WalSnapshot, crc_frame
 from kvorum.wal.segments import SEGMENT_BYTES, Segment
-from kvorum.wal.torn_write import first_written
 
 MAX_WALS: Final = 5
 
@@ -353,16 +352,13 @@ def _secure_end(fd: int, end: WalEnd, segment_bytes: int, *, fsync: bool) -> Non
     What was just read may not be on disk: a killed process may not have fsynced it, and after a
     failed fsync the kernel marks the pages clean, so the next fsync does nothing. The last batch is
     therefore rewritten in place with the same bytes, which a crash cannot harm. That is usually a
-    few kilobytes, and at most the segment.
+    few kilobytes, and at most the segment. For the same reason the rest is cut off even if it reads
+    as zeros, as in stock.
     """
     with mapped(end.segment.path) as data:
-        is_clear = end.torn is None and first_written(data, end.offset) is None
         last_batch = data[end.flushed : end.offset]
-    size = os.fstat(fd).st_size
-    if not is_clear:
-        os.ftruncate(fd, end.offset)
-        size = end.offset
-    files.reserve(fd, size, segment_bytes)
+    os.ftruncate(fd, end.offset)
+    files.reserve(fd, end.offset, segment_bytes)
     if fsync:
         files.write_all(fd, last_batch, end.flushed)
         os.fsync(fd)
