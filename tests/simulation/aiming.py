@@ -5,27 +5,35 @@ It also cuts off a follower just before a rare change, which then reaches it in 
 
 from __future__ import annotations
 
+import asyncio
 from collections import Counter
 
-from tests.simulation.clients.client import Call
+from tests.simulation.checks.leases import RESET
+from tests.simulation.clients.client import Call, Client
+from tests.simulation.clients.watcher import Watcher
+from tests.simulation.clients.workload import Workload
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
 from tests.simulation.model import answers
 from tests.simulation.situations import DECLARED
 from tests.simulation.world.machine import Machine
 
-KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate")
+KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate", "deaf")
 FIRST_NUMBER = 2_000
 FAULTS_MAX = 12
 """With more, the cluster would be too busy recovering to get into the situations."""
 MISSED_FIRST_NUMBER = 2_500
 MISSED_MAX = 4
+ORPHAN_FIRST_NUMBER = 2_700
 HELD_S = 3.0
+DEAF_S = 4.0
+"""Long enough for a leader to step down, and for the election."""
+ABSENCE_S = 1.5
 SNAPSHOT_COUNT_MAX = 20
 """With a higher `--snapshot-count`, a follower catches up from the log."""
 
 
-def start(sim: Simulation, end_s: float) -> None:
+def start(sim: Simulation, workload: Workload, end_s: float) -> None:
     """Pick some situations, and hit them until `end_s`."""
     kernel, rng = sim.kernel, sim.kernel.rng("aim")
     share = rng.choice((0, 0.1, 0.3, 0.6))
@@ -48,10 +56,49 @@ def start(sim: Simulation, end_s: float) -> None:
             kernel.after(delay_s, inject, sim, fault, member)
 
     sim.on_situation.append(on_situation)
+    if rng.random() < 0.6:
+        _orphan_resets(sim, end_s)
     if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX:
         _hide_changes(sim, end_s)
         if rng.random() < 0.3:
             kernel.after(rng.uniform(2, end_s - HELD_S), _hold_compaction, sim)
+        if sim.config.snapshot_catchup_entries <= SNAPSHOT_COUNT_MAX and rng.random() < 0.6:
+            sim.spawn(_miss_little(sim, workload, end_s))
+
+
+def _orphan_resets(sim: Simulation, end_s: float) -> None:
+    """Have the next leader commit the reset of a checkpoint, after it has gone by that."""
+    rng, hits = sim.kernel.rng("orphans"), Counter[str]()
+
+    def on_situation(name: str, leader: Machine) -> None:
+        is_possible = name == RESET and sim.kernel.now + DEAF_S < end_s and len(sim.followers) > 1
+        if is_possible and rng.random() < 0.5 ** hits[name]:
+            hits[name] += 2
+            fault = Fault(ORPHAN_FIRST_NUMBER + hits[name], "deaf", 0, DEAF_S)
+            sim.kernel.after(0, inject, sim, fault, leader)
+
+    sim.on_situation.append(on_situation)
+
+
+async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> None:
+    """Have a watched follower need a snapshot that differs from its state in a write or two."""
+    client = Client(sim, "absence")
+    rng, requests, client.timeout_s = client.rng, workload.requests(client), ABSENCE_S / 2
+    await asyncio.sleep(rng.uniform(2, end_s - 2 * ABSENCE_S))
+    followers = [one for one in sim.followers if one.is_serving]
+    if len(followers) < 2:
+        return
+    member, leader = rng.choice(followers), sim.leader
+    workload.quiet_until_s = sim.kernel.now + 2 * ABSENCE_S
+    watching = sim.spawn(Watcher(Client(sim, "absent"), b"\0", b"\0", machine=member).run())
+    await asyncio.sleep(ABSENCE_S / 4)
+    sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "deaf", 0, ABSENCE_S), member)
+    writes = [requests.put() for _ in range(rng.choice((0, 1, 1, 1, 2)))]
+    entries = sim.config.snapshot_count + sim.config.snapshot_catchup_entries + 2
+    for batch in (writes, [requests.failed_txn() for _ in range(entries)]):
+        await asyncio.gather(*(client.attempt(*one, leader) for one in batch))
+    await asyncio.sleep(3 * ABSENCE_S)
+    watching.cancel()
 
 
 def _hold_compaction(sim: Simulation) -> None:

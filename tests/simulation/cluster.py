@@ -27,6 +27,7 @@ from kvorum.server import bootstrap
 from kvorum.wal import Wal
 from tests.simulation import limits, situations
 from tests.simulation.checks import bounds, guards, stalls
+from tests.simulation.checks.audits import Audits
 from tests.simulation.checks.durability import Disks
 from tests.simulation.checks.leases import Leases
 from tests.simulation.checks.links import Links, Outbox
@@ -38,7 +39,7 @@ from tests.simulation.checks.space import Space
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.model.oracle import Oracle
 from tests.simulation.settings import Settings
-from tests.simulation.world import machine, meter, seams
+from tests.simulation.world import early_cuts, machine, meter, seams
 from tests.simulation.world.kernel import Kernel, Process, Violation
 from tests.simulation.world.loop import Loop
 from tests.simulation.world.machine import Machine
@@ -92,6 +93,7 @@ class Simulation:
         self.config = Config(**self.options)
         self.oracle = Oracle(self.kernel, settings.voters, Leases(self), self.config)
         self.responses = Responses(self)
+        self.audits = Audits(self)
         self.disks = Disks(self)
         self.machines: list[Machine] = []
         self.client_hosts: list[Any] = [self]
@@ -154,6 +156,8 @@ class Simulation:
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)
+        if self.settings.cuts_early:
+            early_cuts.install(patches, self.kernel)
         size = self.settings.segment_bytes
         create, reopen = (partial(one, segment_bytes=size) for one in (Wal.create, Wal.open))
         patches.set(bootstrap, "Wal", SimpleNamespace(create=create, open=reopen))
@@ -214,11 +218,12 @@ class Simulation:
             self.configurations.note(observed)
             with self.kernel.unmetered():
                 oracle.check_applied(name, server)
+                self.audits.on_applied(name, server.state)
                 if observed.is_serving:
                     oracle.check_term(name, server)
 
         def checked_restore(snapshot: Any) -> None:
-            compactions = [*server.state.store.compactions]
+            compactions, revision = [*server.state.store.compactions], server.state.store.revision
             for work, is_running in REPLACED.items():
                 if is_running(server.state):
                     self.kernel.reach(work)
@@ -228,6 +233,7 @@ class Simulation:
             self.configurations.note(observed)
             with self.kernel.unmetered():
                 oracle.check_state(name, server)
+                self.audits.on_restored(name, server.state, revision)
 
         def noted_role() -> None:
             self.elected_s = self.kernel.now
@@ -243,6 +249,7 @@ class Simulation:
         oracle.check_state(name, server)
         hub = server.state.hub
         hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
+        self.audits.observe(name, server.state)
         bounds.MemberBounds(self, observed)
         Space(self, observed)
         DryRuns(self, observed)

@@ -304,6 +304,11 @@ class _Faults:
     def isolate(self) -> AbstractContextManager[None]:
         return self._separate([self._victim], loss=1)
 
+    def deaf(self) -> AbstractContextManager[None]:
+        """Let a member only send. A leader then leaves its last entries to its successor."""
+        others = [one for one in self._all if one is not self._victim]
+        return self._impair(Impairment(others, [self._victim], loss=1))
+
     def partition(self) -> AbstractContextManager[None]:
         return self._separate(self._some(), loss=1)
 

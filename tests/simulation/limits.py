@@ -6,6 +6,7 @@ A name is a path below `kvorum`: to a module's constant, or to a class's constan
 from __future__ import annotations
 
 import importlib
+import inspect
 import sys
 from collections.abc import Iterator
 from functools import cache
@@ -206,5 +207,6 @@ def _users(owner: str, name: str) -> list[ModuleType]:
 def _functions(module: ModuleType) -> Iterator[FunctionType]:
     for value in vars(module).values():
         for one in vars(value).values() if isinstance(value, type) else (value,):
-            if isinstance(one, FunctionType) and one.__module__ == module.__name__:
-                yield one
+            function = one.__func__ if isinstance(one, classmethod | staticmethod) else one
+            if isinstance(function, FunctionType) and function.__module__ == module.__name__:
+                yield inspect.unwrap(function)

@@ -59,7 +59,7 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
         return
     workload = Workload(sim)
     if AIMED not in skipped:
-        aiming.start(sim, seconds)
+        aiming.start(sim, workload, seconds)
     downgrades.start(sim, seconds)
     applications = Applications(sim)
     for fault in faults:

@@ -56,6 +56,8 @@ class Settings:
     """Each start of a member draws its `OWN_OPTIONS`."""
     constants: dict[str, Any] = field(default_factory=dict)
     segment_bytes: int = 64_000
+    cuts_early: bool = False
+    """WAL segments also end at rare records; see `early_cuts`."""
     fragment_bytes: int = 2_000_000
     """The size of a watch's fragments, which no option can make small."""
     network_latency_s: float = 0.0005
@@ -101,6 +103,7 @@ def draw_settings(rng: Random) -> Settings:
         drift=rng.choice((0, 0.01, 0.05)),
         window_bytes=rng.choice((4_096, 65_536, Settings.window_bytes)),
         splitting=rng.choice((0, 0.02, 0.2)),
+        cuts_early=rng.random() < 0.6,
     )
 
 

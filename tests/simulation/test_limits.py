@@ -70,6 +70,8 @@ def test_shrinking_reaches_imports_default_arguments_and_fields():
         limits.shrink(patches, "mvcc.packed.CHUNK_KEYS_MAX", 3)
         limits.shrink(patches, "storage.backend.SCAN_CHUNK_ROWS", 2)
         limits.shrink(patches, "mvcc.watch.interfaces.WatchLimits.rows_per_round_max", 1)
+        limits.shrink(patches, "storage.environment.MAP_BYTES_DEFAULT", 65_536)
+        assert Backend.open.__kwdefaults__["map_bytes"] == 65_536
         assert restore.CHUNK_KEYS_MAX == 3
         assert Backend.scan.__kwdefaults__["chunk_rows"] == 2
         assert WatchLimits().rows_per_round_max == 1

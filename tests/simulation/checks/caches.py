@@ -88,6 +88,8 @@ def read_batches(backend: Backend, rng: Random) -> Comparisons:
         changes = backend._sealed.rows[bucket.index] | backend._pending.rows[bucket.index]
         if not changes:
             continue
+        pending = backend._pending
+        yield "sorted keys", pending.sorted_keys(bucket.index), sorted(pending.rows[bucket.index])
         keys = sorted(changes)[rng.randrange(len(changes)) :][:WINDOW_ROWS]
         start, end = keys[0], keys[-1] + b"\0"
         stored, is_all = backend._environment.chunk(bucket, start, end, 10 * WINDOW_ROWS)

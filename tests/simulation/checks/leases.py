@@ -13,6 +13,7 @@ from functools import partial
 from math import ceil
 from typing import TYPE_CHECKING, Any
 
+from kvorum.lease import Lessor
 from kvorum.proto import entries
 from kvorum.proto.raftpb import Entry
 from kvorum.server.interfaces.coroutines import Deferred
@@ -34,6 +35,8 @@ ROUNDING_S = 1e-3
 
 EXPIRY = situation("a leader proposes a lease's expiry", pairs=True)
 CHECKPOINT = situation("a leader proposes a lease's checkpoint", pairs=True)
+RESET = situation("a leader proposes to reset a checkpoint")
+LATE_RESET = situation("a new leader applies its predecessor's reset of a checkpoint")
 WAITING_RENEWAL = situation("the response to a renewal waits", pairs=True)
 CHECKPOINTED_PROMOTION = situation("a new leader takes a lease's TTL from a checkpoint")
 
@@ -68,6 +71,7 @@ class Leases:
         renew, send = LeaseManager.renew, LeaseManager._send
         patches.set(LeaseManager, "renew", lambda *given: self._renew(renew, *given))
         patches.set(LeaseManager, "_send", lambda *given: self._send(send, *given))
+        patches.set(Lessor, "checkpoint", self._checked(Lessor.checkpoint))
 
     # Renewals.
 
@@ -138,7 +142,27 @@ class Leases:
         if future is not None:
             self._decisions.add(next(reversed(machine.server.proposals.pending._by_data)))
             self._kernel.reach(EXPIRY if tag == entries.LEASE_REVOKE else CHECKPOINT, machine)
+            if any(not one.remaining_TTL for one in getattr(arguments[0], "checkpoints", ())):
+                self._kernel.reach(RESET, machine)
         return future
+
+    def _checked(self, checkpoint: Any) -> Any:
+        """After a reset, a lease lasts its whole TTL from the election.
+
+        The previous leader may have applied the reset too, and answered the renewal.
+        """
+
+        def checked(lessor: Lessor, lease_id: int, remaining_s: int, **options: bool) -> None:
+            lease = lessor._leases.get(lease_id)
+            is_reset = lease is not None and lessor.is_leader and not remaining_s
+            due_s = lessor._promoted_at + lease.ttl - ROUNDING_S if is_reset else None
+            if is_reset and lease.expiry < due_s:
+                self._kernel.reach(LATE_RESET)
+            checkpoint(lessor, lease_id, remaining_s, **options)
+            is_kept = not is_reset or lease.expiry >= due_s
+            self._kernel.check(is_kept, "lease would end early", lambda: f"{lease}, after a reset")
+
+        return checked
 
     def check_forwarded(self, name: str, proposals: list[Entry]) -> None:
         """Only the leader of the moment may decide that a lease has expired, or how long it has."""

@@ -12,8 +12,9 @@ from typing import TYPE_CHECKING, Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 
+from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.model.model_auth import READ, ROOT, WRITE
-from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY
+from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY, holds
 
 if TYPE_CHECKING:
     from tests.simulation.cluster import Simulation
@@ -89,8 +90,17 @@ class Generator:
     def _field(self, one: FieldDescriptor, values: dict[str, Any], depth: int) -> Any:
         if one.is_repeated:
             count = self.rng.choice((1, 1, 1, 2, 2, 3, 3, 7 if self.flip(0.2) else 0))
-            return [self._value(one, values, depth) for _ in range(count)]
+            items = [self._value(one, values, depth) for _ in range(count)]
+            return self._related(one.message_type, items, depth) if one.message_type else items
         return self._value(one, values, depth)
+
+    def _related(self, message: Descriptor, items: list[Any], depth: int) -> list[Any]:
+        """Give some items the range of the one before: a cache must still tell them apart."""
+        for at in range(1, len(items)):
+            if "range_end" in items[at - 1] and self.flip(0.4):
+                span = {name: items[at - 1][name] for name in ("key", "range_end")}
+                items[at] = self.fields(message, span, depth)
+        return items
 
     def _value(self, one: FieldDescriptor, values: dict[str, Any], depth: int) -> Any:
         if one.name == "range_end":
@@ -128,6 +138,10 @@ class Generator:
             values[name] = kv.value if kv and self.flip(0.7) else self.value()
         else:
             values[name] = (getattr(kv, name) if kv else 0) + self.rng.choice((0, 0, 0, 1, -1))
+        if self.flip(0.5):  # or the first would mostly fail, and hide the others
+            keys, results = self.model.keys[-1], rpc.Compare.CompareResult.values()
+            true = [one for one in results if holds(rpc.Compare(**values | {"result": one}), keys)]
+            values["result"] = self.rng.choice(true or results)
 
     def _finish_PutRequest(self, _: Descriptor, values: dict[str, Any], __: int) -> None:
         for name in ("value", "lease"):

@@ -145,10 +145,11 @@ class Requests(ClientRequests):
         return steps
 
     def _permission(self) -> dict[str, Any]:
-        """Ranges often start where another ends, or overlap it."""
+        """Ranges often start where another starts or ends, or overlap it."""
         granted = [one for role in self.model.now.auth.roles.values() for one in role]
         ends = [one.range_end for one in granted if one.range_end > FROM_KEY]
-        key = self.rng.choice([b"k", b"L", self.key(), self.key(), *ends[:4]])
+        starts = [one.key for one in granted if one.key > FROM_KEY]
+        key = self.rng.choice([b"k", b"L", self.key(), self.key(), *ends[:4], *starts[-2:]])
         end = self.rng.choice((b"", b"l", FROM_KEY, self.key(), self.key(), self.key() + b"\0"))
         end = FROM_KEY if FROM_KEY < end <= key and self.flip(0.9) else end
         return {"permType": self.rng.choice((0, 1, 2, 2)), "key": key, "range_end": end}

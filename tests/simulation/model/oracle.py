@@ -258,9 +258,9 @@ class Oracle:
         if index >= compared_index + interval or bool(state.store.compactions) != compactions:
             self._compare(name, server)
         if self._rng.random() < CACHE_CHECK_CHANCE:
-            self._require_equal(name, index, caches.leases(state, self))
+            self.require_equal(name, index, caches.leases(state, self))
             if not state.backend.is_settled:
-                self._require_equal(name, index, caches.read_batches(state.backend, self._rng))
+                self.require_equal(name, index, caches.read_batches(state.backend, self._rng))
 
     def check_term(self, name: str, server: EtcdServer) -> None:
         term = rpc.PutResponse.FromString(server.api.header()).header.raft_term
@@ -278,10 +278,10 @@ class Oracle:
     def _compare(self, name: str, server: EtcdServer) -> None:
         index = server.state.applied.index
         self.seen[name].compared = index, bool(server.state.store.compactions)
-        self._require_equal(name, index, divergence.compare(server, self.model, self.states[index]))
-        self._require_equal(name, index, caches.compare(server.state, self))
+        self.require_equal(name, index, divergence.compare(server, self.model, self.states[index]))
+        self.require_equal(name, index, caches.compare(server.state, self))
 
-    def _require_equal(self, name: str, index: int, comparisons: divergence.Comparisons) -> None:
+    def require_equal(self, name: str, index: int, comparisons: divergence.Comparisons) -> None:
         for subject, actual, wanted in comparisons:
             if actual != wanted:
                 detail = f"{name} at index {index} has the {subject} {actual}, not {wanted}"

@@ -1,0 +1,59 @@
+"""Asks a member's state machine, between two of its steps, what clients would seldom ask it."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from kvorum.server.apply.state import State
+from tests.simulation.checks import caches, catch_up
+from tests.simulation.checks.decisions import Decisions
+from tests.simulation.situations import situation
+
+if TYPE_CHECKING:
+    from tests.simulation.cluster import Simulation
+
+REVISIONS_PER_CATCH_UP = 6
+"""At first. The interval grows with the history, so that a long run pays little more."""
+COMPACTION_STEPS_MAX = 100
+NEXT_REVISION = situation("a snapshot is one revision ahead of a watcher")
+
+
+class Audits:
+    def __init__(self, sim: Simulation) -> None:
+        self._kernel, self._oracle, self._rng = sim.kernel, sim.oracle, sim.kernel.rng("audits")
+        self._decisions = Decisions(sim.kernel, sim.oracle.model)
+        self._auth_revision = self._due_revision = self._compaction_steps = 0
+
+    def observe(self, name: str, state: State) -> None:
+        """Read the batches between the steps of a compaction, which adds old keys to them."""
+        step = state._compact_step
+
+        def checked_step() -> None:
+            step()
+            if self._compaction_steps < COMPACTION_STEPS_MAX and len(state.backend._pending):
+                self._compaction_steps += 1
+                with self._kernel.unmetered():
+                    rows = caches.read_batches(state.backend, self._rng)
+                    self._oracle.require_equal(name, state.applied.index, rows)
+
+        state._compact_step = checked_step
+
+    def on_applied(self, name: str, state: State) -> None:
+        expected = self._oracle.states[state.applied.index]
+        if expected.auth.enabled and expected.auth.revision > self._auth_revision:
+            self._auth_revision = expected.auth.revision
+            self._decisions.check(name, state, expected)
+        if expected.revision >= self._due_revision:
+            interval = REVISIONS_PER_CATCH_UP + expected.revision // 10
+            self._due_revision = expected.revision + interval
+            problem = catch_up.find_problem(state, self._oracle.model, self._rng)
+            self._kernel.check(problem is None, "watch", lambda: f"{name} {problem}")
+
+    def on_restored(self, name: str, state: State, old_revision: int) -> None:
+        """A watcher that stays synced would never get the events that a snapshot has brought."""
+        newest = state.store.revision
+        if state.hub.index.groups and newest == old_revision + 1:
+            self._kernel.reach(NEXT_REVISION)
+        for group in state.hub.index.groups.values():
+            is_told = newest == old_revision or all(w.min_revision > newest for w in group.synced)
+            self._kernel.check(is_told, "watch", lambda: f"{name} skips to revision {newest}")
