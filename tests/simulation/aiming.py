@@ -62,7 +62,7 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
         _hide_changes(sim, end_s)
         if rng.random() < 0.3:
             kernel.after(rng.uniform(2, end_s - HELD_S), _hold_compaction, sim)
-        if sim.config.snapshot_catchup_entries <= SNAPSHOT_COUNT_MAX and rng.random() < 0.6:
+        if sim.config.snapshot_catchup_entries <= SNAPSHOT_COUNT_MAX:
             sim.spawn(_miss_little(sim, workload, end_s))
 
 

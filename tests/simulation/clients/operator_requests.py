@@ -8,7 +8,7 @@ from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.clients.client_requests import ClientRequests, Request
 from tests.simulation.clients.generator import PASSWORDS, ROLES, USERS
-from tests.simulation.model.model_auth import READWRITE, ROOT
+from tests.simulation.model.model_auth import READ, READWRITE, ROOT, WRITE
 from tests.simulation.model.model_keys import FROM_KEY
 from tests.simulation.model.oracle import OPERATOR_ID
 
@@ -136,13 +136,21 @@ class Requests(ClientRequests):
             if name != ROOT and name not in now.roles:
                 steps.append(auth_request("RoleAdd", name=name))
             elif name != ROOT and not now.roles[name]:
-                everything = {"permType": READWRITE, "key": b"\0", "range_end": FROM_KEY}
-                permission = everything if self.flip(0.25) else self._permission()
-                steps.append(auth_request("RoleGrantPermission", name=name, perm=permission))
+                for permission in self._first_permissions():
+                    steps.append(auth_request("RoleGrantPermission", name=name, perm=permission))
             has_role = name == ROOT or name in now.roles
             if has_role and name in now.users and name not in now.users[name].roles:
                 steps.append(auth_request("UserGrantRole", user=name, role=name))
         return steps
+
+    def _first_permissions(self) -> list[dict[str, Any]]:
+        if self.flip(0.25):
+            return [{"permType": READWRITE, "key": b"\0", "range_end": FROM_KEY}]
+        if self.flip(0.6):
+            return [self._permission()]
+        # One access reaches further than the other, so that a check of the wrong one shows.
+        ends = zip(self.rng.sample((READ, WRITE), 2), (b"k2", b"l"), strict=True)
+        return [{"permType": access, "key": b"k", "range_end": end} for access, end in ends]
 
     def _permission(self) -> dict[str, Any]:
         """Ranges often start where another starts or ends, or overlap it."""
