@@ -135,7 +135,9 @@ class Access:
             idle_s = visit.idle_s - (visit.process.suspended_s if visit.process else inf)
             is_idle = idle_s * (1 - self._sim.settings.drift) > ttl_s + 0.001
             return is_alone and is_idle and visit.process is visit.call.machine.process
-        return visit.unix_s > visit.token.expiry_unix_s + 0.001
+        # A call that is still dialing may reach the next process, whose clock is another.
+        is_same = visit.process is visit.call.machine.process
+        return is_same and visit.unix_s > visit.token.expiry_unix_s + 0.001
 
     def may_be_unknown(self, visit: Visit) -> bool:
         """Return whether the token may have expired by now, or the member may have lost it."""
