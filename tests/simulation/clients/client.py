@@ -142,7 +142,7 @@ class Client:
         )
         try:
             while True:
-                if pause_s:
+                if pause_s and self.sim.is_eventful:
                     await asyncio.sleep(pause_s)
                 if (message := await stream.receive()) is None:
                     break
