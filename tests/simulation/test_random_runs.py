@@ -1,6 +1,5 @@
 """Fixed seeds of the random runs, and the simulator's own guarantees."""
 
-import itertools
 import os
 import shutil
 import subprocess
@@ -37,8 +36,11 @@ SHORT_SEEDS = [
 @pytest.mark.parametrize(
     "seed",
     [
-        *SHORT_SEEDS[:4],
-        *itertools.islice(filter(random_run.is_steady, SEEDS), 2),
+        SHORT_SEEDS[0],
+        *(
+            pytest.param(seed, marks=pytest.mark.integration)
+            for seed in (*SHORT_SEEDS[1:4], *filter(random_run.is_steady, SEEDS[:16]))
+        ),
         *(pytest.param(seed, marks=pytest.mark.extended) for seed in SHORT_SEEDS[4:12]),
     ],
 )
@@ -49,6 +51,7 @@ def test_random_run_passes_every_check(seed):
         assert sim.oracle.index > sim.settings.voters
 
 
+@pytest.mark.integration
 def test_same_seed_gives_same_timeline_in_another_process():
     program = f"from {__name__} import digest_of; print(digest_of({SHORT_SEEDS[0]}))"
     other = subprocess.run(
@@ -143,6 +146,7 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
     assert numbers - command.shrink(seed, "stale read") == needed
 
 
+@pytest.mark.integration
 def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
     package = shutil.copytree(mutations.ROOT / "src/kvorum", tmp_path / "kvorum")
     mutations.mutate(package, [("server/server.py", "set_term(self._header_term)", "set_term(0)")])
