@@ -10,6 +10,8 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import TypeVar
 
+import pytest
+
 from tests.source import tree_of
 
 ROOT = Path(__file__).parents[1]
@@ -123,6 +125,7 @@ def test_compiled_modules_define_no_coroutine() -> None:
     assert not coroutines
 
 
+@pytest.mark.integration
 def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
     modules = {"kvorum." + name_of(path)[:-3].replace("/", ".") for path in compiled()}
 
@@ -207,6 +210,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
         yield from imported(node)
 
 
+@pytest.mark.integration
 def test_sibling_packages_have_no_import_cycle() -> None:
     needs: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
     for path in FILES:

@@ -32,6 +32,7 @@ def took_s(sim, method, request, member):
 
 @pytest.mark.parametrize("slow", ["leader", "all"])
 @pytest.mark.parametrize("fsync_s", [pytest.param(0.01, marks=pytest.mark.extended), 0.05, 0.1])
+@pytest.mark.integration
 def test_every_member_serves_while_a_follower_writes(sim, fsync_s, slow):
     leader, members = sim.leader, sim.members()
     renewal = rpc.LeaseKeepAliveRequest(ID=sim.grant(TTL_S, [b"renewed"]))
