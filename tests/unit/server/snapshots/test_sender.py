@@ -189,7 +189,9 @@ async def test_stalled_reader_pauses_worker(sources: SnapshotSources, backend: B
     await async_wait_until(waits)
     await asyncio.sleep(0)
     assert source.size_bytes > 8 * CHUNK_BYTES
-    assert source._reader._size <= 2 * CHUNK_BYTES + (64 << 10)
+    assert not source._reader._transport.is_reading()
+    read_bytes_max = 256 << 10  # what an event loop takes from a socket at once
+    assert source._reader._size < 2 * CHUNK_BYTES + read_bytes_max
     assert len(await read_all(source)) == source.size_bytes
     await source.close()
 
