@@ -1,5 +1,6 @@
 """Scripted faults. Every check of a random run applies here too."""
 
+from dataclasses import replace
 from math import inf
 
 import pytest
@@ -268,6 +269,36 @@ def test_renewal_waits_until_it_has_outdated_a_checkpoint_in_flight(sim):
     sim.run_until(renewal.done, "the response")
     assert renewal.result() is None
     assert [one.remaining_s for one in leader.server.state.lessor.leases()] == [0]
+
+
+PATIENT = replace(CHECKPOINTS, options={"lease_checkpoint": True, "election_timeout_ms": 3000})
+
+
+@pytest.mark.parametrize("sim", [PATIENT], indirect=True, ids=[""])
+@pytest.mark.parametrize(
+    ("stalled", "is_revoked", "seconds"),
+    [("followers", False, 3.5), ("followers", True, 2), ("everyone", True, 2)],
+    ids=["expiry is retried", "revoke is in the log", "revoke is in the queue"],
+)
+def test_decisions_about_a_lease_spare_the_next_with_its_id(sim, stalled, is_revoked, seconds):
+    leader, lease = sim.leader, sim.grant(ttl_s=5)
+    sim.run(seconds=3.4)
+    disks = [one.disk for one in (sim.followers if stalled == "followers" else sim.members())]
+    for disk in disks:
+        disk.is_stalled = True
+    send_puts(sim, [leader], 1)  # later proposals are queued until its WAL write ends
+    sim.run(seconds=0.1 if is_revoked else 2.2)
+    if is_revoked:
+        send(sim, "Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=lease), leader)
+        sim.run(seconds=0.1)
+    grant = send(sim, "Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=lease, TTL=60), leader)
+    sim.run(seconds)
+    for disk in disks:
+        disk.is_stalled = False
+    sim.run_until(grant.done, "the response")
+    assert (grant.result(), sim.leader) == (None, leader)
+    sim.put(b"k", lease)
+    assert sim.oracle.leases.by_id[lease].checkpoint_s == 0
 
 
 @pytest.mark.parametrize("sim", [Settings(options={"pre_vote": False})], indirect=True, ids=[""])

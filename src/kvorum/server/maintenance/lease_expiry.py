@@ -8,6 +8,10 @@ A leader may have been deposed without knowing it: after a pause (SIGSTOP, suspe
 a transfer. Its clients renewed with the new leader, so by its clock all leases have expired. So it
 confirms its leadership by ReadIndex before it revokes.
 
+An entry names a lease by its ID, which a client may grant again once the lease is revoked. So the
+leader proposes no revoke and no checkpoint for a lease whose revoke is in its log already: that
+could hit the next lease with the ID. Nothing else gets ahead of its proposals (`ProposalQueue`).
+
 A renewal has two parts. The TTL restarts the moment that it arrives, which is always safe, so
 nothing that it waits for afterwards can make it lose to expiry. The *response* is a promise, and
 waits until that can be kept:
@@ -71,6 +75,7 @@ class LeaseManager:
         is_confirmed_leader: returns whether leadership is certain without asking peers.
         is_transferred: returns whether another member was told to campaign in this term.
         has_unapplied_change: see `UnappliedLeaseChanges.has`.
+        has_unapplied_revoke: see `UnappliedLeaseChanges.has_revoke`.
         wait_read_index: returns once a leader has been confirmed by a quorum.
         wait_linearizable: the same, and then waits until all earlier commits are applied.
     """
@@ -84,6 +89,7 @@ class LeaseManager:
         is_confirmed_leader: Callable[[], bool],
         is_transferred: Callable[[], bool],
         has_unapplied_change: Callable[[int], bool],
+        has_unapplied_revoke: Callable[[int], bool],
         wait_read_index: Callable[[], Awaitable[None]],
         wait_linearizable: Callable[[], Awaitable[None]],
     ) -> None:
@@ -92,6 +98,7 @@ class LeaseManager:
         self._is_confirmed_leader = is_confirmed_leader
         self._is_transferred = is_transferred
         self._has_unapplied_change = has_unapplied_change
+        self._has_unapplied_revoke = has_unapplied_revoke
         self._wait_read_index = wait_read_index
         self._wait_linearizable = wait_linearizable
         self._checkpoints = options.lease_checkpoint_interval_s is not None
@@ -148,7 +155,8 @@ class LeaseManager:
         free_slots = REVOKES_PER_ROUND_MAX - self._in_flight
         if free_slots > 0:
             for lease_id in self._lessor.expired(free_slots):
-                self._send(entries.LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), self._expired)
+                if not self._has_unapplied_revoke(lease_id):
+                    self._send(entries.LEASE_REVOKE, LeaseRevokeRequest(ID=lease_id), self._expired)
 
     # Client requests.
 
@@ -286,13 +294,14 @@ class LeaseManager:
     # Proposing.
 
     def _checkpoint(self) -> asyncio.Future[bytes] | None:
-        due = self._lessor.due_checkpoints(CHECKPOINTS_PER_BATCH_MAX)
-        if not due:
-            return None
         checkpoints = [
             LeaseCheckpoint(ID=checkpoint.lease_id, remaining_TTL=checkpoint.remaining_s)
-            for checkpoint in due
+            for checkpoint in self._lessor.due_checkpoints(CHECKPOINTS_PER_BATCH_MAX)
+            # A reset cannot shorten a lease, and a renewal waits for it.
+            if not (checkpoint.remaining_s and self._has_unapplied_revoke(checkpoint.lease_id))
         ]
+        if not checkpoints:
+            return None
         request = LeaseCheckpointRequest(checkpoints=checkpoints)
         return self._send(entries.LEASE_CHECKPOINT, request)
 

@@ -75,13 +75,15 @@ class Maintenance:
         self._failed = failed
         self._counters = counters
         self._log = log
+        unapplied = UnappliedLeaseChanges(node.raw.raft, state.applied)
         self.leases = LeaseManager(
             state.lessor,
             partial(state.propose, as_leader=True),
             options,
             is_confirmed_leader=lambda: node.read_index_nowait() is not None,
             is_transferred=lambda: node.raw.raft.sent_timeout_now,
-            has_unapplied_change=UnappliedLeaseChanges(node.raw.raft.log, state.applied).has,
+            has_unapplied_change=unapplied.has,
+            has_unapplied_revoke=unapplied.has_revoke,
             wait_read_index=reads.wait_read_index,
             wait_linearizable=reads.wait_linearizable,
         )

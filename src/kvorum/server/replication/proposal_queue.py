@@ -2,6 +2,9 @@
 
 A proposal leaves the queue only if its caller still waits. Otherwise a write that timed out long
 ago could overwrite a later one.
+
+A leader's own decisions, such as an expiry, leave first. They were made from the state and the log,
+so the requests that were waiting here must not change either before them.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ class ProposalLimits:
 
 
 class ProposalQueue:
-    """The data of entries, in order of arrival.
+    """The data of entries, in order of arrival, but those that are bound to a term first.
 
     Args:
         pending: the waiters of this member's own proposals.
@@ -70,6 +73,7 @@ class ProposalQueue:
         led_term = term if is_leader else -1
         if self._leader_terms:
             terms, self._leader_terms = self._leader_terms, {}
+            batch = [*terms, *(data for data in batch if data not in terms)]
             for data, bound_term in terms.items():
                 if bound_term != led_term:
                     self._pending.fail(data, NotLeaderError())

@@ -170,6 +170,7 @@ def kept(
             is_confirmed_leader=lambda: False,
             is_transferred=lambda: False,
             has_unapplied_change=lambda _: False,
+            has_unapplied_revoke=lambda _: False,
             wait_read_index=log.wait_linearizable,
             wait_linearizable=log.wait_linearizable,
         )
