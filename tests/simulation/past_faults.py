@@ -125,8 +125,8 @@ PAST_FAULTS = {
     "slow-leader-disk-ends-leases": [
         (
             "server/maintenance/lease_changes.py",
-            "self._last_index.get(lease_id, 0) > applied",
-            "committed > applied",
+            "any(change.entry_index <= committed for change in changes)",
+            "committed > self._applied.index",
         ),
         (
             _LEASES,
