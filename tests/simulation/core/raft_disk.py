@@ -74,6 +74,8 @@ class Disk:
         self._written: list[Record | Snapshot] = [*head]
         self._synced = len(head)
         self.kills = False
+        self._snapshot_index = 0
+        """Of the last snapshot that this process has taken."""
         self.visible = LiveStorage(start)
         if start is not None:
             self._write_state(HardState(commit=start.metadata.index))
@@ -109,8 +111,8 @@ class Disk:
             KilledError
         """
         storage = self.visible
-        known = storage.initial_state()[0]
-        self._write_state(HardState(known.term, known.vote, max(known.commit, index)))
+        self._snapshot_index = index
+        self._write_state(storage.initial_state()[0])
         metadata = SnapshotMetadata(state, index, storage.term(index))
         self._write_snapshot(Snapshot(b"", metadata))
         storage.create_snapshot(index, state, b"")
@@ -118,6 +120,9 @@ class Disk:
             storage.compact(index - keep)
 
     def _write_state(self, state: HardState) -> None:
+        # A server queues a snapshot's record behind the pending writes. Here it overtakes them, so
+        # their older commit index must not make it invalid.
+        state = replace(state, commit=max(state.commit, self._snapshot_index))
         self._written.append((STATE, state.encode()))
 
     def _write_snapshot(self, snapshot: Snapshot) -> None:
@@ -133,7 +138,7 @@ class Disk:
 
     def crash(self) -> None:
         """Drop some of the unsynced data, and recover from the rest."""
-        self.kills = False
+        self.kills, self._snapshot_index = False, 0
         whole = self._synced == len(self._written)
         del self._written[self._rng.randint(self._synced, len(self._written)) :]
         found = self._read()
