@@ -9,16 +9,26 @@ import asyncio
 from collections import Counter
 
 from tests.simulation.checks.leases import RESET
+from tests.simulation.checks.space import ASKED
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.clients.watcher import Watcher
 from tests.simulation.clients.workload import Workload
 from tests.simulation.cluster import Simulation
 from tests.simulation.faults import Fault, inject
 from tests.simulation.model import answers
-from tests.simulation.situations import DECLARED
+from tests.simulation.situations import DECLARED, LOGGED
 from tests.simulation.world.machine import Machine
 
-KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate", "deaf")
+PARTNER_KINDS = ("transfer", "transfer", "isolate", "power_loss")
+"""The faults that complete a pair. Only some transfers lead to an election in time."""
+KINDS = (*PARTNER_KINDS, "isolate", "power_loss", "terminate", "deaf")
+RARE = (
+    *(LOGGED[message] for message in ("added member", "promote member", "removed member")),
+    LOGGED["message exceeded backend quota; raising alarm"],
+    LOGGED["The server is ready to downgrade"],
+    ASKED,
+)
+"""Few seeds get into these, so most of those seeds aim at them."""
 FIRST_NUMBER = 2_000
 FAULTS_MAX = 12
 """With more, the cluster would be too busy recovering to get into the situations."""
@@ -38,21 +48,20 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
     kernel, rng = sim.kernel, sim.kernel.rng("aim")
     share = rng.choice((0, 0.1, 0.3, 0.6))
     targets = {name for name in sorted(DECLARED) if DECLARED[name] and rng.random() < share}
+    rare_targets = {name for name in RARE if rng.random() < 0.75}
     hits: Counter[str] = Counter()
 
     def on_situation(name: str, member: Machine) -> None:
-        if (
-            name not in targets
-            or hits.total() >= FAULTS_MAX
-            or rng.random() > 0.5 ** (hits[name] + 0.5)
-        ):
+        is_target = name in rare_targets or (name in targets and hits.total() < FAULTS_MAX)
+        if not is_target or rng.random() > 0.5 ** (hits[name] + 0.5):
             return
         scale_s = rng.choice((0, sim.settings.disk_latency_s, sim.settings.network_latency_s))
         delay_s = 3 * scale_s * rng.random()
         duration_s = min(rng.choice((0.3, 1.5, 4)), end_s - kernel.now - delay_s)
         if duration_s > 0 and sim.oracle.index > sim.settings.voters:
             hits[name] += 1
-            fault = Fault(FIRST_NUMBER + hits.total(), rng.choice(KINDS), 0, duration_s)
+            kind = rng.choice(PARTNER_KINDS if name in rare_targets else KINDS)
+            fault = Fault(FIRST_NUMBER + hits.total(), kind, 0, duration_s)
             kernel.after(delay_s, inject, sim, fault, member)
 
     sim.on_situation.append(on_situation)

@@ -141,6 +141,10 @@ SHRUNK = {
 """A run uses about half of them."""
 DEPENDENT = {
     "peer.options.PeerLimits.stream_bytes_max": {"rpc.listener.WRITE_BUFFER_BYTES_MAX": 1_000},
+    "rpc.grpc.large_responses.UNSENT_BYTES_MAX": {
+        "mvcc.long_reads.HELD_BYTES_MAX": 50,
+        "mvcc.requests.BYTES_AT_ONCE_MAX": 100,
+    },
     "mvcc.packed.CHUNK_KEYS_MAX": {"mvcc.saved_index.STEP_KEYS": 4},
     "server.snapshots.sender.PACE_S": {"server.snapshots.sender.PACE_BYTES": 8_192},
     "wal.writer.FILL_BYTES": {"wal.writer._ZEROS": bytes(1_024)},

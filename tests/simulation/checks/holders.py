@@ -89,6 +89,8 @@ class Holders:
         self._check_acquired(belief, claim.key, created)
         self.current.append(belief)
         await asyncio.sleep(rng.expovariate(0.5))
+        if self._sim.is_eventful and rng.random() < 0.1:  # it blocks its loop, beyond the TTL
+            self._kernel.thread.sleep(max(0, belief.until_s - self._kernel.now) + rng.uniform(0, 3))
         self.current.remove(belief)
         if not belief.holds:
             self._kernel.reach(LOST_LOCK)

@@ -24,6 +24,8 @@ LOGIN_ERRORS = ("invalid auth token", "user name is empty", "revision of auth st
 LARGE_RESPONSES = ("KV/Range", "KV/Txn", "KV/RangeStream")
 NARROW_WINDOWS = (300, 4_000)
 """HTTP/2 windows of a slow client: a response of ordinary size then waits in the member."""
+STALL_S = 1.7
+"""Longer than a member with shrunken limits waits for a client that does not read."""
 SNAPSHOT_WINDOW = 32 * 1024
 
 
@@ -55,6 +57,8 @@ class Client:
         self.password = b"secret"
         self.token: bytes | None = None
         self.timeout_s = TIMEOUT_S
+        self.is_slow = False
+        """It is slow to read every large response. Other clients are, now and then."""
         self.rng: Random = sim.kernel.rng(name)
         self._connections = Connections(sim)
 
@@ -124,8 +128,11 @@ class Client:
         rng = self.rng
         if self.sim.is_eventful and method == "Maintenance/Snapshot":
             return SNAPSHOT_WINDOW, rng.choice((0, 0.3, 3))
-        if self.sim.is_eventful and method in LARGE_RESPONSES and rng.random() < 0.25:
-            return rng.choice(NARROW_WINDOWS), rng.choice((0.02, 0.02, 0.2, 0.2, 1.2))
+        if self.sim.is_eventful and method in LARGE_RESPONSES:
+            if self.is_slow:
+                return NARROW_WINDOWS[0], STALL_S
+            if rng.random() < 0.25:
+                return rng.choice(NARROW_WINDOWS), rng.choice((0.02, 0.02, 0.2, 0.2, STALL_S))
         return 0, 0
 
     async def _send(self, call: Call) -> Any:

@@ -26,8 +26,8 @@ from tests.simulation.model.model_auth import ROOT, Auth
 from tests.simulation.situations import LOGGED
 from tests.simulation.world.machine import Machine
 
-AUTH_SHARE, LOCK_SHARE = 0.35, 0.2
-"""Of the seeds."""
+AUTH_SHARE, LOCK_SHARE, CHURN_SHARE = 0.35, 0.2, 0.12
+"""Of the seeds. In the last, the operator does nothing but change the members."""
 OCCUPATIONS_MAX = 24
 """The requests for members that are receiving a snapshot."""
 DENSE_REQUESTS = 2_500
@@ -64,6 +64,9 @@ class Workload:
         if is_dense:
             self.weights = draw_weights(rng, kinds.CLIENT_KINDS, 0.9) | self.weights
         self.operations = draw_weights(rng, OPERATOR_KINDS, 0.4)
+        operator_pause_s = rng.choice((0.3, 2))
+        if rng.random() < CHURN_SHARE:
+            self.operations, operator_pause_s = {"reconfigure": 1.0}, 0.3
         self.words = Vocabulary(
             keys=rng.choice(KEY_SETS),
             value_bytes=rng.choice(
@@ -73,13 +76,16 @@ class Workload:
             has_fixed_members="reconfigure" not in self.operations,
         )
         self._reread_share = rng.choice((0, 0.2, 1))
-        self._reactor = Client(sim, "r")
+        self._reactor, self._slow_reader = Client(sim, "r"), Client(sim, "slow")
+        self._slow_reader.is_slow = True
         self._occupations = OCCUPATIONS_MAX
         self.tasks: list[asyncio.Task[Any]] = []
         self._users = (ROOT,)
         if rng.random() < AUTH_SHARE * (2 if is_dense else 1):
             self._start_auth(rng)
-        self._start(self._send(Client(sim, "op"), self.operations, rng.choice((0.3, 2))))
+        self._start(self._send(Client(sim, "op"), self.operations, operator_pause_s))
+        if sim.config.quota_backend_bytes and rng.random() < 0.3:
+            self._start(self._fill(Client(sim, "filler"), rng.uniform(2, 8)))
         self._start_clients(rng)
         self._start_watchers(rng)
         if rng.random() < LOCK_SHARE * (2 if is_dense else 1):
@@ -110,6 +116,15 @@ class Workload:
             if client.user != ROOT:  # it also tries what only root may do
                 weights = weights | dict.fromkeys(("trespass", "read_auth"), 0.05)
             self._start(self._send(client, weights, pause_s))
+
+    async def _fill(self, client: Client, after_s: float) -> None:
+        """Exceed the quota, which the other clients seldom do before the faults end."""
+        await asyncio.sleep(after_s)
+        while self.is_running and not self._sim.oracle.model.now.alarms:
+            value = (b"%d" % self._sim.unique()).ljust(1_200, b".")
+            request = rpc.PutRequest(key=client.rng.choice(self.words.keys), value=value)
+            await client.attempt("KV/Put", request)
+            await asyncio.sleep(0.02)
 
     def _start_watchers(self, rng: Random) -> None:
         self.watchers: list[Watcher] = []
@@ -227,8 +242,10 @@ class Workload:
         everything = "KV/Range", rpc.RangeRequest(key=b"\0", range_end=b"\0", serializable=True)
         hashing = "Maintenance/HashKV", rpc.HashKVRequest()
         work = client.rng.choice(
-            (*[requests.defragment()] * 3, requests.backup(), hashing, everything)
+            (*[requests.defragment()] * 3, requests.backup(), hashing, *[everything] * 2)
         )
+        if work is everything:
+            client = self._slow_reader
         for _ in range(OCCUPATIONS_MAX // 4):
             if self._occupations > 0 and seen.loaded_s == loaded_s:
                 self._occupations -= 1
