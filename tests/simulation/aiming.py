@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 
+from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.checks.leases import RESET
 from tests.simulation.checks.space import ASKED
 from tests.simulation.clients.client import Call, Client
@@ -53,14 +54,17 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
 
     def on_situation(name: str, member: Machine) -> None:
         is_target = name in rare_targets or (name in targets and hits.total() < FAULTS_MAX)
-        if not is_target or rng.random() > 0.5 ** (hits[name] + 0.5):
+        chance = 0.5 ** hits[name] * (1 if name in rare_targets else 0.7)
+        if not is_target or rng.random() > chance:
             return
+        kind = rng.choice(PARTNER_KINDS if name in rare_targets else KINDS)
         scale_s = rng.choice((0, sim.settings.disk_latency_s, sim.settings.network_latency_s))
+        if kind == "transfer" and name in rare_targets:
+            scale_s = 0.04  # no member campaigns before it has applied a membership change
         delay_s = 3 * scale_s * rng.random()
         duration_s = min(rng.choice((0.3, 1.5, 4)), end_s - kernel.now - delay_s)
         if duration_s > 0 and sim.oracle.index > sim.settings.voters:
             hits[name] += 1
-            kind = rng.choice(PARTNER_KINDS if name in rare_targets else KINDS)
             fault = Fault(FIRST_NUMBER + hits.total(), kind, 0, duration_s)
             kernel.after(delay_s, inject, sim, fault, member)
 
@@ -102,7 +106,8 @@ async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> Non
     watching = sim.spawn(Watcher(Client(sim, "absent"), b"\0", b"\0", machine=member).run())
     await asyncio.sleep(ABSENCE_S / 4)
     sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "deaf", 0, ABSENCE_S), member)
-    writes = [requests.put() for _ in range(rng.choice((0, 1, 1, 1, 2)))]
+    puts = (rpc.PutRequest(key=b"k", value=b"%d" % sim.unique()) for _ in range(2))
+    writes = [("KV/Put", put) for put in puts][: rng.choice((0, 1, 1, 1, 1, 2))]
     entries = sim.config.snapshot_count + sim.config.snapshot_catchup_entries + 2
     for batch in (writes, [requests.failed_txn() for _ in range(entries)]):
         await asyncio.gather(*(client.attempt(*one, leader) for one in batch))

@@ -84,8 +84,8 @@ class Workload:
         if rng.random() < AUTH_SHARE * (2 if is_dense else 1):
             self._start_auth(rng)
         self._start(self._send(Client(sim, "op"), self.operations, operator_pause_s))
-        if sim.config.quota_backend_bytes and rng.random() < 0.3:
-            self._start(self._fill(Client(sim, "filler"), rng.uniform(2, 8)))
+        if sim.config.quota_backend_bytes and rng.random() < 0.5:
+            self._start(self._fill(Client(sim, "filler"), rng.uniform(1, 5)))
         self._start_clients(rng)
         self._start_watchers(rng)
         if rng.random() < LOCK_SHARE * (2 if is_dense else 1):
