@@ -26,7 +26,7 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
 from tests.simulation import limits, situations
-from tests.simulation.checks import bounds, guards, stalls
+from tests.simulation.checks import bounds, guards, read_indexes, stalls
 from tests.simulation.checks.audits import Audits
 from tests.simulation.checks.durability import Disks
 from tests.simulation.checks.leases import Leases
@@ -251,6 +251,7 @@ class Simulation:
         hub.limits = replace(hub.limits, fragment_bytes_max=self.settings.fragment_bytes)
         self.audits.observe(name, server.state)
         bounds.MemberBounds(self, observed)
+        read_indexes.observe(name, node, self.disks.history)
         Space(self, observed)
         DryRuns(self, observed)
         observed.stalls = stalls.Stalls(observed)

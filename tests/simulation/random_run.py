@@ -57,6 +57,7 @@ def run(sim: Simulation, skipped: Collection[int] = ()) -> None:
         steady_load.SteadyLoad(sim).run()
         _check_rest(sim)
         return
+    sim.audits.check_administration()
     workload = Workload(sim)
     if AIMED not in skipped:
         aiming.start(sim, workload, seconds)

@@ -5,8 +5,9 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from kvorum.server.apply.state import State
-from tests.simulation.checks import caches, catch_up
+from tests.simulation.checks import administration, caches, catch_up, divergence, turns
 from tests.simulation.checks.decisions import Decisions
+from tests.simulation.checks.replay import Replay
 from tests.simulation.situations import situation
 
 if TYPE_CHECKING:
@@ -46,8 +47,18 @@ class Audits:
         if expected.revision >= self._due_revision:
             interval = REVISIONS_PER_CATCH_UP + expected.revision // 10
             self._due_revision = expected.revision + interval
-            problem = catch_up.find_problem(state, self._oracle.model, self._rng)
-            self._kernel.check(problem is None, "watch", lambda: f"{name} {problem}")
+            self._check_history(name, state)
+
+    def _check_history(self, name: str, state: State) -> None:
+        model, rng = self._oracle.model, self._rng
+        compares = divergence.compares(state, model.keys[state.store.revision], rng)
+        self._oracle.require_equal(name, state.applied.index, compares)
+        for check, module in (("watch", catch_up), ("lock or election", turns)):
+            problem = module.find_problem(Replay(state, rng), model, rng)
+            self._kernel.check(problem is None, check, f"{name} {problem}".__str__)
+
+    def check_administration(self) -> None:
+        self._oracle.require_equal("an auth store", 0, administration.compare(self._rng))
 
     def on_restored(self, name: str, state: State, old_revision: int) -> None:
         """A watcher that stays synced would never get the events that a snapshot has brought."""

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 from kvorum.server.apply.state import State
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, META, TABLES
-from tests.simulation.checks import hashes
+from tests.simulation.checks import divergence, hashes
 from tests.simulation.model.model_auth import WRITE
 
 if TYPE_CHECKING:
@@ -39,12 +39,7 @@ def _tokens(state: State, oracle: Oracle) -> Comparisons:
         one for one in logins if auth.has_ended(one.user, oracle.states[one.index].auth.revision)
     ]
     yield "ended simple tokens", ended, []
-    valid = [
-        name
-        for name, revision in auth.logged_out.items()
-        if not state.auth.is_logged_out(name, revision - 1)
-    ]
-    yield "ended JWTs of", valid, []
+    yield from divergence.ended_tokens(state.auth, auth)
 
 
 def leases(state: State, oracle: Oracle) -> Comparisons:

@@ -1,4 +1,4 @@
-"""Has a watch hub of its own read a member's recent history, with limits drawn for each reading.
+"""Checks the watches of a `Replay`, whose limits are drawn for each.
 
 A seed's watchers catch up a few times, under one set of limits. So a response, a window or a round
 would seldom end within a revision, or next to a stalled stream.
@@ -9,60 +9,58 @@ from __future__ import annotations
 from collections.abc import Sequence
 from random import Random
 
-from kvorum.mvcc.watch.hub import WatchHub
-from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.server.apply.state import State
+from tests.simulation.checks.replay import Replay
 from tests.simulation.checks.watches import Watch
 from tests.simulation.model.model import Model
 from tests.simulation.world.timeline import describe
 
-REVISIONS_MAX = 12
-WATCHES = 3
+WATCHES = 4
 ROUNDS_MAX = 20_000
 SPANS = ((b"\0", b"\0"), (b"k", b"l"), (b"k1", b"\0"), (b"k1", b""))
 
 
 class _Sink:
-    """Keeps the responses, and is full now and then."""
+    """Keeps each response with the compact revision of its time, and is full now and then."""
 
-    def __init__(self, rng: Random) -> None:
-        self.responses: list[rpc.WatchResponse] = []
-        self._rng, self._full_chance = rng, rng.choice((0, 0.3))
+    def __init__(self, replay: Replay, rng: Random) -> None:
+        self.responses: list[tuple[rpc.WatchResponse, int]] = []
+        self._replay, self._rng, self._full_chance = replay, rng, rng.choice((0, 0.3))
 
     def send(self, message: bytes) -> bool:
-        self.responses.append(rpc.WatchResponse.FromString(message))
+        response = rpc.WatchResponse.FromString(message)
+        self.responses.append((response, self._replay.compact_revision))
         return self._rng.random() >= self._full_chance
 
     def send_parts(self, parts: Sequence[bytes | memoryview]) -> bool:
         return self.send(b"".join(parts))
 
 
-def _draw_limits(rng: Random) -> WatchLimits:
-    sizes = ("fragment_bytes_max", "response_bytes_max", "window_bytes_max", "read_bytes_max")
-    limits = {name: int(2 ** rng.uniform(6, 12)) for name in sizes}
-    limits |= {"rows_per_round_max": rng.randint(1, 20), "work_per_round_max": rng.randint(1, 99)}
-    return WatchLimits(**{name: one for name, one in limits.items() if rng.random() < 0.5})
+def _draw_request(replay: Replay, rng: Random) -> rpc.WatchCreateRequest:
+    key, range_end = rng.choice(SPANS)
+    return rpc.WatchCreateRequest(
+        key=key,
+        range_end=range_end,
+        start_revision=rng.randint(replay.oldest, rng.choice((replay.revision, replay.newest))),
+        prev_kv=rng.random() < 0.3,
+        fragment=rng.random() < 0.3,
+        progress_notify=rng.random() < 0.3,
+        filters=rng.choice(((), (), (), (0,), (1,))),
+    )
 
 
-def find_problem(state: State, model: Model, rng: Random) -> str | None:
-    """Return how the events of some new watches differ from the model's, if they do."""
-    newest = state.store.revision
-    oldest = max(1, state.store.compact_revision, newest - REVISIONS_MAX)
-    hub, sink = WatchHub(state.store, header=state.headers.at, limits=_draw_limits(rng)), _Sink(rng)
+def find_problem(replay: Replay, model: Model, rng: Random) -> str | None:
+    """Return how the responses to some new watches differ from the model's, if they do."""
+    hub, sink = replay.hub, _Sink(replay, rng)
     stream, watches = hub.new_stream(sink), []
     for _ in range(WATCHES):
-        key, range_end = rng.choice(SPANS)
-        request = rpc.WatchCreateRequest(
-            key=key,
-            range_end=range_end,
-            start_revision=rng.randint(oldest, newest),
-            prev_kv=rng.random() < 0.3,
-            fragment=rng.random() < 0.3,
-            filters=rng.choice(((), (), (), (0,), (1,))),
-        )
+        request = _draw_request(replay, rng)
         watches.append(Watch(model, request))
         stream.handle(rpc.WatchRequest(create_request=request))
+        for _ in range(rng.randrange(8)):
+            rng.choices((replay.step, stream.writable, hub.progress_round), (8, 1, 1))[0]()
+    while replay.revision < replay.newest:
+        replay.step()
     for _ in range(ROUNDS_MAX):
         if not (stream.unsynced or stream.stalled):
             break
@@ -70,15 +68,30 @@ def find_problem(state: State, model: Model, rng: Random) -> str | None:
             stream.writable()
     else:
         return f"never syncs its watchers, with {hub.limits}"
-    for response in sink.responses:
+    for response, compacted in sink.responses:
         watch = watches[response.watch_id]
-        watch.fragments += response.events
-        if response.events and not response.fragment:
-            events, last = watch.fragments, response.events[-1].kv.mod_revision
-            if not watch.is_complete(events, last):
-                return describe(watch.request, "got", *events, "and not", *watch.missing(last))
-            watch.next_revision, watch.fragments = last + 1, []
+        if not (response.created or _accepts(watch, response, compacted)):
+            due = watch.missing(response.header.revision)
+            return describe(watch.request, "got", *watch.fragments, response, "and not", *due)
     for watch in watches:
-        if owed := watch.owed(newest):
+        if not watch.has_ended and (owed := watch.owed(replay.newest)):
             return describe(watch.request, "never got", *owed)
     return None
+
+
+def _accepts(watch: Watch, response: rpc.WatchResponse, compacted: int) -> bool:
+    """Return whether a response may come next, and if so advance the watch."""
+    if watch.has_ended:
+        return False
+    if response.canceled:
+        watch.has_ended = True
+        return watch.next_revision < response.compact_revision == compacted
+    if response.fragment:
+        watch.fragments += response.events
+        return True
+    events = [*watch.fragments, *response.events]
+    last = events[-1].kv.mod_revision if events else response.header.revision  # or progress
+    if last + 1 < watch.next_revision or not watch.is_complete(events, last):
+        return False
+    watch.next_revision, watch.fragments = last + 1, []
+    return True

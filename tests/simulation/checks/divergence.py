@@ -6,6 +6,8 @@ from collections.abc import Iterator
 from random import Random
 from typing import Any
 
+from kvorum.auth.store import AuthStore
+from kvorum.mvcc.compares import all_hold
 from kvorum.mvcc.requests import apply_range
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.kv_pb2 import Event, KeyValue
@@ -15,8 +17,9 @@ from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import ALARM, KEY, LEASE, META, STORAGE_VERSION
 from tests.simulation.model.model import Model, Summary
 from tests.simulation.model.model_auth import READ, WRITE, Auth
-from tests.simulation.model.model_keys import FROM_KEY, read
+from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY, Keys, holds, read
 
+COMPARES = 8
 Comparisons = Iterator[tuple[str, Any, Any]]
 """A subject, what the member has, and what the model has."""
 
@@ -26,7 +29,7 @@ def compare(server: EtcdServer, model: Model, expected: Summary) -> Comparisons:
     yield from _keys(state, model, expected)
     yield from _history(state, model, expected)
     yield from _leases(state, model, expected)
-    yield from _users(state, expected.auth)
+    yield from users(state.auth, expected.auth)
     yield from _cluster(state, expected)
     yield "voters", sorted(server._snapshotter.conf_state.voters), sorted(expected.voters)
     stored = [rpc.AlarmMember.FromString(key) for key, _ in _rows(state, ALARM)]
@@ -47,6 +50,23 @@ def _keys(state: State, model: Model, expected: Summary) -> Comparisons:
         request = rpc.RangeRequest(key=b"\0", range_end=FROM_KEY, revision=revision)
         found = rpc.RangeResponse.FromString(apply_range(state.store, request))
         yield f"keys of revision {revision}", found, read(model.keys[revision], request)
+
+
+def compares(state: State, keys: Keys, rng: Random) -> Comparisons:
+    """Evaluate compares of ranges, with the operand of one of the keys, which others may lack."""
+    ordered = sorted(keys)
+    for _ in range(COMPARES if keys else 0):
+        at, target = rng.randrange(len(ordered)), rng.randrange(len(COMPARE_TARGETS))
+        some, name = ordered[at : at + rng.randint(1, 4)], COMPARE_TARGETS[target]
+        compare = rpc.Compare(
+            key=some[0],
+            range_end=rng.choice((some[-1] + b"\0", some[-1] + b"\0", FROM_KEY)),
+            target=target,
+            result=rng.choice(rpc.Compare.CompareResult.values()),
+            **{name: getattr(keys[rng.choice(some)], name)},
+        )
+        found = all_hold(state.store, [compare], {})
+        yield "result of a compare", (found, compare), (holds(compare, keys), compare)
 
 
 def is_superseded(model: Model, event: Event, compacted: int) -> bool:
@@ -106,8 +126,13 @@ def _leases(state: State, model: Model, expected: Summary) -> Comparisons:
             yield f"checkpoint of lease {one.id}", one.remaining_s, times[one.id].checkpoint_s
 
 
-def _users(state: State, expected: Auth) -> Comparisons:
-    store = state.auth
+def ended_tokens(store: AuthStore, expected: Auth) -> Comparisons:
+    ended = expected.logged_out.items()
+    valid = [name for name, revision in ended if not store.is_logged_out(name, revision - 1)]
+    yield "ended JWTs of", valid, []
+
+
+def users(store: AuthStore, expected: Auth) -> Comparisons:
     yield "auth", (store.enabled, store.revision), (expected.enabled, expected.revision)
     yield (
         "roles",
@@ -135,11 +160,11 @@ def _users(state: State, expected: Auth) -> Comparisons:
         for access, ranges in (
             () if rights.is_root else ((READ, rights.reads), (WRITE, rights.writes))
         ):
-            yield (
-                f"permitted ranges of {name!r}",
-                [span for span in spans if ranges.covers(*span)],
-                [span for span in spans if expected.permits(name, access, *span)],
-            )
+            permitted = [span for span in spans if expected.permits(name, access, *span)]
+            # The tree exists for inverted ranges, and must be right for the others too.
+            for kind, covers in (("ranges", ranges.covers), ("tree", ranges._stock_tree().permits)):
+                found = [span for span in spans if covers(*span)]
+                yield f"permitted {kind} of {name!r}", found, permitted
 
 
 def _cluster(state: State, expected: Summary) -> Comparisons:
