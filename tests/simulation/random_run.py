@@ -166,6 +166,8 @@ def _check_convergence(sim: Simulation, workload: Workload, applications: Applic
         "the watchers get all events",
     )
     sim.run_until(lambda: downgrades.is_version_settled(sim), "the cluster version settles")
+    if sim.kernel.rng("corrupt alarm").random() < 0.3:
+        sim.wait(chores.write_during_corrupt_alarm(sim), "a CORRUPT alarm comes and goes")
     _check_rest(sim)
 
 

@@ -2,14 +2,50 @@
 
 from __future__ import annotations
 
+import asyncio
 from typing import Any
 
+from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.maintenance.corruption import InconsistentError
+from tests.simulation.clients.client import Client
 from tests.simulation.cluster import Simulation
+from tests.simulation.model.oracle import OPERATOR_ID
 from tests.simulation.situations import situation
 
 WRONG_HASH = situation("a member reports a wrong hash")
 WRONG_COMPACTION_HASH = situation("a member reports a wrong hash of a compaction")
+CORRUPT = situation("clients write during a CORRUPT alarm")
+
+
+async def write_during_corrupt_alarm(sim: Simulation) -> None:
+    """Try each kind of write, which the model then rejects. No lease may exist: none can expire."""
+    client, model = Client(sim, "corrupt"), sim.oracle.model
+
+    async def switch(action: int, *, until_raised: bool) -> None:
+        request = rpc.AlarmRequest(action=action, memberID=OPERATOR_ID, alarm=rpc.CORRUPT)
+        while model.now.has_alarm(rpc.CORRUPT) != until_raised:
+            if await client.attempt("Maintenance/Alarm", request) is None:
+                await asyncio.sleep(0.2)
+
+    await switch(rpc.AlarmRequest.ACTIVATE, until_raised=True)
+    sim.kernel.reach(CORRUPT)
+    key = b"k-%d" % sim.unique()
+    put, delete = {"key": key, "value": b"v"}, {"key": key}
+    is_new = {"key": key, "target": "MOD", "mod_revision": 0}
+    for request in (
+        ("KV/Put", rpc.PutRequest(**put)),
+        ("KV/Put", rpc.PutRequest(**put, prev_kv=True)),
+        ("KV/DeleteRange", rpc.DeleteRangeRequest(**delete)),
+        ("KV/Txn", rpc.TxnRequest(compare=[is_new], success=[{"request_put": put}])),
+        ("KV/Txn", rpc.TxnRequest(success=[{"request_delete_range": delete}])),
+        ("KV/Compact", rpc.CompactionRequest(revision=model.now.revision)),
+        ("Lease/LeaseGrant", rpc.LeaseGrantRequest(ID=sim.unique(), TTL=2)),
+        ("Lease/LeaseRevoke", rpc.LeaseRevokeRequest(ID=sim.unique())),
+        ("Maintenance/Alarm", rpc.AlarmRequest(alarm=rpc.CORRUPT)),
+    ):
+        await client.attempt(*request)
+    await switch(rpc.AlarmRequest.DEACTIVATE, until_raised=False)
+    await client.attempt("KV/DeleteRange", rpc.DeleteRangeRequest(**delete))
 
 
 def is_auto_compacted(sim: Simulation) -> bool:

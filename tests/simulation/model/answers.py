@@ -89,7 +89,8 @@ def answer(model: Model, call: Call, state: Summary) -> Any:
             return rpc.AuthRoleGetResponse(perm=granted)
         case "Alarm":
             alarms = [{"memberID": one, "alarm": kind} for one, kind in sorted(state.alarms)]
-            return rpc.AlarmResponse(alarms=alarms if request.alarm != rpc.CORRUPT else ())
+            asked = [one for one in alarms if request.alarm in {rpc.NONE, one["alarm"]}]
+            return rpc.AlarmResponse(alarms=asked)
         case "MemberList":
             return rpc.MemberListResponse(
                 members=[member(state, one) for one in sorted(state.members)]

@@ -24,6 +24,7 @@ if TYPE_CHECKING:
 
 TTL_S_MAX = 9_000_000_000
 KEY_WRITES = ("put", "delete_range", "txn")
+BLOCKED_BY_CORRUPT = (*KEY_WRITES, "compaction", "lease_grant", "lease_revoke")
 
 
 class LeaseTimes(NamedTuple):
@@ -67,6 +68,9 @@ class Summary:
         """Whether entries are applied by the rules of 3.6. Version 3.0 means undecided."""
         return not self.version or self.version >= 6
 
+    def has_alarm(self, kind: int) -> bool:
+        return any(one == kind for _, one in self.alarms)
+
     def is_taken(self, urls: Any, *, but_by: int = 0) -> bool:
         others = (one for member_id, one in self.attributes.items() if member_id != but_by)
         return any(url in one.peer_urls for one in others for url in urls)
@@ -107,8 +111,10 @@ class Model:
         now = self.now
         if now.auth.enabled:
             self._authorize(kind, request, self.caller(now, header.username, header.auth_revision))
+        if kind in BLOCKED_BY_CORRUPT:
+            require(not now.has_alarm(rpc.CORRUPT), errors.CorruptClusterError)
         if kind in {"put", "lease_grant"} or (kind == "txn" and now.alarms and has_put(request)):
-            require(not now.alarms, errors.NoSpaceError)
+            require(not now.has_alarm(rpc.NOSPACE), errors.NoSpaceError)
         if kind in KEY_WRITES:
             txn = self.begin(now)
             response = getattr(txn, kind)(request)

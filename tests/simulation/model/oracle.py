@@ -239,7 +239,7 @@ class Oracle:
         state, index = server.state, server.state.applied.index
         expected = self.states[index]
         actual = state.store.revision, state.auth.revision, state.alarms.no_space
-        wanted = expected.revision, expected.auth.revision, bool(expected.alarms)
+        wanted = expected.revision, expected.auth.revision, expected.has_alarm(rpc.NOSPACE)
         self._check(
             actual == wanted,
             "divergence",
