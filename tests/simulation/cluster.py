@@ -21,6 +21,7 @@ from types import SimpleNamespace
 from typing import Any, Self
 
 from kvorum.config.config import Config
+from kvorum.mvcc import store
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
@@ -91,7 +92,7 @@ class Simulation:
         self.is_powered = True
         """It is also the host of the clients."""
         self.config = Config(**self.options)
-        self.oracle = Oracle(self.kernel, settings.voters, Leases(self), self.config)
+        self.oracle = Oracle(self.kernel, settings, Leases(self), self.config)
         self.responses = Responses(self)
         self.audits = Audits(self)
         self.disks = Disks(self)
@@ -156,6 +157,7 @@ class Simulation:
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)
+        patches.set(store, "FIRST_REVISION", self.settings.first_revision)
         if self.settings.cuts_early:
             early_cuts.install(patches, self.kernel)
         size = self.settings.segment_bytes

@@ -72,6 +72,8 @@ class Settings:
     """The CPU time of a call or an iteration in the product's code. CPython takes about 0.5 µs."""
     drift: float = 0.0
     """The most that a member's clock is fast or slow, as a fraction."""
+    first_revision: int = 1
+    """That of an empty store. From 16,384 on, revisions are encoded another way."""
 
     @property
     def sector_bytes(self) -> int:
@@ -104,6 +106,7 @@ def draw_settings(rng: Random) -> Settings:
         window_bytes=rng.choice((4_096, 65_536, Settings.window_bytes)),
         splitting=rng.choice((0, 0.02, 0.2)),
         cuts_early=rng.random() < 0.6,
+        first_revision=rng.choice((1, 1, 1, rng.choice((1, 1, 2)) * 16_384 - rng.randint(1, 60))),
     )
 
 

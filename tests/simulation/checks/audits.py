@@ -45,7 +45,8 @@ class Audits:
             self._auth_revision = expected.auth.revision
             self._decisions.check(name, state, expected)
         if expected.revision >= self._due_revision:
-            interval = REVISIONS_PER_CATCH_UP + expected.revision // 10
+            written = expected.revision - self._oracle.model.first_revision
+            interval = REVISIONS_PER_CATCH_UP + written // 10
             self._due_revision = expected.revision + interval
             self._check_history(name, state)
 

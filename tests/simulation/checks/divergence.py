@@ -44,7 +44,7 @@ def _rows(state: State, bucket: Any) -> list[tuple[bytes, bytes]]:
 def _keys(state: State, model: Model, expected: Summary) -> Comparisons:
     yield "revision", state.store.revision, expected.revision
     yield "compact revision", max(state.store.compact_revision, 0), expected.compacted
-    oldest = max(expected.compacted, 1)
+    oldest = model.oldest(expected)
     between = Random(state.applied.index).randint(oldest, expected.revision)
     for revision in {oldest, between, expected.revision}:
         request = rpc.RangeRequest(key=b"\0", range_end=FROM_KEY, revision=revision)
@@ -89,7 +89,7 @@ def _history(state: State, model: Model, expected: Summary) -> Comparisons:
     revisions = {revision for revision, _ in found if revision <= expected.revision}
     revisions |= {kv.mod_revision for kv in model.keys[max(compacted, 1)].values()}
     missing, wrong = [], []
-    for revision in sorted(revisions | {*range(compacted, expected.revision + 1)}):
+    for revision in sorted(revisions | {*range(model.oldest(expected), expected.revision + 1)}):
         for position, event in enumerate(model.events[revision]):
             is_delete = event.type == Event.DELETE
             is_kept = not is_superseded(model, event, compacted)

@@ -23,7 +23,8 @@ def of(oracle: Oracle, revision: int, compacted: int) -> int | None:
     if (revision, compacted) not in oracle.hashes:
         older = {kv.mod_revision for kv in live.values() if kv.mod_revision <= compacted}
         parts = [b"key"]
-        for main in (*sorted(older), *range(compacted + 1, revision + 1)):
+        later = range(max(compacted, model.first_revision) + 1, revision + 1)
+        for main in (*sorted(older), *later):
             for sub, event in enumerate(model.events[main]):
                 if main > compacted or live.get(event.kv.key) == event.kv:
                     parts += _row(main, sub, event)

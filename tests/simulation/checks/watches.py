@@ -47,9 +47,10 @@ class Watch:
 
     def missing(self, revision: int) -> list[Event]:
         """Return the events up to `revision` that it has not received."""
+        first = max(self.next_revision, self._model.first_revision)
         return [
             one
-            for events in self._model.events[self.next_revision : revision + 1]
+            for events in self._model.events[first : revision + 1]
             for one in events
             if one.type not in self._unwanted and is_within(one.kv.key, self._span)
         ]

@@ -183,7 +183,7 @@ class Generator:
         """Return one near an end of the history, or within it."""
         now = self.model.now
         ends = (now.compacted - 1, now.compacted, now.revision - 1, now.revision, now.revision + 1)
-        within = self.rng.randint(now.compacted, now.revision)
+        within = self.rng.randint(self.model.oldest(now), now.revision)
         return max(1, self.rng.choice(ends) if self.flip(0.4) else within)
 
     def lease(self) -> int:

@@ -93,7 +93,9 @@ class Watcher:
                 with closing(await self.client.open("Watch/Watch", machine)) as stream:
                     await self._use(stream, machine)
             if sim.is_eventful and rng.random() < 0.3:
-                self._watch.next_revision = rng.randint(0, sim.oracle.model.now.revision)
+                model = sim.oracle.model
+                past = rng.randint(model.first_revision - 1, model.now.revision)
+                self._watch.next_revision = past
             await asyncio.sleep(rng.random())
 
     async def _use(self, stream: Stream, machine: Machine) -> None:

@@ -85,17 +85,21 @@ def _without(mapping: dict[int, Any], key: int) -> dict[int, Any]:
 
 
 class Model:
-    def __init__(self, config: Config) -> None:
-        self.config = config
-        self.now = Summary()
-        self.keys: list[Keys] = [{}, {}]
-        self.events: list[list[Event]] = [[], []]
+    def __init__(self, config: Config, first_revision: int = 1) -> None:
+        self.config, self.first_revision = config, first_revision
+        self.now = Summary(revision=first_revision)
+        self.keys: list[Keys] = [{}] * (first_revision + 1)
+        self.events: list[list[Event]] = [[]] * (first_revision + 1)
         """Both by revision."""
         self.may_run_3_4 = False
         """As in stock, it drops a tombstone at the compact revision. Later versions keep it."""
 
     def _set(self, **changes: Any) -> None:
         self.now = replace(self.now, **changes)
+
+    def oldest(self, state: Summary) -> int:
+        """Return the revision at which a state's history starts."""
+        return max(state.compacted, self.first_revision)
 
     def keys_of(self, state: Summary, lease_id: int) -> list[bytes]:
         return [key for key, kv in self.keys[state.revision].items() if kv.lease == lease_id]

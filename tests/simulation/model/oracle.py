@@ -28,6 +28,7 @@ from tests.simulation.world.timeline import describe
 
 if TYPE_CHECKING:
     from kvorum.config.config import Config
+    from tests.simulation.settings import Settings
 
 COUNTED_KINDS = ("put", "delete_range", "txn", "lease_grant")
 """A member proposes no request of these kinds by itself, so each entry needs a client's call."""
@@ -89,8 +90,8 @@ class Oracle:
     hashes: the model's KV hashes so far, by revision and compact revision.
     """
 
-    def __init__(self, kernel: Kernel, voters: int, leases: Leases, config: Config) -> None:
-        self.model = Model(config)
+    def __init__(self, kernel: Kernel, settings: Settings, leases: Leases, config: Config) -> None:
+        self.model = Model(config, settings.first_revision)
         self.log: list[Entry] = [Entry()]
         self.states: list[Summary] = [self.model.now]
         self.applied_s = [0.0]
@@ -102,7 +103,7 @@ class Oracle:
         self.had_room_s: dict[int, float] = {}
         self.elected_s: dict[int, float] = {}
         self.hashes: dict[tuple[int, int], int] = {}
-        self.fewest_voters = self._first_voters = voters
+        self.fewest_voters = self._first_voters = settings.voters
         self._fates: dict[tuple[str, bytes], Fate] = defaultdict(Fate)
         self._proposals: set[bytes] = set()
         self._login_indexes: set[int] = set()
@@ -219,7 +220,7 @@ class Oracle:
         if self.model.config.auto_compaction_mode == "revision":
             is_old = revision <= self.model.now.revision - int(retention)
             self._check(is_old, "early compaction", lambda: f"at {revision}")
-        elif retention.endswith("s") and revision > 1:
+        elif retention.endswith("s") and revision > self.model.first_revision:
             index = bisect_left(self.states, revision, key=lambda state: state.revision)
             age_s = self._kernel.now - self.applied_s[index]
             is_old = age_s >= 0.8 * float(retention.removesuffix("s"))
@@ -254,7 +255,9 @@ class Oracle:
             seen.login_applied_s[seen.applying_logins.pop()] = self._kernel.now
         compared_index, compactions = seen.compared
         # A comparison reads all rows, so a long history is compared less often.
-        interval = max(ENTRIES_PER_COMPARISON, (expected.revision - expected.compacted) // 4)
+        interval = max(
+            ENTRIES_PER_COMPARISON, (expected.revision - self.model.oldest(expected)) // 4
+        )
         if index >= compared_index + interval or bool(state.store.compactions) != compactions:
             self._compare(name, server)
         if self._rng.random() < CACHE_CHECK_CHANCE:
