@@ -235,18 +235,19 @@ class _Faults:
 
     @contextmanager
     def held_compaction(self) -> Iterator[None]:
-        """Pin a revision, as a slow read does, and compact past it. The member may then lag."""
+        """Pin a revision, as a slow read does, and queue compactions past it. It may then lag."""
         sim, victim, start_s = self._sim, self._victim, self._kernel.now
         if not victim.is_serving:
             yield
             return
         store, process = victim.server.state.store, victim.process
         pin, reloads = (
-            store.pins.add(max(store.revision - 1, store.compact_revision)),
+            store.pins.add(max(store.revision - 2, store.compact_revision)),
             store.reloads,
         )
-        request = rpc.CompactionRequest(revision=store.revision, physical=True)
-        sim.spawn(sim.client.attempt("KV/Compact", request, victim))
+        for revision in (max(store.revision - 1, 1), store.revision):
+            request = rpc.CompactionRequest(revision=revision, physical=True)
+            sim.spawn(sim.client.attempt("KV/Compact", request, victim))
         if victim is not sim.leader:
             cut = Fault(3_000 + sim.unique(), "isolate", 0, self._duration_s / 2)
             self._kernel.after(self._duration_s / 8, inject, sim, cut, victim)

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from kvorum.server.apply.state import State
 from tests.simulation.checks import administration, caches, catch_up, divergence, turns
 from tests.simulation.checks.decisions import Decisions
+from tests.simulation.checks.index_saves import LateSave
 from tests.simulation.checks.replay import Replay
 from tests.simulation.situations import situation
 
@@ -24,6 +25,7 @@ class Audits:
         self._kernel, self._oracle, self._rng = sim.kernel, sim.oracle, sim.kernel.rng("audits")
         self._decisions = Decisions(sim.kernel, sim.oracle.model)
         self._auth_revision = self._due_revision = self._compaction_steps = 0
+        self._saves: dict[str, LateSave] = {}
 
     def observe(self, name: str, state: State) -> None:
         """Read the batches between the steps of a compaction, which adds old keys to them."""
@@ -44,6 +46,9 @@ class Audits:
         if expected.auth.enabled and expected.auth.revision > self._auth_revision:
             self._auth_revision = expected.auth.revision
             self._decisions.check(name, state, expected)
+        if name in self._saves and expected.revision >= self._saves[name].due_revision:
+            saved = self._saves.pop(name).compare(state.store, self._oracle.model)
+            self._oracle.require_equal(name, state.applied.index, saved)
         if expected.revision >= self._due_revision:
             written = expected.revision - self._oracle.model.first_revision
             interval = REVISIONS_PER_CATCH_UP + written // 10
@@ -57,6 +62,8 @@ class Audits:
         for check, module in (("watch", catch_up), ("lock or election", turns)):
             problem = module.find_problem(Replay(state, rng), model, rng)
             self._kernel.check(problem is None, check, f"{name} {problem}".__str__)
+        if name not in self._saves and not state.store.compactions:
+            self._saves[name] = LateSave(state.store, rng.randint(1, 2 * REVISIONS_PER_CATCH_UP))
 
     def check_administration(self) -> None:
         self._oracle.require_equal("an auth store", 0, administration.compare(self._rng))

@@ -12,8 +12,11 @@ from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, NamedTuple
 
 from kvorum.embed import member as embed
+from kvorum.errors import DecodeError
 from kvorum.peer import peer as peer_module
 from kvorum.peer.http import PeerConnection
+from kvorum.peer.messages import MessageDecoder
+from kvorum.peer.msgapp import MsgAppDecoder
 from kvorum.peer.pipeline import Pipeline
 from kvorum.peer.service import PeerService
 from kvorum.peer.stream_reader import StreamReader
@@ -72,6 +75,25 @@ class Peers:
             (embed, "PeerService", _Service),
         ):
             patches.set(module, name, type(name, (observed,), {"peers": self}))
+        for decoder in (MessageDecoder, MsgAppDecoder):
+            patches.set(decoder, "feed", self._in_pieces(decoder.feed))
+
+    def _in_pieces(self, feed: Any) -> Any:
+        """Split what a reader gets: it joins most of TCP's pieces again. No stream is malformed."""
+        rng = self._kernel.rng("pieces")
+
+        def checked_feed(decoder: Any, data: bytes) -> list[Message]:
+            try:
+                if len(data) > 1 and rng.random() < self._sim.settings.splitting:
+                    at = rng.randrange(1, len(data))
+                    return feed(decoder, data[:at]) + checked_feed(decoder, data[at:])
+                return feed(decoder, data)
+            except DecodeError as error:
+                detail = f"{self.machine} cannot decode a stream: {error}"
+                self._kernel.check(False, "transport", detail.__str__)
+                raise
+
+        return checked_feed
 
     @property
     def machine(self) -> Machine:
