@@ -10,7 +10,7 @@ from collections import Counter
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.checks.leases import RESET
-from tests.simulation.checks.space import ASKED
+from tests.simulation.checks.space import ASKED, RAISED
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.clients.watcher import Watcher
 from tests.simulation.clients.workload import Workload
@@ -25,9 +25,9 @@ PARTNER_KINDS = ("transfer", "transfer", "isolate", "power_loss")
 KINDS = (*PARTNER_KINDS, "isolate", "power_loss", "terminate", "deaf")
 RARE = (
     *(LOGGED[message] for message in ("added member", "promote member", "removed member")),
-    LOGGED["message exceeded backend quota; raising alarm"],
     LOGGED["The server is ready to downgrade"],
     ASKED,
+    RAISED,
 )
 """Few seeds get into these, so most of those seeds aim at them."""
 FIRST_NUMBER = 2_000

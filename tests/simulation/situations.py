@@ -47,7 +47,7 @@ LOGGED = {
         ("removed member", "a member is removed", True),
         ("leadership transfer starting", "a leadership transfer starts", True),
         ("enabled authentication", "auth is enabled", True),
-        ("message exceeded backend quota; raising alarm", "a write exceeds the quota", True),
+        ("message exceeded backend quota; raising alarm", "a write exceeds the quota", False),
         ("The server is ready to downgrade", "the cluster version falls", True),
         ("WAL writes are stalled; transferring leadership", "a leader's disk is stalled", False),
         ("the event loop was blocked", "an event loop was blocked", False),

@@ -19,6 +19,7 @@ USAGE_DISARMED, USAGE_OF_DATA_MAX = 0.9, 0.85
 
 FULL_MEMBER = situation("a member beyond its quota applies a put")
 REFUSED_WRITE = situation("a full member refuses a write before any alarm of its own")
+RAISED = situation("a member proposes the NOSPACE alarm", pairs=True)
 DISARMED = situation("a leader disarms NOSPACE")
 ASKED = situation("a leader has a member defragment", pairs=True)
 
@@ -52,6 +53,7 @@ class Space:
 
         def noted_propose(*arguments: Any) -> asyncio.Future[bytes]:
             proposed.append(arguments)  # also if it is refused
+            self._kernel.reach(RAISED, self._machine)
             in_flight.add(future := propose(*arguments))
             future.add_done_callback(in_flight.discard)
             return future
