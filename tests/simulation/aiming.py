@@ -74,7 +74,7 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
     if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX:
         _hide_changes(sim, end_s)
         if rng.random() < 0.3:
-            kernel.after(rng.uniform(2, end_s - HELD_S), _hold_compaction, sim)
+            sim.spawn(_hold_compaction(sim, workload, rng.uniform(2, end_s - HELD_S)))
         if sim.config.snapshot_catchup_entries <= SNAPSHOT_COUNT_MAX:
             sim.spawn(_miss_little(sim, workload, end_s))
 
@@ -96,7 +96,7 @@ def _orphan_resets(sim: Simulation, end_s: float) -> None:
 async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> None:
     """Have a watched follower need a snapshot that differs from its state in a write or two."""
     client = Client(sim, "absence")
-    rng, requests, client.timeout_s = client.rng, workload.requests(client), ABSENCE_S / 2
+    rng, client.timeout_s = client.rng, ABSENCE_S / 2
     await asyncio.sleep(rng.uniform(2, end_s - 2 * ABSENCE_S))
     followers = [one for one in sim.followers if one.is_serving]
     if len(followers) < 2:
@@ -106,19 +106,28 @@ async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> Non
     watching = sim.spawn(Watcher(Client(sim, "absent"), b"\0", b"\0", machine=member).run())
     await asyncio.sleep(ABSENCE_S / 4)
     sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "deaf", 0, ABSENCE_S), member)
-    puts = (rpc.PutRequest(key=b"k", value=b"%d" % sim.unique()) for _ in range(2))
-    writes = [("KV/Put", put) for put in puts][: rng.choice((0, 1, 1, 1, 1, 2))]
-    entries = sim.config.snapshot_count + sim.config.snapshot_catchup_entries + 2
-    for batch in (writes, [requests.failed_txn() for _ in range(entries)]):
-        await asyncio.gather(*(client.attempt(*one, leader) for one in batch))
+    for _ in range(rng.choice((0, 1, 1, 1, 1, 2))):
+        await client.attempt("KV/Put", rpc.PutRequest(key=b"k", value=b"%d" % sim.unique()), leader)
+    await _outrun_log(client, workload, leader)
     await asyncio.sleep(3 * ABSENCE_S)
     watching.cancel()
 
 
-def _hold_compaction(sim: Simulation) -> None:
+async def _hold_compaction(sim: Simulation, workload: Workload, start_s: float) -> None:
     """Most random faults are too short for a follower to need a snapshot meanwhile."""
+    await asyncio.sleep(start_s)
     if sim.followers:
-        inject(sim, Fault(FIRST_NUMBER, "held_compaction", 0, HELD_S), sim.followers[0])
+        fault = Fault(FIRST_NUMBER, "held_compaction", 0, HELD_S)
+        sim.kernel.after(0, inject, sim, fault, sim.followers[0])
+        await asyncio.sleep(HELD_S / 6)  # by then the fault has cut the follower off
+        await _outrun_log(Client(sim, "outrunner"), workload, sim.leader)
+
+
+async def _outrun_log(client: Client, workload: Workload, leader: Machine | None) -> None:
+    """Commit more entries than the leader keeps for a follower. None changes a key."""
+    config, requests = client.sim.config, workload.requests(client)
+    count = config.snapshot_count + config.snapshot_catchup_entries + 2
+    await asyncio.gather(*(client.attempt(*requests.failed_txn(), leader) for _ in range(count)))
 
 
 def _hide_changes(sim: Simulation, end_s: float) -> None:
