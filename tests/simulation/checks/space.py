@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any
 from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.rpc_pb2 import NOSPACE
+from kvorum.server.maintenance import nospace
 from tests.simulation.situations import situation
 
 if TYPE_CHECKING:
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 
 USAGE_DISARMED, USAGE_OF_DATA_MAX = 0.9, 0.85
 """Shares of the quota; see `kvorum.server.maintenance.nospace`."""
+ATTEMPTS_S = 90.0
+"""The time for the attempts to recover, without the pauses before them."""
 
 FULL_MEMBER = situation("a member beyond its quota applies a put")
 REFUSED_WRITE = situation("a full member refuses a write before any alarm of its own")
@@ -165,5 +168,7 @@ def check_recovery(sim: Simulation) -> None:
         return _usage(member) >= USAGE_DISARMED and (data >= USAGE_OF_DATA_MAX or has_tried)
 
     sim.run_until(
-        lambda: not model.now.alarms or any(map(stays_full, counts)), "NOSPACE is disarmed"
+        lambda: not model.now.alarms or any(map(stays_full, counts)),
+        "NOSPACE is disarmed",
+        seconds=2 * nospace.RETRY_S + ATTEMPTS_S,
     )
