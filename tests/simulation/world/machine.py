@@ -258,6 +258,10 @@ class Machine:
         while cause is not None and self.disk.errors > self._errors_at_start:
             if any(text in str(cause) for text in ("Input/output error", "No space left")):
                 return
+            # A snapshot that failed to install leaves no database for the reads in progress.
+            has_failed = self.server is not None and self.server.failed.done()
+            if has_failed and "Attempt to operate on closed" in str(cause):
+                return
             cause = cause.__cause__
         detail = "".join(traceback.format_exception(error))
         self.kernel.fail(Violation(f"unexpected {type(error).__name__}", f"{self.name}\n{detail}"))
