@@ -174,6 +174,9 @@ def _check_convergence(sim: Simulation, workload: Workload, applications: Applic
 def _check_rest(sim: Simulation) -> None:
     """Once the clients are gone, all members have the same state, and hold nothing for them."""
     sim.end_clients()
+    for member in sim.members():
+        if not member.has_started:  # it was added in the workload's last second
+            member.start()
     sim.run_until(lambda: chores.is_auto_compacted(sim), "auto-compaction catches up")
     space.check_recovery(sim)
     sim.run_until(lambda: not any(map(_is_defragmenting, sim.members())), "defragmentations end")
