@@ -93,7 +93,7 @@ def _builds(evidence: Evidence) -> Findings:
     }
     if pure := [label for label, is_compiled in builds.items() if not is_compiled]:
         text = f"pure Python needs more CPU per request than the compiled build: {', '.join(pure)}"
-        fix = "In production, install Kvorum with HATCH_BUILD_HOOKS_ENABLE=true, or use its image."
+        fix = "In production, run a release's archive or image: both are compiled."
         value = "pure Python" if len(pure) == len(builds) else f"pure Python: {', '.join(pure)}"
         yield Finding(NOTE, Check.BUILD, CLUSTER, value, text, fix)
     elif builds:
