@@ -55,6 +55,7 @@ nav:
   - Start:
       - install.md
       - quickstart.md
+      - concepts.md
       - migrating.md
       - kubernetes.md
   - Set up:

@@ -3,9 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
+from tests.runbook.manual_operator import Operator, following_the_manual
 from tests.runbook.shell import programs_on_path
 
 
@@ -14,3 +16,10 @@ def shell_path() -> Iterator[str]:
     """A PATH with Kvorum's programs, for the shell commands of a page."""
     with programs_on_path() as path:
         yield path
+
+
+@pytest.fixture
+def operator(tmp_path: Path, shell_path: str) -> Iterator[Operator]:
+    """Somebody who runs the commands of the manual, and compares their output with it."""
+    with following_the_manual(tmp_path, shell_path) as operator:
+        yield operator

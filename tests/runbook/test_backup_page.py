@@ -1,72 +1,117 @@
-"""The backup and restore commands of docs/backups.md and docs/disaster-recovery.md, in order."""
+"""The manual's procedures on backups and restores, with their output."""
 
 from __future__ import annotations
 
-import contextlib
+import json
 import re
-import subprocess
-from collections.abc import Iterator
+import shutil
+from datetime import UTC, datetime
 from pathlib import Path
-from shutil import which
 from urllib.request import urlopen
 
 import pytest
 
 from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS
-from tests.servers import free_port, server_environment, start_server
+from tests.runbook.manual_operator import Operator
+from tests.servers import free_port
 from tests.waiting import wait_until
 
 TOOLS = ("age", "age-keygen", "curl", "zstd")
-DEADLINE_S = 120.0
-STATUS_URL = "http://127.0.0.1:2390"
 
 
-@pytest.mark.skipif(not all(map(which, TOOLS)), reason=f"one of {', '.join(TOOLS)} is missing")
-def test_backup_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
-    recovery = (DOCS / "disaster-recovery.md").read_text()
-    # test_member_pages.py runs the section on quorum loss, which comes before the restores.
-    text = (DOCS / "backups.md").read_text() + recovery[recovery.index("## Restore a cluster") :]
-    status_url = f"http://127.0.0.1:{free_port()}"
-    blocks = re.findall(r"```sh( service)?\n(.*?)```", text.replace(STATUS_URL, status_url), re.S)
-    assert [bool(kind) for kind, _ in blocks].count(True) == 1
-    with start_server() as server, Calls(server.target) as calls, contextlib.ExitStack() as stack:
-        for number in range(5):
-            calls.put(b"key", b"%d" % number)
-        env = server_environment({"PATH": shell_path, "ETCDCTL_ENDPOINTS": server.target})
-        for is_service, commands in blocks:
-            if is_service:
-                stack.enter_context(running(commands, tmp_path, env))
-                wait_until(lambda: is_well(status_url), "the service is well")
-                continue
-            done = subprocess.run(
-                ["sh", "-exc", commands],
-                cwd=tmp_path,
-                env=env,
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                text=True,
-                timeout=DEADLINE_S,
-                check=False,
-            )
-            assert done.returncode == 0, done.stdout
-    assert {path.name for path in (tmp_path / "restored").iterdir()} == {"m1", "m2", "m3"}
+@pytest.mark.skipif(not all(map(shutil.which, TOOLS)), reason=f"one of {TOOLS} is missing")
+def test_backup_and_recovery_pages(operator: Operator) -> None:
+    for port in (2390, 12379, 12380):
+        operator.places[f"127.0.0.1:{port}"] = f"127.0.0.1:{free_port()}"
+    operator.start_cluster()
+    operator.put("/config/app", "first")
+    operator.open("backups.md", "Full backup")
+    operator.run_rest()
+    good_time = back_up_a_mistake(operator)
+    operator.open("backups.md", "List and verify")
+    operator.run_rest()
+    restore_to(good_time, operator)
+    operator.open("backups.md", "Encryption")
+    operator.run_rest()
+    operator.open("backups.md", "Snapshots with etcdctl")
+    operator.run_rest()
+
+    disks = Path(operator.translate("/mnt"))
+    disks.mkdir()
+    operator.cluster.wait_equal_hashes()
+    for member in operator.cluster.members:
+        member.kill9()
+        member.data_dir.rename(disks / member.name)
+    restore_the_cluster(operator)
+    operator.open("disaster-recovery.md", "Restore a snapshot file")
+    operator.run_rest()
+    operator.open("disaster-recovery.md", "Restore the etcd of a Kubernetes cluster")
+    operator.run_rest()
+    operator.open("disaster-recovery.md", "Restore from data directories")
+    operator.run_rest()
+
+    (segment,) = (disks / "m1/member/wal").glob("*.wal")
+    with segment.open("r+b") as wal:
+        wal.seek(wal.read(1 << 16).index(b"first"))
+        wal.write(b"F")
+    operator.open("disaster-recovery.md", "My only copy is damaged")
+    operator.run(code=1)
+    operator.run()
 
 
-@contextlib.contextmanager
-def running(command: str, folder: Path, env: dict[str, str]) -> Iterator[None]:
-    process = subprocess.Popen(["sh", "-c", f"exec {command}"], cwd=folder, env=env)
-    try:
-        yield
-    finally:
-        process.terminate()
-        assert process.wait(DEADLINE_S) == 0
+def back_up_a_mistake(operator: Operator) -> str:
+    """Have the service store a good value and a bad one, and return a time between them."""
+
+    def wait_covered(revision: int) -> None:
+        def is_covered() -> bool:
+            try:
+                with urlopen(operator.translate("http://127.0.0.1:2390/")) as response:
+                    return bool(json.load(response)["covered_revision"] == revision)
+            except OSError:
+                return False
+
+        wait_until(is_covered, f"revision {revision} is stored")
+
+    operator.open("backups.md", "Incremental backups")
+    service = operator.begin()
+    wait_covered(2)
+    operator.put("/config/app", "second")
+    wait_covered(3)
+    good_time = datetime.now(UTC).isoformat()
+    operator.run()
+    operator.put("/config/app", "mistake")
+    service.process.terminate()
+    operator.finish(service)
+    return good_time
 
 
-def is_well(url: str) -> bool:
-    try:
-        with urlopen(f"{url}/health") as response:
-            return bool(response.status == 200)
-    except OSError:
-        return False
+def restore_to(time: str, operator: Operator) -> None:
+    operator.open("backups.md", "Point-in-time restore")
+    operator.run()
+    operator.places[re.search(r"--to-time=(\S+)", operator.pending[0].text)[1]] = time
+    operator.run()
+    member = operator.begin()
+    member.wait_for("ready to serve client requests")
+    assert operator.run() == "/config/app\nsecond\n"
+    member.process.terminate()
+    operator.finish(member, code=143)
+
+
+def restore_the_cluster(operator: Operator) -> None:
+    cluster = operator.cluster
+    operator.open("disaster-recovery.md", "Restore a cluster")
+    operator.run()
+    start = operator.pending.pop(0)
+    for member in cluster.members:
+        (operator.home / "restored" / member.name).rename(member.data_dir)
+    cluster.members.clear()
+    cluster.advertised.clear()
+    for number in "123":
+        operator.start_member(re.sub(r"(=m|10\.0\.0\.)1", rf"\g<1>{number}", start.text))
+    operator.check_log(start, 0)
+    cluster.wait_healthy()
+    operator.run()
+    with Calls(cluster.targets[2]) as calls:
+        response = calls.get(b"/config/app")
+    assert (response.kvs[0].value, response.header.revision) == (b"mistake", 1_000_000_004)
+    cluster.close()

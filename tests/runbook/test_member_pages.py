@@ -1,73 +1,162 @@
-"""The commands of docs/ about members, quorum loss and upgrades, run as written."""
+"""The manual's procedures on members, quorum loss, migration and upgrades, with their output."""
 
 from __future__ import annotations
 
 import re
-import shlex
-from pathlib import Path
+import shutil
+import subprocess
+import sysconfig
 
-from tests.cluster import Cluster, start_cluster
+import pytest
+
+from kvorum.storage.bbolt import is_bolt
 from tests.interop.clients import use_every_kind_of_write
 from tests.robustness.calls import Calls
-from tests.runbook.background import Run, background_runs, start_with_printed_flags
-from tests.runbook.commands import own_address, shell_blocks
-from tests.runbook.test_upgrade_command import follow
+from tests.runbook.commands import is_well
+from tests.runbook.machine import NOT_HERE
+from tests.runbook.manual_operator import Operator
+from tests.runbook.test_container_init import UNSHARE
+from tests.runbook.test_upgrade_command import move
+from tests.stock import require_stock
+from tests.waiting import wait_until
+
+# The first process of a machine starts the member, and outlives it and its successors.
+INIT = ("sh", "-c", '"$@" & while :; do sleep 1000; done', "init")
 
 
-def commands_of(page: str, heading: str = "") -> list[list[str]]:
-    """Return the arguments of each command."""
-    blocks = "".join(shell_blocks(page, heading))
-    words = [shlex.split(line) for line in blocks.splitlines()]
-    assert words
-    assert all(line[0] == "kvorum" for line in words)
-    return [line[1:] for line in words]
+def test_clusters_page(operator: Operator) -> None:
+    cluster = operator.cluster
+    operator.open("clusters.md", "Bootstrap a cluster")
+    start = operator.pending.pop(0)
+    for number in "123":
+        # Only the member's own name and addresses change, not `--initial-cluster`.
+        own = re.sub(r"(--name m|urls http://10\.0\.0\.)1", rf"\g<1>{number}", start.text)
+        operator.start_member(own)
+    operator.check_log(start, 0)
+    cluster.wait_healthy()
+    cluster.move_leader(0)
+    cluster.wait_version(0, "3.6")
+    operator.run()
+
+    cluster.kill(2)
+    operator.open("clusters.md", "Replace a member")
+    operator.run(code=1)
+    replace = operator.begin()
+    replace.wait_for("waiting for it to start")
+    operator.start_printed_member(replace, "m4")
+    operator.finish(replace)
+    operator.use_endpoints(1, 2, 4)
+
+    operator.open("clusters.md", "Add and remove members")
+    add = operator.begin()
+    added = operator.start_printed_member(add, "m5")
+    operator.finish(add)
+    operator.run()
+    assert cluster.members[added].wait_exit() == 0
+
+    cluster.wait_open_to_changes()
+    operator.open("clusters.md", "Add a learner with etcdctl")
+    output = operator.run()
+    variables = re.findall(r'ETCD_(\w+)="(.*)"', output)
+    flags = [f"--{name.lower().replace('_', '-')}={value}" for name, value in variables]
+    learner = operator.add_member(6, flags=flags)
+    cluster.members[learner].start()
+    cluster.wait_log(learner, "ready to serve client requests")
+    operator.places[operator.pending[0].text.split()[-1]] = output.split()[1]  # the member's ID
+    operator.run()
 
 
-def variables_of(cluster: Cluster) -> dict[str, str]:
-    return {"ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
+def test_quorum_recovery_keeps_data(operator: Operator) -> None:
+    cluster = operator.cluster
+    operator.start_cluster()
+    with Calls(cluster.targets[0]) as calls:
+        use_every_kind_of_write(calls, b"data", 20)
+        before = calls.get(b"data/", b"data0")
+    assert before.count >= 15
+    for lost in (1, 2):
+        cluster.kill(lost)
+        shutil.rmtree(cluster.members[lost].data_dir)
+    wait_until(lambda: not cluster.status(0).leader, "m1 steps down")
+
+    operator.open("disaster-recovery.md", "Recover from quorum loss")
+    operator.run()
+    cluster.stop(0)
+    operator.run()
+    cluster.restart(0)
+    add = operator.begin()
+    added = operator.start_printed_member(add, "m2")
+    operator.finish(add)
+    with Calls(cluster.targets[added]) as calls:
+        assert calls.get(b"data/", b"data0").kvs == before.kvs
+        assert calls.put(b"after").header.revision > before.header.revision
 
 
-def test_clusters_page_replaces_adds_and_removes_members(tmp_path: Path) -> None:
-    addresses = {f"10.0.0.{number}": own_address() for number in range(4, 8)}
-    with start_cluster() as cluster, background_runs(tmp_path) as begin:
-        first_endpoints = variables_of(cluster)
-        for words in commands_of("clusters.md"):
-            here = [re.sub(r"10\.0\.0\.\d", lambda m: addresses[m[0]], word) for word in words]
-            run: Run = begin(*here, env=first_endpoints)
-            for name in re.findall(r"(m\d)(?: --peer-url)?=http", " ".join(words)):
-                start_with_printed_flags(cluster, "kvorum", run.command_of(name))
-            run.wait_done()
-            if words[1] == "list":
-                cluster.kill(2)
-                cluster.wait_leader()
-        assert run.text.count("follower") == 2
+@pytest.mark.extended
+def test_migrating_page(operator: Operator) -> None:
+    """Each member has a PID namespace, so `--local` sees only one, as on a machine of its own."""
+    if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
+        pytest.skip(NOT_HERE)
+    cluster, programs = operator.cluster, sysconfig.get_path("scripts")
+    operator.places |= {
+        "/usr/bin/etcd": str(require_stock("3.6").etcd),
+        "/opt/kvorum/bin": programs,
+    }
+    operator.variables["PATH"] = f"{programs}:{operator.variables['PATH']}"
+    for number in (1, 2, 3):
+        member = cluster.members[operator.add_member(number, "stock3.6")]
+        member.command = [*UNSHARE, *INIT, *member.command]
+    cluster.start()
+    cluster.wait_healthy()
+    cluster.wait_version(0, "3.6")
+    cluster.move_leader(2)
+    operator.put("greeting", "hello")
+
+    def shell_on(index: int) -> list[str]:
+        init = cluster.members[index].pids()[1]
+        return ["nsenter", f"--target={init}", "--pid", "--mount", f"--wd={operator.home}"]
+
+    def has_stock_format(index: int) -> bool:
+        return is_bolt(cluster.members[index].data_dir / "member/snap/db")
+
+    operator.open("migrating.md", "Migrate to Kvorum")
+    operator.run(prefix=shell_on(0))
+    migrate = operator.pending[0]
+    operator.run(prefix=shell_on(0))
+    operator.repeat(migrate, prefix=shell_on(1))
+    operator.run(prefix=shell_on(2))
+    assert not any(map(has_stock_format, range(3)))
+    cluster.move_leader(1)
+
+    operator.open("migrating.md", "Back to stock etcd")
+    operator.run(prefix=shell_on(0))
+    assert has_stock_format(0)
+    with Calls(cluster.targets[0]) as calls:
+        assert calls.get(b"greeting").kvs[0].value == b"hello"
+
+    cluster.kill(2)
+    wait_until(lambda: not is_well(cluster.members[2].host), "m3 is down")
+    operator.open("migrating.md", "One member by hand")
+    operator.run(on="m3")
+    assert has_stock_format(2)
 
 
-def test_recovery_page_keeps_data_after_quorum_loss(tmp_path: Path) -> None:
-    with start_cluster() as cluster, background_runs(tmp_path) as begin:
-        ask, recover = commands_of("disaster-recovery.md", "Recover from quorum loss")
-        with Calls(cluster.targets[0]) as calls:
-            use_every_kind_of_write(calls, b"data", 20)
-            before = calls.get(b"data/", b"data0")
-        assert before.count >= 15
-        cluster.kill(1)
-        cluster.kill(2)
-        run = begin(*ask, env=variables_of(cluster))
-        run.wait_done()
-        assert "m1 has the highest commit index" in run.text
-        cluster.kill(0)
-        here = [word.replace("/var/lib/etcd", str(cluster.members[0].data_dir)) for word in recover]
-        begin(*here, env=variables_of(cluster)).wait_done()
-        cluster.restart(0)
-        with Calls(cluster.targets[0]) as calls:
-            assert calls.get(b"data/", b"data0").kvs == before.kvs
-            assert calls.put(b"after").header.revision > before.header.revision
+def test_upgrading_page(operator: Operator) -> None:
+    cluster = operator.cluster
+    operator.start_cluster("kvorum3.5")
+    cluster.wait_version(0, "3.5")
+    operator.open("upgrading.md", "Rolling upgrade to the next etcd version")
+    operator.run()
+    upgrade = operator.begin()
+    left = ["m1", "m2", "m3"]
+    while left:
+        name = upgrade.wait_for(rf"({'|'.join(left)}): stop it, and start 3\.6")[1]
+        move(cluster, name, "3.6")
+        left.remove(name)
+    operator.finish(upgrade)
+    for index in range(3):
+        cluster.wait_version(index, "3.6")
+    operator.run()
 
-
-def test_upgrading_page_upgrades_cluster(tmp_path: Path) -> None:
-    with start_cluster(["kvorum3.5"] * 3) as cluster, background_runs(tmp_path) as begin:
-        check, upgrade = commands_of("upgrading.md")
-        begin(*check, env=variables_of(cluster)).wait_done()
-        run = begin(*upgrade, f"--backup={tmp_path / 'backup'}", env=variables_of(cluster))
-        follow(run, cluster, "3.6", 3)
-        run.wait_done()
+    operator.open("upgrading.md", "Downgrade")
+    operator.run_rest()
+    cluster.wait_log(0, "The server is ready to downgrade")

@@ -6,17 +6,21 @@ import re
 import subprocess
 from pathlib import Path
 
+import grpc
 import pytest
 import yaml
 
 from tests.certificates import Certificates
-from tests.cluster import start_cluster
+from tests.cluster import Cluster
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, shell_blocks
+from tests.runbook.manual_operator import Operator
 from tests.runbook.ops_cli import DEADLINE_S, answer_of
 from tests.servers import free_port, server_environment, start_server
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
+
+QUOTA_BYTES = 4 << 20
 
 
 def commands_of(page: str) -> str:
@@ -43,20 +47,58 @@ def run(commands: str, folder: Path, path: str, endpoints: list[str]) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    "page", ["../README.md", "maintenance.md", "troubleshooting.md", "keys.md"]
-)
-def test_page_commands_succeed(page: str, tmp_path: Path, shell_path: str) -> None:
-    with start_cluster() as cluster:
-        with Calls(cluster.targets[0]) as calls:
-            for value in (b"first", b"second", b"third"):
-                calls.put(b"/config/app", value)
-                calls.put(b"/config/other", value)
-        told = run(commands_of(page), tmp_path, shell_path, cluster.endpoints)
-        if page == "keys.md":
-            with Calls(cluster.targets[0]) as calls:
-                (app,) = calls.get(b"/config/app").kvs
-            assert app.value == b"first", told
+def test_maintenance_page(operator: Operator) -> None:
+    cluster = operator.cluster
+    operator.start_cluster(flags=[f"--quota-backend-bytes={QUOTA_BYTES}"])
+    operator.put("/config/app", "first")
+    exceed_quota(cluster)
+    operator.open("maintenance.md", "Clear the NOSPACE alarm")
+    operator.run(code=1)
+    operator.run_rest()
+    operator.open("maintenance.md", "Defragmentation")
+    operator.run_rest()
+    operator.open("maintenance.md", "Rules")
+    operator.run_rest()
+
+
+def exceed_quota(cluster: Cluster) -> None:
+    """Raise NOSPACE on m1, after a number of revisions that does not depend on timing."""
+    with Calls(cluster.targets[0]) as calls:
+        for number in range(30):
+            calls.put(b"/logs/%d" % (number % 10), bytes(100_000))
+        wait_until(lambda: cluster.status(0).dbSize > 3_000_000, "the puts are committed")
+        with pytest.raises(grpc.RpcError, match="space exceeded"):
+            calls.put(b"/logs/large", bytes(QUOTA_BYTES - 3_000_000))
+
+
+def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_path: str) -> None:
+    cluster = operator.cluster
+    operator.start_cluster()
+    for value in ("first", "second", "third"):
+        operator.put("/config/app", value)
+        operator.put("/config/other", value)
+    operator.open("keys.md", "Space by prefix")
+    operator.run_rest()
+    operator.open("keys.md", "Hot keys")
+    sample = operator.begin()
+    with Calls(cluster.targets[0]) as calls:
+        while sample.process.poll() is None:
+            calls.get(b"/config/app")
+    operator.finish(sample)
+    operator.open("keys.md", "Roll back a prefix")
+    operator.run_rest()
+    operator.open("keys.md", "Undelete")
+    operator.run_rest()
+    with Calls(cluster.targets[0]) as calls:
+        assert calls.get(b"/config/app").kvs[0].value == b"first"
+
+    run(commands_of("../README.md"), operator.home, shell_path, cluster.endpoints)
+
+    cluster.stop(2)
+    operator.open("troubleshooting.md", "kvorum doctor")
+    operator.run(code=1)
+    operator.open("troubleshooting.md", "Corrupt files")
+    operator.run(on="m3")
 
 
 def test_proxies_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:

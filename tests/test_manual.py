@@ -1,0 +1,117 @@
+"""The manual's procedures have one shape and tested output, and its promises name real tests."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
+
+TESTS = Path(__file__).parent
+PARAGRAPH_WORDS_MAX = 80
+SHAPE = ("**When:**", "**It worked if**", "**If it did not:**")
+
+SHOWN = """\
+ID                NAME  STATUS   ROLE
+5d364feabdb6a429  m1    started  leader
+fetching 000002-20261230T130812Z-7a05 of 2026-12-30T13:08:11.329Z, and 2 segments
+defragmented m2: 4.6 MB -> 45 kB in 0.2 s
+/mnt/m1 ends at Raft index 11, term 2
+the members will start at revision 1000000004
+"""
+
+
+def without_code_blocks(text: str) -> str:
+    return re.sub(r"^```.*?^```$", "", text, flags=re.DOTALL | re.MULTILINE)
+
+
+def test_output_may_differ_in_ids_times_sizes_and_padding() -> None:
+    output = (
+        "ID NAME STATUS ROLE\nec93b34f860464b m1 started leader\n\n"
+        "fetching 000007-20270101T000000Z-0000 of 2027-01-01T00:00:00Z, and 2 segments\n"
+        "defragmented m2: 1 GB -> 512 B in 30 ms\n"
+        "/mnt/m1 ends at Raft index 4711, term 3\n"
+        "the members will start at revision 1000000004\n"
+    )
+    assert matches(SHOWN, output)
+
+
+@pytest.mark.parametrize(
+    ("right", "wrong"),
+    [
+        ("m1 ", "m3 "),
+        ("2 segments", "3 segments"),
+        ("1000000004", "1000000005"),
+        ("45 kB", "45 s"),
+        ("term 2\n", "term 2: using it\n"),
+        ("term 2\n", "term 2\nwarning\n"),
+        ("/mnt/m1 ends at Raft index 11, term 2\n", ""),
+    ],
+)
+def test_output_with_another_name_count_or_line_fails(right: str, wrong: str) -> None:
+    assert not matches(SHOWN, SHOWN.replace(right, wrong))
+
+
+def test_ellipsis_omits_only_its_own_part() -> None:
+    assert matches("a\n…\nd … f\n", "a\nb\nc\nd e f\n")
+    assert not matches("a\n…\nd … f\n", "a\nb\nd e\nf\n")
+    assert not matches("…\nb\n…\na\n", "a\nb\n")
+    assert not matches("", "a\n")
+
+
+@pytest.mark.parametrize("page", PROCEDURE_PAGES)
+def test_any_wrong_word_in_a_shown_output_fails(page: str) -> None:
+    for step in steps_of((DOCS / page).read_text()):
+        assert matches(step.shown, step.shown)
+        for word in re.finditer(r"[A-Za-z]{3,}", step.shown):
+            wrong = f"{step.shown[: word.start()]}WRONG{step.shown[word.end() :]}"
+            assert not matches(wrong, step.shown), (step.command, word[0])
+
+
+@pytest.mark.parametrize("page", PROCEDURE_PAGES)
+def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
+    """A test that opens a section fails unless it checks all its commands: manual_operator.py."""
+    text = (DOCS / page).read_text()
+    assert set(re.findall(r"^ *```(\w*).*\n(?:.*\n)*? *```$", text, re.MULTILINE)) == {"console"}
+    tests = "".join(path.read_text() for path in (TESTS / "runbook").glob("test_*.py"))
+    opened = re.findall(rf'^ +operator\.open\("{page}", "([^"]+)"\)', tests, re.MULTILINE)
+    steps = steps_of(text)
+    assert {step.heading for step in steps} == set(opened)
+    assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
+
+
+@pytest.mark.parametrize("page", PROCEDURE_PAGES)
+def test_procedures_have_one_shape(page: str) -> None:
+    for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:
+        heading = section.partition("\n")[0]
+        parts = tuple(re.findall("|".join(map(re.escape, SHAPE)), section))
+        if parts or ("```" in section and heading != "Reference"):
+            assert parts == SHAPE, heading
+
+
+@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "concepts.md"])
+def test_paragraphs_are_short(page: str) -> None:
+    """A list item or a table row is a paragraph of its own."""
+    text = without_code_blocks((DOCS / page).read_text())
+    paragraphs = re.split(r"\n\n|\n(?=- |\d+\. |\|)", text)
+    assert not [part for part in paragraphs if len(part.split()) > PARAGRAPH_WORDS_MAX]
+
+
+def test_each_guarantee_names_tests_that_exist() -> None:
+    table = (DOCS / "concepts.md").read_text().partition("| Promise | Held by |\n")[2]
+    promises = table.partition("\n\n")[0].splitlines()[1:]
+    source = "".join(path.read_text() for path in TESTS.rglob("test_*.py"))
+    tests = set(re.findall(r"def (test_\w+)", source))
+    assert promises
+    for promise in promises:
+        named = set(re.findall(r"`(test_\w+)`", promise))
+        assert named, promise
+        assert named <= tests, promise
+
+
+def test_troubleshooting_has_every_alert_and_no_other() -> None:
+    alerts = re.findall(r"alert: (\w+)", (DOCS.parent / "deploy/alerts.yaml").read_text())
+    listed = re.findall(r"`((?:Etcd|Kvorum)[A-Z]\w+)`", (DOCS / "troubleshooting.md").read_text())
+    assert sorted(listed) == sorted(alerts)
