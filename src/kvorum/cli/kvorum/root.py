@@ -29,11 +29,13 @@ ROOT = Group(
         "member": f"{_HERE}:MEMBER",
         "migrate": f"{_COMMANDS}.upgrade.migrate:migrate",
         "pki": f"{_HERE}:PKI",
+        "pod": f"{_HERE}:POD",
         "recover-quorum": f"{_COMMANDS}.recover_quorum:recover_quorum",
         "restore": f"{_COMMANDS}.restore:restore",
         "upgrade": f"{_HERE}:UPGRADE",
         "version": "kvorum.cli.shared.program:version",
     },
+    in_full=frozenset({"pod"}),
     usage_on_stderr=True,
     is_own=True,
 )
@@ -96,6 +98,12 @@ PKI = Group(
         "rotate-ca": f"{_COMMANDS}.pki.ca:rotate_ca",
         "show": f"{_COMMANDS}.pki.show:show",
     },
+)
+
+POD = Group(
+    "pod",
+    "Run in the Pods of the Helm chart",
+    {name: f"{_COMMANDS}.pod:{name}" for name in ("certificates", "run")},
 )
 
 UPGRADE = Group(

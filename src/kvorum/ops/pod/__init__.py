@@ -1,0 +1,1 @@
+"""What runs in the Pods of the Helm chart (docs/internals/pods.md)."""

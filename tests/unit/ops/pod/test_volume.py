@@ -1,0 +1,28 @@
+from __future__ import annotations
+
+import os
+
+import pytest
+
+from kvorum.ops.errors import OperationError
+from kvorum.ops.pod.volume import Ids, create, read_ids
+
+
+def test_directory_is_created_over_a_killed_attempt_of_the_same_pid(tmp_path):
+    """The supervisor is always PID 1."""
+    (tmp_path / f"data.restoring-{os.getpid()}" / "member").mkdir(parents=True)
+    assert read_ids(tmp_path / "data") is None
+    create(tmp_path / "data", Ids(2**64 - 1, 5))
+    assert read_ids(tmp_path / "data") == Ids(2**64 - 1, 5)
+    assert [path.name for path in tmp_path.iterdir()] == ["data"]
+
+
+@pytest.mark.parametrize("content", [None, b"", bytes(64), b"\xff" * 64])
+def test_damaged_directory_is_not_taken_for_an_empty_one(tmp_path, content):
+    create(tmp_path / "data", Ids(4, 5))
+    (segment,) = (tmp_path / "data/member/wal").glob("*.wal")
+    segment.unlink()
+    if content is not None:
+        segment.write_bytes(content)
+    with pytest.raises(OperationError, match="no usable WAL"):
+        read_ids(tmp_path / "data")
