@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import os
 import re
 from pathlib import Path
 
 import pytest
 
+from tests.runbook import manual_operator
 from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
 TESTS = Path(__file__).parent
@@ -59,6 +61,30 @@ def test_ellipsis_omits_only_its_own_part() -> None:
     assert not matches("a\n…\nd … f\n", "a\nb\nd e\nf\n")
     assert not matches("…\nb\n…\na\n", "a\nb\n")
     assert not matches("", "a\n")
+
+
+@pytest.mark.parametrize(
+    ("block", "error"),
+    [
+        ("$ echo started\nstopped\n", "shows .* but `echo started` prints"),
+        ("$ echo started; false\nstarted\n", "echo started; false"),
+        ("$ echo started\nstarted\n$ echo forgotten\nforgotten\n", "were not run"),
+    ],
+)
+def test_wrong_output_exit_code_or_skipped_command_fails_a_runbook_test(
+    block: str, error: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "page.md").write_text(f"## Start\n\n```console\n{block}```\n")
+    monkeypatch.setattr(manual_operator, "DOCS", tmp_path)
+    monkeypatch.delenv("KVORUM_REWRITE_DOCS", raising=False)
+
+    def run_first_command() -> None:
+        with manual_operator.following_the_manual(tmp_path, os.environ["PATH"]) as operator:
+            operator.open("page.md", "Start")
+            operator.run()
+
+    with pytest.raises(AssertionError, match=error):
+        run_first_command()
 
 
 @pytest.mark.parametrize("page", PROCEDURE_PAGES)
