@@ -46,7 +46,7 @@ COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvc
 	rpc server storage wal test_histogram.py) tests/smoke \
 	$(addprefix tests/interop/test_,mixed_clusters.py mixed_auth.py lagging_members.py)
 INTEGRATION_TOOLS := $(VENV)/.interop $(STOCK)/.done .stock/3.5/.done .stock/3.6/.done \
-	.stock/kubernetes/.done
+	.stock/kubernetes/.done .stock/helm/.done
 EXTENDED_TOOLS := $(INTEGRATION_TOOLS) .stock/3.2/.done .stock/3.3/.done .stock/3.7/.done images
 # The client and etcdctl also run on Windows and macOS.
 PORTABLE := $(addprefix -p kvorum.,client facade http2 cli.etcdctl cli.shared) -m kvorum.durable
@@ -92,7 +92,7 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
 	$(MAKE) test COMPILED=1 TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
 
-test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6)  ## docs/kubernetes.md on a kubeadm node in a virtual machine (as root on Debian)
+test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/kubernetes.md and the chart on a kubeadm node in a virtual machine (as root on Debian)
 	$(SEEDED) --tier=node --capture=no tests/node
 
 test-all:  ## three tiers, every Python, the optimized build, the lowest dependencies, a release
@@ -183,7 +183,7 @@ stock35: .stock/3.5/.done  ## the same for a late 3.5, the reference of emulated
 
 stock37: .stock/3.7/.done  ## the same for 3.7
 
-kubernetes: .stock/kubernetes/.done  ## fetch a Kubernetes control plane from conda-forge (needs micromamba)
+kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes control plane, Helm and CoreDNS from conda-forge (needs micromamba)
 
 clean:  ## remove environments, builds and caches, but not .kvorum (your data)
 	rm -rf $(VENV) build .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
@@ -298,6 +298,11 @@ CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(
 .stock/kubernetes/.done:
 	$(CONDA) kubernetes-server=1.34 kubernetes-client=1.34
 	$(@D)/bin/kube-apiserver --version
+	@touch $@
+
+.stock/helm/.done:
+	$(CONDA) kubernetes-helm=4 coredns
+	$(@D)/bin/helm version
 	@touch $@
 
 # The sysroot decides which glibc the compiled modules need.

@@ -63,6 +63,7 @@ nav:
       - sizing.md
       - security.md
       - deploying.md
+      - helm.md
       - proxies.md
   - Operate:
       - console.md
@@ -103,6 +104,7 @@ nav:
           - internals/watches.md
           - internals/peer-protocol.md
           - internals/operations.md
+          - internals/pods.md
           - internals/client.md
           - internals/console.md
           - internals/simulation.md

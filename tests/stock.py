@@ -133,6 +133,15 @@ def require_kubernetes() -> Path:
     return directory
 
 
+def require_helm() -> Path:
+    """The directory with helm and coredns; skips the test when it is missing."""
+    require_tier("integration", "Helm")
+    directory = STOCK / "helm" / "bin"
+    if not (directory / "helm").exists():
+        pytest.skip("no Helm: run `make kubernetes`")
+    return directory
+
+
 @cache
 def _has_version(directory: Path, prefix: str) -> bool:
     return all(

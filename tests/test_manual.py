@@ -108,7 +108,7 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
 
 
-@pytest.mark.parametrize("page", PROCEDURE_PAGES)
+@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "helm.md"])
 def test_procedures_have_one_shape(page: str) -> None:
     for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:
         heading = section.partition("\n")[0]
@@ -117,7 +117,7 @@ def test_procedures_have_one_shape(page: str) -> None:
             assert parts == SHAPE, heading
 
 
-@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "concepts.md"])
+@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md", "concepts.md"])
 def test_paragraphs_are_short(page: str) -> None:
     """A list item or a table row is a paragraph of its own."""
     text = without_code_blocks((DOCS / page).read_text())

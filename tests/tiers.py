@@ -28,6 +28,7 @@ TESTS = Path(__file__).parent
 INTEGRATION_DIRECTORIES = tuple(
     TESTS / name
     for name in (
+        "chart",
         "compat",
         "console",
         "interop",

@@ -32,14 +32,14 @@ class ControlPlane:
     def __init__(self, folder: Path, etcd_flags: Sequence[str]) -> None:
         self.folder, self.etcd_flags = folder, list(etcd_flags)
         self._bin = require_kubernetes()
-        self._certificates = Certificates(folder / "kubernetes-pki")
+        self.certificates = Certificates(folder / "kubernetes-pki")
         self._port = free_port()
         self._processes: dict[str, subprocess.Popen[bytes]] = {}
-        self._tls = ssl.create_default_context(cafile=self._certificates.ca)
-        self._kubeconfig = folder / "kubeconfig"
+        self._tls = ssl.create_default_context(cafile=self.certificates.ca)
+        self.kubeconfig = folder / "kubeconfig"
         cluster = {
             "server": f"https://127.0.0.1:{self._port}",
-            "certificate-authority": str(self._certificates.ca),
+            "certificate-authority": str(self.certificates.ca),
         }
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
@@ -47,12 +47,12 @@ class ControlPlane:
             "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
             "current-context": "test",
         }
-        self._kubeconfig.write_text(json.dumps(config))
+        self.kubeconfig.write_text(json.dumps(config))
         (folder / "tokens").write_text(f"{TOKEN},admin,1,system:masters\n")
 
-    def start_api_server(self) -> None:
-        server = self._certificates.server
-        self._run(
+    def start_api_server(self, *flags: str) -> None:
+        server = self.certificates.server
+        self.run(
             "kube-apiserver",
             *self.etcd_flags,
             "--bind-address=127.0.0.1",
@@ -66,17 +66,19 @@ class ControlPlane:
             f"--service-account-key-file={server.cert}",
             f"--service-account-signing-key-file={server.key}",
             "--service-cluster-ip-range=10.96.0.0/24",
+            *flags,
         )
         wait_for_kubernetes(self._is_ready, "the API server is not ready")
 
-    def start_controller_manager(self) -> None:
-        self._run(
+    def start_controller_manager(self, *flags: str) -> None:
+        self.run(
             "kube-controller-manager",
-            f"--kubeconfig={self._kubeconfig}",
+            f"--kubeconfig={self.kubeconfig}",
             f"--controllers={CONTROLLERS}",
             "--leader-elect=false",
             "--secure-port=0",
             "--kube-api-qps=200",
+            *flags,
         )
 
     def stop(self) -> None:
@@ -135,7 +137,7 @@ class ControlPlane:
 
     def kubectl(self, *words: str, stdin: str = "") -> str:
         done = subprocess.run(
-            [self._bin / "kubectl", f"--kubeconfig={self._kubeconfig}", *words],
+            [self._bin / "kubectl", f"--kubeconfig={self.kubeconfig}", *words],
             env={"PATH": os.defpath, "HOME": str(self.folder)},
             input=stdin,
             capture_output=True,
@@ -146,10 +148,12 @@ class ControlPlane:
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def _run(self, name: str, *flags: str) -> None:
-        with (self.folder / f"{name}.log").open("ab") as log:
-            self._processes[name] = subprocess.Popen(
-                [self._bin / name, *flags], env={}, cwd=self.folder, stdout=log, stderr=log
+    def run(self, program: str | Path, *flags: str) -> None:
+        """Start a program of Kubernetes, or the one at an absolute path, until `stop`."""
+        path, env = self._bin / program, {"PATH": f"{os.defpath}:/usr/sbin"}
+        with (self.folder / f"{path.name}.log").open("ab") as log:
+            self._processes[path.name] = subprocess.Popen(
+                [path, *flags], env=env, cwd=self.folder, stdout=log, stderr=log
             )
 
     def _is_ready(self) -> bool:

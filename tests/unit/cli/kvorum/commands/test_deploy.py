@@ -38,7 +38,7 @@ def refused(capfd: pytest.CaptureFixture[str], code: int, *words: str) -> str:
 
 
 def test_deploy_directory_matches_generated_files(capfd: pytest.CaptureFixture[str]) -> None:
-    assert {path.name for path in DIRECTORY.iterdir()} == {"README.md", *DEPLOY.names}
+    assert {path.name for path in DIRECTORY.iterdir()} == {"README.md", "chart", *DEPLOY.names}
     for name in DEPLOY.names:
         assert printed(capfd, name) == (DIRECTORY / name).read_text(), "deploy/README.md tells how"
 

@@ -1,0 +1,181 @@
+{{- $name := include "kvorum.name" . }}
+{{- $labels := include "kvorum.labels" (list . "member") }}
+{{- $scheme := include "kvorum.scheme" . }}
+{{- $domain := include "kvorum.domain" . }}
+{{- $hasTls := ne .Values.tls.source "none" }}
+{{- $restore := .Values.restore }}
+{{- if and $restore.store $restore.snapshot }}
+{{- fail "set restore.store or restore.snapshot, not both" }}
+{{- end }}
+{{- if and (hasPrefix "/" $restore.store) (not $restore.existingClaim) }}
+{{- fail "restore.store is a directory, so restore.existingClaim must name its claim" }}
+{{- end }}
+
+{{- /* A learner does not vote, so one that never starts need not keep others from joining. */}}
+{{- $flags := dict
+  "data-dir" "/var/lib/etcd/data"
+  "initial-cluster-state" "existing"
+  "initial-advertise-peer-urls" (printf "%s://$(ETCD_NAME).%s:2380" $scheme $domain)
+  "advertise-client-urls" (printf "%s://$(ETCD_NAME).%s:2379" $scheme $domain)
+  "listen-peer-urls" (printf "%s://0.0.0.0:2380" $scheme)
+  "listen-client-urls" (printf "%s://0.0.0.0:2379" $scheme)
+  "listen-metrics-urls" "http://0.0.0.0:2381"
+  "max-learners" 7
+  "auto-compaction-mode" .Values.autoCompaction.mode
+  "auto-compaction-retention" .Values.autoCompaction.retention
+}}
+{{- if .Values.defrag.enabled }}
+{{- $_ := set $flags "kvorum-defrag-schedule" .Values.defrag.schedule }}
+{{- $_ := set $flags "kvorum-defrag-rule" .Values.defrag.rule }}
+{{- end }}
+{{- if $hasTls }}
+{{- range $plane := list "" "peer-" }}
+{{- $_ := set $flags (print $plane "client-cert-auth") true }}
+{{- $_ := set $flags (print $plane "trusted-ca-file") "/etc/etcd/member/ca.crt" }}
+{{- $_ := set $flags (print $plane "cert-file") "/etc/etcd/member/tls.crt" }}
+{{- $_ := set $flags (print $plane "key-file") "/etc/etcd/member/tls.key" }}
+{{- end }}
+{{- /* DNS lags behind a Pod's new address. A peer is known by a name that no client's certificate has. */}}
+{{- $_ := set $flags "peer-skip-client-san-verification" true }}
+{{- $_ := set $flags "peer-cert-allowed-hostname" (printf "%s-0.%s" $name $domain) }}
+{{- end }}
+{{- range $flag, $value := .Values.config }}
+{{- if not (regexMatch "^[a-z][a-z0-9-]*$" $flag) }}
+{{- fail (printf "config.%s is not the name of a flag, such as quota-backend-bytes" $flag) }}
+{{- end }}
+{{- if or (hasKey $flags $flag) (regexMatch "^(name|wal-dir|config-file|force-new-cluster|initial-cluster.*|discovery.*)$" $flag) }}
+{{- fail (printf "config.%s cannot be set: the chart decides that" $flag) }}
+{{- end }}
+{{- $_ := set $flags $flag $value }}
+{{- end }}
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  {{- include "kvorum.metadata" (list . "member" "") | nindent 2 }}
+spec:
+  # Nothing in the Pod template depends on this, so scaling restarts no member.
+  replicas: {{ .Values.replicaCount }}
+  serviceName: {{ $name }}-headless
+  # No Pod is ready without a quorum, so none may wait for another.
+  podManagementPolicy: Parallel
+  selector:
+    matchLabels:
+      {{- $labels | nindent 6 }}
+  template:
+    metadata:
+      labels: {{ merge (fromYaml $labels) .Values.podLabels | toJson }}
+      {{- with .Values.podAnnotations }}
+      annotations: {{ toJson . }}
+      {{- end }}
+    spec:
+      {{- include "kvorum.pod" . | nindent 6 }}
+      serviceAccountName: {{ $name }}
+      # When scaling down, a Pod stays until its member's turn to be removed.
+      terminationGracePeriodSeconds: 120
+      {{- with .Values.affinity }}
+      affinity: {{ toJson . }}
+      {{- end }}
+      topologySpreadConstraints:
+        {{- range $key, $policy := dict "kubernetes.io/hostname" .Values.spread.nodes "topology.kubernetes.io/zone" .Values.spread.zones }}
+        - topologyKey: {{ $key }}
+          maxSkew: 1
+          whenUnsatisfiable: {{ $policy }}
+          labelSelector:
+            matchLabels:
+              {{- $labels | nindent 14 }}
+        {{- end }}
+      containers:
+        - name: etcd
+          {{- include "kvorum.container" . | nindent 10 }}
+          command: [kvorum, pod, run]
+          {{- if $restore.store }}
+          args: {{ concat (list "--" "kvorum" "restore" (print "--store=" $restore.store)) $restore.extraArgs | toJson }}
+          {{- else if $restore.snapshot }}
+          args: {{ concat (list "--" "etcdutl" "snapshot" "restore" $restore.snapshot) $restore.extraArgs | toJson }}
+          {{- end }}
+          {{- with $restore.envSecret }}
+          # Optional, so that the members still start when it has been deleted after the restore.
+          envFrom:
+            - secretRef: {name: {{ quote . }}, optional: true}
+          {{- end }}
+          env:
+            - name: ETCD_NAME
+              valueFrom:
+                fieldRef: {fieldPath: metadata.name}
+            {{- range $flag, $value := $flags }}
+            - name: ETCD_{{ $flag | upper | replace "-" "_" }}
+              value: {{ include "kvorum.string" $value }}
+            {{- end }}
+            - name: ETCDCTL_ENDPOINTS
+              value: $(ETCD_ADVERTISE_CLIENT_URLS)
+            - {name: XDG_STATE_HOME, value: /tmp}
+            {{- if $hasTls }}
+            {{- include "kvorum.clientEnv" . | nindent 12 }}
+            {{- end }}
+            {{- range .Values.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          ports:
+            - {name: client, containerPort: 2379}
+            - {name: peer, containerPort: 2380}
+            - {name: metrics, containerPort: 2381}
+          # A Pod may wait for a quorum, a restore or its WAL for any time. /livez needs no quorum.
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 15
+            failureThreshold: 1000000000
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 10
+            timeoutSeconds: 15
+            failureThreshold: 8
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 2
+            timeoutSeconds: 5
+            failureThreshold: 3
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /var/lib/etcd}
+            - {name: tmp, mountPath: /tmp}
+            {{- if $hasTls }}
+            - {name: member-tls, mountPath: /etc/etcd/member, readOnly: true}
+            - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
+            {{- end }}
+            {{- if $restore.existingClaim }}
+            - {name: store, mountPath: /store, readOnly: true}
+            {{- end }}
+      volumes:
+        - {name: tmp, emptyDir: {}}
+        {{- if $hasTls }}
+        {{- include "kvorum.secretVolume" (list . "member") | nindent 8 }}
+        {{- include "kvorum.secretVolume" (list . "client") | nindent 8 }}
+        {{- end }}
+        {{- with $restore.existingClaim }}
+        - name: store
+          persistentVolumeClaim: {claimName: {{ quote . }}}
+        {{- end }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+        resources:
+          requests:
+            storage: {{ .Values.persistence.size }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  {{- include "kvorum.metadata" (list . "member" "") | nindent 2 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      {{- $labels | nindent 6 }}

@@ -1,0 +1,328 @@
+"""docs/helm.md, and the failures that the chart must survive, under steady writes.
+
+The times that are printed (`pytest -s`) are the page's figures. No test depends on them.
+"""
+
+from __future__ import annotations
+
+import itertools
+import json
+import re
+import time
+from contextlib import closing
+
+import pytest
+
+from tests.chart import writer
+from tests.chart.cluster import Operator, start_kubernetes
+from tests.stock import require_stock
+
+UPGRADE = "helm upgrade etcd deploy/chart --reset-then-reuse-values"
+ROLLOUT = "kubectl rollout status statefulset/etcd"
+_numbers = itertools.count()
+
+
+@pytest.fixture(scope="module")
+def kubelet(tmp_path_factory):
+    with start_kubernetes(tmp_path_factory.mktemp("kubernetes")) as kubelet:
+        yield kubelet
+
+
+@pytest.fixture
+def operator(kubelet):
+    with closing(Operator(kubelet, f"test{next(_numbers)}")) as operator:
+        yield operator
+    assert not kubelet.errors
+
+
+def create_pod(operator, name, command, env, secret=None):
+    user = {"runAsUser": 1002, "runAsGroup": 1002, "fsGroup": 1002, "runAsNonRoot": True}
+    source = {"secret": {"secretName": secret}} if secret else {"emptyDir": {}}
+    container = {
+        "name": "main",
+        "image": "any",
+        "command": command,
+        "env": [{"name": key, "value": value} for key, value in env.items()],
+        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
+        "volumeMounts": [{"name": "files", "mountPath": "/tls" if secret else "/tmp"}],
+    }
+    spec = {
+        "containers": [container],
+        "volumes": [{"name": "files", **source}],
+        "enableServiceLinks": False,
+        "securityContext": user | {"seccompProfile": {"type": "RuntimeDefault"}},
+    }
+    path = f"/api/v1/namespaces/{operator.namespace}/pods"
+    operator.plane.request("POST", path, {"metadata": {"name": name}, "spec": spec})
+
+
+class Writes:
+    """The Pod `writer`, and what its log says."""
+
+    def __init__(self, operator):
+        self._operator = operator
+        env = {"ENDPOINT": "https://etcd:2379"}
+        create_pod(operator, "writer", ["python", "-P", writer.__file__], env, "etcd-client")
+        self.wait()
+
+    def outcomes(self, kind):
+        return re.findall(rf"^{kind} (.+)\n", self._operator.pod("writer").log, re.MULTILINE)
+
+    def wait(self):
+        wanted = len(self.outcomes("acknowledged")) + 10
+        self._operator.wait(lambda: len(self.outcomes("acknowledged")) >= wanted, "no writes")
+
+    def assert_kept(self, replicas=3):
+        """Writes go on, and every member has every acknowledged one."""
+        self.wait()
+        acknowledged = {f"writer/{number}" for number in self.outcomes("acknowledged")}
+        for ordinal in range(replicas):
+            get = f"kubectl exec etcd-{ordinal} -- etcdctl get --prefix --keys-only writer/"
+            assert not acknowledged - set(self._operator.attempt(get).stdout.split())
+        print(f"{len(acknowledged)} writes acknowledged; failed: {self.outcomes('failed')}")
+
+
+def voters(operator, pod="etcd-0"):
+    """Return the cluster's ID, and its members' by name; nothing unless all of them vote."""
+    done = operator.attempt(f"kubectl exec {pod} -- etcdctl member list --write-out=json")
+    listed = json.loads(done.stdout) if done.returncode == 0 else {"members": [{"isLearner": 1}]}
+    if any(member.get("isLearner") for member in listed["members"]):
+        return {}
+    ids = {member["name"]: member["ID"] for member in listed["members"]}
+    return ids | {"cluster": listed["header"]["cluster_id"]}
+
+
+def changed(before, after):
+    return {name for name in before | after if before.get(name) != after.get(name)}
+
+
+def lose_volumes(operator, *ordinals):
+    """Kill the Pods at once, as a failing disk or node does."""
+    old = [operator.pod(f"etcd-{ordinal}") for ordinal in ordinals]
+    operator.run(f"kubectl delete pvc --wait=false {' '.join(f'data-{pod.name}' for pod in old)}")
+    kill(operator, *old)
+
+
+def kill(operator, *pods):
+    for pod in pods:
+        path = f"/api/v1/namespaces/{operator.namespace}/pods/{pod.name}"
+        operator.plane.request("DELETE", path, {"gracePeriodSeconds": 0})
+    operator.wait(lambda: all(operator.pod(pod.name) is not pod for pod in pods), "no new Pod")
+
+
+def wait_until_whole(operator, replicas=3):
+    for ordinal in range(replicas):
+        operator.wait_for_log(f"etcd-{ordinal}", "the member votes")
+    operator.run(ROLLOUT)
+
+
+def scale(operator, replicas):
+    operator.run(f"{UPGRADE} --set replicaCount={replicas}")
+    wait_until_whole(operator, replicas)
+    leaving = " ".join(f"pod/etcd-{ordinal}" for ordinal in range(replicas, 7))
+    operator.run(f"kubectl wait --for=delete {leaving} --timeout=3m")
+    assert voters(operator).keys() == {"cluster", *(f"etcd-{one}" for one in range(replicas))}
+
+
+def assert_no_forced_restart(operator):
+    assert not [pod.name for pod in operator.pods if pod.restarts or pod.was_killed]
+
+
+def test_install_and_replace_a_lost_volume(operator):
+    operator.follow("Install")
+    operator.follow("Connect")
+    before, writes = voters(operator), Writes(operator)
+    operator.follow("Replace a lost volume")
+    assert changed(before, voters(operator)) == {"etcd-1"}
+    writes.assert_kept()
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+def test_each_volume_lost_in_turn_is_replaced(operator):
+    operator.follow("Install")
+    writes = Writes(operator)
+    for ordinal in range(3):
+        before, started_s = voters(operator), time.monotonic()
+        lose_volumes(operator, ordinal)
+        wait_until_whole(operator)
+        print(f"FIGURE: etcd-{ordinal} is a ready voter after {time.monotonic() - started_s:.0f} s")
+        assert changed(before, voters(operator)) == {f"etcd-{ordinal}"}
+        writes.assert_kept()
+
+
+@pytest.mark.extended
+def test_rolling_update_and_drain_fail_no_write_and_change_no_member(operator):
+    operator.follow("Install")
+    secrets = "kubectl get secrets etcd-ca etcd-member etcd-client --output=yaml | sha256sum"
+    before, certificates, writes = voters(operator), operator.run(secrets), Writes(operator)
+    first = operator.pod("etcd-0")
+    operator.follow("Upgrade")
+    assert "leadership transfer finished" in first.log
+    assert '"quota-backend-bytes":4294967296' in operator.pod("etcd-0").log
+
+    def evict(name):
+        path = f"/api/v1/namespaces/{operator.namespace}/pods/{name}/eviction"
+        body = {"apiVersion": "policy/v1", "kind": "Eviction", "metadata": {"name": name}}
+        with operator.plane.open("POST", path, body) as response:
+            return response.status
+
+    for ordinal in range(3):
+        old = operator.pod(name := f"etcd-{ordinal}")
+        operator.wait(lambda name=name: evict(name) == 201)
+        assert evict(f"etcd-{(ordinal + 1) % 3}") == 429  # the disruption budget
+        operator.wait(lambda old=old: operator.pod(old.name) is not old)
+        wait_until_whole(operator)
+    writes.assert_kept()
+    print(f"FIGURE: {len(writes.outcomes('failed'))} of the writes failed")
+    assert not writes.outcomes("failed")
+    assert (voters(operator), operator.run(secrets)) == (before, certificates)
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+def test_scaling_from_1_to_3_to_5_to_3(operator):
+    operator.run(f"helm install etcd deploy/chart --set replicaCount=1 && {ROLLOUT}")
+    before, writes = voters(operator), Writes(operator)
+    scale(operator, 3)
+    operator.follow("Scale")
+    writes.assert_kept()
+    assert changed(before, voters(operator)) == {"etcd-1", "etcd-2"}
+    assert [pod.name for pod in operator.pods].count("etcd-0") == 1
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+def test_scaling_to_1_away_from_the_leader_and_back_onto_old_claims(operator):
+    operator.follow("Install")
+    before, writes = voters(operator), Writes(operator)
+    operator.run(f"kubectl exec etcd-0 -- etcdctl move-leader {before['etcd-2']:x}")
+    scale(operator, 1)
+    writes.assert_kept(1)
+    scale(operator, 3)
+    writes.assert_kept()
+    assert changed(before, voters(operator)) == {"etcd-1", "etcd-2"}
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+def test_restarts_a_deleted_record_and_a_reinstall_keep_the_cluster(operator):
+    operator.follow("Install")
+    before, writes = voters(operator), Writes(operator)
+    kill(operator, *(operator.pod(f"etcd-{ordinal}") for ordinal in range(3)))
+    wait_until_whole(operator)
+    writes.assert_kept()
+    assert voters(operator) == before
+
+    operator.follow("Uninstall", slice(1))
+    operator.run("kubectl wait --for=delete pod/etcd-{0..2} --timeout=3m")
+    operator.run("kubectl delete configmap/etcd-cluster pvc/data-etcd-0")
+    operator.follow("Install")
+    writes.assert_kept()
+    assert changed(before, voters(operator)) == {"etcd-0"}
+
+
+@pytest.mark.extended
+def test_two_lost_volumes_wait_for_the_recovery(operator):
+    operator.follow("Install")
+    before, writes = voters(operator), Writes(operator)
+    lose_volumes(operator, 0, 1)
+    kill(operator, operator.pod("etcd-2"))  # a survivor that starts without a quorum
+    for name in ("etcd-0", "etcd-1", "etcd-2"):
+        command = operator.wait_for_log(name, "kubectl [^`]* annotate [^`]*")
+    operator.follow("Find out why a Pod is not ready")
+    operator.run(f"{command.replace('POD', 'etcd-2')} --dry-run=server")
+    operator.follow("Recover from a lost quorum")
+    assert changed(before, voters(operator)) == before.keys()
+    writes.wait()
+    operator.run("kubectl exec etcd-2 -- test -d /var/lib/etcd/previous/member")
+    assert not any(pod.restarts for pod in operator.pods)
+
+
+def back_up(operator):
+    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    path = f"/api/v1/namespaces/{operator.namespace}/persistentvolumeclaims"
+    operator.plane.request("POST", path, {"metadata": {"name": "backups"}, "spec": spec})
+    operator.follow("Back up")
+
+
+@pytest.mark.extended
+def test_all_volumes_lost_wait_for_the_restore(operator):
+    operator.follow("Install")
+    back_up(operator)
+    writes = Writes(operator)
+    lose_volumes(operator, 0, 1, 2)
+    for name in ("etcd-0", "etcd-1", "etcd-2"):
+        operator.wait_for_log(name, "delete configmap etcd-cluster` creates .* without data")
+        assert not operator.run(f"kubectl exec {name} -- ls /var/lib/etcd")
+    operator.follow("Recover from the loss of all volumes")
+    writes.wait()
+
+
+@pytest.mark.extended
+def test_backup_is_restored_into_a_new_release(operator):
+    operator.follow("Install")
+    back_up(operator)
+    operator.follow("Restore into a new release")
+    assert voters(operator)["cluster"] != voters(operator, "restored-0")["cluster"]
+    operator.follow("Uninstall")
+    assert "data-etcd" not in operator.run("kubectl get pvc")
+
+
+@pytest.mark.extended
+def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
+    stock = require_stock("3.5").resolve()
+    env = {"PATH": f"{stock}:/usr/bin", "ETCD_ROOT_PASSWORD": "secret"}
+    create_pod(operator, "old-etcd-0", ["etcd", "--data-dir=/tmp/data"], env)
+    operator.wait_for_log("old-etcd-0", "ready to serve client requests")
+    for words in ("put greeting hello", "user add root:secret", "auth enable"):
+        operator.run(f"kubectl exec old-etcd-0 -- etcdctl {words}")
+    operator.follow("Move from Bitnami's chart")
+    assert "Status: true" in operator.run("kubectl exec etcd-1 -- etcdctl auth status")
+
+
+@pytest.mark.extended
+def test_renewed_certificates_are_used_and_a_client_is_no_peer(operator):
+    values = "defrag.enabled=true,autoCompaction.retention=1h"
+    operator.run(f"helm install etcd deploy/chart --set {values} && {ROLLOUT}")
+    writes, here = Writes(operator), "kubectl exec etcd-0 --"
+    host = f"etcd-0.etcd-headless.{operator.namespace}.svc.cluster.local"
+    curl = f"{here} curl --silent --fail --cacert /etc/etcd/client/ca.crt"
+    as_role = "--cert /etc/etcd/{0}/tls.crt --key /etc/etcd/{0}/tls.key".format
+    for port, flags, is_served in (
+        (2379, "", False),
+        (2379, as_role("client"), True),
+        (2380, as_role("client"), False),
+        (2380, as_role("member"), True),
+    ):
+        done = operator.attempt(f"{curl} {flags} https://{host}:{port}/version")
+        assert (done.returncode == 0) == is_served, (port, flags)
+    served = f"{curl} {as_role('client')} https://{host}:2379/version -w '%{{certs}}' | grep Serial"
+    serial = operator.run(served)
+    operator.run("kubectl create job renewal --from=cronjob/etcd-certificates")
+    operator.run("kubectl wait job/renewal --for=condition=complete --timeout=3m")
+    operator.pod("etcd-0").prepare_volumes()
+    operator.wait(lambda: operator.run(served) != serial)
+    writes.assert_kept()
+    assert_no_forced_restart(operator)
+
+
+OWN_SECRETS = """
+kvorum pki init
+kvorum pki issue server "member=*.etcd-headless.$NS.svc.cluster.local,etcd.$NS.svc.cluster.local"
+kvorum pki issue client root
+for name in member root; do
+    kubectl create secret generic own-$name \\
+        --from-file=pki/ca.crt --from-file=tls.crt=pki/$name.crt --from-file=tls.key=pki/$name.key
+done
+"""
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("source", ["secrets", "none"])
+def test_other_sources_of_certificates_give_a_cluster(operator, source):
+    operator.run(f"NS={operator.namespace}{OWN_SECRETS}")
+    values = f"tls.source={source},tls.memberSecret=own-member,tls.clientSecret=own-root"
+    operator.run(f"helm install etcd deploy/chart --set {values} && {ROLLOUT}")
+    assert len(voters(operator)) == 1 + 3
+    assert "etcd-ca" not in operator.run("kubectl get secrets")
