@@ -7,6 +7,8 @@ import json
 import os
 import shutil
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -86,6 +88,17 @@ def start_beside(program: Path, job: str, target: str, **flags: object) -> subpr
         stderr=subprocess.PIPE,
         text=True,
     )
+
+
+@contextmanager
+def relay(program: Path, port: int, target: str, round_trip_ms: float) -> Iterator[None]:
+    """Forward a local port to `target`, over a link with that round-trip time."""
+    flags: dict[str, object] = {"listen": f"127.0.0.1:{port}", "round_trip": f"{round_trip_ms}ms"}
+    with subprocess.Popen(_command(program, "relay", target, flags)) as process:
+        try:
+            yield
+        finally:
+            process.kill()
 
 
 def start_ready_probe(program: Path, target: str, seconds: float) -> subprocess.Popen[str]:

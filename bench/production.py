@@ -15,17 +15,18 @@ import tempfile
 import time
 import urllib.request
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from tests.certificates import Certificates
 from tests.servers import Server, ServerError, free_port, is_healthy
+from tests.slow_disk import SlowDisk
 from tests.waiting import wait_until
 
 from bench.facts import machine_facts
-from bench.loadgen import LoadError, build, load, start_beside
+from bench.loadgen import LoadError, build, load, relay, start_beside
 from bench.results import number, ratio
 from bench.secured import certificates
 
@@ -58,6 +59,9 @@ class Members:
             lines = response.read().decode().splitlines()
         return next(float(line.split()[1]) for line in lines if line.startswith(f"{name} "))
 
+    def leader(self) -> int:
+        return next(n for n in range(3) if self.metric(n, "etcd_server_is_leader"))
+
     def thread_cpu_us(self) -> dict[Path, float]:
         """The CPU time of every thread, including those of child processes."""
         pids = [pid for server in self.servers for pid in server.pids()]
@@ -79,21 +83,32 @@ def new_server(command: str, folder: str, name: str = "m1", **fields: Any) -> Se
 
 
 @contextmanager
-def three_members(command: str, certs: Certificates) -> Iterator[Members]:
+def three_members(
+    program: Path, command: str, certs: Certificates, round_trip_ms: float
+) -> Iterator[Members]:
     flags = ["--snapshot-count=10000"]
     for side in ("", "peer-"):
         flags += [f"--{side}cert-file={certs.peer.cert}", f"--{side}key-file={certs.peer.key}"]
         flags += [f"--{side}trusted-ca-file={certs.ca}", f"--{side}client-cert-auth"]
-    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder:
+    with tempfile.TemporaryDirectory(prefix="kvorum-bench-") as folder, ExitStack() as relays:
         servers = [
             new_server(command, folder, name, client_schemes=("https",), peer_scheme="https")
             for name in ("m1", "m2", "m3")
         ]
         ports = [free_port() for _ in servers]
-        flags.append("--initial-cluster=" + ",".join(f"{s.name}={s.peer_url}" for s in servers))
+        urls = {server.name: server.peer_url for server in servers}
+        for server in servers if round_trip_ms else ():
+            port, target = free_port(), f"127.0.0.1:{server.peer_port}"
+            relays.enter_context(relay(program, port, target, round_trip_ms))
+            urls[server.name] = f"https://127.0.0.1:{port}"
+        flags.append("--initial-cluster=" + ",".join(map("=".join, urls.items())))
         try:
             for server, port in zip(servers, ports, strict=True):
-                server.extra_flags = [*flags, f"--listen-metrics-urls=http://127.0.0.1:{port}"]
+                server.extra_flags = [
+                    *flags,
+                    f"--listen-metrics-urls=http://127.0.0.1:{port}",
+                    f"--initial-advertise-peer-urls={urls[server.name]}",
+                ]
                 server.start()
             wait_until(lambda: all(map(is_healthy, ports)), f"{command}: not healthy", timeout_s=60)
             tls = {"cacert": certs.ca, "cert": certs.client.cert, "key": certs.client.key}
@@ -128,12 +143,17 @@ def under_load(program: Path, members: Members, rate: int, seconds: float) -> Fi
     }
     for name in ("write_p50", "write_p99", "read_p50", "read_p99", "event_p99"):
         figures[f"{name.replace('_', ' ')}, ms"] = extra[f"{name}_ms"]
-    return figures
+    leader = members.leader()
+    for quantile in ("p50", "p99"):
+        at_member = [extra[f"write_at_{index}_{quantile}_ms"] for index in range(3)]
+        figures[f"write {quantile} at the leader, ms"] = at_member.pop(leader)
+        figures[f"write {quantile} at the slower follower, ms"] = max(at_member)
+    return figures | {"longest request, ms": extra["longest_ms"]}
 
 
 def failover(program: Path, members: Members) -> float:
     """Kill the leader while the followers get 500 requests/s. Returns the longest call, in ms."""
-    leader = next(n for n in range(3) if members.metric(n, "etcd_server_is_leader"))
+    leader = members.leader()
     followers = [server for n, server in enumerate(members.servers) if n != leader]
     targets = ",".join(server.target for server in followers)
     with start_beside(
@@ -151,7 +171,7 @@ def measure(
     program: Path, command: str, certs: Certificates, chosen: argparse.Namespace
 ) -> Figures:
     figures = {}
-    with three_members(command, certs) as members:
+    with three_members(program, command, certs, chosen.round_trip_ms) as members:
         for name, rate in RATES.items():
             found = under_load(program, members, rate, chosen.seconds)
             figures |= {f"{name}: {figure}": value for figure, value in found.items()}
@@ -188,17 +208,28 @@ def compare(
     parser: argparse.ArgumentParser,
     arguments: Sequence[str] | None,
     measure_one: Callable[[Path, str, Certificates, argparse.Namespace], Figures],
+    fsync_ms: float = 0,
 ) -> int:
     """Measure the chosen servers in alternating rounds, and print the table."""
+    parser.add_argument(
+        "--fsync-ms",
+        type=float,
+        default=fsync_ms,
+        help="simulate a disk whose fsync takes this long; 0: the real disk (default: %(default)s)",
+    )
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--json", type=Path, help="write every round to this file")
     chosen = parser.parse_args(arguments)
     commands = commands_of(chosen.servers, parser)
     names, facts, rounds = list(commands), machine_facts(), []
     del facts["build of Kvorum"]
+    options = {name: value for name, value in vars(chosen).items() if isinstance(value, int | float)}
     try:
         program = build()
-        with certificates(with_rsa=True) as certs:
+        with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
+            if chosen.fsync_ms:
+                disk = SlowDisk(Path(folder, "fsync"), chosen.fsync_ms / 1000)
+                commands = {n: f"{shlex.join(disk.command())} {commands[n]}" for n in names}
             for count in range(chosen.rounds):
                 print(f"round {count + 1}", file=sys.stderr, flush=True)
                 order = names[::-1] if count % 2 else names
@@ -208,7 +239,8 @@ def compare(
         return 1
     print(table(rounds, names))
     if chosen.json:
-        chosen.json.write_text(json.dumps({"facts": facts, "rounds": rounds}, indent=1) + "\n")
+        result = {"facts": facts, "options": options, "rounds": rounds}
+        chosen.json.write_text(json.dumps(result, indent=1) + "\n")
     return 0
 
 
@@ -217,7 +249,10 @@ def main(arguments: Sequence[str] | None = None) -> int:
     parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
     parser.add_argument("--seconds", type=float, default=8, help="of each load")
     parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
-    return compare(parser, arguments, measure)
+    parser.add_argument(
+        "--round-trip-ms", type=float, default=2, help="between members (default: %(default)s)"
+    )
+    return compare(parser, arguments, measure, fsync_ms=2)
 
 
 if __name__ == "__main__":

@@ -30,6 +30,7 @@ var resources = []resource{{"leases", 500}, {"events", 800}, {"pods", 4000}, {"m
 
 // controller is one worker: it updates and reads its own namespace.
 type controller struct {
+	server        int
 	client        *clientv3.Client
 	namespace     string
 	value         []byte
@@ -142,6 +143,7 @@ func runKubernetes(ctx context.Context, args []string) (*report, error) {
 	var done sync.WaitGroup
 	for n := range controllers {
 		kind, w := resources[n%len(resources)], &controllers[n]
+		w.server = n % len(clients) / len(resources)
 		w.client, w.value = clients[n%len(clients)], []byte(randomValue(kind.size+19))
 		w.namespace = fmt.Sprintf("/registry/%s/ns-%d-%d/", kind.name, began.UnixMilli()%100_000, n)
 		w.random = rand.New(rand.NewSource(int64(n)))
@@ -168,7 +170,9 @@ func runKubernetes(ctx context.Context, args []string) (*report, error) {
 func kubernetesReport(c *common, controllers []controller, events *deliveries, took time.Duration) *report {
 	var writers, readers []worker
 	var longest time.Duration
+	writersOf := make([][]worker, apiServers)
 	for _, w := range controllers {
+		writersOf[w.server] = append(writersOf[w.server], w.writes)
 		writers, readers = append(writers, w.writes), append(readers, w.reads)
 		longest = max(longest, w.longest)
 	}
@@ -178,11 +182,17 @@ func kubernetesReport(c *common, controllers []controller, events *deliveries, t
 		"longest_ms":     milliseconds(longest),
 		"events_missing": float64(max(0, apiServers*writes.Requests-len(delivered))),
 	}
-	for name, latency := range map[string]*quantiles{
+	latencies := map[string]*quantiles{
 		"write": writes.LatencyMs, "read": c.merge(readers, took).LatencyMs, "event": quantilesOf(delivered),
-	} {
+	}
+	// A closed loop takes few samples from a starved client, so the quantiles of all would hide it.
+	for server, own := range writersOf {
+		latencies[fmt.Sprintf("write_at_%d", server)] = c.merge(own, took).LatencyMs
+	}
+	for name, latency := range latencies {
 		if latency != nil {
 			r.Extra[name+"_p50_ms"], r.Extra[name+"_p99_ms"] = latency.P50, latency.P99
+			r.Extra[name+"_mean_ms"] = latency.Mean
 		}
 	}
 	return r

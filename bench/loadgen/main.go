@@ -34,6 +34,7 @@ var jobs = map[string]job{
 	"put":        {"put single keys", runPut},
 	"range":      {"get single keys", runRange},
 	"ready":      {"wait for the first Range that succeeds", runReady},
+	"relay":      {"forward connections to a server, with a round-trip time", runRelay},
 	"relist":     {"create, list or watch a large cluster's Pods, beside a leader election", runRelist},
 	"txn":        {"compare mod revision, put, else get", runTxn},
 	"watch":      {"many watchers, paced puts, delivery latency", runWatch},

@@ -22,10 +22,11 @@ type report struct {
 
 // quantiles of a set of durations, in milliseconds.
 type quantiles struct {
-	P50 float64 `json:"p50"`
-	P90 float64 `json:"p90"`
-	P99 float64 `json:"p99"`
-	Max float64 `json:"max"`
+	Mean float64 `json:"mean"`
+	P50  float64 `json:"p50"`
+	P90  float64 `json:"p90"`
+	P99  float64 `json:"p99"`
+	Max  float64 `json:"max"`
 }
 
 // quantilesOf sorts samples in place. Nil for no samples: there is no honest number then.
@@ -34,11 +35,16 @@ func quantilesOf(samples []time.Duration) *quantiles {
 		return nil
 	}
 	sort.Slice(samples, func(i, j int) bool { return samples[i] < samples[j] })
+	var sum time.Duration
+	for _, sample := range samples {
+		sum += sample
+	}
 	return &quantiles{
-		P50: nearestRank(samples, 0.50),
-		P90: nearestRank(samples, 0.90),
-		P99: nearestRank(samples, 0.99),
-		Max: milliseconds(samples[len(samples)-1]),
+		Mean: milliseconds(sum) / float64(len(samples)),
+		P50:  nearestRank(samples, 0.50),
+		P90:  nearestRank(samples, 0.90),
+		P99:  nearestRank(samples, 0.99),
+		Max:  milliseconds(samples[len(samples)-1]),
 	}
 }
 
