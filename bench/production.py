@@ -223,7 +223,9 @@ def compare(
     commands = commands_of(chosen.servers, parser)
     names, facts, rounds = list(commands), machine_facts(), []
     del facts["build of Kvorum"]
-    options = {name: value for name, value in vars(chosen).items() if isinstance(value, int | float)}
+    options = {
+        name: value for name, value in vars(chosen).items() if isinstance(value, int | float)
+    }
     try:
         program = build()
         with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:

@@ -17,6 +17,7 @@ import time
 import zlib
 from collections import defaultdict
 from collections.abc import Callable, Iterable
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -55,7 +56,10 @@ def run_member(path: Path) -> None:
         lines.extend(f"{zlib.crc32(data)} {event} {now_s}\n" for data in proposals if data)
 
     def trace(
-        owner: type, name: str, before: Callable[..., None], after: Callable[..., None] | None = None
+        owner: type,
+        name: str,
+        before: Callable[..., None],
+        after: Callable[..., None] | None = None,
     ) -> None:
         method = getattr(owner, name)
 
@@ -102,7 +106,7 @@ def steps_of(origin: Times, leader: Times, members: list[Times]) -> list[float]:
     second = sorted(members, key=lambda times: times["durable"])[1]
     points = [origin["proposed"], leader["queued"], leader["appended"]]
     points += [second["writing"], second["durable"], leader["committed"], origin["applying"]]
-    return [1000 * (end - start) for start, end in zip(points, points[1:], strict=False)]
+    return [1000 * (end - start) for start, end in pairwise(points)]
 
 
 def main() -> None:

@@ -46,6 +46,10 @@ _INDEX_WITH_CHANGES_ONLY = [
     ),
     ("server/api/raft.py", "source.consistent_index < index:", "False:"),
 ]
+# Some faults need the replication of their time: a slow disk held up its leader's proposals and
+# its member's apply.
+_HELD_PROPOSALS = (_NODE, "and self.raw.raft.tracker.is_singleton", "and self.is_leader()")
+_APPLY_AFTER_FSYNC = (_NODE, "apply_unstable=True", "apply_unstable=False")
 PAST_FAULTS = {
     "read-index-retry": [
         ("raft/readonly.py", "\nclass ReadQueue:", _READS_BY_CONTEXT),
@@ -79,9 +83,13 @@ PAST_FAULTS = {
         (_LEASES, "max(oldest_s, self._elected_s)", "self._elected_s")
     ],
     "revoke-is-forwarded": [
-        ("server/replication/proposal_queue.py", "if self._leader_terms:", "if False:")
+        _HELD_PROPOSALS,
+        ("server/replication/proposal_queue.py", "if self._leader_terms:", "if False:"),
     ],
-    "lagging-leader-renews": [(_LEASES, "if self._has_unapplied_change(lease_id)", "if False")],
+    "lagging-leader-renews": [
+        _APPLY_AFTER_FSYNC,
+        (_LEASES, "if self._has_unapplied_change(lease_id)", "if False"),
+    ],
     "unknown-lease-is-gone": [(_LEASES, "if self._caught_up_s < arrived_s", "if False")],
     "auth-skips-pending-writes": [
         (
@@ -113,16 +121,11 @@ PAST_FAULTS = {
     # Forwarded proposals are appended at once, and the leader's own wait for an idle disk.
     "leader-starves-own-writes": [
         (_NODE, "deadline_s = self._loop.time() + self._request_timeout_s", "return False"),
-        (
-            _NODE,
-            "self._stored(message)\n            if self._may_propose():",
-            "self._stored(message)\n"
-            "            if self._may_propose()"
-            " and not (self._appends_in_flight and self.is_leader()):",
-        ),
+        _HELD_PROPOSALS,
     ],
     # While any entry is unapplied, each renewal waits for the disk before it restarts the TTL.
     "slow-leader-disk-ends-leases": [
+        _APPLY_AFTER_FSYNC,
         (
             "server/maintenance/lease_changes.py",
             "any(change.entry_index <= committed for change in changes)",

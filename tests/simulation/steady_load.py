@@ -188,7 +188,7 @@ class SteadyLoad:
 
     async def _write(self, client: Client, member: Machine, key: bytes) -> None:
         call = client.call("KV/Put", self._put(key), member)
-        await self._timed("write", self._bounds.write_s(member), member, call)
+        await self._timed("write", self._bounds.write_s(), member, call)
 
     def _probes(self, member: Machine) -> list[Callable[[], Awaitable[Any]]]:
         client, bounds = self._client(), self._bounds
@@ -199,8 +199,8 @@ class SteadyLoad:
 
         return [
             partial(self._write, client, member, b"probe"),
-            partial(read, "read", bounds.read_s(member), key=b"probe"),
-            partial(read, "list", bounds.read_s(member), key=b"h", range_end=b"m"),
+            partial(read, "read", bounds.read_s(), key=b"probe"),
+            partial(read, "list", bounds.read_s(), key=b"h", range_end=b"m"),
             partial(read, "local read", bounds.serializable_read_s(), key=b"h0", serializable=True),
         ]
 
@@ -215,22 +215,22 @@ class SteadyLoad:
     async def _grant(self, client: Client, member: Machine, ttl_s: int) -> int:
         request = rpc.LeaseGrantRequest(ID=self._sim.unique(), TTL=ttl_s)
         call = client.call("Lease/LeaseGrant", request, member)
-        return (await self._timed("write", self._bounds.write_s(member), member, call)).ID
+        return (await self._timed("write", self._bounds.write_s(), member, call)).ID
 
     async def _abandon(self, ttl_s: int) -> None:
         lease = await self._grant(self._client(), self._leader, ttl_s)
         await asyncio.sleep(ttl_s / (1 - self._sim.settings.drift))
-        due_s, bound_s = self._kernel.now, self._bounds.expiry_s(self._leader)
+        due_s, bound_s = self._kernel.now, self._bounds.expiry_s()
         while lease in self._sim.oracle.model.now.leases:
             self._check("expiry", self._leader, due_s, bound_s)
             await asyncio.sleep(bound_s / 20)
 
     async def _keep(self, member: Machine, ttl_s: int, load_s: float) -> None:
         client, bounds = self._client(), self._bounds
-        ttl_s += ceil(bounds.write_s(member) + bounds.renewal_s() + bounds.read_s(self._leader))
+        ttl_s += ceil(bounds.write_s() + bounds.renewal_s() + bounds.read_s())
         request = rpc.LeaseKeepAliveRequest(ID=await self._grant(client, member, ttl_s))
         # The first renewal may find that the leader has yet to apply the grant.
-        bound_s = bounds.renewal_s() + bounds.read_s(self._leader)
+        bound_s = bounds.renewal_s() + bounds.read_s()
         while self._is_running:
             call = client.call("Lease/LeaseKeepAlive", request, member)
             response = await self._timed("renewal", bound_s, member, call)
@@ -244,7 +244,7 @@ class SteadyLoad:
         """An event is due when the response to its write would be."""
         stream = await self._client().open("Watch/Watch", member)
         stream.send(rpc.WatchRequest(create_request={"key": b"probe"}))
-        bound_s = self._bounds.write_s(member)
+        bound_s = self._bounds.write_s()
         while self._is_running:
             response = await self._next(stream, 3 * bound_s)
             for event in response.events if response else ():
@@ -289,7 +289,7 @@ class SteadyLoad:
         for _ in range(rng.choice((0, 3))):  # each follows one that the leader may not have applied
             update = rpc.MemberUpdateRequest(ID=self._sim.id_of(member), peerURLs=[member.url])
             call = client.call("Cluster/MemberUpdate", update, member)
-            await self._timed("membership change", 2 * self._bounds.write_s(member), member, call)
+            await self._timed("membership change", 2 * self._bounds.write_s(), member, call)
         await self._write(client, member, b"probe")
         # Below the watchers, which a compaction would cancel.
         revision = self._history[-1] if self._history else 2

@@ -57,6 +57,8 @@ class Config:
             Depends on clocks; needs `check_quorum`.
         disable_proposal_forwarding: a follower drops proposals instead of forwarding them.
         async_storage_writes: request storage writes and applies by messages (see `ready`).
+        apply_unstable: with those, deliver committed entries before the local write has ended. The
+            state machine must then persist nothing of them until it has.
         fewer_messages: a follower does not acknowledge a new commit index, and its MsgReadIndex
             counts as its heartbeat response (see `readonly`). Peers need not set it.
         is_restart: the member may have heard a leader just before it stopped. With `check_quorum`
@@ -85,6 +87,7 @@ class Config:
     read_only_lease_based: bool = False
     disable_proposal_forwarding: bool = False
     async_storage_writes: bool = False
+    apply_unstable: bool = False
     fewer_messages: bool = False
     is_restart: bool = False
     step_down_on_removal: bool = False

@@ -125,9 +125,8 @@ class Raft:
         self.config = config
         self.id = config.id
         self._trace = config.trace
-        self.log = RaftLog(
-            config.storage, config.apply_bytes_max, apply_unstable=not config.async_storage_writes
-        )
+        apply_unstable = config.apply_unstable or not config.async_storage_writes
+        self.log = RaftLog(config.storage, config.apply_bytes_max, apply_unstable=apply_unstable)
         self.tracker = Tracker(config.id, config.max_inflight_msgs, config.max_inflight_bytes)
         self.term = 0
         self.vote = NO_MEMBER

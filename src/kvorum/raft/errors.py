@@ -28,7 +28,6 @@ class DropReason(StrEnum):
     TRANSFERRING = "leadership is being transferred"
     REMOVED = "the leader is no member of the configuration any more"
     UNCOMMITTED_SIZE = "too many bytes wait to be committed"
-    UNAPPLIED_CHANGE = "a committed configuration change is not applied yet"
     MALFORMED = "an entry is not one that can be proposed"
 
 

@@ -32,8 +32,7 @@ class RaftLog:
     Args:
         storage: the stable entries.
         apply_bytes_max: the limit on encoded bytes being applied.
-        apply_unstable: allow applying committed entries before they are stored locally. False with
-            asynchronous storage, where nothing orders the write before the apply.
+        apply_unstable: allow applying committed entries before they are stored locally.
     """
 
     __slots__ = (

@@ -148,6 +148,7 @@ class EtcdServer:
             self._snapshotter,
             conf_changed=raw.apply_conf_change,
             conf_applied=self._conf_applied,
+            wal_barrier=self._disk.barrier,
             counters=self.counters,
             slow=self.slow,
         )

@@ -23,12 +23,11 @@ from typing import Final
 import lmdb
 
 from kvorum.durable import fsync_directory
-from kvorum.histogram import SECONDS, Histogram
 from kvorum.storage.batch import EMPTY, Batch, Rows
 from kvorum.storage.buckets import KEY, Bucket
 from kvorum.storage.bulk import make_database
 from kvorum.storage.closed_backend import Closed, Refusal
-from kvorum.storage.committer import Committer
+from kvorum.storage.committer import CommitMetrics, Committer
 from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
     CHUNK_BYTES_MAX,
@@ -49,21 +48,6 @@ BATCH_BYTES: Final = 64 * MIB
 BACKLOG_FACTOR: Final = 4
 LOCK_WAIT_S: Final = 10.0
 SCAN_CHUNK_ROWS: Final = 4096
-
-
-class CommitMetrics:
-    """Commit latency metrics since the file was opened."""
-
-    __slots__ = ("commits_s", "rebalances_s", "spills_s", "writes_s")
-
-    def __init__(self) -> None:
-        self.commits_s = Histogram(SECONDS)
-        self.spills_s = Histogram(SECONDS)
-        """The phase that puts rows into pages."""
-        self.writes_s = Histogram(SECONDS)
-        """The phase that writes and fsyncs pages."""
-        self.rebalances_s = Histogram(SECONDS)
-        """Always empty: LMDB merges pages while rows are put."""
 
 
 class Backend:
@@ -90,6 +74,7 @@ class Backend:
         self._rewrite: Rewrite | None = None
         self._held = False
         self._flushes = False  # set before a batch is submitted, cleared when it is settled
+        self._wait: Callable[[], None] | None = None
         self._refusal: Refusal | None = None
         self.is_closed = False
         # Called on the owner's thread just before a batch is sealed. What it puts is in the same
@@ -329,6 +314,13 @@ class Backend:
         """
         self._flushes = True
 
+    def commit_after(self, wait: Callable[[], None]) -> None:
+        """Have the committer call `wait` before it writes the batch being sealed.
+
+        Call it from `before_commit`. If `wait` raises, the commit fails.
+        """
+        self._wait = wait
+
     def commit(self) -> None:
         """Commit everything put so far, and wait until it is durable.
 
@@ -415,8 +407,10 @@ class Backend:
 
     def _write(self, batch: Batch) -> None:
         """Write a batch. Runs on the committer's thread."""
-        started_s = time.monotonic()
         try:
+            if self._wait is not None:
+                self._wait()
+            started_s = time.monotonic()
             self._environment.write(batch)
             if self._flushes:
                 self._environment.sync()

@@ -7,6 +7,7 @@ from queue import SimpleQueue
 from threading import Event, Thread
 
 from kvorum.errors import KvorumError
+from kvorum.histogram import SECONDS, Histogram
 from kvorum.storage.batch import Batch
 
 LIVENESS_S = 1.0  # how often a waiting owner checks that the thread is alive
@@ -17,6 +18,21 @@ class CommitFailedError(KvorumError):
 
     Acknowledged writes are safe: a restart replays the WAL from the file's consistent index.
     """
+
+
+class CommitMetrics:
+    """Commit latency metrics since the file was opened."""
+
+    __slots__ = ("commits_s", "rebalances_s", "spills_s", "writes_s")
+
+    def __init__(self) -> None:
+        self.commits_s = Histogram(SECONDS)
+        self.spills_s = Histogram(SECONDS)
+        """The phase that puts rows into pages."""
+        self.writes_s = Histogram(SECONDS)
+        """The phase that writes and fsyncs pages."""
+        self.rebalances_s = Histogram(SECONDS)
+        """Always empty: LMDB merges pages while rows are put."""
 
 
 class Committer:

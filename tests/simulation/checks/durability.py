@@ -21,7 +21,8 @@ from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
 from kvorum.proto import snap_pb2
 from kvorum.server.api.kv import KvApi
 from kvorum.server.replication import node
-from kvorum.storage.buckets import MARKS
+from kvorum.storage.buckets import CONSISTENT_INDEX, MARKS, META
+from kvorum.storage.environment import Environment
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.wal import snapfiles
 from tests.simulation.checks import recovery
@@ -90,6 +91,13 @@ class Disks:
                 response.add_done_callback(durability.compaction_check(request.revision))
             return response
 
+        def checked_write(environment: Environment, batch: Any, write: Any = Environment.write):
+            durability = self.of.get(kernel.thread.process.host)
+            if durability is not None and (index := batch.rows[META.index].get(CONSISTENT_INDEX)):
+                durability.check_commit(int.from_bytes(index, "big"))
+            write(environment, batch)
+
+        patches.set(Environment, "write", checked_write)
         disk.install(patches, kernel)
         patches.set(snapfiles.log, "disabled", True)
         patches.set(node, "RawNode", core)
@@ -150,6 +158,15 @@ class Durability:
         is_equal = config.voters == set(wanted.voters) and config.members == wanted.members.keys()
         if not is_equal and server.node.raw.raft.log.unstable.snapshot is None:
             self._fail("configuration", f"counts in {config}, not in {wanted.members}")
+
+    def check_commit(self, index: int) -> None:
+        """A running member's database may get only entries that are durable in its own WAL."""
+        if self._machine.server is None:
+            return
+        history, stored = self._history, self.wal.stored
+        entry = index, history.logs[history.committed[1]][index].term
+        if not history.has(stored.last, entry):
+            self._fail("commit before fsync", f"commits {entry} to its database with {stored}")
 
     def check_sent(self, message: Any) -> None:
         self._history.check_sent(self._member_id, message)

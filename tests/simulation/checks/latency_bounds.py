@@ -33,48 +33,48 @@ class LatencyBounds:
         settings = self._settings = sim.settings
         self._hop_s = SPREAD * settings.network_latency_s
         fsyncs_s = sorted(map(_fsync_s, members))
-        self._commit_fsync_s = max(_fsync_s(sim.leader), fsyncs_s[settings.voters // 2])
-        # The one in progress and its own, on the leader and then on a follower.
-        self._fsyncs = 2 * (2 + ROTATION_FSYNCS * rotates)
+        # The one in progress and its own, on the faster majority.
+        self._fsyncs = 2 + ROTATION_FSYNCS * rotates
+        self._disk_s = self._fsyncs * fsyncs_s[settings.voters // 2]
         self._cpu_s = STEPS * settings.step_s + WAKE_UPS * (settings.jitter_s + ITERATION_S)
-        # A member fsyncs on its event loop while its disk is fast.
-        self._cpu_s += self._fsyncs * max(
-            (one_s for one_s in fsyncs_s if one_s <= SPREAD**2 * LONE_SYNC_S), default=0
+        # A member fsyncs on its event loop while its disk is fast: the leader, then a follower.
+        self._cpu_s += (
+            2
+            * self._fsyncs
+            * max((one_s for one_s in fsyncs_s if one_s <= SPREAD**2 * LONE_SYNC_S), default=0)
         )
 
     def _path_s(self, hops: int) -> float:
         """Add the client's request and response."""
         return (hops + 2) * self._hop_s + self._cpu_s
 
-    def _disk_s(self, member: Machine) -> float:
-        return self._fsyncs * max(self._commit_fsync_s, _fsync_s(member))
-
-    def write_s(self, member: Machine) -> float:
+    def write_s(self) -> float:
         """Forward, append, acknowledge, commit."""
-        return self._path_s(4) + self._disk_s(member)
+        return self._path_s(4) + self._disk_s
 
     def serializable_read_s(self) -> float:
         return self._path_s(0)
 
-    def read_s(self, member: Machine) -> float:
+    def read_s(self) -> float:
         """The ReadIndex round in progress, its own, and the apply of that index."""
-        return self._path_s(2 * 4) + self._disk_s(member)
+        return self._path_s(2 * 4) + self._disk_s
 
     def renewal_s(self) -> float:
         """Connect to the leader, forward, and two rounds of heartbeats. No fsync."""
         return self._path_s(2 + 2 + 2 * 2)
 
-    def expiry_s(self, leader: Machine) -> float:
+    def expiry_s(self) -> float:
         """From the end of the TTL: the next round of expiries, a ReadIndex and a write."""
-        return ROUND_S * (1 + self._settings.drift) + self.read_s(leader) + self.write_s(leader)
+        return ROUND_S * (1 + self._settings.drift) + self.read_s() + self.write_s()
 
     def compaction_s(self, member: Machine, rows: int) -> float:
         """A write, a pause for each batch of deletes, and two commits of the database."""
         options = self._settings.options
         batches = 2 + rows // options["compaction_batch_limit"]
         pauses_s = batches * options["compaction_sleep_interval_s"]
-        commits_s = 3 * options["backend_batch_interval_s"] + 6 * _fsync_s(member)
-        return self.write_s(member) + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
+        fsyncs = 3 * (2 + self._fsyncs)  # a commit first waits for the member's own WAL
+        commits_s = 3 * options["backend_batch_interval_s"] + fsyncs * _fsync_s(member)
+        return self.write_s() + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
 
     def catch_up_s(self, rows: int, watchers: int) -> float:
         """A few passes over the history, however many watchers resume from wherever."""

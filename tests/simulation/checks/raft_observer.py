@@ -148,9 +148,12 @@ class ObservedNode:
             first, self._handed_out = self._handed_out + 1, entries[-1].index
             if entries[0].index != first or self._handed_out > self._state.committed:
                 self._fail("apply order", f"applies {entries}, not {first} up to its commit index")
-            # Or a crash could leave a database that is ahead of the WAL.
+            # Or a crash could leave a database that is ahead of the WAL. A member that applies
+            # unstable entries has to delay its commits instead, which `durability` checks.
+            config = self._config
+            waits = config.async_storage_writes and not config.apply_unstable
             stored, last = history.disks[self.id](), (self._handed_out, entries[-1].term)
-            if self._config.async_storage_writes and not history.has(stored.last, last):
+            if waits and not history.has(stored.last, last):
                 self._fail("apply before fsync", f"applies {last} with {stored} on disk")
         for state in ready.read_states:
             history.check_read(history.reads[state.context], state.index)

@@ -37,6 +37,7 @@ class ApplyLoop:
         conf_changed: applies a configuration change to the Raft core and returns the result.
         conf_applied: called with each change, the member before it, and the error if it was
             rejected.
+        wal_barrier: see `WalWriter.barrier`.
         counters: records apply latency.
         slow: logs slow applies.
     """
@@ -49,6 +50,7 @@ class ApplyLoop:
         *,
         conf_changed: Callable[[ConfChange], ConfState],
         conf_applied: Callable[[ConfChange, Member | None, Exception | None], None],
+        wal_barrier: Callable[[], Callable[[], None]],
         counters: MemberCounters,
         slow: SlowRequests,
     ) -> None:
@@ -60,6 +62,7 @@ class ApplyLoop:
         self._snapshotter = snapshotter
         self._conf_changed = conf_changed
         self._conf_applied = conf_applied
+        self._wal_barrier = wal_barrier
         self._counters = counters
         self._slow = slow
         self._loop = asyncio.get_running_loop()
@@ -187,6 +190,9 @@ class ApplyLoop:
             # Apply failed and the member is stopping. A partial batch without its consistent index
             # would be applied twice after a restart.
             raise CommitFailedError("apply failed mid-batch; the WAL has the uncommitted changes")
+        # An applied entry may be durable only on other members. If the database got it before the
+        # local WAL, a crash would leave a consistent index that no replay can start from.
+        backend.commit_after(self._wal_barrier())
         if self._term:
             backend.put(META, TERM, self._term.to_bytes(8, "big"))
         self._snapshotter.sealing(self._applied.index, self._term, self._cluster)

@@ -1,9 +1,8 @@
 """The leases that entries in the leader's log are about to revoke or checkpoint.
 
-A leader applies an entry only after its own fsync, and a quorum of followers may be faster. On a
-slow disk under steady writes, some entry is therefore always unapplied, and the lessor is behind
-the log. Renewal and expiry cannot wait for a moment without one, and need not: only an entry that
-names their lease matters.
+On slow disks under steady writes, some entry is always unapplied, so the lessor is behind the log.
+Renewal and expiry cannot wait for a moment without one, and need not: only an entry that names
+their lease matters.
 """
 
 from __future__ import annotations

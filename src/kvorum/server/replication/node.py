@@ -2,12 +2,11 @@
 
     propose ──▶ queue ──▶ core ──▶ WAL thread ──▶ core ──▶ apply ──▶ the caller's future
 
-On a leader, proposals queue up while a WAL write is in flight and form the next batch (group
-commit): one write, one fsync, one pass through the core. Those that followers forward join the same
-queue, and *every* completed write releases it, so no traffic can hold a proposal back for longer
-than one write. The next write is submitted before the committed entries are applied, so disk and
-CPU overlap. A follower forwards its proposals in every loop iteration, because its own WAL does not
-delay them. Nothing waits for a timer.
+The proposals of one loop iteration form a batch, which a follower forwards and a leader appends and
+sends at once. Each member's WAL thread writes all that has arrived during its last fsync together
+(group commit). A committed entry is applied at once, even if the local write is still in flight.
+So a write waits for the fsync in progress and its own on the faster majority, and for no other disk
+and no timer.
 
 A HardState that only advances the commit index (each batch has one) is not worth waking the WAL
 thread. It is written with the next entries, or at the next tick. Losing it is harmless: the commit
@@ -45,7 +44,6 @@ from kvorum.raft import (
     RawNode,
     StateRole,
 )
-from kvorum.raft.errors import DropReason
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
@@ -55,6 +53,7 @@ from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, n
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
+_APPEND_RESP: Final[int] = MessageType.STORAGE_APPEND_RESP
 _PROP: Final[int] = MessageType.PROP
 _NORMAL: Final[int] = EntryType.NORMAL
 
@@ -149,13 +148,13 @@ class Node:
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._queue = ProposalQueue(pending)
-        self._held_change: Message | None = None
-        """A forwarded membership change that waits for `_has_committed_change`."""
         self._reads: list[IndexWaiter] = []
         self._read_round: _Round | None = None
         self.read_rounds = 0
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run."""
+        self._outbox: list[Message] = []
+        """Messages for peers. Those of one iteration leave together."""
         self._deferred_hard_state: HardState | None = None
         self._saving: set[int] = set()
         """Indexes of the leader's snapshots that are being saved."""
@@ -212,19 +211,8 @@ class Node:
         Raises:
             ProposalDroppedError: there is no leader, or another change is in progress.
         """
-        if self._has_committed_change():
-            raise ProposalDroppedError(DropReason.UNAPPLIED_CHANGE)
         self.raw.propose_conf_change(change)
         self._schedule()
-
-    def _has_committed_change(self) -> bool:
-        """Return whether this leader's last membership change only waits for the local disk.
-
-        A follower may have acknowledged it, and its client may send the next. The core would
-        silently replace that with an empty entry.
-        """
-        raft = self.raw.raft
-        return raft.log.applied < raft.pending_conf_index <= raft.log.committed
 
     def read_index(self, waiter: IndexWaiter) -> None:
         """Request a read index for `waiter`: it covers everything committed before the call.
@@ -295,10 +283,7 @@ class Node:
         """Keep a follower's MsgProp for later. Returns False if the core gets it at once."""
         entries = message.entries
         if message.term or not all(entry.type == _NORMAL and entry.data for entry in entries):
-            if not self._has_committed_change():
-                return False
-            self._held_change = message
-            return True
+            return False
         deadline_s = self._loop.time() + self._request_timeout_s
         for entry in entries:
             self._queue.add_forwarded(entry.data or b"", self.raw.raft.term, deadline_s)
@@ -366,8 +351,9 @@ class Node:
         if self._stopped:
             return
         try:
-            # Everything queued since the last iteration or write forms one batch.
-            if self._may_propose() and not (self._appends_in_flight and self.is_leader()):
+            # With no peer to send to, nothing is gained before the write in flight has ended.
+            is_held = self._appends_in_flight and self.raw.raft.tracker.is_singleton
+            if self._may_propose() and not is_held:
                 self._propose_queued()
             if self._reads and self._read_round is None:
                 self._start_read_round()
@@ -439,7 +425,6 @@ class Node:
                 ready = raw.ready()
                 if ready.soft_state is not None or raw.raft.term != self._term:
                     self._term = raw.raft.term
-                    self._held_change = None
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
                     if self._read_round is not None:
@@ -458,20 +443,19 @@ class Node:
                         others.append(message)
                 # Send first: peers then write and apply while this member does.
                 self._deliver(others)
+                self._send()
                 if append is not None:
                     self._append(append, ready.must_sync)
+                    self._send()  # the responses to a write that is done already
                 for state in ready.read_states:
                     self._on_read_index(state.context, state.index)
                 if committed is not None:
                     self._apply(committed.entries)
                     for response in committed.responses:
                         raw.step(response)
+            self._send()
         finally:
             self._draining = False
-        if self._held_change is not None and not self._has_committed_change():
-            held, self._held_change = self._held_change, None
-            with suppress(RaftError):  # as the transport does with a malformed message
-                self.step(held)
 
     def _append(self, message: Message, must_sync: bool) -> None:
         """Persist a MsgStorageAppend. `_stored` is called once it is durable."""
@@ -487,7 +471,9 @@ class Node:
         if not (entries or must_sync):
             # The responses wait for writes in flight, but not for a commit index.
             self._deferred_hard_state = state
-            if not message.responses:
+            # The core repeats "these entries are stable" in case the term has changed since their
+            # own write. But a new term is written with `must_sync`, so here it is not worth a job.
+            if all(response.type == _APPEND_RESP for response in message.responses):
                 return
             if not self._appends_in_flight:
                 self._stored(message)
@@ -548,12 +534,9 @@ class Node:
             return
         try:
             self._stored(message)
-            if self._may_propose():
-                # Submit the next write before the committed entries are applied.
-                self._propose_queued()
-            self._drain()
         except Exception as error:
             self._end(error)
+        self._schedule()  # not `_drain`: the other writes of this fsync come first
 
     def _stored(self, message: Message) -> None:
         """Add the durable entries of `message` to the storage and deliver its responses."""
@@ -562,16 +545,18 @@ class Node:
         self._deliver(message.responses)
 
     def _deliver(self, messages: list[Message]) -> None:
-        """Step local messages and send all others."""
+        """Step local messages, and put all others into the outbox."""
         own = self.raw.raft.id
-        outgoing = []
         for message in messages:
             if message.to == own:
                 self.raw.step(message)
             else:
-                outgoing.append(message)
-        if outgoing:
-            self.transport.send(outgoing)
+                self._outbox.append(message)
+
+    def _send(self) -> None:
+        if self._outbox:
+            messages, self._outbox = self._outbox, []
+            self.transport.send(messages)
 
 
 def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
@@ -590,6 +575,7 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
             check_quorum=True,
             pre_vote=options.pre_vote,
             async_storage_writes=True,
+            apply_unstable=True,
             fewer_messages=True,
             is_restart=not opened.is_new,
         )

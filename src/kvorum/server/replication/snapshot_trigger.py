@@ -178,7 +178,8 @@ class SnapshotTrigger:
         """Compact the in-memory Raft log between two snapshots."""
         storage = self._storage
         # Stay below the applied index: an on-disk snapshot may be taken there, and must be newer.
-        snapshot_index = self._applied_index - 1
+        # The storage has only the durable entries, and applied ones may not be among them.
+        snapshot_index = min(self._applied_index, node.raw.raft.log.unstable.offset) - 1
         index = min(snapshot_index, self._applied_index - self._options.snapshot_catchup_entries)
         if node.is_leader():  # else a slow follower would be sent one snapshot after another
             oldest = max(index - LAG_ENTRIES_MAX, storage.first_index() - 1)

@@ -25,6 +25,7 @@ from typing import Any, Final
 from kvorum.clock import monotonic_s
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal
+from kvorum.wal.writer import WalFailedError
 
 QUICK_SYNC_S: Final = 0.0005
 """The mean write latency up to which the event loop may write inline."""
@@ -32,6 +33,8 @@ LONE_SYNC_S: Final = 0.003
 """The same limit for a single-member cluster with hardly any reads."""
 READS_BESIDE_MAX: Final = 10
 """Reads since the last inline write that count as hardly any: a client reading its own writes."""
+LIVENESS_S: Final = 0.1
+"""How often a barrier checks that the thread is alive."""
 _WEIGHT: Final = 0.2  # of the newest write in the moving average
 _SLOW_FACTOR: Final = 4  # a write this many times slower than QUICK_SYNC_S resets the average
 
@@ -39,7 +42,7 @@ _SLOW_FACTOR: Final = 4  # a write this many times slower than QUICK_SYNC_S rese
 class AppendJob:
     """Entries and HardState to append, and the completion callback."""
 
-    __slots__ = ("done", "entries", "hard_state", "must_sync")
+    __slots__ = ("done", "entries", "hard_state", "must_sync", "written")
 
     def __init__(
         self,
@@ -52,6 +55,8 @@ class AppendJob:
         self.hard_state = hard_state
         self.must_sync = must_sync
         self.done = done
+        self.written: threading.Event | None = None
+        """Set by the WAL thread, for a waiter that cannot rely on the event loop."""
 
 
 class WalJob:
@@ -101,6 +106,24 @@ class WalWriter:
         self._jobs_in_flight += 1
         self._queue.put(job)
 
+    def barrier(self) -> Callable[[], None]:
+        """Return a function that blocks until the jobs submitted so far are written.
+
+        Any thread may call that function. It raises WalFailedError if they never will be.
+        """
+        if not self._jobs_in_flight:
+            return noop
+        job = AppendJob((), None, False, noop)  # a WalJob would split a group commit
+        job.written = written = threading.Event()
+        self.submit(job)
+
+        def wait() -> None:
+            while not written.wait(LIVENESS_S):
+                if not (self._writer.is_alive() or written.is_set()):
+                    raise WalFailedError("the WAL could not be written")
+
+        return wait
+
     def write_now(
         self, entries: Sequence[Entry], hard_state: HardState | None, *, is_alone: bool
     ) -> bool:
@@ -145,6 +168,8 @@ class WalWriter:
         self._save(hard_state, entries, must_sync=must_sync)
         took_s = monotonic_s() - started_s
         self._started_s = 0.0
+        if not must_sync:
+            return  # it says nothing of the disk
         if took_s > _SLOW_FACTOR * QUICK_SYNC_S:
             self._write_s = took_s
         else:
@@ -164,8 +189,10 @@ class WalWriter:
                     self._work(job)
                     continue
                 jobs, other = self._append(job)
-                for written in jobs:
-                    self._call_on_loop(self._finish, written.done)
+                for one in jobs:
+                    if one.written is not None:
+                        one.written.set()
+                self._call_on_loop(self._finish, [one.done for one in jobs])
                 if other is not None:
                     self._work(other)
         except BaseException as error:
@@ -177,7 +204,7 @@ class WalWriter:
         self._started_s = monotonic_s()
         job.work()
         self._started_s = 0.0
-        self._call_on_loop(self._finish, job.done)
+        self._call_on_loop(self._finish, [job.done])
 
     def _append(self, first: AppendJob) -> tuple[list[AppendJob], WalJob | None]:
         """Write `first` and all appends queued after it, with one fsync.
@@ -206,10 +233,11 @@ class WalWriter:
         self._timed_save(state, entries, any(job.must_sync for job in jobs))
         return jobs, other
 
-    def _finish(self, done: Callable[[], None]) -> None:
-        self._jobs_in_flight -= 1
-        assert self._jobs_in_flight >= 0, "a job was finished twice"
-        done()
+    def _finish(self, callbacks: list[Callable[[], None]]) -> None:
+        for done in callbacks:
+            self._jobs_in_flight -= 1
+            assert self._jobs_in_flight >= 0, "a job was finished twice"
+            done()
 
     def _call_on_loop(self, callback: Callable[[Any], None], argument: object) -> None:
         try:

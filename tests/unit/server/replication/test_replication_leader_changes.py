@@ -125,15 +125,50 @@ def stalled_disk(server: EtcdServer) -> Iterator[None]:
         resumed.set()
 
 
+def hold_proposals(leader: EtcdServer) -> None:
+    """Stretch the loop iteration for which they are queued, until the term ends."""
+    leader.node.raw.raft.leader_lost = True
+
+
+@contextmanager
+def held_apply(server: EtcdServer) -> Iterator[None]:
+    """Stretch the loop iteration between a commit and its apply."""
+    server.node.raw.raft.log._apply_paused = True
+    try:
+        yield
+    finally:
+        server.node.raw.raft.log._apply_paused = False
+        server.node._schedule()
+
+
+@pytest.mark.parametrize("stalled", ["leader", "follower"])
+async def test_write_waits_only_for_the_faster_majority(tmp_path: Path, stalled: str) -> None:
+    async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
+        server = leader if stalled == "leader" else follower
+        await cluster.wait_applied()
+        backend = server.state.backend
+        backend.commit()
+        with stalled_disk(server):
+            for key in (b"first", b"second"):
+                await put(server, key)
+                assert key in rows(server)
+            await server.reads.wait_read_index()
+            assert server.node.raw.raft.log.unstable.entries
+            batch = backend.expedite()
+            await async_wait_until(lambda: backend.sealed_count > backend.settled_count)
+            await put(server, b"third")
+            assert backend.settled_count < batch, "the database is ahead of the WAL"
+        await async_wait_until(lambda: backend.settled_count >= batch)
+
+
 async def test_lease_revoke_queued_on_a_deposed_leader_is_not_forwarded(tmp_path: Path) -> None:
     async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
         await grant_with_key(cluster, old)
-        with stalled_disk(old):
-            await put(new, b"keeps later proposals in the queue")
-            expire(old)
-            await cluster.elect(new)
-            assert await renew(new) > 0
-            await async_wait_until(lambda: old.node.leader_id() == new.member_id)
+        hold_proposals(old)
+        expire(old)
+        await cluster.elect(new)
+        assert await renew(new) > 0
+        await async_wait_until(lambda: old.node.leader_id() == new.member_id)
         await put(old, b"after the queued revoke")
         assert b"leased" in rows(old)
 
@@ -166,7 +201,7 @@ async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_rev
     async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
         await grant_with_key(cluster, leader)
         await renew(leader)
-        with stalled_disk(leader):
+        with held_apply(leader):
             await revoke(follower)
             renewal = asyncio.ensure_future(renew(leader))
             await asyncio.sleep(0)
@@ -177,7 +212,7 @@ async def test_lease_renewal_on_a_lagging_leader_fails_after_an_acknowledged_rev
 async def test_lease_renewal_does_not_wait_for_the_disk_of_the_leader(tmp_path: Path) -> None:
     async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
         await grant_with_key(cluster, leader)
-        with stalled_disk(leader):
+        with stalled_disk(leader), held_apply(leader):
             await put(follower, b"committed, and not applied on the leader")
             assert await renew(leader) > 0  # the first one needs a confirmation
             assert await in_time(leader.peer_api.lease_renew_here(LEASE_ID), DEADLINE_S) > 0
@@ -202,32 +237,30 @@ async def test_proposal_that_nobody_awaits_does_not_leave_the_queue(
     tmp_path: Path, ending: str
 ) -> None:
     async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
-        with stalled_disk(leader):
-            await put(follower, b"keeps later proposals in the queue")
-            if ending == "forwarded":
-                leader.node._request_timeout_s = 0.0
-            proposer = leader if ending in {"cancelled", "timed out"} else follower
-            proposal = put_nowait(proposer, b"k", b"stale")
-            await async_wait_until(lambda: leader.node._queue.batch)
-            if ending == "cancelled":
-                proposal.cancel()
-            elif ending == "timed out":
-                leader.proposals.pending.expire(proposal.deadline_s)
-            elif ending == "deposed":
-                await cluster.elect(follower)
-                await async_wait_until(lambda: proposal.error)
+        hold_proposals(leader)
+        if ending == "forwarded":
+            leader.node._request_timeout_s = 0.0
+        proposer = leader if ending in {"cancelled", "timed out"} else follower
+        proposal = put_nowait(proposer, b"k", b"stale")
+        await async_wait_until(lambda: leader.node._queue.batch)
+        if ending == "cancelled":
+            proposal.cancel()
+        elif ending == "timed out":
+            leader.proposals.pending.expire(proposal.deadline_s)
+        elif ending == "deposed":
+            await cluster.elect(follower)
+            await async_wait_until(lambda: proposal.error)
+        leader.node.raw.raft.leader_lost = False
         await put(leader, b"later")
         assert b"k" not in rows(leader)
 
 
 async def test_proposals_queued_before_a_transfer_succeed(tmp_path: Path) -> None:
     async with memory_cluster(tmp_path) as (_, (leader, follower, _)):
-        with stalled_disk(leader):
-            await put(follower, b"keeps later proposals in the queue")
-            proposal = put_nowait(follower, b"k")
-            await async_wait_until(lambda: leader.node._queue.batch)
-            leader.node.transfer_leader(follower.member_id)
-            await in_time(proposal, DEADLINE_S)
+        proposal = put_nowait(leader, b"k")
+        assert leader.node._queue.batch
+        leader.node.transfer_leader(follower.member_id)
+        await in_time(proposal, DEADLINE_S)
 
 
 @pytest.mark.parametrize("second_at", ["follower", "leader"])
@@ -264,7 +297,7 @@ async def test_lease_renewal_on_a_stalled_leader_is_forwarded_once_it_is_deposed
 ) -> None:
     async with memory_cluster(tmp_path) as (cluster, (old, new, _)):
         await grant_with_key(cluster, old)
-        with stalled_disk(old):
+        with held_apply(old):
             await revoke(new)  # committed, and not applied on the leader
             renewal = asyncio.ensure_future(renew(old))
             await cluster.elect(new)

@@ -21,6 +21,7 @@ from kvorum.server.replication.wal_thread import (
     WalWriter,
 )
 from kvorum.wal import Wal, WalContents, WalSnapshot
+from kvorum.wal.writer import WalFailedError
 from tests.unit.server.members import DEADLINE_S
 from tests.waiting import async_wait_until, in_time
 
@@ -79,6 +80,17 @@ async def test_queued_appends_are_batched_and_finish_in_order(bench: Bench) -> N
     assert bench.saved == [list(range(1, 51))]
     await bench.writer.stop(None)
     assert [entry.index for entry in bench.read_back().entries] == list(range(1, 51))
+
+
+async def test_barrier_splits_no_group_commit_and_needs_no_event_loop(bench: Bench) -> None:
+    go_on = bench.hold()
+    bench.submit(1)
+    wait = bench.writer.barrier()
+    bench.submit(2)
+    go_on.set()
+    wait()
+    assert bench.saved == [[1, 2]]
+    await bench.writer.stop(None)
 
 
 async def test_wal_job_keeps_order_between_appends(bench: Bench) -> None:
@@ -193,7 +205,10 @@ async def test_failed_write_is_reported_and_completes_no_job(bench: Bench) -> No
     os.close(null)
     bench.submit(1)
     bench.submit(2)
+    wait = bench.writer.barrier()
     go_on.set()
+    with pytest.raises(WalFailedError):
+        await asyncio.to_thread(wait)
     await async_wait_until(lambda: bench.failures)
     assert bench.done == ["held"]
     await in_time(bench.writer.stop(None), DEADLINE_S)
