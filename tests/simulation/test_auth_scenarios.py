@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 
 import pytest
 
+from kvorum import client as library
+from kvorum.client.options import ClientOptions
 from kvorum.errors import UserEmptyError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.interfaces.clients import Caller
 from tests.simulation.clients.client import Client
 from tests.simulation.clients.operator_requests import auth_request
 from tests.simulation.cluster import Simulation
-from tests.simulation.settings import Settings
+from tests.simulation.settings import OPTIONS, Settings
 
 EVERYTHING = rpc.RangeRequest(key=b"k", range_end=b"l")
 
@@ -67,3 +70,30 @@ def test_serializable_range_stream_is_checked_when_it_starts_to_read(ready: Simu
             await anext(chunks)
 
     ready.wait(leader.call(read()))
+
+
+def test_library_is_served_by_a_member_whose_clock_is_ahead_by_more_than_a_jwts_ttl() -> None:
+    jwt = next(one for one in OPTIONS["auth_token"] if one.endswith("ttl=5s"))
+    with Simulation(1, Settings(options={"auth_token": jwt})) as sim:
+        sim.call(*auth_request("UserAdd", name=b"root", password=b"secret"))
+        sim.call(*auth_request("UserGrantRole", user=b"root", role=b"root"))
+        sim.call(*auth_request("AuthEnable"))
+        sim.settle()
+        behind, _, ahead = sorted(sim.members(), key=lambda one: one.process.since_boot())
+        assert ahead.process.since_boot() > behind.process.since_boot() + 60
+
+        async def use() -> None:
+            endpoints, options = (
+                [ahead.client_url, behind.client_url],
+                ClientOptions(round_robin=True),
+            )
+            login = {"user": "root", "password": "secret"}
+            async with library.Client(endpoints, **login, options=options) as client:
+                for calls_count in (2, 1, 0, 3):
+                    for _ in range(calls_count):
+                        await client.kv.get(b"k")
+                    async with client.watch(b"k") as watch:
+                        await watch.wait_created()
+                    await asyncio.sleep(5)
+
+        sim.wait(use())

@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.classify import Kind, kind_of
+from kvorum.client.calls.endpoint import Endpoint
 from kvorum.errors import AuthNotEnabledError, ConfigError, WireError
 from kvorum.proto.rpc_pb2 import AuthenticateRequest, AuthenticateResponse
 
@@ -17,7 +18,9 @@ REQUIRE_LEADER: Metadata = (("hasleader", "true"),)
 Source: docs/facts/client.md, "gRPC metadata".
 """
 
-Authenticate = Callable[[AuthenticateRequest, float | None], Awaitable[AuthenticateResponse]]
+Authenticate = Callable[
+    [AuthenticateRequest, float | None, Endpoint | None], Awaitable[AuthenticateResponse]
+]
 
 
 class TokenSource:
@@ -51,8 +54,15 @@ class TokenSource:
         """Whether a token can be fetched."""
         return self._request is not None
 
-    async def metadata(self, timeout_s: float | None = None) -> Metadata:
-        """Return the auth metadata for a call. `timeout_s` replaces a login's default timeout.
+    async def metadata(
+        self, timeout_s: float | None = None, at: Endpoint | None = None
+    ) -> Metadata:
+        """Return the auth metadata for a call.
+
+        Args:
+            timeout_s: Replaces a login's default timeout.
+            at: The call's endpoint, which a login tries first. A member accepts its own tokens,
+                but may reject all of another's, for example JWTs if its clock is far ahead.
 
         Raises:
             AuthFailedError: The user or password is wrong.
@@ -61,13 +71,13 @@ class TokenSource:
             return self.cached
         async with self._locks.get():  # concurrent calls share one fetch
             if self.cached is None:
-                self.cached = await self._fetch(timeout_s)
+                self.cached = await self._fetch(timeout_s, at)
         return self.cached
 
-    async def _fetch(self, timeout_s: float | None) -> Metadata:
+    async def _fetch(self, timeout_s: float | None, at: Endpoint | None) -> Metadata:
         assert self._request is not None
         try:
-            response = await self._authenticate(self._request, timeout_s)
+            response = await self._authenticate(self._request, timeout_s, at)
         except AuthNotEnabledError:
             return ()  # no token is needed
         return (("token", response.token),)

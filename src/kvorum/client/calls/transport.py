@@ -67,7 +67,7 @@ class Failure:
 
 
 class FirstAttempt(NamedTuple):
-    """The endpoint that a blocking caller chose, and the error if it made the attempt itself."""
+    """The endpoint that a caller chose, and the error if it made the attempt itself."""
 
     endpoint: Endpoint
     error: WireError | SilenceError | None = None
@@ -271,7 +271,7 @@ class Transport:
             return cached
         try:
             async with asyncio.timeout(deadline.left_s()) as limit:  # another call's login too
-                return await self._token.metadata(deadline.left_s())
+                return await self._token.metadata(deadline.left_s(), endpoint)
         except TimeoutError:
             if not limit.expired():
                 raise
@@ -313,7 +313,7 @@ class Transport:
         await self._token.metadata()
 
     async def _authenticate(
-        self, request: AuthenticateRequest, timeout_s: float | None
+        self, request: AuthenticateRequest, timeout_s: float | None, at: Endpoint | None
     ) -> AuthenticateResponse:
         if timeout_s is None:
             # A hung member uses up one dial timeout, so allow one for each endpoint.
@@ -321,7 +321,8 @@ class Transport:
             timeout_s = dial_s * len(self.ring)
             if request_s is not None:
                 timeout_s = min(timeout_s, max(dial_s, request_s))
-        return await self.unary(AUTHENTICATE, request, timeout_s=timeout_s)
+        first = FirstAttempt(at) if at is not None and at in self.ring.endpoints else None
+        return await self.unary(AUTHENTICATE, request, timeout_s=timeout_s, first=first)
 
     async def open_stream(
         self, method: Method[RequestT, ResponseT], metadata: Metadata = ()
@@ -446,14 +447,16 @@ class Transport:
         Raises:
             WireError: A transient error prevented the answer.
         """
-        may_be_expired = isinstance(error, PermissionDeniedError) or self._token.renews(error)
-        if not (may_be_expired and self._token.has_user):
+        if self._token.renews(error):
+            self._token.on_error(stream.token, error)
+        elif isinstance(error, PermissionDeniedError) and self._token.has_user:
+            request = RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
+            with _suppress_final():
+                await self.unary(RANGE, request, timeout_s=self.options.timeout_s, report=False)
+        else:
             return False
-        request = RangeRequest(key=key, range_end=range_end, limit=1, keys_only=True)
         with _suppress_final():
-            await self.unary(RANGE, request, timeout_s=self.options.timeout_s, report=False)
-        with _suppress_final():
-            return await self._token.metadata() != stream.token
+            return await self._token.metadata(at=stream.endpoint) != stream.token
         return False
 
     def backoff(self) -> Backoff:
