@@ -247,6 +247,7 @@ class Simulation:
 
         node._apply, node._restore, node._role_changed = checked_apply, checked_restore, noted_role
         self.member_ids[observed] = server.member_id
+        observed.started_index = server.state.applied.index
         self.configurations.note(observed)
         oracle.check_state(name, server)
         hub = server.state.hub

@@ -185,6 +185,7 @@ def _check_rest(sim: Simulation) -> None:
         sim.oracle.check_state(member.name, member.server)
     sim.wait(_compare_hashes(sim), "all members report their hash")
     leaks.check(sim)
+    sim.settle()  # periodic work has gone on meanwhile
     chores.check_corruption_is_noticed(sim)
 
 

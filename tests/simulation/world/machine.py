@@ -52,6 +52,7 @@ class Machine:
     holds: the supervisor starts the member only while this is 0.
     version: the emulated version of its next start.
     is_serving: the member accepts clients.
+    started_index: what its process had applied when it started.
     troubled_until_s: the end of the last fault of its process or disk.
     heard_s: when each peer sent the newest message that has arrived here.
     worker_life_s: returns the time after which a new worker process is killed.
@@ -79,7 +80,7 @@ class Machine:
         self.is_powered = True
         self.has_started = self.has_joined = False
         self.is_serving = self.is_removed = False
-        self.holds = self.power_losses = 0
+        self.holds = self.power_losses = self.started_index = 0
         self.troubled_until_s = 0.0
         self.heard_s: dict[Machine, float] = {}
         self._errors_at_start = 0
@@ -238,8 +239,11 @@ class Machine:
             self.kernel.check(not is_member, "false removal", lambda: f"{self.name} has stopped")
         elif isinstance(error, DowngradeError):
             # The downgrade was cancelled, or its entry has not reached this disk.
+            # It may have applied more entries while it stopped.
             server, states = self.server, self._sim.oracle.states
-            possible = [states[server.state.applied.index]] if server else states
+            possible = (
+                states[self.started_index : server.state.applied.index + 1] if server else states
+            )
             is_too_old = any(
                 one.downgrade_target != self._minor < (one.version or 0) for one in possible
             )
