@@ -9,7 +9,7 @@ import asyncio
 from collections import Counter
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.simulation.checks.leases import RESET
+from tests.simulation.checks.leases import QUEUED, RESET
 from tests.simulation.checks.space import ASKED, RAISED
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.clients.watcher import Watcher
@@ -37,6 +37,12 @@ MISSED_FIRST_NUMBER = 2_500
 MISSED_MAX = 4
 ORPHAN_FIRST_NUMBER = 2_700
 HELD_S = 3.0
+DEPOSED_FIRST_NUMBER = 2_800
+DEPOSED_S = 2.5
+"""Long enough for an election, and shorter than a proposal's timeout."""
+OVERTAKEN_FIRST_NUMBER = 2_900
+OVERTAKEN_MAX = 4
+OVERTAKEN_S = 0.4
 DEAF_S = 4.0
 """Long enough for a leader to step down, and for the election."""
 ABSENCE_S = 1.5
@@ -71,6 +77,10 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
     sim.on_situation.append(on_situation)
     if rng.random() < 0.6:
         _orphan_resets(sim, end_s)
+    if rng.random() < 0.7:
+        _depose_with_queue(sim, end_s)
+    if rng.random() < 0.6:
+        _overtake_leader(sim, workload, end_s)
     if sim.config.snapshot_count <= SNAPSHOT_COUNT_MAX:
         _hide_changes(sim, end_s)
         if rng.random() < 0.3:
@@ -93,6 +103,54 @@ def _orphan_resets(sim: Simulation, end_s: float) -> None:
     sim.on_situation.append(on_situation)
 
 
+def _depose_with_queue(sim: Simulation, end_s: float) -> None:
+    """Have a leader hear of its successor while its own decisions are still queued.
+
+    It is suspended, since a leader that notices its stalled disk empties the queue and resigns.
+    """
+    rng, hits = sim.kernel.rng("deposed"), Counter[str]()
+
+    def on_situation(name: str, leader: Machine) -> None:
+        stall_s = DEPOSED_S + 0.3
+        is_possible = name == QUEUED and sim.kernel.now + stall_s < end_s and len(sim.followers) > 1
+        if is_possible and rng.random() < 0.5 ** hits[name]:
+            for kind, duration_s in (("stalled_disk", stall_s), ("suspend", DEPOSED_S)):
+                hits[name] += 1
+                fault = Fault(DEPOSED_FIRST_NUMBER + hits[name], kind, 0, duration_s)
+                sim.kernel.after(0, inject, sim, fault, leader)
+
+    sim.on_situation.append(on_situation)
+
+
+def _overtake_leader(sim: Simulation, workload: Workload, end_s: float) -> None:
+    """Have followers apply a grant or a revoke before the leader, and renew the lease then."""
+    client, hits = Client(sim, "overtaker"), Counter[str]()
+
+    async def renew_once_changed(lease_id: int, leader: Machine, *, existed: bool) -> None:
+        for _ in range(20):
+            await asyncio.sleep(OVERTAKEN_S / 20)
+            if (lease_id in sim.oracle.model.now.leases) != existed:
+                request = rpc.LeaseKeepAliveRequest(ID=lease_id)
+                await client.attempt("Lease/LeaseKeepAlive", request, leader)
+                return
+
+    def on_call(call: Call) -> None:
+        if call.method not in {"Lease/LeaseGrant", "Lease/LeaseRevoke"}:
+            return
+        leader, lease_id = sim.leader, call.request.ID
+        exists = lease_id in sim.oracle.model.now.leases
+        is_change = lease_id in workload.words.leases and exists == call.method.endswith("Revoke")
+        is_possible = leader and len(sim.followers) > 1 and sim.kernel.now + OVERTAKEN_S < end_s
+        is_wanted = hits.total() < OVERTAKEN_MAX and client.rng.random() < (0.7 if exists else 0.1)
+        if is_change and is_possible and is_wanted:
+            hits[call.method] += 1
+            fault = Fault(OVERTAKEN_FIRST_NUMBER + hits.total(), "stalled_disk", 0, OVERTAKEN_S)
+            sim.kernel.after(0, inject, sim, fault, leader)
+            sim.spawn(renew_once_changed(lease_id, leader, existed=exists))
+
+    sim.on_call.append(on_call)
+
+
 async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> None:
     """Have a watched follower need a snapshot that differs from its state in a write or two."""
     client = Client(sim, "absence")
@@ -105,7 +163,7 @@ async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> Non
     workload.quiet_until_s = sim.kernel.now + 2 * ABSENCE_S
     watching = sim.spawn(Watcher(Client(sim, "absent"), b"\0", b"\0", machine=member).run())
     await asyncio.sleep(ABSENCE_S / 4)
-    sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "deaf", 0, ABSENCE_S), member)
+    sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "cut_off", 0, ABSENCE_S), member)
     for _ in range(rng.choice((0, 1, 1, 1, 1, 2))):
         await client.attempt("KV/Put", rpc.PutRequest(key=b"k", value=b"%d" % sim.unique()), leader)
     await _outrun_log(client, workload, leader)

@@ -19,6 +19,7 @@ from tests.simulation.situations import situation
 from tests.simulation.world.kernel import Process
 from tests.simulation.world.machine import Machine
 from tests.simulation.world.network import Impairment
+from tests.simulation.world.tcp import Socket
 
 KINDS = {
     **dict.fromkeys(("kill", "power_loss", "crash_at_fsync", "crash_at_message", "pause"), 1.0),
@@ -310,6 +311,15 @@ class _Faults:
         others = [one for one in self._all if one is not self._victim]
         return self._impair(Impairment(others, [self._victim], loss=1))
 
+    @contextmanager
+    def cut_off(self) -> Iterator[None]:
+        """Like `deaf`, and break its links, so that TCP cannot deliver later what it misses."""
+        for one in tuple(self._sim.network.sockets):
+            if one.host is self._victim and one.peer.host in self._all:
+                self._break_off(one)
+        with self.deaf():
+            yield
+
     def partition(self) -> AbstractContextManager[None]:
         return self._separate(self._some(), loss=1)
 
@@ -340,9 +350,12 @@ class _Faults:
         network, share = self._sim.network, self._rng.choice((0.1, 0.5, 1))
         for one in tuple(network.sockets):
             if self._victim in (one.host, one.peer.host) and self._rng.random() < share:
-                network.note_disturbed(one.host, one.peer.host, self._kernel.now)
-                one.break_off()
+                self._break_off(one)
         yield
+
+    def _break_off(self, socket: Socket) -> None:
+        self._sim.network.note_disturbed(socket.host, socket.peer.host, self._kernel.now)
+        socket.break_off()
 
     def deaf_transfer(self) -> AbstractContextManager[None]:
         """Transfer the leadership, while the old leader hears nothing of its successor."""
@@ -356,14 +369,14 @@ class _Faults:
 
     @contextmanager
     def transfer(self) -> Iterator[None]:
-        """Transfer the leadership to the victim or away from it, reachable or not."""
+        """Transfer the leadership to the victim, or else to another voter, reachable or not."""
         sim, leader = self._sim, self._sim.leader
-        if leader is not None and sim.followers:
-            target = self._rng.choice(sim.followers) if leader is self._victim else self._victim
-            server, target_id = leader.server, sim.member_ids.get(target, 0)
-            transfer = partial(server.node.transfer_leader, target_id)
-            if target_id and leader.is_staying:
-                leader.loop.call_soon(server._guarded, transfer)
+        voters = sim.oracle.model.now.voters
+        able = [one for one in sim.followers if one.is_serving and sim.member_ids[one] in voters]
+        if leader is not None and leader.is_staying and able:
+            target = self._victim if self._victim in able else self._rng.choice(able)
+            transfer = partial(leader.server.node.transfer_leader, sim.member_ids[target])
+            leader.loop.call_soon(leader.server._guarded, transfer)
         yield
 
     def noise(self) -> AbstractContextManager[None]:

@@ -35,6 +35,7 @@ ROUNDING_S = 1e-3
 
 EXPIRY = situation("a leader proposes a lease's expiry", pairs=True)
 CHECKPOINT = situation("a leader proposes a lease's checkpoint", pairs=True)
+QUEUED = situation("an expiry or a checkpoint waits for the leader's WAL")
 RESET = situation("a leader proposes to reset a checkpoint")
 LATE_RESET = situation("a new leader applies its predecessor's reset of a checkpoint")
 WAITING_RENEWAL = situation("the response to a renewal waits", pairs=True)
@@ -142,6 +143,8 @@ class Leases:
         if future is not None:
             self._decisions.add(next(reversed(machine.server.proposals.pending._by_data)))
             self._kernel.reach(EXPIRY if tag == entries.LEASE_REVOKE else CHECKPOINT, machine)
+            if machine.server.node._appends_in_flight:
+                self._kernel.reach(QUEUED, machine)
             if any(not one.remaining_TTL for one in getattr(arguments[0], "checkpoints", ())):
                 self._kernel.reach(RESET, machine)
         return future

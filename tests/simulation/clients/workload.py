@@ -26,7 +26,7 @@ from tests.simulation.model.model_auth import ROOT, Auth
 from tests.simulation.situations import LOGGED
 from tests.simulation.world.machine import Machine
 
-AUTH_SHARE, LOCK_SHARE, CHURN_SHARE = 0.35, 0.2, 0.12
+AUTH_SHARE, LOCK_SHARE, CHURN_SHARE = 0.35, 0.2, 0.18
 """Of the seeds. In the last, the operator does nothing but change the members."""
 OCCUPATIONS_MAX = 24
 """The requests for members that are receiving a snapshot."""
