@@ -20,9 +20,9 @@ from tests.simulation.model import answers
 from tests.simulation.situations import DECLARED, LOGGED
 from tests.simulation.world.machine import Machine
 
-PARTNER_KINDS = ("transfer", "transfer", "isolate", "power_loss")
-"""The faults that complete a pair. Only some transfers lead to an election in time."""
-KINDS = (*PARTNER_KINDS, "isolate", "power_loss", "terminate", "deaf")
+PARTNER_KINDS = (("transfer",), ("isolate", "power_loss"))
+"""The faults that complete a pair. A seed uses one group, since the second spoils a transfer."""
+KINDS = (*("transfer", "isolate", "power_loss") * 2, "terminate", "deaf")
 RARE = (
     *(LOGGED[message] for message in ("added member", "promote member", "removed member")),
     LOGGED["The server is ready to downgrade"],
@@ -55,7 +55,7 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
     kernel, rng = sim.kernel, sim.kernel.rng("aim")
     share = rng.choice((0, 0.1, 0.3, 0.6))
     targets = {name for name in sorted(DECLARED) if DECLARED[name] and rng.random() < share}
-    rare_targets = {name for name in RARE if rng.random() < 0.75}
+    rare_targets = {name: rng.choice(PARTNER_KINDS) for name in RARE if rng.random() < 0.85}
     hits: Counter[str] = Counter()
 
     def on_situation(name: str, member: Machine) -> None:
@@ -63,7 +63,7 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
         chance = 0.5 ** hits[name] * (1 if name in rare_targets else 0.7)
         if not is_target or rng.random() > chance:
             return
-        kind = rng.choice(PARTNER_KINDS if name in rare_targets else KINDS)
+        kind = rng.choice(rare_targets.get(name, KINDS))
         scale_s = rng.choice((0, sim.settings.disk_latency_s, sim.settings.network_latency_s))
         if kind == "transfer" and name in rare_targets:
             scale_s = 0.04  # no member campaigns before it has applied a membership change

@@ -33,7 +33,7 @@ OPTIONS = {
     "quota_backend_bytes": (0, 0, 0, 0, 0, 120_000, 200_000),
     "kvorum_nospace_auto_recovery": (True, False),
     "auto_compaction_retention": ("0", "0", "0", "2s", "10"),
-    "kvorum_defrag_schedule": ("", "", "* * * * *"),
+    "kvorum_defrag_schedule": ("", "* * * * *"),
     "downgrade_check_time_s": (0, 1, 1, 5),
     "max_txn_ops": (6, 128, 128),
     "auth_token": ("simple", "simple", f"{_JWT},ttl=5s", f"{_JWT},ttl=1h"),
