@@ -16,6 +16,7 @@ from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
@@ -31,6 +32,8 @@ if TYPE_CHECKING:
 HANDSHAKE_S_MAX: Final = 10.0
 """The handshake timeout. Source: etcd 3.7."""
 HANDSHAKE_THREADS: Final = 2
+BEGIN_ONE_IN: Final = 16
+"""The share of waiting clients that a round takes on. A fixed count would take quadratic time."""
 RECORD_HEAD_BYTES: Final = 5
 HANDSHAKE: Final = 0x16
 """The first byte of a TLS connection. No HTTP request starts with it."""
@@ -56,6 +59,7 @@ class Handshake:
         address: The client's address.
         tls: The session. None for a plaintext client, none of whose bytes have been read.
         unsent: Output that the socket has not accepted yet.
+        has_begun: The thread has served the client once.
         check: The task that checks the address, once the thread is done.
         error: Why the client was rejected; a `ConnectionError` if it disconnected.
     """
@@ -66,6 +70,7 @@ class Handshake:
         "check",
         "client",
         "error",
+        "has_begun",
         "on_done",
         "secured",
         "tls",
@@ -89,6 +94,7 @@ class Handshake:
         self.unsent = b""
         self.error: Exception | None = None
         self.check: asyncio.Task[None] | None = None
+        self.has_begun = False
         self._early = b""
 
     def give_up(self) -> None:
@@ -213,17 +219,32 @@ class Handshakes:
             wait_s = None
             if self._open:
                 wait_s = max(0.0, next(iter(self._open)).until_s - monotonic_s())
-            for key, _ in self._selector.select(wait_s):
-                if key.data is None:
-                    self._take()
-                else:
-                    self._advance(key.data)
+            self._run_round([key.data for key, _ in self._selector.select(wait_s)])
             while self._open and (late := next(iter(self._open))).until_s <= monotonic_s():
                 self._end(late, TimeoutError())
         for handshake in (*self._open, *self._new):
             handshake.client.close()
         self._selector.close()
         self._bell.close()
+
+    def _run_round(self, ready: list[Handshake | None]) -> None:
+        """Continue the handshakes that have begun, then begin the oldest few of the others.
+
+        When many clients connect at once, answering every ClientHello first would make each client
+        wait for the signatures of all. The others stay readable, so the next round has them again.
+        """
+        waiting = []
+        for handshake in ready:
+            if handshake is None:
+                self._take()
+            elif handshake.has_begun:
+                self._advance(handshake)
+            else:
+                waiting.append(handshake)
+        waiting.sort(key=attrgetter("until_s"))
+        for handshake in waiting[: 1 + len(waiting) // BEGIN_ONE_IN]:
+            handshake.has_begun = True
+            self._advance(handshake)
 
     def _take(self) -> None:
         self._bell.recv(1)

@@ -1,0 +1,38 @@
+"""The order in which a handshake thread serves clients that connect at once."""
+
+from __future__ import annotations
+
+import socket
+import threading
+from contextlib import ExitStack
+
+from kvorum.tls.handshakes import BEGIN_ONE_IN, Handshake, Handshakes, Secured
+from tests.waiting import TIMEOUT_S, async_wait_until
+
+COUNT = 3 * BEGIN_ONE_IN
+
+
+async def test_burst_of_clients_completes_in_order_of_arrival() -> None:
+    turns: list[int] = []
+    all_connected = threading.Event()
+
+    class TwoFlights(Handshake):
+        """Its client responds at once: the socket always has data."""
+
+        def advance(self) -> bool:
+            all_connected.wait(TIMEOUT_S)
+            turns.append(self.address)
+            return turns.count(self.address) == 2
+
+    thread, ended = Handshakes(), []
+    with ExitStack() as sockets:
+        for number in range(COUNT):
+            ours, theirs = map(sockets.enter_context, socket.socketpair())
+            theirs.send(b"hello")
+            thread.begin(TwoFlights(ours, number, Secured(None), ended.append))
+        all_connected.set()
+        await async_wait_until(lambda: len(ended) == COUNT)
+        await thread.stop()
+    assert list(dict.fromkeys(turns)) == list(range(COUNT))
+    in_progress = [2 * len(set(turns[:count])) - count for count in range(len(turns))]
+    assert max(in_progress) <= 1 + COUNT // BEGIN_ONE_IN
