@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from enum import Enum
+from enum import StrEnum
 from typing import Final
 
 from kvorum.errors import ConfigError, DecodeError
@@ -32,7 +32,7 @@ _IGNORED: Final = {
 """A peer's rejection texts, and stock's log wording for them."""
 
 
-class StreamKind(Enum):
+class StreamKind(StrEnum):
     """The stream type. The value is its name in the URL."""
 
     MESSAGE = "message"

@@ -9,9 +9,11 @@ from pathlib import Path
 from tests.servers import server_environment
 
 NOT_NEEDED = {
+    "bcrypt",
     "click",
     "ctypes",
     "dns",
+    "google.protobuf.json_format",
     "grpc",
     "http.client",
     "kvorum.client",
