@@ -22,6 +22,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.logs.logger import Event, Logger
 from kvorum.rpc.metrics.process import GcPauses
 from kvorum.server.server import EtcdServer, RemovedError
+from kvorum.wal import WalFailedError
 from tests.simulation import disk_faults
 from tests.simulation.model.model import minor_of
 from tests.simulation.settings import draw_own_options
@@ -261,6 +262,9 @@ class Machine:
         cause: BaseException | None = error
         while cause is not None and self.disk.errors > self._errors_at_start:
             if any(text in str(cause) for text in ("Input/output error", "No space left")):
+                return
+            # Whoever waits for the WAL thread learns only that it has ended. Its error comes too.
+            if isinstance(cause, WalFailedError) and cause.__cause__ is None:
                 return
             # A snapshot that failed to install leaves no database for the reads in progress.
             has_failed = self.server is not None and self.server.failed.done()
