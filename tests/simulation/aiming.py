@@ -60,7 +60,7 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
 
     def on_situation(name: str, member: Machine) -> None:
         is_target = name in rare_targets or (name in targets and hits.total() < FAULTS_MAX)
-        chance = 0.5 ** hits[name] * (1 if name in rare_targets else 0.7)
+        chance = 0.7 ** hits[name] if name in rare_targets else 0.7 * 0.5 ** hits[name]
         if not is_target or rng.random() > chance:
             return
         kind = rng.choice(rare_targets.get(name, KINDS))
@@ -155,7 +155,12 @@ async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> Non
     """Have a watched follower need a snapshot that differs from its state in a write or two."""
     client = Client(sim, "absence")
     rng, client.timeout_s = client.rng, ABSENCE_S / 2
-    await asyncio.sleep(rng.uniform(2, end_s - 2 * ABSENCE_S))
+    last_s = end_s - 2 * ABSENCE_S
+    await asyncio.sleep(rng.uniform(2, (2 + last_s) / 2))
+    while sim.leader is None or sim.kernel.now < sim.troubled_until_s:
+        if sim.kernel.now + 0.1 > last_s:
+            return
+        await asyncio.sleep(0.1)
     followers = [one for one in sim.followers if one.is_serving]
     if len(followers) < 2:
         return

@@ -58,7 +58,8 @@ def draw_faults(rng: Random, seconds: float) -> list[Fault]:
     weights = draw_weights(rng, KINDS, rng.choice((0.15, 0.4, 0.9)))
     pause_s, longest_s = rng.choice((0.5, 1.5, 4)), rng.choice((2, 6, 20))
     cascading, waiting = rng.choice((0, 0.5)), rng.choice((0, 0.3, 0.8))
-    faults, at_s = [], rng.choice((0, 2, 2))
+    # After a long calm, situations of many steps arise, and only the aimed faults hit them.
+    faults, at_s = [], rng.choice((0, 2, 2, 0.7 * seconds))
     while (at_s := at_s + rng.expovariate(1 / pause_s)) < seconds:
         (kind,) = rng.choices([*weights], [*weights.values()])
         duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - at_s)
@@ -371,13 +372,21 @@ class _Faults:
     def transfer(self) -> Iterator[None]:
         """Transfer the leadership to the victim, or else to another voter, reachable or not."""
         sim, leader = self._sim, self._sim.leader
-        voters = sim.oracle.model.now.voters
-        able = [one for one in sim.followers if one.is_serving and sim.member_ids[one] in voters]
+        able = [*filter(self._may_campaign, sim.followers)]
         if leader is not None and leader.is_staying and able:
             target = self._victim if self._victim in able else self._rng.choice(able)
             transfer = partial(leader.server.node.transfer_leader, sim.member_ids[target])
             leader.loop.call_soon(leader.server._guarded, transfer)
         yield
+
+    def _may_campaign(self, member: Machine) -> bool:
+        """Return whether it is a voter that has applied every membership change."""
+        if not member.is_serving:
+            return False
+        oracle = self._sim.oracle
+        own, now = oracle.states[member.server.state.applied.index], oracle.model.now
+        is_current = (own.members, own.voters) == (now.members, now.voters)
+        return is_current and self._sim.member_ids[member] in now.voters
 
     def noise(self) -> AbstractContextManager[None]:
         rng = self._rng
