@@ -85,8 +85,6 @@ def start(sim: Simulation, workload: Workload, end_s: float) -> None:
         _hide_changes(sim, end_s)
         if rng.random() < 0.3:
             sim.spawn(_hold_compaction(sim, workload, rng.uniform(2, end_s - HELD_S)))
-        if sim.config.snapshot_catchup_entries <= SNAPSHOT_COUNT_MAX:
-            sim.spawn(_miss_little(sim, workload, end_s))
 
 
 def _orphan_resets(sim: Simulation, end_s: float) -> None:
@@ -151,21 +149,19 @@ def _overtake_leader(sim: Simulation, workload: Workload, end_s: float) -> None:
     sim.on_call.append(on_call)
 
 
-async def _miss_little(sim: Simulation, workload: Workload, end_s: float) -> None:
-    """Have a watched follower need a snapshot that differs from its state in a write or two."""
+async def miss_little(sim: Simulation, workload: Workload) -> None:
+    """Have a watched follower need a snapshot that differs from its state in a write or two.
+
+    Call it once the workload has ended, since any other write or fault would spoil it.
+    """
     client = Client(sim, "absence")
     rng, client.timeout_s = client.rng, ABSENCE_S / 2
-    last_s = end_s - 2 * ABSENCE_S
-    await asyncio.sleep(rng.uniform(2, (2 + last_s) / 2))
-    while sim.leader is None or sim.kernel.now < sim.troubled_until_s:
-        if sim.kernel.now + 0.1 > last_s:
-            return
-        await asyncio.sleep(0.1)
+    if max(sim.config.snapshot_count, sim.config.snapshot_catchup_entries) > SNAPSHOT_COUNT_MAX:
+        return
     followers = [one for one in sim.followers if one.is_serving]
     if len(followers) < 2:
         return
     member, leader = rng.choice(followers), sim.leader
-    workload.quiet_until_s = sim.kernel.now + 2 * ABSENCE_S
     watching = sim.spawn(Watcher(Client(sim, "absent"), b"\0", b"\0", machine=member).run())
     await asyncio.sleep(ABSENCE_S / 4)
     sim.kernel.after(0, inject, sim, Fault(MISSED_FIRST_NUMBER, "cut_off", 0, ABSENCE_S), member)

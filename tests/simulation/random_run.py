@@ -160,6 +160,7 @@ def _check_convergence(sim: Simulation, workload: Workload, applications: Applic
     sim.wait(guards.call_as_stranger(sim.members()[0]), "another cluster is refused")
     sim.wait(_serve_everywhere(sim), "every voter serves")
     sim.run_until(lambda: not sim.oracle.model.now.leases, "all leases expire")
+    sim.wait(aiming.miss_little(sim, workload), "a follower misses a write")
     revision = sim.oracle.model.now.revision
     sim.run_until(
         lambda: all(one.is_settled(revision) for one in workload.watchers),

@@ -56,8 +56,6 @@ class Workload:
     def __init__(self, sim: Simulation) -> None:
         self._sim, rng = sim, sim.kernel.rng("workload")
         self.is_running = True
-        self.quiet_until_s = 0.0
-        """Until then, the clients that send random requests pause."""
         is_dense = sim.settings.voters == 1 and rng.random() < 0.8
         self._hasty_requests = is_dense * DENSE_REQUESTS
         self.weights = _draw_client_weights(rng)
@@ -270,8 +268,6 @@ class Workload:
             is_hasty = self._hasty_requests > 0 and weights is not self.operations and is_served
             self._hasty_requests -= is_hasty
             await asyncio.sleep(rng.expovariate((10 if is_hasty else 1) / pause_s))
-            if sim.kernel.now < self.quiet_until_s:
-                await asyncio.sleep(self.quiet_until_s - sim.kernel.now)
 
     def _learn_password(self, client: Client) -> None:
         """A user is slow to hear of its new password, and tries the old one meanwhile."""
