@@ -28,6 +28,7 @@ from pathlib import Path
 from tests.servers import server_environment
 from tests.stock import stock_351
 
+from kvorum.mvcc.revision import row_key
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.buckets import (
@@ -39,7 +40,6 @@ from kvorum.storage.buckets import (
     META,
     TERM,
     encode_u64,
-    revision_key,
 )
 
 MIB = 1024 * 1024
@@ -70,7 +70,7 @@ def key_rows(count: int, keys: int, value_bytes: int) -> Iterator[list[Row]]:
                 version=number // keys + 1,
                 value=noise[at : at + value_bytes],
             )
-            rows.append((revision_key(revision, 0), pair.SerializeToString()))
+            rows.append((row_key(revision), pair.SerializeToString()))
         yield rows
 
 

@@ -1,7 +1,17 @@
-"""Reference forms of backend rows and hashes, which the product computes in other ways."""
+"""Reference forms of backend rows, reads and hashes, which the product computes in other ways."""
 
 from kvorum.mvcc.hashing import hash_buckets
-from kvorum.storage.buckets import BUCKETS, META, revision_key
+from kvorum.mvcc.requests import range_at
+from kvorum.storage.buckets import BUCKETS, META
+
+
+def revision_key(main, sub):
+    return main.to_bytes(8, "big") + b"_" + sub.to_bytes(8, "big")
+
+
+def apply_range(store, request, head=b""):
+    """The encoded response to a range, read in one go however long that takes."""
+    return range_at(store, request, store.revision, head)
 
 
 def tombstone_key(main, sub):

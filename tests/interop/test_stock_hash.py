@@ -42,7 +42,7 @@ from kvorum.proto.wire import read_varint
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
 from tests.interop.params import extended, stock_versions
-from tests.rows import hash_all
+from tests.rows import apply_range, hash_all
 from tests.seeds import SEED
 from tests.stock import require_stock_34, require_stock_35, require_stock_36, start_stock_etcd
 from tests.unit.mvcc.leases import LeaseBook
@@ -111,7 +111,7 @@ class Ours:
         store = self.store
         if isinstance(request, RangeRequest):
             checks.check_range(request, self.rules)
-            return requests.apply_range(store, request)
+            return apply_range(store, request)
         if isinstance(request, PutRequest):
             checks.check_put(request)
             return requests.apply_put(store, request)

@@ -204,7 +204,7 @@ async def test_store_that_is_down_at_startup_gets_everything_later(tmp_path, dow
     assert figures.last_error == ""
 
 
-async def test_once_removes_nothing_from_the_store_of_a_service(tmp_path):
+async def test_backup_once_skips_retention_while_a_service_holds_the_store(tmp_path):
     async with serving(DirectoryStore(tmp_path)) as (client, figures):
         flags = [f"--store={tmp_path}", f"--endpoints={client.endpoints[0]}", "--keep=1"]
         done = await asyncio.to_thread(kvorum, "backup", "--once", *flags)

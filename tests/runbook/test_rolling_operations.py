@@ -11,7 +11,7 @@ from contextlib import ExitStack
 import grpc
 import pytest
 
-from kvorum.ops.baseline import Baseline
+from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.journal import open_journal
 from kvorum.ops.upgrade import turn
@@ -80,7 +80,9 @@ def test_doctor_reports_a_recorded_loss_beside_a_dead_member(monkeypatch):
         journal = open_journal("defrag", cluster_id, [])
         journal.cluster_id, journal.loss = cluster_id, "in a step"
         counters = {"revision": 1000, "hash": None, "auth_revision": 0, "raft_index": 0}
-        journal.baseline = Baseline(cluster_id=cluster_id, member_ids=frozenset(), **counters)
+        journal.baseline = ClusterBaseline(
+            cluster_id=cluster_id, member_ids=frozenset(), **counters
+        )
         journal.save()
         subject.cluster.move_leader(0)
         subject.cluster.kill(2)

@@ -25,21 +25,22 @@ Place: TypeAlias = tuple[bool, bytes]
 class _Node:
     """One permission interval, with its left and right subtrees."""
 
-    __slots__ = ("begin", "below", "end", "end_max", "is_red", "parent")
+    __slots__ = ("begin", "children", "end", "end_max", "is_red", "parent")
 
     def __init__(self, begin: Place, end: Place, parent: _Node | None) -> None:
         self.begin, self.end = begin, end
         self.end_max = end
         """The highest interval end in this subtree, once the tree is filled."""
         self.parent = parent
-        self.below: list[_Node | None] = [None, None]
+        self.children: list[_Node | None] = [None, None]
+        """Left and right, so that a side is an index: 0 or 1."""
         self.is_red = True
 
-    def meets(self, begin: Place, end: Place) -> bool:
+    def intersects(self, begin: Place, end: Place) -> bool:
         return begin < self.end and not (begin < self.begin and end <= self.begin)
 
     def set_end_max(self) -> Place:
-        self.end_max = max([self.end, *(node.set_end_max() for node in self.below if node)])
+        self.end_max = max([self.end, *(node.set_end_max() for node in self.children if node)])
         return self.end_max
 
 
@@ -68,10 +69,10 @@ class PermissionTree:
     def permits(self, key: bytes, range_end: bytes) -> bool:
         """Return whether a key or range is permitted."""
         if not range_end:
-            return self._has(_place(key), _place(key + b"\0"))
+            return self._contains_key(key)
         begin, end = _place(key), _place(b"" if range_end == EVERYTHING_AFTER else range_end)
         reached: Place | None = None
-        for node in self._met(begin, end):
+        for node in self._intersecting(begin, end):
             if reached is None:
                 if node.begin > begin:
                     return False
@@ -80,15 +81,20 @@ class PermissionTree:
             reached = node.end if reached is None else max(reached, node.end)
         return reached is not None and reached >= end
 
-    def _has(self, begin: Place, end: Place) -> bool:
-        """Return whether an interval contains the key, following a single path."""
+    def _contains_key(self, key: bytes) -> bool:
+        """Return whether a permission contains `key`, by the textbook's interval search.
+
+        The search follows one path from the root: left if any interval there ends after the key,
+        and otherwise right. With an inverted permission in the tree it can miss, as stock's does.
+        """
+        begin, end = _place(key), _place(key + b"\0")
         node = self._root
-        while node is not None and not node.meets(begin, end):
-            before, behind = node.below
-            node = before if before is not None and before.end_max > begin else behind
+        while node is not None and not node.intersects(begin, end):
+            left, right = node.children
+            node = left if left is not None and left.end_max > begin else right
         return node is not None
 
-    def _met(self, begin: Place, end: Place) -> Iterator[_Node]:
+    def _intersecting(self, begin: Place, end: Place) -> Iterator[_Node]:
         """Yield the intervals that intersect a range, in order."""
         waiting: list[tuple[_Node | None, bool]] = [(self._root, False)]
         while waiting:
@@ -97,22 +103,22 @@ class PermissionTree:
                 continue
             if is_next:
                 yield node
-            elif node.meets(begin, end):
-                waiting += [(node.below[1], False), (node, True), (node.below[0], False)]
+            elif node.intersects(begin, end):
+                waiting += [(node.children[1], False), (node, True), (node.children[0], False)]
             elif begin < node.begin and end <= node.begin:
-                waiting.append((node.below[0], False))
+                waiting.append((node.children[0], False))
             elif node.begin < end and (node.begin >= begin or node.end_max > begin):
-                waiting += [(node.below[1], False), (node.below[0], False)]
+                waiting += [(node.children[1], False), (node.children[0], False)]
 
     def _add(self, begin: Place, end: Place) -> None:
         parent, node = None, self._root
         while node is not None:
-            parent, node = node, node.below[begin >= node.begin]
+            parent, node = node, node.children[begin >= node.begin]
         added = _Node(begin, end, parent)
         if parent is None:
             self._root = added
         else:
-            parent.below[begin >= parent.begin] = added
+            parent.children[begin >= parent.begin] = added
         self._balance(added)
 
     def _balance(self, node: _Node) -> None:
@@ -120,33 +126,33 @@ class PermissionTree:
         while (parent := node.parent) is not None and parent.is_red:
             top = parent.parent
             assert top is not None  # the root is black
-            side = int(top.below[1] is parent)
-            other = top.below[1 - side]
+            side = int(top.children[1] is parent)
+            other = top.children[1 - side]
             if other is not None and other.is_red:
                 parent.is_red = other.is_red = False
                 top.is_red = True
                 node = top
                 continue
-            if parent.below[1 - side] is node:
-                self._turn(parent, side)
+            if parent.children[1 - side] is node:
+                self._rotate(parent, side)
                 node, parent = parent, node
             parent.is_red, top.is_red = False, True
-            self._turn(top, 1 - side)
+            self._rotate(top, 1 - side)
         assert self._root is not None
         self._root.is_red = False
 
-    def _turn(self, node: _Node, side: int) -> None:
+    def _rotate(self, node: _Node, side: int) -> None:
         """Rotate `node` down to `side`."""
-        parent, rises = node.parent, node.below[1 - side]
+        parent, rises = node.parent, node.children[1 - side]
         assert rises is not None
-        moves = node.below[1 - side] = rises.below[side]
+        moves = node.children[1 - side] = rises.children[side]
         if moves is not None:
             moves.parent = node
-        rises.below[side], rises.parent, node.parent = node, parent, rises
+        rises.children[side], rises.parent, node.parent = node, parent, rises
         if parent is None:
             self._root = rises
         else:
-            parent.below[parent.below[1] is node] = rises
+            parent.children[parent.children[1] is node] = rises
 
 
 def _place(key: bytes) -> Place:

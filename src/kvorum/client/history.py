@@ -5,7 +5,7 @@ from __future__ import annotations
 from kvorum.proto.rpc_pb2 import ResponseHeader
 
 
-class History:
+class KnownHistory:
     """The cluster's ID, and the highest revision and Raft term that it is known to have reached.
 
     A header without a cluster ID was made up by a gRPC proxy, and says nothing.

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Self
 
 from kvorum.aliases import Alias
 from kvorum.client.background import LoopEvent
-from kvorum.client.history import History
+from kvorum.client.history import KnownHistory
 from kvorum.errors import (
     Code,
     CompactedError,
@@ -78,7 +78,7 @@ class Watcher:
         self._error: WireError | None = None
         self.closed = False
         self.next_revision = request.start_revision
-        self.history = History()
+        self.history = KnownHistory()
         self.on_resumed: Callable[[], None] | None = None
         """Called when the watch has been created again, before any further response."""
         self.overlap = 0

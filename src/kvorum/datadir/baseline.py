@@ -1,6 +1,6 @@
 """Verifies the result of an offline operation against the state before it.
 
-A `Baseline` is read from the source first. Each data directory that the operation writes is then
+A baseline is read from the source first. Each data directory that the operation writes is then
 read back, and must have that baseline apart from the intended change.
 
 The hashes cover rows as they are stored, which are the same in LMDB and bbolt. Unlike HashKV they
@@ -37,7 +37,7 @@ from kvorum.storage.files import DatabaseFile, Row
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Baseline:
+class DatabaseBaseline:
     """What clients can observe of a database, apart from the membership."""
 
     revision: int
@@ -50,7 +50,7 @@ class Baseline:
     alarm_hash: str
 
     @classmethod
-    def read(cls, database: DatabaseFile, hash_until: int | None = None) -> Baseline:
+    def read(cls, database: DatabaseFile, hash_until: int | None = None) -> DatabaseBaseline:
         """Read a database in one pass. `key_hash` ends at the revision `hash_until`, if given.
 
         Raises:
@@ -79,11 +79,11 @@ class Baseline:
             alarm_hash=hash_of(ALARM),
         )
 
-    def bumped_to(self, revision: int) -> Baseline:
+    def bumped_to(self, revision: int) -> DatabaseBaseline:
         """Return the baseline after `--bump-revision` and `--mark-compacted`."""
         return replace(self, revision=revision, compact_revision=revision)
 
-    def advanced_to(self, later: Baseline) -> Baseline:
+    def advanced_to(self, later: DatabaseBaseline) -> DatabaseBaseline:
         """Return the baseline with the changes that further Raft entries may have led to `later`.
 
         Entries lower no revision, and alter no existing one. So `later` must have been read with
@@ -121,13 +121,15 @@ class Identity:
         )
 
 
-def read_baseline(path: Path, hash_until: int | None = None) -> Baseline:
+def read_baseline(path: Path, hash_until: int | None = None) -> DatabaseBaseline:
     """Return the baseline of a database file."""
     with open_input(path) as database:
-        return Baseline.read(database, hash_until)
+        return DatabaseBaseline.read(database, hash_until)
 
 
-def differences(expected: Baseline | Identity, found: Baseline | Identity) -> list[str]:
+def differences(
+    expected: DatabaseBaseline | Identity, found: DatabaseBaseline | Identity
+) -> list[str]:
     """Describe each field that differs."""
     values = asdict(found)
     return [
@@ -138,7 +140,7 @@ def differences(expected: Baseline | Identity, found: Baseline | Identity) -> li
 
 
 def verify_result(
-    data_dir: Path, wal_dir: Path, baseline: Baseline, identity: Identity
+    data_dir: Path, wal_dir: Path, baseline: DatabaseBaseline, identity: Identity
 ) -> list[str]:
     """Read a data directory back, and return what is corrupt or not as expected.
 
@@ -151,7 +153,7 @@ def verify_result(
         ids = summarize_wal(wal_dir).metadata
         members = (Member.decode(row[1]) for rows in database.rows(MEMBERS.name) for row in rows)
         found = Identity.of(ids.ClusterID, ids.NodeID, members, database.kind)
-        return differences(baseline, Baseline.read(database)) + differences(identity, found)
+        return differences(baseline, DatabaseBaseline.read(database)) + differences(identity, found)
 
 
 def _hash(batches: Iterable[list[Row]]) -> str:

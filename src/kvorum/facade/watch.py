@@ -11,7 +11,7 @@ from kvorum.client import Watcher
 from kvorum.client.background import result_of, spawn, stop
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.history import History
+from kvorum.client.history import KnownHistory
 from kvorum.client.pages import read_range
 from kvorum.errors import CompactedError, NoLeaderError
 from kvorum.facade.listing import Listing
@@ -54,7 +54,7 @@ class AsyncWatch(Resource, Generic[T]):
         self._delivery: asyncio.Task[None] | None = None
         self._error: Exception | None = None
         """What has ended the delivery to the callback, or the conversion of events."""
-        self._history = History()
+        self._history = KnownHistory()
         self._retry: Deadline | None = None
 
     def __aiter__(self) -> Self:
@@ -120,7 +120,7 @@ class AsyncWatch(Resource, Generic[T]):
     async def _list(self, timeout_s: Timeout) -> tuple[list[Event[T]], int]:
         """Return what has changed since the last event, and the revision to watch from."""
         kvs, header = await read_range(self._context.client, *self._keys, timeout_s=timeout_s)
-        self._history = History()  # the old one may be that of a cluster before its restore
+        self._history = KnownHistory()  # the old one may be that of a cluster before its restore
         self._history.add(header)
         return self._started(self._listing).replace(kvs, header.revision), header.revision + 1
 

@@ -85,27 +85,19 @@ def range_bound(range_end: bytes) -> bytes | None:
 # Range.
 
 
-def apply_range(store: Store, request: RangeRequest, head: bytes = b"") -> bytes:
-    """Read a range at the current revision, or at an uncompacted older one.
-
-    Args:
-        store: the MVCC store.
-        request: the range.
-        head: the response header, passed in so that a large response is joined only once.
-
-    Raises:
-        FutureRevisionError, CompactedError
-    """
-    return range_at(store, request, store.revision, head)
-
-
 def range_inline(store: Store, request: RangeRequest, head: bytes) -> bytes | None:
     """Read a range inline, or return None if it would block the event loop."""
     return _range(store, request, store.revision, head, inline=True)
 
 
 def range_at(store: Store, request: RangeRequest, newest: int, head: bytes = b"") -> bytes:
-    """Read a range with `newest` as the current revision, so that a txn sees its own writes."""
+    """Read a range with `newest` as the current revision, so that a txn sees its own writes.
+
+    `head` is the response header, passed in so that a large response is joined only once.
+
+    Raises:
+        FutureRevisionError, CompactedError
+    """
     response = _range(store, request, newest, head, inline=False)
     assert response is not None
     return response

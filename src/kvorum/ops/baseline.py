@@ -21,7 +21,7 @@ HASH_S_MAX: Final = 600.0
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Baseline:
+class ClusterBaseline:
     """A state that all compared members had."""
 
     cluster_id: int
@@ -42,11 +42,11 @@ class Baseline:
 
 async def take_baseline(
     client: Client, view: ClusterView, members: Sequence[MemberView], same: Comparison
-) -> Baseline:
+) -> ClusterBaseline:
     """Return the state in which a comparison has found `members`. Raises WireError."""
     statuses = [await client.maintenance.status(member.endpoint) for member in members]
     source = min(members, key=lambda member: member.id == view.leader_id)
-    return Baseline(
+    return ClusterBaseline(
         cluster_id=view.id,
         member_ids=frozenset(member.id for member in view.members),
         revision=same.revision,
@@ -63,7 +63,11 @@ async def take_baseline(
 
 
 async def check_continuity(
-    client: Client, view: ClusterView, member: MemberView, before: Baseline, now: Baseline
+    client: Client,
+    view: ClusterView,
+    member: MemberView,
+    before: ClusterBaseline,
+    now: ClusterBaseline,
 ) -> Verdict:
     """Return whether `now`, the state of `member`, continues `before`. Raises WireError."""
     keys = await _compare_keys(client, view, member, before, now)
@@ -71,7 +75,7 @@ async def check_continuity(
     return Verdict.diverged("; ".join(losses)) if losses else keys
 
 
-def _regressions(before: Baseline, now: Baseline) -> list[str]:
+def _regressions(before: ClusterBaseline, now: ClusterBaseline) -> list[str]:
     found = []
     if now.cluster_id != before.cluster_id:
         found.append(f"the cluster ID changed from {before.cluster_id:x} to {now.cluster_id:x}")
@@ -95,7 +99,11 @@ def _regressions(before: Baseline, now: Baseline) -> list[str]:
 
 
 async def _compare_keys(
-    client: Client, view: ClusterView, member: MemberView, before: Baseline, now: Baseline
+    client: Client,
+    view: ClusterView,
+    member: MemberView,
+    before: ClusterBaseline,
+    now: ClusterBaseline,
 ) -> Verdict:
     # If the revision went back, the keys of today show what is missing.
     revision = min(before.revision, now.revision)

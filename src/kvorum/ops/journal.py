@@ -15,11 +15,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.durable import replace_file
-from kvorum.ops.baseline import Baseline
+from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.key_digest import KeyDigest
-from kvorum.ops.state import state_dir
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import parse_version
 
@@ -29,7 +28,7 @@ _PREFIX: Final = "kvorum-journal-"
 
 
 @dataclass(kw_only=True)
-class Entry:
+class RestartEntry:
     """A member that is being restarted."""
 
     id: int
@@ -50,8 +49,8 @@ class Journal:
     """None if there is no place for it."""
     cluster_id: int = 0
     endpoints: list[str] = field(default_factory=list)
-    baseline: Baseline | None = None
-    entries: list[Entry] = field(default_factory=list)
+    baseline: ClusterBaseline | None = None
+    entries: list[RestartEntry] = field(default_factory=list)
     backup: str = ""
     """The path of the snapshot that the run has saved."""
     loss: str = ""
@@ -87,7 +86,7 @@ class Journal:
                 path.unlink(missing_ok=True)
 
     def record(
-        self, view: ClusterView, baseline: Baseline | None, endpoints: Sequence[str]
+        self, view: ClusterView, baseline: ClusterBaseline | None, endpoints: Sequence[str]
     ) -> None:
         """Save the state before a step."""
         self.cluster_id, self.baseline = view.id, baseline
@@ -115,6 +114,19 @@ class Journal:
         self.baseline, self.entries, self.loss = None, [], ""
         if self.path is not None:
             self.path.unlink(missing_ok=True)
+
+
+def state_dir(name: str) -> Path:
+    """Create and return a per-user directory, in which a command keeps what a later run needs.
+
+    Raises:
+        OSError: it cannot be created.
+        RuntimeError: the user has no home directory.
+    """
+    state = os.environ.get("XDG_STATE_HOME") or Path.home() / ".local" / "state"
+    path = Path(state) / "kvorum" / name
+    path.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return path
 
 
 def open_journal(
@@ -177,18 +189,18 @@ def _read(path: Path) -> Journal:
         raise RefusedError(reason, "check the cluster with `kvorum doctor`; delete it") from None
 
 
-def _baseline(document: dict[str, Any]) -> Baseline:
+def _baseline(document: dict[str, Any]) -> ClusterBaseline:
     fields = {name: document[name] for name in document.keys() - {"method", "compact_revision"}}
     if keys := document.get("keys"):
         blocks = tuple((bytes.fromhex(key), crc) for key, crc in keys["blocks"])
         fields["keys"] = KeyDigest(keys["block_keys"], blocks)
     fields["member_ids"] = frozenset(document["member_ids"])
-    return Baseline(**fields)
+    return ClusterBaseline(**fields)
 
 
-def _entry(document: dict[str, Any]) -> Entry:
+def _entry(document: dict[str, Any]) -> RestartEntry:
     fields = {name: document[name] for name in ("id", "label", "swap", "is_restarting")}
-    return Entry(**fields, old=_target(document["old"]), new=_target(document["new"]))
+    return RestartEntry(**fields, old=_target(document["old"]), new=_target(document["new"]))
 
 
 def _plain(value: bytes | frozenset[int]) -> object:

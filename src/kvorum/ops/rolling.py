@@ -17,7 +17,7 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.baseline import HASH_S_MAX, Baseline, check_continuity, take_baseline
+from kvorum.ops.baseline import HASH_S_MAX, ClusterBaseline, check_continuity, take_baseline
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.comparison import ATTEMPTS, compare_members
@@ -51,7 +51,7 @@ class RollingOperation:
     problems_of: Callable[[ClusterView], list[str]]
     witnesses_of: Callable[[ClusterView], Sequence[MemberView]] = lambda view: view.voters
     leaving: Set[int] = frozenset()
-    _baseline: Baseline | None = field(default=None, init=False)
+    _baseline: ClusterBaseline | None = field(default=None, init=False)
     _is_verifying: bool = field(default=True, init=False)
 
     async def begin(self, view: ClusterView, *, needs_keys: bool = False) -> None:
@@ -134,7 +134,7 @@ class RollingOperation:
         journal.delete()
         return view
 
-    async def _verify(self, view: ClusterView, before: Baseline | None) -> Verdict:
+    async def _verify(self, view: ClusterView, before: ClusterBaseline | None) -> Verdict:
         """Take a new baseline, and return whether it continues `before`.
 
         Raises:

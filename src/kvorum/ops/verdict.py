@@ -8,7 +8,7 @@ from enum import Enum
 from typing import Final
 
 
-class Outcome(Enum):
+class VerdictKind(Enum):
     """What a comparison has shown. Callers must take `UNKNOWN` for neither of the others."""
 
     SAME = "same"
@@ -20,27 +20,27 @@ class Outcome(Enum):
 class Verdict:
     """An outcome, with what differs or why that is unknown."""
 
-    outcome: Outcome
+    outcome: VerdictKind
     reason: str = ""
 
     @classmethod
     def diverged(cls, reason: str) -> Verdict:
-        return cls(Outcome.DIVERGED, reason)
+        return cls(VerdictKind.DIVERGED, reason)
 
     @classmethod
     def unknown(cls, reason: str) -> Verdict:
-        return cls(Outcome.UNKNOWN, reason)
+        return cls(VerdictKind.UNKNOWN, reason)
 
     @property
     def is_same(self) -> bool:
-        return self.outcome is Outcome.SAME
+        return self.outcome is VerdictKind.SAME
 
     @property
     def is_diverged(self) -> bool:
-        return self.outcome is Outcome.DIVERGED
+        return self.outcome is VerdictKind.DIVERGED
 
 
-SAME: Final = Verdict(Outcome.SAME)
+SAME: Final = Verdict(VerdictKind.SAME)
 
 Item = tuple[bytes, object]
 """The name of a key, lease, user or role, and what is stored under it."""

@@ -135,7 +135,7 @@ def client_services(
         tracer=tracer,
         guard=LearnerGuard(server.is_learner, config.version),
     )
-    app.plain = FAST_PARSERS
+    app.fast_parsers = FAST_PARSERS
     metrics.user_of = app.user_of
     app.on_finish.append(stop)
     if callers is not None:

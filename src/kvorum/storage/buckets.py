@@ -87,11 +87,6 @@ _I64 = struct.Struct(">q")
 _U64 = struct.Struct(">Q")
 
 
-def revision_key(main: int, sub: int) -> bytes:
-    """Encode a revision as a key of the bucket `key`."""
-    return _REVISION.pack(main, b"_", sub)
-
-
 def parse_revision_key(key: bytes) -> tuple[int, int, bool]:
     """Decode a key of the bucket `key` into `(main, sub, is_tombstone)`.
 

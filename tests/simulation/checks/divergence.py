@@ -8,13 +8,13 @@ from typing import Any
 
 from kvorum.auth.store import AuthStore
 from kvorum.mvcc.compares import all_hold
-from kvorum.mvcc.requests import apply_range
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.lease_pb2 import Lease
 from kvorum.server.apply.state import State
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import ALARM, KEY, LEASE, META, STORAGE_VERSION
+from tests.rows import apply_range
 from tests.simulation.model.model import Model, Summary
 from tests.simulation.model.model_auth import READ, WRITE, Auth
 from tests.simulation.model.model_keys import COMPARE_TARGETS, FROM_KEY, Keys, holds, read

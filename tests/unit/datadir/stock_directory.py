@@ -33,9 +33,9 @@ from kvorum.storage.buckets import (
     TERM,
     Bucket,
     encode_u64,
-    revision_key,
 )
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot
+from tests.rows import revision_key
 
 CLUSTER_ID = 0xC1
 OWN = Member(id=0xA1, peer_urls=("http://127.0.0.1:2380",), name="m1")

@@ -7,7 +7,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from kvorum.datadir.baseline import Baseline, differences
+from kvorum.datadir.baseline import DatabaseBaseline, differences
 from kvorum.mvcc.revision import row_key
 from kvorum.storage.buckets import encode_u64
 from kvorum.storage.files import Row
@@ -45,8 +45,8 @@ class Database:
         else:
             rows[key] = rows[key][:-1] + bytes([rows[key][-1] ^ 1])
 
-    def baseline(self: Any, hash_until: int | None = None) -> Baseline:
-        return Baseline.read(self, hash_until)
+    def baseline(self: Any, hash_until: int | None = None) -> DatabaseBaseline:
+        return DatabaseBaseline.read(self, hash_until)
 
     def rows(self, bucket: bytes) -> Iterator[list[Row]]:
         rows, size = sorted(self.buckets[bucket].items()), self.random.randint(1, 9)

@@ -30,6 +30,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
+from tests.rows import apply_range
 from tests.unit.mvcc.leases import LeaseBook
 
 
@@ -65,7 +66,7 @@ class Client:
 
     def range(self, key: bytes, range_end: bytes = b"", **options: Any) -> RangeResponse:
         request = RangeRequest(key=key, range_end=range_end, **options)
-        return RangeResponse.FromString(requests.apply_range(self.store, request))
+        return RangeResponse.FromString(apply_range(self.store, request))
 
     def keys(self, key: bytes, range_end: bytes = b"", **options: Any) -> list[bytes]:
         return [kv.key for kv in self.range(key, range_end, **options).kvs]

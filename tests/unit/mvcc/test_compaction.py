@@ -14,9 +14,8 @@ from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
     META,
     SCHEDULED_COMPACT_REV,
-    revision_key,
 )
-from tests.rows import tombstone_key
+from tests.rows import revision_key, tombstone_key
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_index import check_invariants

@@ -13,9 +13,10 @@ from hypothesis import strategies as st
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.mvcc import long_reads
 from kvorum.mvcc.long_reads import Steps, long_range, long_txn, txn_inline
-from kvorum.mvcc.requests import apply_range, range_inline
+from kvorum.mvcc.requests import range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
+from tests.rows import apply_range
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
 
 ALL = {"key": b"\0", "range_end": b"\0"}

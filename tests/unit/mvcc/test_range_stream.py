@@ -11,8 +11,9 @@ from hypothesis import strategies as st
 
 from kvorum.errors import CompactedError, EmptyKeyError, FutureRevisionError, StatusError
 from kvorum.mvcc.range_stream import KEYS_MAX, RangeChunks, check_range_stream
-from kvorum.mvcc.requests import KEYS_AT_ONCE_MAX, apply_range
+from kvorum.mvcc.requests import KEYS_AT_ONCE_MAX
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
+from tests.rows import apply_range
 from tests.unit.mvcc.stores import Client, open_client
 
 ALL = {"key": b"\0", "range_end": b"\0"}

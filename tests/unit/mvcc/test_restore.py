@@ -13,10 +13,9 @@ from kvorum.storage.buckets import (
     KEY,
     META,
     SCHEDULED_COMPACT_REV,
-    revision_key,
 )
 from kvorum.storage.lmdb_file import LmdbFile
-from tests.rows import tombstone_key
+from tests.rows import revision_key, tombstone_key
 from tests.seeds import SEED
 from tests.unit.mvcc.stores import Client
 

@@ -14,8 +14,7 @@ from kvorum.mvcc.revision import (
     row_key,
     tombstone_rows,
 )
-from kvorum.storage.buckets import revision_key
-from tests.rows import tombstone_key
+from tests.rows import revision_key, tombstone_key
 
 MAINS = st.integers(0, (1 << 63) - 2)
 SUBS = st.integers(0, (1 << 63) - 1)

@@ -21,7 +21,8 @@ from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.version_compat import V3_3, V3_6, Rules
 from kvorum.storage import Backend
-from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV, revision_key
+from kvorum.storage.buckets import KEY, MARKS, META, SCHEDULED_COMPACT_REV
+from tests.rows import revision_key
 from tests.seeds import SEED, seeds
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.model import Model

@@ -6,7 +6,8 @@ from kvorum.errors import CompactedError, CorruptionError, FutureRevisionError
 from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.mvcc.store import Store
 from kvorum.proto.kv_pb2 import KeyValue
-from kvorum.storage.buckets import KEY, revision_key
+from kvorum.storage.buckets import KEY
+from tests.rows import revision_key
 from tests.unit.mvcc.stores import Client
 
 

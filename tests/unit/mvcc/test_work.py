@@ -12,10 +12,11 @@ from kvorum.mvcc import key_count_log
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.long_reads import long_txn, txn_inline
 from kvorum.mvcc.range_stream import RangeChunks
-from kvorum.mvcc.requests import apply_range, range_inline
+from kvorum.mvcc.requests import range_inline
 from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 from kvorum.storage import Backend
+from tests.rows import apply_range
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
 

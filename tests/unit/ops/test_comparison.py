@@ -14,7 +14,7 @@ from kvorum.ops.baseline import check_continuity, take_baseline
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.comparison import compare_members
 from kvorum.ops.http_probes import probe_member
-from kvorum.ops.verdict import SAME, Outcome
+from kvorum.ops.verdict import SAME, VerdictKind
 from tests.cluster import start_cluster, start_member
 from tests.seeds import seeds
 
@@ -73,7 +73,7 @@ async def test_each_kind_of_difference_is_named_and_its_repair_is_seen(twins, mo
             for index, client in enumerate(clients):
                 await change(client, index == victim)
             comparison = await compare(clients[0], view)
-            assert comparison.verdict.outcome is Outcome.DIVERGED
+            assert comparison.verdict.outcome is VerdictKind.DIVERGED
             assert list(comparison.outliers) == [victim + 1]
             assert name in comparison.verdict.reason
             await on_all(remove_all_but_the_keys)
@@ -133,12 +133,12 @@ async def test_changed_value_of_an_idle_compacted_member_is_named():
             cluster.restart(0)
             view, now = await baseline_of(client)
             verdict = await check_continuity(client, view, view.members[0], before, now)
-            assert (verdict.outcome, "'balance'" in verdict.reason) == (Outcome.DIVERGED, True)
+            assert (verdict.outcome, "'balance'" in verdict.reason) == (VerdictKind.DIVERGED, True)
 
             await client.kv.compact((await client.kv.put(b"other", b"")).header.revision)
             view, now = await baseline_of(client)
             verdict = await check_continuity(client, view, view.members[0], before, now)
-            assert verdict.outcome is Outcome.UNKNOWN
+            assert verdict.outcome is VerdictKind.UNKNOWN
 
 
 async def test_request_for_one_member_is_not_sent_to_another():

@@ -2,16 +2,16 @@
 
 import pytest
 
-from kvorum.ops.baseline import Baseline
+from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.journal import Entry, open_journal
+from kvorum.ops.journal import RestartEntry, open_journal
 from kvorum.ops.key_digest import KeyDigest
 from kvorum.ops.upgrade.swaps import file_swap, resume_swap
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import Version
 
 URL = "http://10.0.0.1:2379"
-BASELINE = Baseline(
+BASELINE = ClusterBaseline(
     cluster_id=2**64 - 1,
     member_ids=frozenset({1, 2**63}),
     revision=9,
@@ -29,7 +29,7 @@ def journal(tmp_path, monkeypatch):
     journal = open_journal("", BASELINE.cluster_id, [URL], tmp_path)
     journal.cluster_id, journal.baseline, journal.endpoints = BASELINE.cluster_id, BASELINE, [URL]
     old, new = Target(Version(3, 5), "etcd"), Target(Version(3, 5), "kvorum")
-    journal.entries = [Entry(id=1, label="m", old=old, new=new, swap={"a": "\udcff"})]
+    journal.entries = [RestartEntry(id=1, label="m", old=old, new=new, swap={"a": "\udcff"})]
     journal.save()
     return journal
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.datadir.baseline import Baseline, Identity, verify_result
+from kvorum.datadir.baseline import DatabaseBaseline, Identity, verify_result
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import check_options
 from kvorum.ops.errors import OperationError
@@ -25,14 +25,14 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture(scope="module")
-def baseline(snapshot: Path) -> Baseline:
+def baseline(snapshot: Path) -> DatabaseBaseline:
     with open_input(snapshot) as database:
-        return Baseline.read(database)
+        return DatabaseBaseline.read(database)
 
 
 @pytest.mark.parametrize("wal", [None, pytest.param("wal", marks=pytest.mark.extended)])
 def test_restore_for_stock_into_empty_directory_keeps_that_directory(
-    wal: str | None, snapshot: Path, baseline: Baseline, tmp_path: Path
+    wal: str | None, snapshot: Path, baseline: DatabaseBaseline, tmp_path: Path
 ) -> None:
     data_dir = tmp_path / "volume"
     wal_dir = data_dir / (wal or "member/wal")
@@ -53,14 +53,14 @@ def test_restore_for_stock_into_empty_directory_keeps_that_directory(
 
 @pytest.mark.parametrize("stock", [None, pytest.param(STOCK, marks=pytest.mark.extended)])
 def test_restore_with_failed_verification_creates_nothing(
-    stock: Version | None, snapshot: Path, baseline: Baseline, tmp_path: Path
+    stock: Version | None, snapshot: Path, baseline: DatabaseBaseline, tmp_path: Path
 ) -> None:
     with pytest.raises(OperationError, match=r"not created.*auth revision: expected 4, found 3"):
         create_data_dir(options(snapshot, tmp_path), stock, replace(baseline, auth_revision=4))
     assert names_below(tmp_path) == []
 
 
-def test_derived_token_with_other_source_or_data_differs(baseline: Baseline) -> None:
+def test_derived_token_with_other_source_or_data_differs(baseline: DatabaseBaseline) -> None:
     others = [
         replace(baseline, **{name: value * 2 or 1}) for name, value in asdict(baseline).items()
     ]

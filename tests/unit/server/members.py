@@ -15,13 +15,13 @@ from kvorum.clock import unix_ms
 from kvorum.cluster.bootstrap import Bootstrap, bootstrap
 from kvorum.cluster.member import Member
 from kvorum.logs.logger import NO_LOG
-from kvorum.mvcc.requests import apply_range
 from kvorum.proto.fast_path import parse_fast_put
 from kvorum.proto.raftpb import Entry, Message, MessageType
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
 from kvorum.server.options import ServerOptions
 from kvorum.server.server import EtcdServer
+from tests.rows import apply_range
 from tests.waiting import in_time
 
 DEADLINE_S = 60.0

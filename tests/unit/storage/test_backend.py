@@ -27,8 +27,8 @@ from kvorum.storage.buckets import (
     decode_u64,
     encode_u64,
     lease_key,
-    revision_key,
 )
+from tests.rows import revision_key
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0

@@ -13,8 +13,9 @@ import pytest
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
-from kvorum.storage.buckets import BUCKETS, KEY, revision_key
+from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
+from tests.rows import revision_key
 
 DEADLINE_S = 60.0
 

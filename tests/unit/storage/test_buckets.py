@@ -5,8 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.errors import DecodeError
+from kvorum.mvcc.revision import row_key
 from kvorum.storage import buckets
-from tests.rows import tombstone_key
+from tests.rows import revision_key, tombstone_key
 
 i64 = st.integers(-(2**63), 2**63 - 1)
 revisions = st.integers(0, 2**63 - 1)
@@ -28,23 +29,23 @@ def test_buckets_match_etcd() -> None:
 
 
 def test_revision_keys_match_etcd() -> None:
-    assert buckets.revision_key(2, 0).hex() == "0000000000000002" + "5f" + "0000000000000000"
+    assert row_key(2, 0).hex() == "0000000000000002" + "5f" + "0000000000000000"
     assert tombstone_key(258, 1).hex() == "0000000000000102" + "5f" + "0000000000000001" + "74"
 
 
 @given(revisions, revisions)
 def test_revision_key_round_trips(main: int, sub: int) -> None:
-    assert buckets.parse_revision_key(buckets.revision_key(main, sub)) == (main, sub, False)
+    assert buckets.parse_revision_key(revision_key(main, sub)) == (main, sub, False)
     assert buckets.parse_revision_key(tombstone_key(main, sub)) == (main, sub, True)
 
 
 @given(st.tuples(revisions, revisions), st.tuples(revisions, revisions))
 def test_revision_keys_sort_by_revision(one: tuple[int, int], other: tuple[int, int]) -> None:
-    assert (buckets.revision_key(*one) < buckets.revision_key(*other)) == (one < other)
+    assert (row_key(*one) < row_key(*other)) == (one < other)
 
 
 @pytest.mark.parametrize(
-    "key", [b"", b"0" * 16, b"0" * 17, b"0" * 18, buckets.revision_key(1, 1) + b"x", b"0" * 19]
+    "key", [b"", b"0" * 16, b"0" * 17, b"0" * 18, revision_key(1, 1) + b"x", b"0" * 19]
 )
 def test_invalid_revision_key_is_rejected(key: bytes) -> None:
     with pytest.raises(DecodeError, match="is not a revision"):

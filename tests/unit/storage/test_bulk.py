@@ -11,11 +11,12 @@ import pytest
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile, BoltLayout
-from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, META, encode_u64, revision_key
+from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, META, encode_u64
 from kvorum.storage.bulk import BulkWriter, copy_database
 from kvorum.storage.environment import Row
 from kvorum.storage.files import open_database
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.rows import revision_key
 
 
 def some_rows(count: int, size: int) -> list[Row]:

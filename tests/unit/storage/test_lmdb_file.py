@@ -26,11 +26,11 @@ from kvorum.storage.buckets import (
     MEMBERS,
     META,
     encode_u64,
-    revision_key,
 )
 from kvorum.storage.environment import Row
 from kvorum.storage.files import DatabaseFile, open_database
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.rows import revision_key
 from tests.seeds import SEED
 
 PAGE_BYTES = 4096

@@ -11,9 +11,10 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH_ROLES, KEY, MARKS, revision_key
+from kvorum.storage.buckets import AUTH_ROLES, KEY, MARKS
 from kvorum.storage.environment import LONG_KEYS_TABLE, long_row
 from kvorum.storage.files import open_database
+from tests.rows import revision_key
 from tests.servers import server_environment
 
 PRELUDE = """
@@ -66,7 +67,7 @@ def test_format_ignores_the_default_engine_of_py_lmdb(path: Path, fsync: bool) -
 
 
 @needs_two_engines
-def test_format_3_is_named_by_tools_and_converted_by_a_start(path: Path) -> None:
+def test_lmdb_format_3_is_rejected_offline_and_converted_at_startup(path: Path) -> None:
     revisions = [(revision_key(n, 0), b"%d" % n * 500) for n in range(1, 500)]
     long_name = b"r" * 600
     tables = {

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META, revision_key
+from kvorum.storage.buckets import AUTH_USERS, BUCKETS, KEY, LEASE, META
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
+from tests.rows import revision_key
 from tests.seeds import SEED
 from tests.waiting import wait_until
 

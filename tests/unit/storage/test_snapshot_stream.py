@@ -9,9 +9,10 @@ import pytest
 
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
-from kvorum.storage.buckets import BUCKETS, KEY, revision_key
+from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import TRAILER_BYTES, SnapshotStream
+from tests.rows import revision_key
 
 
 @pytest.fixture

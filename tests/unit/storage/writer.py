@@ -10,8 +10,9 @@ import itertools
 import sys
 from pathlib import Path
 
+from kvorum.mvcc.revision import row_key
 from kvorum.storage import Backend
-from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64, revision_key
+from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, decode_u64, encode_u64
 
 ROWS_A_COMMIT = 400
 DELETE_BEHIND = 150
@@ -32,9 +33,9 @@ def main(path: Path) -> None:
         backend.before_commit = put_index
         print("ready", flush=True)
         for n in itertools.count(done + 1):
-            backend.put(KEY, revision_key(n, 0), value_of(n))
+            backend.put(KEY, row_key(n, 0), value_of(n))
             if n > DELETE_BEHIND and n % 3 == 0:
-                backend.delete(KEY, revision_key(n - DELETE_BEHIND, 0))
+                backend.delete(KEY, row_key(n - DELETE_BEHIND, 0))
             done = n
             backend.maybe_commit_nowait()
             if n % ROWS_A_COMMIT == 0:

@@ -23,7 +23,7 @@ import pytest
 from cryptography import x509
 from OpenSSL import SSL
 
-from kvorum.client.calls.tls import ClientTls, TlsOptions, load_context
+from kvorum.client.calls.tls import ClientTls, TlsOptions
 from kvorum.config.config import Config
 from kvorum.embed.discovery_v2 import V2Discovery
 from kvorum.embed.resources import find_start_error
@@ -298,7 +298,7 @@ def system_ca(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> TlsInfo:
 async def test_ca_in_a_system_directory_is_trusted(system_ca: TlsInfo) -> None:
     async with connected(system_ca, system_ca) as ask:
         assert await ask(b"") == b"member\n"
-    assert len(load_context(TlsOptions()).get_ca_certs()) == 1
+    assert len(ClientTls(TlsOptions(), verify=True).context.get_ca_certs()) == 1
 
 
 async def test_discovery_over_https_uses_the_system_cas(
@@ -345,7 +345,8 @@ def test_pem_forms_are_read_from_pipes_by_members_and_clients(count: int) -> Non
         ]
         options = TlsOptions(ca_file=ca, cert_file=cert, key_file=key)
         ClientTls(options, verify=True)
-        assert load_context(options).get_ca_certs(binary_form=True) == case.trusted
+        context = ClientTls(options, verify=True).context  # the pipes are empty by now
+        assert context.get_ca_certs(binary_form=True) == case.trusted
         for pipe in pipes:
             os.close(pipe)
 

@@ -8,7 +8,7 @@ from kvorum.cli.kvorum.table import format_table
 from kvorum.ops.backup.catalog.layout import Catalog, format_time
 from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 
 
 def catalog_text(catalog: Catalog) -> str:

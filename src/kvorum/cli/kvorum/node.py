@@ -28,7 +28,7 @@ _ADVICE: Final = re.compile(r"`(kvorum|etcdctl|etcdutl) ([^`]+)`")
 _NEEDS_FLAGS: Final = re.compile(r"etcdctl |kvorum (defrag|keys|member|upgrade)\b(?!.* --local)")
 
 
-class Node:
+class LocalNode:
     """The local machine, for `doctor` and for a command with --local."""
 
     def __init__(self, call: Context, manifest: str = "") -> None:

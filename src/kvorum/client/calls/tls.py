@@ -190,18 +190,6 @@ def _verify_as_go(verifier: Verifier, chain: Sequence[bytes], host: str) -> None
     holder.check_host(host)
 
 
-def load_context(options: TlsOptions, *, verify: bool = True) -> ssl.SSLContext:
-    """Build an `ssl.SSLContext` for HTTP/1.1. Without `verify`, it accepts any certificate.
-
-    On a socket it applies OpenSSL's rules alone; `http_connection` applies the client's.
-
-    Raises:
-        ConfigError: A file is invalid.
-    """
-    roots = _read_roots(options) if verify else None
-    return _new_context(options, roots, _read_pair(options), _check_usage if verify else None)
-
-
 def _read_roots(options: TlsOptions) -> list[bytes]:
     """Return the trusted CAs as DER, by default the system's."""
     from kvorum.tls import blocks  # noqa: PLC0415 - only TLS needs it

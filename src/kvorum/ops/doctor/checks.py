@@ -16,7 +16,7 @@ from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
 from kvorum.ops.doctor.health import HEALTH_CHECKS
 from kvorum.ops.http_probes import HttpProbe, days_until, quantile_s
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.quota import reported_quota, sizes_of
 from kvorum.ops.upgrade.preflight import check_upgrade, next_version
 from kvorum.proto.rpc_pb2 import StatusResponse

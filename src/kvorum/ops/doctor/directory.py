@@ -14,7 +14,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.doctor.health import alarm_findings
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.survivor import WAL_CHECK, Survivor, rescue_command
 from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION
 from kvorum.proto.rpc_pb2 import AlarmMember

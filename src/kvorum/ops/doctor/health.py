@@ -8,7 +8,7 @@ from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
 from kvorum.ops.members.plan import remove_command, replace_command
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.proto.alarms import alarm_name
 from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE
 

@@ -12,7 +12,7 @@ from kvorum.proto.kv_pb2 import Event, KeyValue
 
 
 @dataclass(frozen=True, slots=True)
-class History:
+class KeyHistory:
     """The most recent versions of a key, oldest first."""
 
     versions: tuple[KeyValue, ...]
@@ -23,7 +23,7 @@ class History:
     """Earlier revisions have been compacted."""
 
 
-async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -> History:
+async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -> KeyHistory:
     """Return the last `limit` versions of a key up to the revision `until` (0: the current one).
 
     Raises:
@@ -46,4 +46,4 @@ async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -
         assert event.type != Event.DELETE or event.kv.version == 0
         newest.append(event.kv)
         count += 1
-    return History(tuple(newest), count - len(newest), oldest)
+    return KeyHistory(tuple(newest), count - len(newest), oldest)

@@ -21,7 +21,7 @@ from kvorum.ops.keys.kubernetes_schema import (
     decode_object,
     to_json,
 )
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 
 ENCRYPTED: Final = b"k8s:enc:"
 LAST_APPLIED: Final = "kubectl.kubernetes.io/last-applied-configuration"

@@ -32,15 +32,15 @@ from kvorum.ops.local.member import (
     HOST,
     LocalClusterError,
     LocalMember,
+    LocalMemberRemovedError,
     NotReadyError,
-    RemovedError,
     Starting,
     wait_ready,
 )
 from kvorum.ops.local.pki import Certificates
 from kvorum.ops.members.execute import initial_cluster, remove_member, retry_member_change
 from kvorum.ops.members.plan import NewMember
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 SIZES = (1, 3, 5, 7)
@@ -192,7 +192,7 @@ class LocalCluster:
         while True:
             try:
                 wait_ready(self._children, READY_S_MAX, check)
-            except RemovedError as error:
+            except LocalMemberRemovedError as error:
                 self._children = [
                     child for child in self._children if child.member is not error.member
                 ]

@@ -32,7 +32,7 @@ class LocalClusterError(Exception):
     """An operation on a local cluster failed."""
 
 
-class RemovedError(LocalClusterError):
+class LocalMemberRemovedError(LocalClusterError):
     """A member was removed from the cluster while it was stopped."""
 
     def __init__(self, member: LocalMember) -> None:
@@ -210,7 +210,7 @@ class Starting:
         Probing the port would not do: another program might be listening there.
 
         Raises:
-            RemovedError: it was removed from the cluster.
+            LocalMemberRemovedError: it was removed from the cluster.
             LocalClusterError: the process has exited.
         """
         member = self.member
@@ -219,7 +219,7 @@ class Starting:
             # A flag error is followed by the usage text, which would fill the tail.
             lines = output.partition("\nUsage:\n")[0].splitlines()[-LOG_TAIL_LINES:]
             if any(REMOVED_TEXT in line for line in lines):
-                raise RemovedError(member)
+                raise LocalMemberRemovedError(member)
             tail = "\n".join(f"  {line[:LOG_LINE_CHARS]}" for line in lines)
             cause = f": it got signal {-code} ({signal.strsignal(-code)})" if code < 0 else ""
             log_end = f". The end of {member.log_path}:\n{tail}" if tail else ""

@@ -21,7 +21,7 @@ from enum import Enum
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 
 
 @dataclass(frozen=True)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 from kvorum.durable import replace_file
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.state import state_dir
+from kvorum.ops.journal import state_dir
 
 _UNFINISHED = ".unfinished"
 

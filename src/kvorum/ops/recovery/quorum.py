@@ -27,7 +27,7 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from kvorum.cluster.member import Member
-from kvorum.datadir.baseline import Baseline, Identity, read_baseline, verify_result
+from kvorum.datadir.baseline import DatabaseBaseline, Identity, read_baseline, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.force_new_cluster import members_after
 from kvorum.datadir.member_id import replace_member_id
@@ -57,7 +57,7 @@ _CLUSTER_ID: Final = re.compile(rb"(?i)\r\nX-Etcd-Cluster-ID: *([0-9a-f]+)")
 class Recovered:
     """The verified result of a recovery."""
 
-    baseline: Baseline
+    baseline: DatabaseBaseline
     identity: Identity
     copy: Path
     """The original directory."""
@@ -184,7 +184,7 @@ def _is_copy_of(copy: Survivor, survivor: Survivor) -> bool:
 
 def _recover(
     survivor: Survivor, original: Survivor, *, is_stock: bool
-) -> tuple[Baseline, Identity]:
+) -> tuple[DatabaseBaseline, Identity]:
     data_dir, wal_dir, last_index = survivor.data_dir, survivor.wal_dir, survivor.last_index
     apply_wal(survivor, data_dir, wal_dir)
     result = data_dir / "member" / "snap" / "db"

@@ -17,7 +17,7 @@ from typing import Final
 
 from kvorum.clock import unix_ms
 from kvorum.cluster.urls import parse_initial_cluster
-from kvorum.datadir.baseline import Baseline, Identity, verify_result
+from kvorum.datadir.baseline import DatabaseBaseline, Identity, verify_result
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.inputs import open_input
 from kvorum.datadir.restore import RestoreOptions, check_disk_space, check_options, restore
@@ -30,7 +30,7 @@ from kvorum.ops.backup.stores.errors import PART
 from kvorum.ops.backup.stores.store import DirectoryStore, put_verified
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import STOCK
-from kvorum.ops.recovery.sources import Snapshot
+from kvorum.ops.recovery.sources import SourceSnapshot
 from kvorum.proto.versions import (
     DEFAULT_SERVER_VERSION,
     NEWEST_STOCK,
@@ -81,7 +81,7 @@ class RestorePlan:
         self.lacks_shared_token = TOKEN not in self._given and not self._is_whole
         """Other members are restored by other runs, and there is no token to share."""
 
-    def create(self, snapshot: Snapshot, *, dry_run: bool) -> dict[str, str]:
+    def create(self, snapshot: SourceSnapshot, *, dry_run: bool) -> dict[str, str]:
         """Create and verify the data directories; return the new cluster's ID and token."""
         baseline, revision = snapshot.baseline, snapshot.baseline.revision
         with open_input(snapshot.path) as database:
@@ -209,7 +209,7 @@ def fresh_token() -> str:
     return f"restored-{secrets.token_hex(8)}"
 
 
-def derived_token(source_cluster_id: str, baseline: Baseline) -> str:
+def derived_token(source_cluster_id: str, baseline: DatabaseBaseline) -> str:
     """Return the token for members that are restored separately, and so cannot share a fresh one.
 
     It depends on the data, so members that were restored to different states reject each other.
@@ -218,7 +218,9 @@ def derived_token(source_cluster_id: str, baseline: Baseline) -> str:
     return f"restored-{digest.hexdigest()[:16]}"
 
 
-def create_data_dir(options: RestoreOptions, stock: Version | None, baseline: Baseline) -> None:
+def create_data_dir(
+    options: RestoreOptions, stock: Version | None, baseline: DatabaseBaseline
+) -> None:
     """Create a data directory for Kvorum or a stock version. It appears only if it has `baseline`.
 
     Raises:
@@ -254,7 +256,7 @@ def check_new_file(path: Path) -> None:
         raise ConfigError(f"{path} exists; choose another --save-snapshot, or move it away")
 
 
-def save_snapshot(snapshot: Snapshot, path: Path) -> None:
+def save_snapshot(snapshot: SourceSnapshot, path: Path) -> None:
     """Copy the snapshot atomically to its destination, which may be on another file system."""
     check_new_file(path)
     for leftover in path.parent.glob(f"{glob.escape(path.name)}.????????{PART}"):

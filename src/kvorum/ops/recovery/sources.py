@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from math import ceil
 from pathlib import Path
 
-from kvorum.datadir.baseline import Baseline, differences, read_baseline
+from kvorum.datadir.baseline import DatabaseBaseline, differences, read_baseline
 from kvorum.datadir.hashkv import compact_revision
 from kvorum.datadir.incremental import LEASE_TTL_S, PointInTimeView, revision_at, unobserved_since
 from kvorum.datadir.inputs import open_input
@@ -23,7 +23,7 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store, open_private
 from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError, ProgressCallback
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.comparison import replay_survivors
 from kvorum.ops.recovery.point_in_time import (
     RestoreTarget,
@@ -37,11 +37,11 @@ from kvorum.storage.snapshot_stream import SnapshotStream
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
+class SourceSnapshot:
     """A snapshot file of the state to restore."""
 
     path: Path
-    baseline: Baseline
+    baseline: DatabaseBaseline
     origin: str
     cluster_id: str
     """The source cluster's, in hex."""
@@ -72,7 +72,7 @@ class StoreSource:
         target = replace(self._target, lineage=self.backup.lineage)
         self._backups = choose_backups(read_catalog(self._store), target)
 
-    def snapshot(self, work_dir: Path) -> Snapshot:
+    def snapshot(self, work_dir: Path) -> SourceSnapshot:
         """Build the snapshot from the first intact backup that has the target.
 
         Raises:
@@ -87,7 +87,7 @@ class StoreSource:
                 self._report(f"{error}\ntrying another backup that has the same state")
         return self._build(self._backups[-1], work_dir)
 
-    def _build(self, backup: Backup, work_dir: Path) -> Snapshot:
+    def _build(self, backup: Backup, work_dir: Path) -> SourceSnapshot:
         path, changes = work_dir / "full.db", work_dir / "changes"
         reader = ChainReader(self._store, backup, self._unpacker)
         revision = self._revision_in(reader, changes)
@@ -108,7 +108,9 @@ class StoreSource:
         if revision != backup.revision:
             path = _at_revision(path, changes, revision, self._report)
         origin = backup.directory
-        return Snapshot(path, read_baseline(path), origin, backup.cluster_id, backup.without_quorum)
+        return SourceSnapshot(
+            path, read_baseline(path), origin, backup.cluster_id, backup.without_quorum
+        )
 
     def _revision_in(self, reader: ChainReader, changes: Path) -> int:
         """Return the target's revision. For a time, fetch the one segment that decides it."""
@@ -151,7 +153,7 @@ class DataDirSource:
     revision: int | None
     checks: Checks
 
-    def snapshot(self, work_dir: Path) -> Snapshot:
+    def snapshot(self, work_dir: Path) -> SourceSnapshot:
         survivors = read_survivors(self.data_dirs, self.wal_dirs, self.checks)
         if survivors[0].has_v2_keys():
             self.checks.report_progress("warning: the v2 keys are not restored")
@@ -165,7 +167,7 @@ class DataDirSource:
         if self.revision is not None:
             path = _at_revision(path, None, self.revision, self.checks.report_progress)
             baseline = read_baseline(path)
-        return Snapshot(path, baseline, "data directory", f"{survivors[0].cluster_id:x}")
+        return SourceSnapshot(path, baseline, "data directory", f"{survivors[0].cluster_id:x}")
 
 
 def _at_revision(

@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import runtime
-from kvorum.ops.upgrade.preflight import Finding, Unchecked
+from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.proto.versions import Version
 
 _REFERENCE: Final = re.compile(r"[\w\[][\w.:/@+\[\]-]*", re.ASCII)
@@ -53,7 +53,7 @@ def is_kvorum_image(name: str) -> bool:
 
 def check_image(
     member: str, new: NewImage, report_progress: ProgressCallback, pull_s_max: float | None
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     """Yield what is wrong with an image, and what could not be checked.
 
     Args:
@@ -64,7 +64,7 @@ def check_image(
     """
     name = new.name
     if not _REFERENCE.fullmatch(name):
-        yield Finding(member, f"{name!r} is not the name of an image", "Correct --image")
+        yield PreflightFinding(member, f"{name!r} is not the name of an image", "Correct --image")
         return
     if (tagged := version_in(name)) and (finding := _check_version(member, new, tagged)):
         yield finding
@@ -76,7 +76,7 @@ def check_image(
         return
     image = runtime.find_image(name)
     if image is None and (failure := runtime.failure()):
-        kind = Unchecked if pull_s_max is None else Finding
+        kind = Unchecked if pull_s_max is None else PreflightFinding
         remedy = "Start it, or set CONTAINER_RUNTIME_ENDPOINT or /etc/crictl.yaml"
         yield kind(member, f"the container runtime does not respond: {failure}", remedy)
         return
@@ -89,7 +89,7 @@ def check_image(
 
 def _pull(
     member: str, new: NewImage, report_progress: ProgressCallback, timeout_s: float | None
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     by_hand = f"`crictl pull {shlex.quote(new.name)}`"
     policy = ", and set the Pod's imagePullPolicy to IfNotPresent" if new.is_always_pulled else ""
     if timeout_s is None:
@@ -101,25 +101,25 @@ def _pull(
         runtime.pull_image(new.name, timeout_s)
     except OperationError as error:
         remedy = f"Correct --image; or import the image, or run {by_hand} with --creds{policy}"
-        yield Finding(member, f"the runtime cannot pull {new.name}: {error}", remedy)
+        yield PreflightFinding(member, f"the runtime cannot pull {new.name}: {error}", remedy)
         return
     if runtime.find_image(new.name) is None:
         problem = f"the runtime does not describe {new.name}, which it has pulled"
         yield Unchecked(member, problem, f"See `crictl inspecti {shlex.quote(new.name)}`")
 
 
-def _check_version(member: str, new: NewImage, tagged: Version) -> Finding | None:
+def _check_version(member: str, new: NewImage, tagged: Version) -> PreflightFinding | None:
     wanted = new.version.short
     if tagged.short == wanted:
         return None
     problem = f"{new.name} is tagged as etcd {tagged.short}, not {wanted}"
     if new.implementation == KVORUM and tagged > new.version:
         remedy = f"The Pod gets --emulated-version={wanted}, which `kubeadm upgrade` drops"
-        return Finding(member, problem, remedy, blocks=False)
-    return Finding(member, problem, f"Pass an image of {wanted} with --image")
+        return PreflightFinding(member, problem, remedy, blocks=False)
+    return PreflightFinding(member, problem, f"Pass an image of {wanted} with --image")
 
 
-def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator[Finding]:
+def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator[PreflightFinding]:
     # Kvorum gets its version from a flag, so only stock etcd depends on the image's.
     if new.implementation == STOCK and not version_in(new.name):
         if tagged := next(filter(None, map(version_in, image.names)), None):
@@ -133,13 +133,15 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
         return
     built_for, own = image.spec.get("architecture"), _ARCHITECTURES.get(platform.machine())
     if built_for and own and built_for != own:
-        yield Finding(member, f"{new.name} is built for {built_for}", f"Pass an image for {own}")
+        yield PreflightFinding(
+            member, f"{new.name} is built for {built_for}", f"Pass an image for {own}"
+        )
     text = json.dumps(image.spec)
     # One of a custom build has no such variable, but its name or its history tells.
     may_be_kvorum = _KVORUM_VARIABLE in text or KVORUM in (new.name + text).lower()
     if not may_be_kvorum if new.implementation == KVORUM else _KVORUM_VARIABLE in text:
         problem = f"{new.name} is not an image of {NAMES[new.implementation]}"
-        yield Finding(member, problem, "Correct --image")
+        yield PreflightFinding(member, problem, "Correct --image")
 
 
 def _tag_of(name: str) -> str:

@@ -29,7 +29,7 @@ from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.polling import poll_until
 from kvorum.ops.static_pod import StaticPod
-from kvorum.ops.upgrade.preflight import Finding, Unchecked
+from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.runtime import run_tool
 from kvorum.proto.kv_pb2 import KeyValue
@@ -146,9 +146,9 @@ class Kubeadm:
         url = _URL + "?dryRun=All" * dry_run
         self._kubectl("replace", f"--raw={url}", "--filename=-", stdin=json.dumps(new))
 
-    def plan(self, image: str, *, is_stock: bool) -> tuple[str, Sequence[Finding]]:
+    def plan(self, image: str, *, is_stock: bool) -> tuple[str, Sequence[PreflightFinding]]:
         """Return the change that an image needs, if any, and what stands in its way."""
-        step, findings = f"make {CONFIG_MAP} name {image}", list[Finding]()
+        step, findings = f"make {CONFIG_MAP} name {image}", list[PreflightFinding]()
         try:
             old = self.read()
         except OperationError as error:
@@ -159,7 +159,7 @@ class Kubeadm:
             return "", []
         if not _IMAGE.fullmatch(image):
             problem = f"kubeadm cannot name {image}, so `kubeadm upgrade` would replace it"
-            return "", [Finding("", problem, "Tag the image as REPOSITORY/etcd:TAG")]
+            return "", [PreflightFinding("", problem, "Tag the image as REPOSITORY/etcd:TAG")]
         if old is None:
             return step, findings
         if (keys := old.keys_for(image, is_stock=is_stock)) == old.keys:
@@ -168,7 +168,9 @@ class Kubeadm:
             self.write(old, keys, dry_run=True)
         except OperationError as error:
             remedy = "Set KUBECONFIG to that of an administrator"
-            findings.append(Finding("", f"{CONFIG_MAP} cannot be changed: {error}", remedy))
+            findings.append(
+                PreflightFinding("", f"{CONFIG_MAP} cannot be changed: {error}", remedy)
+            )
         return f"{step} ({describe_keys(keys)})", findings
 
     def _kubectl(self, *args: str, stdin: str = "", timeout_s: float = COMMAND_S_MAX) -> str:

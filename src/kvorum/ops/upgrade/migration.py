@@ -21,7 +21,7 @@ from kvorum.ops.implementation import KVORUM
 from kvorum.ops.journal import Journal
 from kvorum.ops.upgrade.preflight import (
     V2_DATA_REMEDIATION,
-    Finding,
+    PreflightFinding,
     Unchecked,
     check_health,
     minor_version,
@@ -39,7 +39,9 @@ DISK_SPACE_FACTOR: Final = 1.5
 DISK_SPACE_BYTES_MIN: Final = 128 * 1024 * 1024
 """Two WAL segments."""
 
-CheckMember = Callable[[MemberView, Target, Sequence[str], Process | None, str], Iterator[Finding]]
+CheckMember = Callable[
+    [MemberView, Target, Sequence[str], Process | None, str], Iterator[PreflightFinding]
+]
 
 
 @dataclass
@@ -57,7 +59,7 @@ class Migration(Rollout):
 
     async def check(
         self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
-    ) -> list[Finding]:
+    ) -> list[PreflightFinding]:
         findings, program = list(check_cluster(view, target)), which(self.options.binary) or ""
         reached = [member for member in pending if member.status is not None]
         for member in reached:
@@ -73,7 +75,9 @@ class Migration(Rollout):
             findings += named(QUOTA, await self._check_quota(target, reached))
         return findings
 
-    async def _check_quota(self, target: Target, members: Sequence[MemberView]) -> list[Finding]:
+    async def _check_quota(
+        self, target: Target, members: Sequence[MemberView]
+    ) -> list[PreflightFinding]:
         """Find the members that a conversion would take to their quota, and so stop all writes."""
         row_bytes = quota.lmdb_bytes if target.implementation == KVORUM else quota.bbolt_bytes
         try:
@@ -82,7 +86,7 @@ class Migration(Rollout):
             problem = f"the size of a converted database is unknown: {error}"
             return [Unchecked("", problem, "It is checked after each restart")]
         return [
-            Finding(
+            PreflightFinding(
                 label,
                 f"converted, its database would take about {format_size(sizes.size)},"
                 f" {sizes.usage:.0%} of its quota",
@@ -114,20 +118,24 @@ class Migration(Rollout):
         )
 
 
-def check_cluster(view: ClusterView, target: Target) -> Iterator[Finding]:
+def check_cluster(view: ClusterView, target: Target) -> Iterator[PreflightFinding]:
     """Yield the cluster-wide findings that block a migration."""
     # The way back stays open during NOSPACE: the migration may be its cause.
     yield from check_health(view, nospace=target.implementation == KVORUM)
     for member in view.members:
         if member.name and member.status is None and member not in view.out_of_reach:
             problem = "this command cannot restart a member that does not respond"
-            yield Finding(member.label, problem, f"If it is down, start it: {EXPORT_FIRST}")
+            yield PreflightFinding(
+                member.label, problem, f"If it is down, start it: {EXPORT_FIRST}"
+            )
     versions = sorted({version.short for version in map(minor_version, view.members) if version})
     if len(versions) > 1:
         problem = f"the members run different versions: {' and '.join(versions)}"
-        yield Finding("", problem, "Finish the upgrade first: `kvorum upgrade run`")
+        yield PreflightFinding("", problem, "Finish the upgrade first: `kvorum upgrade run`")
     if any(member.status and member.status.downgradeInfo.enabled for member in view.members):
-        yield Finding("", "a downgrade is in progress", "Finish it, or `etcdctl downgrade cancel`")
+        yield PreflightFinding(
+            "", "a downgrade is in progress", "Finish it, or `etcdctl downgrade cancel`"
+        )
 
 
 def conversion_needs(member: MemberView, process: Process) -> Iterator[Need]:
@@ -140,7 +148,7 @@ def conversion_needs(member: MemberView, process: Process) -> Iterator[Need]:
         yield Need(f"the conversion of {member.label}", directory, size)
 
 
-def check_v2_keys(listing: bytes) -> Iterator[Finding]:
+def check_v2_keys(listing: bytes) -> Iterator[PreflightFinding]:
     """Yield a finding if a member's response to `GET /v2/keys/` lists any key."""
     with suppress(ValueError, LookupError, TypeError):
         names = [str(node["key"]) for node in json.loads(listing)["node"]["nodes"]]
@@ -148,4 +156,4 @@ def check_v2_keys(listing: bytes) -> Iterator[Finding]:
             problem = (
                 f"the cluster has v2 data, which Kvorum does not serve: {', '.join(names[:5])}"
             )
-            yield Finding("", problem, V2_DATA_REMEDIATION)
+            yield PreflightFinding("", problem, V2_DATA_REMEDIATION)

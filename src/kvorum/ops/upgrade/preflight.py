@@ -15,7 +15,7 @@ from kvorum.datadir.stock_membership import read_v2_data
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.errors import OperationError
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.proto.flag_versions import FLAG_VALUES, REMOVED_FLAGS
 from kvorum.proto.versions import EMULATED_MINORS, Version, parse_version
@@ -44,7 +44,7 @@ USERS_DIFFER_SINCE = Version(3, 5)
 
 
 @dataclass(frozen=True)
-class Finding:
+class PreflightFinding:
     """A blocker or a note from a preflight check."""
 
     member: str
@@ -78,7 +78,7 @@ class Finding:
 
 
 @dataclass(frozen=True)
-class Unchecked(Finding):
+class Unchecked(PreflightFinding):
     """A check that could not be made. It does not block, but the preflight has not passed."""
 
     blocks: bool = False
@@ -88,7 +88,7 @@ class Unchecked(Finding):
         return f"not checked: {self.description}"
 
 
-def named(check: str, findings: Iterable[Finding]) -> list[Finding]:
+def named(check: str, findings: Iterable[PreflightFinding]) -> list[PreflightFinding]:
     """Return the findings of a check that --skip-check can name."""
     return [replace(finding, check=check) for finding in findings]
 
@@ -123,7 +123,7 @@ def check_upgrade(
     command_lines: Mapping[int, Sequence[str]],
     *,
     has_credentials: bool = False,
-) -> list[Finding]:
+) -> list[PreflightFinding]:
     """Return the findings for an upgrade or downgrade to `target`.
 
     Args:
@@ -136,7 +136,9 @@ def check_upgrade(
     if unknown := sorted(kv.short for kv in versions if kv.short not in EMULATED_MINORS):
         remediation = f"It supports etcd {EMULATED_MINORS[0]} to {EMULATED_MINORS[-1]}"
         return [
-            Finding("", f"this release of Kvorum does not know {' or '.join(unknown)}", remediation)
+            PreflightFinding(
+                "", f"this release of Kvorum does not know {' or '.join(unknown)}", remediation
+            )
         ]
     findings = list(_check_auth_compatibility(view, target))
     for member in members_to_upgrade(view, target):
@@ -148,13 +150,15 @@ def check_upgrade(
             if parse_version(member.status.version) < LEASE_FIX < target:
                 problem = "with authentication enabled, 3.3 members keep the leases that it expires"
                 remediation = f"In that case, upgrade all members to {LEASE_FIX} or later first"
-                findings.append(Finding(member.label, problem, remediation, blocks=has_credentials))
+                findings.append(
+                    PreflightFinding(member.label, problem, remediation, blocks=has_credentials)
+                )
     return [*check_health(view), *_check_downgrade(view, target), *named("config", findings)]
 
 
 def check_v2_data(
     view: ClusterView, target: Version, command_lines: Mapping[int, Sequence[str]]
-) -> list[Finding]:
+) -> list[PreflightFinding]:
     """Check for v2 data in the files of one local stock member; all members have the same.
 
     Raises:
@@ -175,72 +179,72 @@ def check_v2_data(
             data = read_v2_data(database.parent, segment.parent)
             if data and target == V2_OFF_SINCE:
                 problem = f"{target.short} does not serve v2 data by default: {data.summary()}"
-                return [Finding("", problem, "Start it with --enable-v2", blocks=False)]
+                return [PreflightFinding("", problem, "Start it with --enable-v2", blocks=False)]
             problem = f"{target.short} does not start with v2 data: {data.summary()}"
-            return [Finding("", problem, V2_DATA_REMEDIATION)] if data.keys() else []
+            return [PreflightFinding("", problem, V2_DATA_REMEDIATION)] if data.keys() else []
     problem = "v2 data can be detected only in a member's files"
     remediation = (
         "Run this command on the machine of a stock member, as root or as the member's user"
     )
-    return [Finding("", problem, remediation, blocks=False)]
+    return [PreflightFinding("", problem, remediation, blocks=False)]
 
 
-def check_health(view: ClusterView, *, nospace: bool = True) -> Iterator[Finding]:
+def check_health(view: ClusterView, *, nospace: bool = True) -> Iterator[PreflightFinding]:
     """Yield the health problems that make a rolling restart unsafe; see `find_problems`."""
     for problem in view.find_problems(nospace=nospace):
-        yield Finding("", problem, view.remedy[0].upper() + view.remedy[1:])
+        yield PreflightFinding("", problem, view.remedy[0].upper() + view.remedy[1:])
     if len(view.voters) < 3:
         problem, remediation = (
             "the cluster is unavailable while a member restarts",
             "Three members avoid that",
         )
-        yield Finding("", problem, remediation, blocks=False)
+        yield PreflightFinding("", problem, remediation, blocks=False)
 
 
-def _check_auth_compatibility(view: ClusterView, target: Version) -> Iterator[Finding]:
+def _check_auth_compatibility(view: ClusterView, target: Version) -> Iterator[PreflightFinding]:
     if target.cluster == USERS_DIFFER_SINCE and members_to_upgrade(view, target):
         problem = "3.4 and 3.5 members cannot apply each other's user changes"
         remediation = (
             "If authentication is enabled, change no users or roles until all members are upgraded"
         )
-        yield Finding("", problem, remediation, blocks=False)
+        yield PreflightFinding("", problem, remediation, blocks=False)
 
 
 def _check_member(
     label: str, version: Version, target: Version, args: Sequence[str]
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     if target.major != version.major or abs(target.minor - version.minor) > 1:
         step = Version(version.major, version.minor + (1 if target > version else -1))
         problem = f"{version.short} to {target.short} skips a minor version"
-        yield Finding(label, problem, f"Go to {step.short} first")
+        yield PreflightFinding(label, problem, f"Go to {step.short} first")
     if target < version:
         if not is_kvorum(args):
             remediation = f"Remove the flags that were introduced in {version.short}"
-            yield Finding(
+            yield PreflightFinding(
                 label, "its flags are not checked for a downgrade", remediation, blocks=False
             )
         return
     needed = PATCH_BEFORE.get(target.cluster)
     if needed is not None and version < needed and not is_kvorum(args):
         problem = f"it runs {version}, which cannot be safely upgraded to {target.short}"
-        yield Finding(label, problem, f"Upgrade all members to {needed} or later first")
+        yield PreflightFinding(label, problem, f"Upgrade all members to {needed} or later first")
     removed_flags = REMOVED_FLAGS.get(target.cluster, {})
     if is_kvorum(args) and target.cluster == Version(3, 7):  # Kvorum still accepts those flags
         removed_flags = {}
     if removed_flags and not args:
         remediation = f"Make sure that none of these is set: {', '.join(removed_flags)}"
-        yield Finding(label, "its flags cannot be read", remediation, blocks=False)
+        yield PreflightFinding(label, "its flags cannot be read", remediation, blocks=False)
     flags = flags_of(args)
     for flag in sorted(flags.keys() & removed_flags.keys()):
         problem = f"{target.short} does not start with --{flag}"
-        yield Finding(label, problem, f"In that version, {removed_flags[flag]}")
+        yield PreflightFinding(label, problem, f"In that version, {removed_flags[flag]}")
     for flag, values in FLAG_VALUES.get(target.cluster, {}).items():
         if flag in flags and flags[flag] not in values:
             problem = f"{target.short} does not start with --{flag}={flags[flag]}"
-            yield Finding(label, problem, f"Use {' or '.join(values)}, or omit the flag")
+            yield PreflightFinding(label, problem, f"Use {' or '.join(values)}, or omit the flag")
 
 
-def _check_downgrade(view: ClusterView, target: Version) -> list[Finding]:
+def _check_downgrade(view: ClusterView, target: Version) -> list[PreflightFinding]:
     """Check a downgrade: allowed while a member has the old version, or once it is enabled."""
     known = [version for member in view.members if (version := minor_version(member)) is not None]
     if not known or min(known) <= target.cluster:
@@ -255,4 +259,6 @@ def _check_downgrade(view: ClusterView, target: Version) -> list[Finding]:
     remediation = f"Enable the downgrade first: `etcdctl downgrade enable {target.short}`"
     if min(known) < Version(3, 6):
         remediation = f"Restore a backup that was taken with {target.short}"
-    return [Finding("", f"the cluster version is already above {target.short}", remediation)]
+    return [
+        PreflightFinding("", f"the cluster version is already above {target.short}", remediation)
+    ]

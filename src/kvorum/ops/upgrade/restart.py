@@ -17,7 +17,7 @@ from kvorum.client.background import race
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
-from kvorum.ops.journal import Entry
+from kvorum.ops.journal import RestartEntry
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
@@ -39,11 +39,13 @@ class MemberRestart:
     """The restart of one member, which `entry` records in the journal."""
 
     rolling: RollingOperation
-    entry: Entry
+    entry: RestartEntry
     swap: BinarySwap
 
     @classmethod
-    def resumed(cls, rolling: RollingOperation, entry: Entry, *, local: bool) -> MemberRestart:
+    def resumed(
+        cls, rolling: RollingOperation, entry: RestartEntry, *, local: bool
+    ) -> MemberRestart:
         """Rebuild the restart of an interrupted run. Only with `local` can it start the member."""
         journal = rolling.journal
         assert journal.path is not None

@@ -15,7 +15,7 @@ from kvorum.golang.text import format_size
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.invocation import Invocation
-from kvorum.ops.upgrade.preflight import Finding, Unchecked, named
+from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked, named
 from kvorum.ops.upgrade.process_lookup import Process, find_process
 from kvorum.ops.upgrade.settings import (
     CONFIG_FILE,
@@ -36,9 +36,9 @@ _RESTART_FIRST: Final = "Remove it, and restart the member with its current bina
 
 async def check_restarts(
     invocation: Invocation, view: ClusterView, members: Sequence[MemberView], *, local: bool
-) -> list[Finding]:
+) -> list[PreflightFinding]:
     """Return what makes it dangerous to restart `members`, with --local or otherwise."""
-    findings: list[Finding] = []
+    findings: list[PreflightFinding] = []
     for member in (member for member in members if member.status):
         process = find_process(view.id, member.id)
         args = (await invocation.probe(member)).command_line or (process.args() if process else [])
@@ -49,7 +49,7 @@ async def check_restarts(
 
 def check_restart(
     label: str, args: Sequence[str], process: Process | None, *, keeps_directory: bool
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     """Yield the findings that make it dangerous to restart a member.
 
     Args:
@@ -62,14 +62,16 @@ def check_restart(
         settings = settings_of(args, process)
     except (OSError, ValueError) as error:
         problem = f"its configuration file cannot be read: {error}"
-        yield Finding(label, problem, "A restart reads it again, so repair it")
+        yield PreflightFinding(label, problem, "A restart reads it again, so repair it")
         return
     unit = unit_of(process) if process else None
     on_disk = unit_settings(*unit) if unit else {}
     if setting := forcing_setting(settings) or forcing_setting(on_disk):
         problem = f"with {setting.source}, a restart removes all other members"
         # Flags and variables may be taken from the running process, and a file is read again.
-        yield Finding(label, problem, "Remove it" if setting.is_in_file else _RESTART_FIRST)
+        yield PreflightFinding(
+            label, problem, "Remove it" if setting.is_in_file else _RESTART_FIRST
+        )
     name = settings.get("name", Setting("default", "")).value
     data_dir = settings.get("data-dir", Setting(f"{name}.etcd", "the default data directory"))
     if process is None:
@@ -90,12 +92,12 @@ def check_restart(
     if is_known and not keeps_directory and not data_dir.value.startswith("/"):
         problem = f"its data directory {data_dir.value} is a relative path"
         advice = "Restart it in the same working directory, or it starts empty"
-        yield Finding(label, problem, advice, blocks=False)
+        yield PreflightFinding(label, problem, advice, blocks=False)
 
 
 def _check_paths(
     label: str, settings: Mapping[str, Setting], data_dir: Setting, process: Process
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     wal_dir = settings.get("wal-dir", Setting("", ""))
     if not wal_dir.value:
         wal_dir = Setting(f"{data_dir.value}/member/wal", data_dir.source)
@@ -104,16 +106,18 @@ def _check_paths(
         used = [path.parent for path in process.written(ending)]
         if not any(configured.exists() and configured.samefile(path) for path in used):
             problem = f"{setting.source} ({setting.value}) does not lead to the files that it uses"
-            yield Finding(label, problem, "It would start without its data; correct the path")
+            yield PreflightFinding(
+                label, problem, "It would start without its data; correct the path"
+            )
             return
         if kind := _ephemeral_storage(process, used[0]):
             problem = f"its data is on {kind}, which a restart discards"
-            yield Finding(label, problem, "Replace the member: `kvorum member replace`")
+            yield PreflightFinding(label, problem, "Replace the member: `kvorum member replace`")
             return
     for name, setting in settings.items():
         if _FILES.search(name) and setting.value and not process.resolve(setting.value).exists():
             problem = f"{setting.source} names {setting.value}, which no longer exists"
-            yield Finding(label, problem, "A restart reads it again, so restore it")
+            yield PreflightFinding(label, problem, "A restart reads it again, so restore it")
 
 
 def _ephemeral_storage(process: Process, path: Path) -> str:
@@ -149,7 +153,7 @@ class Need:
     size_bytes: int
 
 
-def check_disk_space(needs: Iterable[Need]) -> Iterator[Finding]:
+def check_disk_space(needs: Iterable[Need]) -> Iterator[PreflightFinding]:
     """Yield a finding for each device that lacks the sum of its needs."""
     by_device: dict[int, list[Need]] = defaultdict(list)
     for need in needs:
@@ -161,4 +165,4 @@ def check_disk_space(needs: Iterable[Need]) -> Iterator[Finding]:
             parts = " and ".join(
                 f"{format_size(one.size_bytes)} for {one.purpose}" for one in shared
             )
-            yield Finding("", problem, f"Its device needs {parts}")
+            yield PreflightFinding("", problem, f"Its device needs {parts}")

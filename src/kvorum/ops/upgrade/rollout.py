@@ -18,13 +18,13 @@ from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_sta
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.implementation import KVORUM, implementation_of
 from kvorum.ops.invocation import Invocation
-from kvorum.ops.journal import Entry, Journal, open_journal
+from kvorum.ops.journal import Journal, RestartEntry, open_journal
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.static_pod import MANIFEST, find_copies
 from kvorum.ops.upgrade.image import check_image, version_in
 from kvorum.ops.upgrade.kubeadm import KUBEADM, Kubeadm, edit_by_hand, tell_kubeadm
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
-from kvorum.ops.upgrade.preflight import Finding, Unchecked, minor_version, named
+from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked, minor_version, named
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.replace_binary import TargetBinary, prepare
 from kvorum.ops.upgrade.restart import MemberRestart
@@ -87,7 +87,7 @@ class Rollout(ABC):
     @abstractmethod
     async def check(
         self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
-    ) -> list[Finding]:
+    ) -> list[PreflightFinding]:
         """Return this operation's own findings, and add the disk space that it takes to `needs`."""
 
     @abstractmethod
@@ -126,7 +126,7 @@ class Rollout(ABC):
                 return await self._run(rolling, partial(take_turn, invocation, rolling.wait_s))
             return await self._run(rolling, nullcontext)
 
-    async def _resume(self, rolling: RollingOperation, entry: Entry) -> None:
+    async def _resume(self, rolling: RollingOperation, entry: RestartEntry) -> None:
         restart = MemberRestart.resumed(rolling, entry, local=self.options.local)
         view = await restart.status()
         member = view and view.member(entry.id)
@@ -211,7 +211,7 @@ class Rollout(ABC):
             problem = f"the Pod keeps {image}, so `kubeadm upgrade` would drop the new version"
             findings = [
                 *findings,
-                Finding("", problem, f"Pass an --image of {wanted}", blocks=False),
+                PreflightFinding("", problem, f"Pass an --image of {wanted}", blocks=False),
             ]
         if self.options.yes or self.options.confirm:  # else it is left as it is
             self._review(target, named(KUBEADM, findings))
@@ -275,7 +275,7 @@ class Rollout(ABC):
         )
         swaps = {one.label: swap for one in own if (swap := self._local_swap(view, target, one))}
         if any(swap.is_pod for swap in swaps.values()):
-            copies = [Finding("", *copy) for copy in find_copies(self._manifest)]
+            copies = [PreflightFinding("", *copy) for copy in find_copies(self._manifest)]
             self._review(target, named("restart", copies))
         is_foreign = not any(find_process(view.id, member.id) for member in view.members)
         if options.local and pending and is_foreign:
@@ -298,7 +298,7 @@ class Rollout(ABC):
                 found = check_image(label, swap.image, invocation.report_progress, pull_s_max)
                 self._review(target, named("image", found))
 
-    def _review(self, target: Target, findings: Sequence[Finding]) -> None:
+    def _review(self, target: Target, findings: Sequence[PreflightFinding]) -> None:
         """Print the findings. Raise RefusedError if one blocks, and its check is not skipped."""
         checks, failed = self.invocation.checks, set()
         for finding in dict.fromkeys(findings):
@@ -353,7 +353,9 @@ class Rollout(ABC):
             # The prompt waits for the baseline and the journal, as any restart does.
             prompt = f"{member.label}: stop it, and start {target} on the same data"
             swap = BinarySwap("", partial(report, f"{prompt}\n  {hint}".rstrip()))
-        entry = Entry(id=member.id, label=member.label, old=old, new=target, swap=swap.record)
+        entry = RestartEntry(
+            id=member.id, label=member.label, old=old, new=target, swap=swap.record
+        )
         view = await MemberRestart(rolling, entry, swap.with_pod_watch()).run(view)
         report(f"{member.label} runs {target}, and the cluster is healthy")
         return view

@@ -8,7 +8,13 @@ from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
-from kvorum.ops.upgrade.preflight import Finding, check_upgrade, check_v2_data, named, next_version
+from kvorum.ops.upgrade.preflight import (
+    PreflightFinding,
+    check_upgrade,
+    check_v2_data,
+    named,
+    next_version,
+)
 from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
 from kvorum.ops.upgrade.swaps import BinarySwap
@@ -18,7 +24,7 @@ from kvorum.proto.versions import Version, parse_version
 
 async def upgrade_findings(
     invocation: Invocation, view: ClusterView, version: Version
-) -> list[Finding]:
+) -> list[PreflightFinding]:
     """Return what keeps the cluster from running `version`."""
     command_lines = {
         member.id: (await invocation.probe(member)).command_line
@@ -45,7 +51,7 @@ class Upgrade(Rollout):
 
     async def check(
         self, view: ClusterView, target: Target, pending: Sequence[MemberView], needs: list[Need]
-    ) -> list[Finding]:
+    ) -> list[PreflightFinding]:
         if not (pending or view.find_problems()):
             return []
         return await upgrade_findings(self.invocation, view, target.version)

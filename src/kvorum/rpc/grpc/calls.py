@@ -106,14 +106,15 @@ class CallServer:
         self.size_max = size_max
         self.deadlines = Deadlines()
         self.open_calls: set[Call] = set()
-        self.users: AuthState = _NoUsers()
+        self.auth_state: AuthState = _NoUsers()
+        """Tells whether auth is enabled. That can change between any two requests."""
         self.parse_lock = FairSemaphore(1)
         """See `large_requests.parse_txn`."""
-        self.plain: FastParsers = {}
+        self.fast_parsers: FastParsers = {}
         """Fast-path request parsers, for methods that do not need protobuf messages."""
 
     def method_of(self, path: str, headers: Headers, common_name: bytes) -> UnaryMethod:
-        """Return the unary method at `path`, bound to the caller. Required with `users`."""
+        """Return the unary method at `path`, bound to the caller. Used when auth is enabled."""
         raise NotImplementedError
 
     def check_leader(self, metadata: Metadata) -> None:

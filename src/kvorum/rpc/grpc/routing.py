@@ -122,17 +122,17 @@ class GrpcApp(CallServer):
 
     def authenticate(self, users: AuthState, callers: CallersMethods) -> None:
         """Bind methods to their callers whenever authentication is enabled."""
-        self.users = users
+        self.auth_state = users
         self._callers = callers
 
     @property
     def knows_certificates(self) -> bool:
         """Whether clients are authenticated by their certificate's common name."""
-        return self.users.enabled and self._callers.by_certificate
+        return self.auth_state.enabled and self._callers.by_certificate
 
     def user_of(self, client: Client) -> bytes:
         """Return the client's user name, or empty while authentication is disabled."""
-        if not self.users.enabled:
+        if not self.auth_state.enabled:
             return b""
         return self._callers.user(client.headers, client.common_name)
 
@@ -144,8 +144,8 @@ class GrpcApp(CallServer):
         self, method: StreamMethod, path: str, headers: Headers, common_name: bytes = b""
     ) -> StreamMethod:
         """Bind the streaming method at `path` to its caller. `method` serves while auth is off."""
-        if not self.users.enabled:
-            return lambda call: OpenStream(method, call, self.users)
+        if not self.auth_state.enabled:
+            return lambda call: OpenStream(method, call, self.auth_state)
         method = self._callers.stream(path, headers, common_name)
         return method if self._guard is None else self._guard.stream(path, method)
 
@@ -155,7 +155,7 @@ class GrpcApp(CallServer):
         if registered is None:
             return None
         kind, method, metrics = registered
-        if self.users.enabled:
+        if self.auth_state.enabled:
             method = self.method_of(path, headers, b"")
         counted = counted_unary(method, metrics, self.as_wire_error)
         return kind, traced_unary(counted, self._tracer, path) if self._tracer else counted

@@ -139,7 +139,7 @@ class UnaryCall:
             request = self._parsed
             if request is None:
                 kind = self._kind
-                parse_fast = server.plain.get(kind)
+                parse_fast = server.fast_parsers.get(kind)
                 request = parse_fast and parse_fast(message)
                 if request is None:
                     audit = server.metrics.audit
@@ -154,7 +154,7 @@ class UnaryCall:
             metrics.started += 1
             metrics.received_bytes += len(message)
             self._start_s = start_s = monotonic_s()
-            if server.users.enabled:  # checked now: the headers may have arrived long ago
+            if server.auth_state.enabled:  # checked now: the headers may have arrived long ago
                 method = server.method_of(metrics.path, self._headers, self._common_name())
                 if server.metrics.audit is not None and stream is not None:
                     self._client = server.metrics.identified(client_of(stream, self._headers))

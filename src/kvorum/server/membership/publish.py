@@ -32,8 +32,8 @@ from kvorum.server.interfaces.peers import PeerApiClient, PeerError
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.proposals import Proposals
 
-LOG_ATTRIBUTES_SINCE: Final = MEMBERSHIP_REQUESTS.since
-"""Since this version members publish with dedicated requests instead of v2 writes."""
+MEMBERSHIP_REQUESTS_SINCE: Final = MEMBERSHIP_REQUESTS.since
+"""The first version with ClusterMemberAttrSetRequest and ClusterVersionSetRequest."""
 V2_DROPPED_SINCE: Final = Version(3, 7)
 """Since this version members ignore the v2 form."""
 
@@ -123,7 +123,7 @@ class Publisher:
 
     def _propose_attributes(self) -> asyncio.Future[bytes]:
         options = self._options
-        if not self._knows_log_attributes():
+        if not self._accepts_membership_requests():
             mine = v2requests.Attributes(self._member_id, options.name, self._client_urls)
             return self._propose_v2(v2requests.publish_attributes(self._proposals.next_id(), mine))
         attributes = Attributes(name=options.name, client_urls=self._client_urls)
@@ -132,16 +132,20 @@ class Publisher:
         )
         return self._state.propose(entries.CLUSTER_MEMBER_ATTR_SET, request)
 
-    def _knows_log_attributes(self) -> bool:
-        """Return whether every member understands the dedicated requests."""
+    def _accepts_membership_requests(self) -> bool:
+        """Return whether every member can apply a ClusterMemberAttrSetRequest.
+
+        If not, the attributes are published as a write to the v2 store. A member of 3.7 or later
+        ignores such a write, so it uses the request even before the cluster version is decided.
+        """
         version = self._cluster.version
         if version in {None, MIN_CLUSTER_VERSION} and self._options.version >= V2_DROPPED_SINCE:
             return True
         if version is None:
             # No version yet: only a single member knows the versions of the whole cluster.
             is_alone = len(self._cluster.members()) <= 1
-            return is_alone and self._options.version >= LOG_ATTRIBUTES_SINCE
-        return min(version, self._options.version) >= LOG_ATTRIBUTES_SINCE
+            return is_alone and self._options.version >= MEMBERSHIP_REQUESTS_SINCE
+        return min(version, self._options.version) >= MEMBERSHIP_REQUESTS_SINCE
 
     # The cluster version.
 
@@ -206,7 +210,7 @@ class Publisher:
         return version
 
     def _propose_version(self, version: Version) -> asyncio.Future[bytes]:
-        if min(version, self._state.usable_version) < LOG_ATTRIBUTES_SINCE:
+        if min(version, self._state.usable_version) < MEMBERSHIP_REQUESTS_SINCE:
             data = v2requests.publish_version(self._proposals.next_id(), version)
             return self._propose_v2(data)
         return self._state.propose(

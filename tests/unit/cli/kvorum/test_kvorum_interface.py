@@ -24,7 +24,7 @@ from kvorum.ops.backup.catalog.listing import backup_document
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.doctor.findings import Check, Finding, Severity
 from kvorum.ops.local.member import LocalMember
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.upgrade import preflight
 from kvorum.tls.inspection import Certificate
 
@@ -169,7 +169,7 @@ def test_finding_fields_include_the_former_names_and_values() -> None:
         **{"subject": "space", "text": "text", "remediation": "fix"},
         **{"weight": "well", "cure": "fix"},
     }
-    assert preflight.Finding("m1", "text", "fix").to_json() == {
+    assert preflight.PreflightFinding("m1", "text", "fix").to_json() == {
         **{"member": "m1", "problem": "text", "remediation": "fix", "blocks": True},
         **{"where": "m1", "cure": "fix"},
     }

@@ -168,7 +168,7 @@ async def test_disconnect_releases_memory() -> None:
     assert lost.held_bytes == 0
 
 
-async def test_short_answer_counts_for_the_budget_until_it_is_sent() -> None:
+async def test_response_holds_its_read_memory_until_flow_control_lets_it_be_sent() -> None:
     asked = Asked(reads=False)
     asked.held_bytes = 2 * PART_BYTES
     await asked.answer(PARTS[:2])

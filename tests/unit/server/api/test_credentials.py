@@ -17,7 +17,6 @@ from kvorum.errors import (
     UserEmptyError,
     WireError,
 )
-from kvorum.mvcc.requests import apply_range
 from kvorum.proto import entries
 from kvorum.proto import raft_auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
@@ -25,6 +24,7 @@ from kvorum.rpc.grpc import auth as grpc_auth
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.scheduling.long_reads import await_response
+from tests.rows import apply_range
 from tests.seeds import seeds
 from tests.unit.server.api.test_authorization import enable_auth, services
 from tests.unit.server.members import DEADLINE_S, running

@@ -17,9 +17,9 @@ from kvorum.server.maintenance.defrag import Defragmenter
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend
-from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64, revision_key
+from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64
 from kvorum.storage.online_defrag import Rewrite
-from tests.rows import hash_all
+from tests.rows import hash_all, revision_key
 
 HASH_WORKER = "kvorum.server.workers.hash"
 DEADLINE_S = 60.0

@@ -10,11 +10,11 @@ import pytest
 
 from kvorum.errors import CompactedError, StatusError
 from kvorum.mvcc import long_reads, pins
-from kvorum.mvcc.requests import apply_range
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
 from kvorum.server.scheduling import long_reads as scheduling
 from kvorum.server.scheduling import time_budget
 from kvorum.server.scheduling.long_reads import LongRead
+from tests.rows import apply_range
 from tests.seeds import seeds
 from tests.unit.server.members import running
 from tests.waiting import async_wait_until

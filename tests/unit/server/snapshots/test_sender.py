@@ -28,7 +28,8 @@ from kvorum.server.snapshots.sender import (
 )
 from kvorum.storage import Backend
 from kvorum.storage.bbolt import BoltFile
-from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64, revision_key
+from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, TERM, encode_u64
+from tests.rows import revision_key
 from tests.seeds import SEED
 from tests.servers import workers_of
 from tests.unit.server.members import running

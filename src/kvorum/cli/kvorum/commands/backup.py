@@ -38,7 +38,7 @@ from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import open_store, place_of
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.rules.schedule import Schedule
 
 SECOND_NS: Final = 10**9

@@ -24,7 +24,7 @@ from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, 
 from kvorum.errors import ConfigError
 from kvorum.ops.defrag import DefragOptions, MemberResult, Report, defragment
 from kvorum.ops.errors import OperationError
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.rules.defrag import Rule
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from pathlib import Path
 
-from kvorum.cli.kvorum.node import Node
+from kvorum.cli.kvorum.node import LocalNode
 from kvorum.cli.kvorum.offline import offline
 from kvorum.cli.kvorum.runner import (
     Operation,
@@ -34,7 +34,7 @@ from kvorum.ops.doctor.findings import (
     worst_first,
 )
 from kvorum.ops.doctor.node import check_node
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.rolling import find_loss
 
 NS = 1_000_000_000
@@ -89,11 +89,11 @@ def doctor(call: Context) -> None:
     elif wal_dir:
         raise CommandError(Outcome.WRONG_USE, "--wal-dir needs --data-dir")
     else:
-        node = Node(call)
+        node = LocalNode(call)
         node.run(partial(_doctor, node))
 
 
-async def _doctor(node: Node, operation: Operation) -> None:
+async def _doctor(node: LocalNode, operation: Operation) -> None:
     call = operation.call
     evidence = await collect_evidence(
         operation.client,

@@ -18,7 +18,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import BOOL, INT64, PATH, STRINGS
 from kvorum.golang.text import read_digits
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 
 if TYPE_CHECKING:
     from kvorum.ops.local.cluster import LocalCluster

@@ -28,7 +28,7 @@ from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.layout import parse_time
 from kvorum.ops.backup.stores.store import open_store
 from kvorum.ops.backup.workdir import work_directory
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.restore import (
     TOKEN,

@@ -6,7 +6,7 @@ from typing import Any
 
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, format_time
 from kvorum.ops.backup.catalog.lineage import group_lineages
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 
 
 def backup_document(backup: Backup) -> dict[str, object]:

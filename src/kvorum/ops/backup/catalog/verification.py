@@ -12,7 +12,7 @@ from kvorum.ops.backup.catalog.layout import Backup, Catalog, Unusable, read_cat
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import ProgressCallback
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 
 
 @dataclass(frozen=True, slots=True)

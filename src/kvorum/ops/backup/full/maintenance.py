@@ -20,7 +20,7 @@ from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.errors import RefusedError
 
 
-class Maintenance:
+class StoreMaintenance:
     """Maintains a job's stores. Unless it `keeps_locks`, it holds one only during a retention."""
 
     def __init__(self, job: BackupJob, *, keeps_locks: bool) -> None:

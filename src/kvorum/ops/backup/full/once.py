@@ -13,7 +13,7 @@ from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name,
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
-from kvorum.ops.backup.full.maintenance import Maintenance
+from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.full.retention import Retention, expired_in_lineage
 from kvorum.ops.backup.full.sources import choose_members, corrupt_members, current_members
 from kvorum.ops.backup.stores.fanout import is_busy, to_daemon_thread, wait_until_idle
@@ -28,7 +28,7 @@ async def back_up_once(job: BackupJob) -> Backup:
     Raises:
         OperationError: the backup is stored, but a later step failed. Also see `take_backup`.
     """
-    maintenance, failures = Maintenance(job, keeps_locks=False), []
+    maintenance, failures = StoreMaintenance(job, keeps_locks=False), []
 
     async def attempt(step: Awaitable[object]) -> None:
         try:

@@ -12,7 +12,7 @@ from kvorum.proto.versions import parse_version
 
 
 @dataclass(frozen=True, slots=True)
-class AuthState:
+class AuthFingerprint:
     """A fingerprint of a cluster's users and roles."""
 
     has_status: bool
@@ -20,7 +20,7 @@ class AuthState:
     fingerprint: object
 
 
-async def read_auth_state(client: Client, member_version: str) -> AuthState:
+async def read_auth_state(client: Client, member_version: str) -> AuthFingerprint:
     """Read the state by the best method that the cluster allows. Raises WireError."""
     version = parse_version(member_version).cluster
     has_status = version >= AUTH_STATUS_SINCE
@@ -29,14 +29,14 @@ async def read_auth_state(client: Client, member_version: str) -> AuthState:
     return await read_fingerprint(client, has_status)
 
 
-async def read_fingerprint(client: Client, has_status: bool) -> AuthState:
+async def read_fingerprint(client: Client, has_status: bool) -> AuthFingerprint:
     """Read the state by the method of an earlier one, to compare the two. Raises WireError."""
     if has_status:
         try:
             status = await client.auth.status()
-            return AuthState(True, (status.enabled, status.authRevision))
+            return AuthFingerprint(True, (status.enabled, status.authRevision))
         except WireError as error:
             if status_of(error) != Code.UNIMPLEMENTED:  # as after a downgrade
                 raise
     users, roles = await client.auth.user_list(), await client.auth.role_list()
-    return AuthState(False, (list(users.users), list(roles.roles)))
+    return AuthFingerprint(False, (list(users.users), list(roles.roles)))

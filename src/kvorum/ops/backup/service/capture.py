@@ -26,7 +26,7 @@ from kvorum.ops.backup.catalog.position import Position, read_position
 from kvorum.ops.backup.full.sources import choose_members, corrupt_in
 from kvorum.ops.backup.service.incremental import Spool
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.tasks import Backoff, race
+from kvorum.ops.backup.service.tasks import RetryDelay, race
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.errors import OperationError
 from kvorum.proto.kv_pb2 import Event
@@ -85,7 +85,7 @@ class Capture:
         Raises:
             BrokenChainError
         """
-        backoff = Backoff(RECONNECT_S_MAX)
+        backoff = RetryDelay(RECONNECT_S_MAX)
         while True:
             connections = self.connections
             try:

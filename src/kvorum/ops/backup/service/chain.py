@@ -21,7 +21,7 @@ from kvorum.ops.backup.catalog.timeline import clock_step_ms
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.full.sources import choose_members, compare_hash, fetch_hash
 from kvorum.ops.backup.service.incremental import SpooledSegment
-from kvorum.ops.backup.service.mirror import Mirror
+from kvorum.ops.backup.service.mirror import ChainMirror
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import Work, run_on_stores, to_daemon_thread
 from kvorum.ops.backup.stores.store import Store, put_bytes, put_verified
@@ -40,7 +40,7 @@ class Chain:
         verified: the last revision at which the stored chain matched a member's hash.
     """
 
-    def __init__(self, taken: StoredBackup, job: BackupJob, mirror: Mirror) -> None:
+    def __init__(self, taken: StoredBackup, job: BackupJob, mirror: ChainMirror) -> None:
         backup = taken.backup
         self.backup, self.complete, self._job, self._mirror = backup, taken.stores, job, mirror
         self.reached = self.verified = backup.revision

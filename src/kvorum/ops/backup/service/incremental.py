@@ -24,7 +24,7 @@ from kvorum.ops.backup.catalog.lineage import witness_of
 from kvorum.ops.backup.catalog.timeline import LATE_MS, clock_step_ms, read_clock
 from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.tasks import Backoff
+from kvorum.ops.backup.service.tasks import RetryDelay
 from kvorum.proto.kv_pb2 import Event
 from kvorum.storage.buckets import encode_u64
 
@@ -157,7 +157,7 @@ class Spool:
 
     async def run(self) -> None:
         """Pack segments until cancelled."""
-        backoff = Backoff()
+        backoff = RetryDelay()
         while True:
             with suppress(TimeoutError):
                 async with asyncio.timeout(self._incremental.interval_s):

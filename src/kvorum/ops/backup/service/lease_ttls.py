@@ -13,7 +13,7 @@ from kvorum.datadir.incremental import GRANT_KIND, encode
 from kvorum.errors import WireError
 from kvorum.lease.lease import Lease
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.tasks import Backoff
+from kvorum.ops.backup.service.tasks import RetryDelay
 from kvorum.storage.buckets import lease_key
 
 CONCURRENT_MAX: Final = 64
@@ -48,7 +48,7 @@ class LeaseTtls:
 
     async def run(self) -> None:
         """Fetch until cancelled."""
-        backoff = Backoff(TTL_TIMEOUT_S / 4)
+        backoff = RetryDelay(TTL_TIMEOUT_S / 4)
         while True:
             await self._has_work.wait()
             batch = list(islice(self._wanted, CONCURRENT_MAX))

@@ -9,7 +9,7 @@ from typing import Any, Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError
 from kvorum.ops.errors import ProgressCallback
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 
 _TEXTS: Final = {
     "covered_revision": "Latest revision of the cluster that can be restored.",

@@ -16,7 +16,7 @@ REREAD_S: Final = 24 * 3600.0
 """How often a stored file is read again, to find corruption that came later."""
 
 
-class Mirror:
+class ChainMirror:
     """The files of one chain, packed as they were read from a store."""
 
     def __init__(self, directory: Path) -> None:

@@ -17,14 +17,14 @@ from typing import Final
 from kvorum.clock import monotonic_s
 from kvorum.errors import KvorumError, WireError
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
-from kvorum.ops.backup.service.auth_state import AuthState, read_auth_state, read_fingerprint
+from kvorum.ops.backup.service.auth_state import AuthFingerprint, read_auth_state, read_fingerprint
 from kvorum.ops.backup.service.capture import BrokenChainError, Capture, DivergedError
 from kvorum.ops.backup.service.chain import Chain
 from kvorum.ops.backup.service.incremental import IncrementalOptions, Spool
 from kvorum.ops.backup.service.lease_ttls import LeaseTtls
 from kvorum.ops.backup.service.metrics import ServiceMetrics
-from kvorum.ops.backup.service.mirror import Mirror
-from kvorum.ops.backup.service.tasks import Backoff, race
+from kvorum.ops.backup.service.mirror import ChainMirror
+from kvorum.ops.backup.service.tasks import RetryDelay, race
 
 OPEN_S_MAX: Final = 10.0
 """How long a full backup waits for the watch. Without quorum it is taken anyway."""
@@ -54,14 +54,14 @@ class Recording:
         self._incremental, self._metrics = incremental, metrics
         self._check_s = min(AUDIT_S, max(incremental.verify_interval_s, incremental.interval_s))
         self._directory = Path(mkdtemp(dir=job.work_dir))
-        self._mirror = Mirror(self._directory / "mirror")
+        self._mirror = ChainMirror(self._directory / "mirror")
         self._leases = LeaseTtls(job.client, metrics)
         self._spool = Spool(self._directory, job.packer, self._leases, incremental, metrics)
         self._capture = Capture(job.client, self._spool, incremental.interval_s, metrics)
         self.chains: list[Chain] = []
         self.broken: BrokenChainError | None = None
         self.has_auth_changed = False
-        self._auth: AuthState | None = None
+        self._auth: AuthFingerprint | None = None
         """The users and roles before the latest chain's snapshot; None if they are unknown."""
         self._pinned: int | None = None
         """Segments after this revision stay in the spool for a full backup that is being taken."""
@@ -110,7 +110,7 @@ class Recording:
         finally:
             self._pinned = None
 
-    async def read_auth(self) -> AuthState | None:
+    async def read_auth(self) -> AuthFingerprint | None:
         """Return the users and roles for `attach`. Call it before the snapshot is taken."""
         if self._capture.position is not None:
             with suppress(WireError):
@@ -128,7 +128,7 @@ class Recording:
         await self.catch_up()  # they also change with a restore, which must end the lineage first
         self.has_auth_changed = self.chains[-1:] == [chain]
 
-    def attach(self, taken: StoredBackup, auth: AuthState | None) -> None:
+    def attach(self, taken: StoredBackup, auth: AuthFingerprint | None) -> None:
         """Start a chain on a new full backup, unless that may be behind the cluster."""
         self.has_auth_changed = False
         self._without_quorum_s = monotonic_s() if taken.backup.without_quorum else None
@@ -223,7 +223,7 @@ class Recording:
         return next((item for item in waiting if item.is_confirmed), None)
 
     async def _run_upload(self) -> None:
-        backoff, metrics = Backoff(), self._metrics
+        backoff, metrics = RetryDelay(), self._metrics
         while True:
             await self._spool.wait_for(self._next)
             chain = self._next()

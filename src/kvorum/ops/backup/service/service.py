@@ -13,12 +13,12 @@ from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import Owner
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup, take_backup
-from kvorum.ops.backup.full.maintenance import Maintenance
+from kvorum.ops.backup.full.maintenance import StoreMaintenance
 from kvorum.ops.backup.service.capture import DivergedError
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.recording import Recording
-from kvorum.ops.backup.service.tasks import Backoff, race
+from kvorum.ops.backup.service.tasks import RetryDelay, race
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import to_daemon_thread, wait_until_idle
 from kvorum.ops.backup.stores.lock import StoreLock
@@ -51,14 +51,14 @@ class Service:
         self._job = replace(job, report_progress=metrics.report_progress)
         self._stores, self._metrics = job.stores, metrics
         self._schedule, self._pace = schedule, pace
-        self._maintenance = Maintenance(self._job, keeps_locks=True)
+        self._maintenance = StoreMaintenance(self._job, keeps_locks=True)
         self._locks = list(self._maintenance.locks.values())
         self._cluster_id = ""
         self._recording: Recording | None = None
         self._newest: StoredBackup | None = None
         self._divergence = ""
         """Why the next full backup starts a new lineage."""
-        self._unscheduled = Backoff(STEADY_S)
+        self._unscheduled = RetryDelay(STEADY_S)
         self._unpruned: set[Store] = set()
         self._has_store, self._has_new_full = asyncio.Event(), asyncio.Event()
         self._owners: set[Owner] = set()
@@ -144,7 +144,7 @@ class Service:
 
     async def _take_all(self, recording: Recording) -> None:
         await recording.wait_open()
-        backoff = Backoff(STEADY_S / 2)
+        backoff = RetryDelay(STEADY_S / 2)
         is_for_auth = False
         while recording.broken is None:
             try:

@@ -12,7 +12,7 @@ RETRY_S: Final = 0.25
 RETRY_S_MAX: Final = 15.0
 
 
-class Backoff:
+class RetryDelay:
     """Exponential backoff: the delay doubles up to `delay_s_max`."""
 
     def __init__(self, delay_s_max: float = RETRY_S_MAX) -> None:

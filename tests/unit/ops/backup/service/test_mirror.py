@@ -32,7 +32,7 @@ def test_mirror_reads_each_remote_file_once_a_day(
         path.mkdir()
         stored(path, name, reach=5)
     stores = [CountingStore(tmp_path / "a"), CountingStore(tmp_path / "b")]
-    (backup,), copy = read_catalog(stores[0]).backups, mirror.Mirror(tmp_path / "mirror")
+    (backup,), copy = read_catalog(stores[0]).backups, mirror.ChainMirror(tmp_path / "mirror")
     stores[0].reads.clear()
     for now_s in range(0, 2 * 86_400, 3600):  # noqa: B007 - the clock reads it
         for store in stores:

@@ -12,7 +12,7 @@ from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.keys.busy import RequestCounts, find_busiest
 from kvorum.ops.keys.names import format_key
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 
 SECONDS_MAX = 60
 

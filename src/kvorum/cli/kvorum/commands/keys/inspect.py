@@ -39,8 +39,7 @@ from kvorum.ops.keys.sizes import (
     largest_first,
     usage_by_prefix,
 )
-from kvorum.ops.legacy import with_legacy_fields
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize, with_legacy_fields
 from kvorum.proto.kv_pb2 import KeyValue
 
 DIFFERENCES_MAX = 10_000

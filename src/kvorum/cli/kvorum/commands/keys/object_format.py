@@ -14,7 +14,7 @@ from kvorum.cli.shared.stdio import escape
 from kvorum.errors import ConfigError
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError
-from kvorum.ops.keys.history import History
+from kvorum.ops.keys.history import KeyHistory
 from kvorum.ops.keys.kubernetes import (
     Hidden,
     decode,
@@ -67,7 +67,7 @@ class ObjectFormatter:
             return head
         return "\n".join([head, *self._changes(change.before, change.after)])
 
-    def history(self, history: History) -> str:
+    def history(self, history: KeyHistory) -> str:
         """Format a key's versions: the first in full, the others as field diffs."""
         lines: list[str] = []
         before = None

@@ -40,7 +40,7 @@ from kvorum.ops.keys.rollback import (
     plan_undelete_revision,
     require_range_guards,
 )
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 from kvorum.proto.ranges import prefix_range
 
 without_lease_flag = flag(

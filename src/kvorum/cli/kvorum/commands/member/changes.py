@@ -39,7 +39,7 @@ from kvorum.ops.members.plan import (
     plan_scale,
 )
 from kvorum.ops.members.removals import was_removed
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.ops.quota import find_oversized, lmdb_bytes, quota_flag
 from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.proto.capabilities import LEARNER

@@ -13,7 +13,7 @@ from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.pflag import PATH, STRING
 from kvorum.errors import KvorumError
-from kvorum.ops.plural import pluralize
+from kvorum.ops.output import pluralize
 from kvorum.tls.authority import Authority
 from kvorum.tls.inspection import Certificate, inspect, key_problems
 from kvorum.tls.pem import key_path_of, read_chain, read_crl

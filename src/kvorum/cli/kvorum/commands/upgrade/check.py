@@ -8,7 +8,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import STRING
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.rolling import find_loss
-from kvorum.ops.upgrade.preflight import Finding, members_to_upgrade, next_version
+from kvorum.ops.upgrade.preflight import PreflightFinding, members_to_upgrade, next_version
 from kvorum.ops.upgrade.restart_safety import check_restarts
 from kvorum.ops.upgrade.upgrade import upgrade_findings
 from kvorum.proto.versions import parse_version
@@ -42,7 +42,9 @@ async def _check(operation: Operation) -> None:
     findings = await upgrade_findings(operation, view, target)
     findings += await check_restarts(operation, view, pending, local=False)
     if loss := await find_loss(operation, view):
-        findings.append(Finding("", loss.reason, f"To recover, {loss.instead} to `upgrade run`"))
+        findings.append(
+            PreflightFinding("", loss.reason, f"To recover, {loss.instead} to `upgrade run`")
+        )
     blocked = any(finding.blocks for finding in findings)
     lines = [f"Upgrade order to {target.short}: {', '.join(one.label for one in pending)}"]
     if not pending:

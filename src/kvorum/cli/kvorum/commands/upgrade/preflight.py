@@ -21,7 +21,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.implementation import KVORUM
-from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, Finding, named
+from kvorum.ops.upgrade.preflight import V2_DATA_REMEDIATION, PreflightFinding, named
 from kvorum.ops.upgrade.process_lookup import Process
 from kvorum.ops.upgrade.replace_binary import OWN_FLAGS, arguments_for
 from kvorum.ops.upgrade.settings import settings_of
@@ -45,7 +45,7 @@ _KVORUM_ONLY: Final = {
 
 def check_member(
     member: MemberView, target: Target, words: Sequence[str], process: Process | None, program: str
-) -> Iterator[Finding]:
+) -> Iterator[PreflightFinding]:
     """Yield the findings that keep a member from running `target`.
 
     Args:
@@ -66,14 +66,14 @@ def check_member(
     except (KvorumError, OSError, ValueError) as error:
         advice = "Change that setting and restart the member with its current binary"
         problem = f"{target} rejects its configuration: {error}".rstrip(".")
-        yield Finding(member.label, problem, advice, check="config")
+        yield PreflightFinding(member.label, problem, advice, check="config")
         return
     if process and target.implementation == KVORUM:
         yield from named("v2-data", _check_v2_data(process, arguments))
     if process and any(process.written("/snap/db")) and not process.directories():
         problem = "its data directory is not visible outside its container"
         advice = "A rollback cannot export it"
-        yield Finding(member.label, problem, advice, blocks=False)
+        yield PreflightFinding(member.label, problem, advice, blocks=False)
 
 
 def _check_for_kvorum(arguments: list[str], process: Process | None) -> None:
@@ -156,7 +156,7 @@ def _host_path(process: Process, path: str) -> str:
     return path if not path.startswith("/") or root.samefile("/") else f"{root}{path}"
 
 
-def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Finding]:
+def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[PreflightFinding]:
     permits = {
         flags_of(arguments).get("v2-deprecation"),
         process.variables().get("ETCD_V2_DEPRECATION"),
@@ -166,7 +166,9 @@ def _check_v2_data(process: Process, arguments: Sequence[str]) -> Iterator[Findi
     ):
         if data := read_v2_data(database.parent, segment.parent):
             problem = f"the cluster has v2 data, which Kvorum does not serve: {data.summary()}"
-            yield Finding("", problem, V2_DATA_REMEDIATION, blocks=V2_SKIP_CHECK not in permits)
+            yield PreflightFinding(
+                "", problem, V2_DATA_REMEDIATION, blocks=V2_SKIP_CHECK not in permits
+            )
         return
 
 

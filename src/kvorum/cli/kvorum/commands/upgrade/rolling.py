@@ -9,7 +9,7 @@ from pathlib import Path
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
-from kvorum.cli.kvorum.node import Node
+from kvorum.cli.kvorum.node import LocalNode
 from kvorum.cli.kvorum.runner import Operation, OwnerT, Work, run_operation
 from kvorum.cli.shared.cobra import Context, flag
 from kvorum.cli.shared.interrupts import cleanup_on_signal
@@ -18,7 +18,7 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.errors import OperationError
-from kvorum.ops.legacy import with_legacy_fields
+from kvorum.ops.output import with_legacy_fields
 from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.ops.upgrade.kubeadm import KUBEADM
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
@@ -64,7 +64,7 @@ def run_rollout(call: Context, work: Work) -> None:
     """Run a rolling restart. With --local, a static Pod's manifest may supply the connection."""
     with cleanup_on_signal():
         if call.get_bool("local"):
-            Node(call, call.get_str("manifest")).run(work)
+            LocalNode(call, call.get_str("manifest")).run(work)
         else:
             run_operation(call, work)
 
