@@ -51,7 +51,7 @@ def pytest_addoption(parser: pytest.Parser, pluginmanager: pytest.PytestPluginMa
 def pytest_load_initial_conftests(
     early_config: pytest.Config, parser: pytest.Parser, args: list[str]
 ) -> Iterator[None]:
-    """Add the alias if it is used, after the project has had its turn to declare that name."""
+    """Add `--etcd-binary` if it is used, unless the project has declared such an option itself."""
     paths = early_config.known_args_namespace.file_or_dir
     for word, following in pairwise(args):
         if word == _ALIAS and following in paths:  # it would hide the project's conftest.py

@@ -113,7 +113,7 @@ class Cleanups:
 
 
 class LoopEvent(asyncio.Event):
-    """An event that only tasks of the running loop will set, so that no other may wait for it."""
+    """An event that raises if it is awaited on another loop, where the wait would never end."""
 
     def __init__(self) -> None:
         super().__init__()

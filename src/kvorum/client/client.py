@@ -120,7 +120,8 @@ class Client:
     async def close(self) -> None:
         """Close the client. Pending calls, watches and keep-alives raise `ClientClosedError`.
 
-        The renewals stop at once. A cancellation is raised only when the client is closed.
+        Leases stop being renewed at once. If the caller is cancelled meanwhile, the close still
+        completes, and the cancellation is raised after it.
         """
         self.claims.is_closed = True
         self.leases._renewers.get().end_renewals()

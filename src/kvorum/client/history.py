@@ -8,7 +8,8 @@ from kvorum.proto.rpc_pb2 import ResponseHeader
 class KnownHistory:
     """The cluster's ID, and the highest revision and Raft term that it is known to have reached.
 
-    A header without a cluster ID was made up by a gRPC proxy, and says nothing.
+    None of them goes back in one history, so a lower one means a lagging member or a restore.
+    Headers without a cluster ID are ignored: a gRPC proxy makes those up.
     """
 
     __slots__ = ("cluster_id", "revision", "term")

@@ -97,7 +97,11 @@ async def read_range(
     keys_only: bool = False,
     timeout_s: Timeout = DEFAULT,
 ) -> tuple[list[KeyValue], ResponseHeader]:
-    """Read a range at `revision`, or else at that of the returned header. A limit is one page."""
+    """Return the keys of a range at one revision, and the header of the first response.
+
+    With `revision` 0, that is the revision in the header. If a compaction overtakes the pages, the
+    read starts again. After `PAGED_READS_MAX` attempts, or with a `limit`, it is a single request.
+    """
     for _ in range(0 if limit else PAGED_READS_MAX):
         pages = Pages(client, key, end, revision, timeout_s, keys_only=keys_only)
         first = await pages.read()

@@ -18,7 +18,8 @@ FIRST_RELIABLE_PATCH: Final = {(3, 4): 31, (3, 5): 13}
 class Progress:
     """The progress requests of one connection, the application's and the client's own.
 
-    A member may drop a request, so response number n answers request n or a later one.
+    A response does not say which request it answers, and a member may drop a request. So both are
+    counted: the nth response answers the nth request or a later one, never an earlier one.
     """
 
     def __init__(self) -> None:

@@ -91,7 +91,11 @@ Source: etcd server/embed/config.go (3.6); docs/facts/flags.md, "Variables and t
 
 _EMULATED = "emulated-version"
 KEY_ONLY_IN_3_6 = "experimental-peer-skip-client-san-verification"
-"""It turns a check off, so it must not count where stock ignores it."""
+"""A key that only stock 3.6 reads.
+
+It disables a TLS check. Honoring it under another emulated version would make a member less strict
+than stock is with the same file.
+"""
 _SOCKET_OPTIONS = "socket-options"
 _OTHER_KEYS = {"experimental-snapshot-catch-up-entries": "experimental-snapshot-catchup-entries"}
 """Keys whose names differ from their flags."""

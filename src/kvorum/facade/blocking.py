@@ -183,7 +183,11 @@ class _Inline(Generic[T]):
 
 
 def result_now(call: Coroutine[Any, Any, R]) -> R:
-    """Run a coroutine of an inline twin in this thread."""
+    """Run a coroutine of an inline twin in this thread, without an event loop.
+
+    Its requests block instead of suspending, so the first `send` runs it to its end, and the result
+    arrives in the StopIteration.
+    """
     try:
         call.send(None)
     except StopIteration as done:
@@ -218,7 +222,11 @@ class BlockingWatch(BlockingResource[AsyncWatch[T]]):
         self._ahead_count = self._filling_count = 0
         self._waiters: set[queue.SimpleQueue[None]] = set()
         self._ready: deque[Event[T]] | None = None
-        """The twin's events once they are known to be the caller's, unless this is a child."""
+        """The twin's queue of events, from which iteration takes one without further checks.
+
+        None until the first `_fill` has succeeded, and in a forked child, which must not deliver
+        its parent's events.
+        """
 
     def _poll(self, timeout_s: float | None) -> Event[T] | None:
         twin = self._twin
@@ -251,7 +259,11 @@ class BlockingWatch(BlockingResource[AsyncWatch[T]]):
             self._waiters.discard(waiter)
 
     async def _fill(self, twin: AsyncWatch[T], timeout_s: float | None) -> None:
-        """Wait for events, and then read ahead. The two would take each other's responses."""
+        """Wait for events, and then start to read ahead.
+
+        Both take responses from the same watcher. So reading ahead starts only when the last
+        concurrent `_fill` has returned, and no `_fill` waits while it runs.
+        """
         if self._is_reading_ahead:
             return
         self._filling_count += 1

@@ -97,7 +97,9 @@ class AsyncCache(Resource, Mapping[T, T]):
         except UnicodeError as error:  # the contents would be stale from now on
             self._error = error
             raise
-        # One atomic step, with None for a deletion, so that no thread sees half a revision.
+        # Other threads read this dict without a lock, and must not see half a revision. One
+        # `update` is atomic, but cannot delete. So deleted keys first get None, which readers treat
+        # as missing, and are removed afterwards.
         self._values.update(update)
         for key, value in update.items():
             if value is None:

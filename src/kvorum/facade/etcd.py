@@ -116,7 +116,8 @@ class AsyncEtcd(Generic[T]):
     async def close(self) -> None:
         """Cancel the watches, release the locks, revoke the leases and disconnect.
 
-        The renewals stop at once. A cancellation is raised only when the client is closed.
+        Leases stop being renewed at once. If the caller is cancelled meanwhile, the close still
+        completes, and the cancellation is raised after it.
         """
         await self._context.close()
 

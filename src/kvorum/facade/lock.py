@@ -57,12 +57,16 @@ class AsyncHold:
 
     @property
     def is_held(self) -> bool:
-        """Whether it is neither released nor lost, as far as this client knows. No request."""
+        """Whether the lock is still held, as far as this client knows. Sends no request."""
         return self._claim.is_intact and not self._claim.is_releasing
 
     @property
     def token(self) -> int:
-        """A fencing token for other systems: each hold's is greater than the last one's."""
+        """A fencing token: a number that is greater for each later hold of this lock.
+
+        Send it with requests to another system, which can then reject those of an earlier holder
+        that has lost the lock without noticing.
+        """
         return self._claim.created
 
     async def release(self) -> None:
@@ -98,8 +102,14 @@ class AsyncHold:
 class AsyncLock:
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
-    `acquire()` returns a hold. The lock's other members act on its current hold, whoever has
-    acquired it, except for a caller that has lost to it: in `acquire()`, or inside its block.
+    `acquire()` returns a hold, which stands for that one acquisition. For convenience, `release`,
+    `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
+    thread or task has acquired it.
+
+    Two callers are kept from using another's hold that way: one whose `acquire()` failed during
+    that hold, and one that is still in its `with` block after its own hold was released. For them
+    `is_held` is False and the others raise. Otherwise a `finally: lock.release()` after a timeout
+    would end the holder's critical section.
     """
 
     def __init__(
@@ -115,11 +125,17 @@ class AsyncLock:
         self._value = context.codec.encode(value)
         self._ttl_s = checked_ttl(ttl_s)
         self._timeout_s = checked_timeout(timeout_s)
-        # One hold at a time, or `guard=lock` would guard a lost one by its successor's key.
+        # Callers that share this object take turns before they queue in etcd, so the object has one
+        # hold at a time. Otherwise, if a hold were lost and another caller acquired the lock, the
+        # first caller's `guard=lock` would pass on the strength of the second one's key.
         self._turns = PerLoop(asyncio.Lock)
         self._last: AsyncHold | None = None
         self._in_block: WeakSet[Caller] = WeakSet()
-        """If their hold is released before their block ends, they lose to the next ones."""
+        """The callers that are inside a `with` block of this lock.
+
+        If such a caller's hold is released early and another acquires the lock, the end of the
+        block must not release the new hold. So each new hold counts these callers among its losers.
+        """
 
     @notes_caller
     async def __aenter__(self) -> Self:
@@ -197,7 +213,9 @@ class AsyncLock:
         )
         claims = client.claims.of_lease(lease.id)
         claims.keep_alive, claims.revoke = lease._keep_alive, lease.revoke
-        # Joining the queue gets the time of a request, even if the lock is tried only once.
+        # The wait has two phases. Putting the key gets at least the timeout of a request, or
+        # `timeout_s=0` could never acquire even a free lock. Once the key is queued, `on_queued`
+        # moves the limit to the caller's own deadline.
         left_s, request_s = deadline.left_s(), client.transport.options.timeout_s
         join_s = None if left_s is None or request_s is None else max(left_s, request_s)
         limit, is_queued = asyncio.timeout(join_s), False

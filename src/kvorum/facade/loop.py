@@ -1,7 +1,10 @@
 """The background event loop on which blocking callers run the asynchronous classes.
 
-A process has one, from the first use of a client until the last one is closed. No lock is waited
-for: one could be held during a `fork`, or be created before gevent's patching.
+A process has one, from the first use of a client until the last one is closed.
+
+The threads coordinate through queues and flags, and never wait for a mutex. A mutex that is held
+during a `fork` stays locked in the child forever, and one that was created before gevent's patching
+would block all greenlets. docs/internals/client.md explains the handshakes.
 """
 
 from __future__ import annotations
@@ -32,7 +35,11 @@ JOIN_S_MAX: Final = 0.5
 _tasks: Final[Any] = asyncio.tasks
 """For a private function that has no type stub."""
 _loops: dict[int, Loop] = {}
-"""By process. A child keeps its parent's objects: finalizers could write to shared sockets."""
+"""The loop of each process.
+
+A forked child leaves its parent's entry in place. If that were garbage collected, finalizers could
+write to sockets that the parent still uses.
+"""
 _inbox: ContextVar[queue.SimpleQueue[Any]] = ContextVar("inbox")
 """The queue on which the current task's blocking caller waits."""
 
@@ -76,7 +83,10 @@ class Loop:
             if not (background._may_end or background._has_ended):
                 return background
             background._users.discard(user)
-            time.sleep(0)  # it is deciding, without waiting for anything
+            # The loop is checking whether it may end (`_retire`), and may have missed this user.
+            # That check never blocks, so yield to its thread and try again: by then the loop has
+            # either stayed, or unregistered so that a new one starts.
+            time.sleep(0)
 
     @staticmethod
     def running() -> Loop:
@@ -149,7 +159,9 @@ class Loop:
         self._is_retiring = True
         while not self._users and (others := asyncio.all_tasks() - {asyncio.current_task()}):
             await asyncio.wait(others, return_when=asyncio.FIRST_COMPLETED)
-        # `enter` takes these two steps in the other order, so one of us notices the other.
+        # A caller may be entering right now. This sets `_may_end` and then reads `_users`, while
+        # `enter` adds to `_users` and then reads `_may_end`. Both write before they read, so at
+        # least one sees the other: either the loop stays, or the caller tries again.
         self._may_end = True
         if not self._users and len(self._sockets) == 1:
             self._unregister()
@@ -188,7 +200,9 @@ class Loop:
         return ready
 
     def _resume_outer(self) -> None:
-        # Greenlets share the running loop, and Django refuses blocking calls if it sees one.
+        # Under gevent, `select` switches to the program's other greenlets, which share this
+        # thread's record of the running loop. Put back what was there before: Django, for one,
+        # refuses blocking calls while it sees a running loop.
         asyncio._set_running_loop(self._outer)
         if self._outer_task is not None:
             _tasks._swap_current_task(self._outer, self._outer_task)
@@ -247,7 +261,9 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
     def abandon() -> None:
         background.run_submitted()  # the interruption may have come before the wake-up
         for task in tasks:
-            loop.call_soon(task.cancel)  # after its first step, so that a release still happens
+            # Cancel only after the task has taken its first step. A task that is cancelled before
+            # that never runs, so an interrupted `release()` would not even begin.
+            loop.call_soon(task.cancel)
             task.add_done_callback(lambda _: results and undo and undo())
         if all(task.done() for task in tasks):  # never submitted, or its outcome was taken
             loop.call_soon(inbox.put, None)

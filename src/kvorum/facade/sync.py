@@ -70,12 +70,16 @@ class Hold(Blocking[AsyncHold]):
 
     @property
     def is_held(self) -> bool:
-        """Whether it is neither released nor lost, as far as this client knows. No request."""
+        """Whether the lock is still held, as far as this client knows. Sends no request."""
         return self._twin.is_held
 
     @property
     def token(self) -> int:
-        """A fencing token for other systems: each hold's is greater than the last one's."""
+        """A fencing token: a number that is greater for each later hold of this lock.
+
+        Send it with requests to another system, which can then reject those of an earlier holder
+        that has lost the lock without noticing.
+        """
         return self._twin.token
 
     def release(self) -> None:
@@ -107,8 +111,14 @@ class Hold(Blocking[AsyncHold]):
 class Lock(BlockingLock):
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
-    `acquire()` returns a hold. The lock's other members act on its current hold, whoever has
-    acquired it, except for a caller that has lost to it: in `acquire()`, or inside its block.
+    `acquire()` returns a hold, which stands for that one acquisition. For convenience, `release`,
+    `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
+    thread or task has acquired it.
+
+    Two callers are kept from using another's hold that way: one whose `acquire()` failed during
+    that hold, and one that is still in its `with` block after its own hold was released. For them
+    `is_held` is False and the others raise. Otherwise a `finally: lock.release()` after a timeout
+    would end the holder's critical section.
     """
 
     def acquire(self) -> Hold:
@@ -292,7 +302,8 @@ class Etcd(BlockingClient[T]):
     def close(self) -> None:
         """Cancel the watches, release the locks, revoke the leases and disconnect.
 
-        The renewals stop at once. A cancellation is raised only when the client is closed.
+        Leases stop being renewed at once. If the caller is cancelled meanwhile, the close still
+        completes, and the cancellation is raised after it.
         """
         self._end(self._twin.close)
 

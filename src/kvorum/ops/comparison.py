@@ -1,8 +1,8 @@
 """The comparison of running members, for `doctor`, the console and every rolling operation.
 
-Equal HashKVs show that the keys are the same. Unequal ones show nothing, since healthy members can
-have them (`key_digest`), so the keys and their history are then read. Leases, users and roles are
-always read.
+Equal HashKVs show that the keys are the same. But healthy members can also have unequal ones
+(`key_digest` says why), so a mismatch is settled by reading the keys and their history. HashKV does
+not cover leases, users and roles, so those are always read.
 """
 
 from __future__ import annotations
@@ -116,7 +116,12 @@ class _Comparer:
         )
 
     async def _revisions(self) -> dict[int, int]:
-        """Return the newest revision for every member, or its own for one that never gets there."""
+        """Return, by member ID, the revision at which to compare it.
+
+        Writes go on, so a first round of reads finds the newest revision of any member. In a second
+        round, every healthy member has reached that, and is compared there. A member that is still
+        below it has lost writes, and gets its own revision.
+        """
 
         def read(member: MemberView) -> Awaitable[int]:
             return read_revision(self.client, member.endpoint, READ_S_MAX)
@@ -159,11 +164,13 @@ class _Comparer:
         )
 
     async def _compare_inventories(self, first: Mapping[int, Inventory]) -> Comparison | None:
-        """Compare what cannot be read at a revision.
+        """Compare the leases, users and roles, which cannot be read at a revision.
 
-        A lease may expire between two members' responses. But each round of reads includes all that
-        any member had applied in the round before. So members differ only if each of them repeats
-        its own answer, round after round.
+        Healthy members can give different answers, for example if a lease expires between their
+        responses. So an item that differs is read again, `CONFIRMATIONS` times. Each round includes
+        everything that any member had applied in the round before, so a difference in timing
+        changes some member's answer. Only an item whose answers all stay the same counts as a
+        divergence.
         """
 
         def answers(read: Mapping[int, Inventory], item: tuple[str, str]) -> list[int | None]:

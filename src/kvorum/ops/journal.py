@@ -54,7 +54,7 @@ class Journal:
     backup: str = ""
     """The path of the snapshot that the run has saved."""
     loss: str = ""
-    """When which data was lost."""
+    """A description of the data loss that a verification has found; empty if none has."""
     others: list[Journal] = field(default_factory=list)
     """The cluster's journals of other operations that record a loss."""
 
@@ -137,9 +137,10 @@ def open_journal(
     Args:
         kind: the operation; empty for a restart.
         cluster_id: 0 if the cluster is unreachable.
-        urls: those that its members advertise, which find the journal of a cluster that has come
-            back with another ID. If it is unreachable, the client's endpoints. They are the second
-            choice: a forwarded port leads to another cluster each time.
+        urls: a journal with any of these also counts as the cluster's, because a cluster that has
+            lost its data may come back with another ID. Pass the URLs that the members advertise.
+            Pass the client's endpoints only if the cluster is unreachable: an endpoint may be a
+            forwarded port, which leads to another cluster each time.
         fallback: the directory to use if the user has no writable home.
 
     Raises:

@@ -30,7 +30,7 @@ from kvorum.ops.verdict import SAME, Verdict
 
 DATA: Final = "data"
 DATA_LOSS: Final = "data-loss"
-"""The names of the two checks, for --skip-check. To skip the second acknowledges a loss."""
+"""The checks' names for --skip-check. Skipping `data-loss` accepts a recorded loss."""
 TRANSFER_S_MAX: Final = 10.0
 
 
@@ -55,13 +55,14 @@ class RollingOperation:
     _is_verifying: bool = field(default=True, init=False)
 
     async def begin(self, view: ClusterView, *, needs_keys: bool = False) -> None:
-        """Check that the members agree, and continue what earlier runs have left unverified.
+        """Check that the members agree, and verify the steps that earlier runs left unverified.
 
-        After a compaction, only the counters of such a run's baseline are left to compare. With
-        `needs_keys`, that is not enough.
+        Such a step is checked against the baseline in its journal. If the baseline's revision has
+        been compacted since, its keys can no longer be compared, only counters such as the revision
+        and the Raft index. That normally gives a note. With `needs_keys`, it is a refusal.
 
         Raises:
-            RefusedError: they do not, or that is unknown.
+            RefusedError: the members differ or cannot be compared, or data was lost.
         """
         client, checks = self.invocation.client, self.invocation.checks
         verdict = (await compare_members(client, view, self.witnesses_of(view), HASH_S_MAX)).verdict

@@ -166,9 +166,10 @@ class EtcdCluster:
         raise LocalClusterError("the cluster has no leader")
 
     def reset(self) -> bool:
-        """Delete all keys and leases, and return whether the cluster is otherwise as it started.
+        """Delete all keys and leases, and return whether the cluster is fit for another test.
 
-        It is not after a failure of a member, or a change of the members, users, roles or alarms.
+        It is not if a member is down, paused or partitioned, if the members, users or roles have
+        changed, or if an alarm is active.
         """
         running = [child for child in self._processes.values() if child.process.poll() is None]
         if len(running) < self._size or self._paused or self._isolated:

@@ -68,10 +68,11 @@ class LocalNode:
             raise CommandError(error.code, error.text and self.complete(error.text)) from None
 
     def complete(self, text: str) -> str:
-        """Make the commands that a text advises work for a user who has set up nothing.
+        """Add what the commands quoted in `text` need to run as printed on this node.
 
-        Only `doctor` and --local find the cluster: no other command is to reach the data of
-        Kubernetes because a flag was forgotten.
+        They get the connection flags from the manifest, and a full path if the program is not in
+        PATH. Only `doctor` and --local read the manifest themselves. If other commands did, a
+        forgotten --endpoints would point them at the data of Kubernetes.
         """
 
         def completed(match: re.Match[str]) -> str:

@@ -124,8 +124,9 @@ class Balancer:
     def _dial_rivals(self, chosen: Endpoint) -> list[Endpoint]:
         """Dial the other endpoints, and return those that may serve instead of `chosen`.
 
-        A new connection is not replaced, even if its member has just refused a request. Such a
-        member would win every race, so it takes part only if `chosen` has failed too.
+        An endpoint that has a connection but is not ready has just refused a request, for example
+        for lack of a leader. Its connection is too new to be replaced, so it would win every race
+        at once, only to refuse again. It therefore takes part only if `chosen` has failed too.
         """
         loop, rivals = asyncio.get_running_loop(), []
         for rival in self._ring.endpoints:

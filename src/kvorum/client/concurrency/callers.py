@@ -1,8 +1,9 @@
 """Tells apart the threads and tasks that share a lock or an election object.
 
-Such an object acts on its current hold, whoever has acquired it, with one exception: a caller
-cannot release or use the very hold that it lost to. Otherwise a `finally: lock.release()` after a
-timeout would end the holder's critical section.
+Any of them may release the object's current hold, whoever has acquired it. But a caller whose own
+attempt has failed typically runs `finally: lock.release()` next, which would end the holder's
+critical section. So a failed attempt records its caller as a *loser* of the current claim, and a
+loser can neither release nor use that claim.
 
 The caller is kept in a context variable, so it stays the same in the tasks that `asyncio.wait_for`
 and `asyncio.gather` create for it, and in the task that runs its blocking call.
@@ -56,16 +57,23 @@ def note_caller() -> Caller:
 
 
 def notes_caller(method: FunctionT) -> FunctionT:
-    """Note the caller of a coroutine function at the call, since another task may run it."""
+    """Decorate a coroutine function so that its caller is noted when it is called.
+
+    The body would be too late: `asyncio.wait_for(lock.acquire(), 1)` may run it in a new task,
+    whose context the caller never sees. So the wrapper is a plain function that returns the
+    coroutine.
+    """
 
     def call(*args: Any, **kwargs: Any) -> Any:
         note_caller()
         return method(*args, **kwargs)
 
-    # Mocks and decorators ask `iscoroutinefunction`.
+    # Mocks and decorators ask `iscoroutinefunction`, so the wrapper must pass for one. Python 3.11
+    # can say so only with the code flag. Setting it is harmless there, because a bytecode
+    # instruction creates a coroutine, not the flag.
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(call)
-    else:  # 3.11 creates coroutines by an instruction, so the flag only describes
+    else:
         code = call.__code__
         call.__code__ = code.replace(co_flags=code.co_flags | inspect.CO_COROUTINE)
     return cast("FunctionT", update_wrapper(call, method))
@@ -91,7 +99,9 @@ def has_lost_to(claim: Claim) -> bool:
 def spares(claim: Claim, competitors: WeakSet[Caller]) -> bool:
     """Return whether a release of a `Mutex` or an `Election` by this caller leaves `claim` alone.
 
-    These two also allow a competitor to release twice, which must not end the next task's hold.
+    It does if the caller has lost to the claim. These two classes also allow a repeated release, by
+    which time the next task may hold the lock. So a caller that has competed for the lock also
+    spares the claim of any other task that is still running.
     """
     caller, owner = _caller.get(), claim.caller
     is_anothers = owner is not caller and owner.is_running_task

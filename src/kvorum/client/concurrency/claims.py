@@ -177,7 +177,7 @@ class LeaseClaims:
         return await backoff.persist("a request of a lock", attempt, lambda _: self.is_done)
 
     async def retry(self, attempt: Callable[[], Awaitable[None]]) -> None:
-        """Like `persist`, for a clean-up that the end of the lease makes moot."""
+        """Like `persist`, but give up silently when the lease ends, which deletes its keys."""
         try:
             await self.persist(attempt)
         except WireError as error:
@@ -250,7 +250,10 @@ class Claim:
         return not self._is_gone and (keep_alive is None or keep_alive.is_alive)
 
     def take_loss(self) -> bool:
-        """Return True, once, if the claim has ended and its key did not last until then."""
+        """Return whether the claim has ended, and had lost its key before that.
+
+        Only the first such call returns True, so that a loss is reported once.
+        """
         if not (self._is_lost and self._ended.is_set()):
             return False
         self._is_lost = False

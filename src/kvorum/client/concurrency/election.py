@@ -86,7 +86,8 @@ class Election:
         """Announce a new value without another election.
 
         Raises:
-            NotElectionLeaderError: This session is no longer a candidate, or this task has lost.
+            NotElectionLeaderError: This session is no longer a candidate, or the caller's own
+                campaign failed while another task of the session was the leader.
         """
         created = self.created
         if created == 0:

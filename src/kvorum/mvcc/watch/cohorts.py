@@ -141,6 +141,7 @@ class Sweep:
     def take(self, newest: int) -> Cohort:
         """Take the next cohort from the queue, which must not be empty."""
         queue = self._queue
+        # The near sweep covers the cohorts that are at most twice as far behind as the nearest.
         lowest = 2 * queue.revisions[-1] - (newest + 1) if self._is_near else 0
         revision = queue.first_from(max(lowest, self._next))
         if revision == NO_COHORT:
@@ -156,6 +157,8 @@ class Sweep:
             return
         if cohort.revision > newest:
             self._first = self._next = 0
-        elif cohort.groups:  # or they have stalled, and would resume just behind the sweep
+        # Move on only if the cohort still has watchers. If all have stalled, they will resume from
+        # where they were, and would then be just behind the sweep and wait for a whole new one.
+        elif cohort.groups:
             self._next = cohort.revision
         self._queue.put(cohort)

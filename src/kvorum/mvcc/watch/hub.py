@@ -170,9 +170,10 @@ class WatchHub:
             or sweep.would_skip(near.cohort)
         ):
             self._step(near)
-            # Watchers that keep arriving at the current revision are always the nearest, and need
-            # hardly any rows. None can arrive within a round, so its rest is for those that wait.
-            # Each such step at least doubles the distance, so there are few.
+            # New watchers just behind the current revision are always the nearest, so a steady flow
+            # of them could take every round of this sweep. They need hardly any rows, though, and
+            # no new one can arrive during a round. So the rest of the round goes to the cohorts
+            # further back. Each such step at least doubles the distance, so there are few.
             while self._has_spare_round and near.has_work():
                 self._step(near)
         elif sweep.has_work():

@@ -158,7 +158,11 @@ class PlanExecutor:
             await self._promote(target)
 
     async def _relieve_leaving_leader(self) -> None:
-        """Keep a new member from getting the data of a leaving one, which was not compared."""
+        """Transfer the leadership away from a member that is to be removed.
+
+        A new member gets its data from the leader. Leaving members are not part of the comparison,
+        because wrong data may be the reason to replace them, so none of them may be that source.
+        """
 
         async def look() -> str | None:
             view = await fetch_cluster_status(self._client)

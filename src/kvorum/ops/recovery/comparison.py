@@ -61,7 +61,11 @@ def replay_survivors(survivors: Sequence[Survivor], work_dir: Path, checks: Chec
 
 
 def _catch_up(peer: Survivor, chosen: Survivor) -> tuple[list[Entry], bool]:
-    """Return the log that the peer would have with `chosen` as its leader, and if that is whole."""
+    """Return the log that the peer would have with `chosen` as its leader, and True.
+
+    If the WAL of `chosen` does not reach back to the peer's commit index, the peer cannot catch up.
+    The result is then its own committed entries, and False.
+    """
     commit = peer.commit_index
     committed = [entry for entry in peer.log.entries if entry.index <= commit]
     rest = chosen.entries_after(commit)
@@ -74,7 +78,12 @@ def _catch_up(peer: Survivor, chosen: Survivor) -> tuple[list[Entry], bool]:
 
 
 def _compare_logs(peer: Survivor, chosen: Survivor) -> Verdict:
-    """Look for a split brain whose writes a compaction has removed from the equal results."""
+    """Look in the WALs for a split brain that the databases no longer show.
+
+    Two members that ran as separate clusters can end with equal databases, if their differing
+    writes were overwritten and then compacted. Their logs still have different entries at one
+    index.
+    """
     theirs, commit = {entry.index: entry.data for entry in chosen.log.entries}, peer.commit_index
     for entry in peer.log.entries:
         if entry.index <= commit and theirs.get(entry.index, entry.data) != entry.data:
@@ -94,7 +103,9 @@ def compare(
     compacted = max(compact_revision(chosen), compact_revision(peer), 0)
     # Each must have the other's key versions, apart from those that a compaction may have removed.
     missing = _missing_row(chosen, peer, compacted, revision if is_caught_up else peer_revision)
-    # A peer that lacks a write has all later ones at other revisions, so its rows would mislead.
+    # Now the other direction, unless the peer is behind and already known to lack a row. A skipped
+    # write shifts all its later writes to other revisions, so this would blame a key that is not
+    # the cause.
     if compacted <= peer_revision and not (missing and peer_revision < revision):
         missing = _missing_row(peer, chosen, compacted, peer_revision) or missing
     both = " and ".join(labels)

@@ -173,7 +173,9 @@ def force_new_cluster(survivor: Survivor, copy_dir: Path, checks: Checks) -> Rec
 def _is_copy_of(copy: Survivor, survivor: Survivor) -> bool:
     """Return whether only a recovery has run on the survivor since the copy was made.
 
-    Its temporary member holds no election, and finishes no compaction.
+    If the member itself has run since, the copy is out of date. A recovery's temporary member holds
+    no election and finishes no compaction, so a higher term or another finished compaction shows a
+    real start.
     """
     return (
         survivor.cluster_id == copy.cluster_id

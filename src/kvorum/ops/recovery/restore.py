@@ -42,7 +42,11 @@ from kvorum.storage.buckets import KEY
 
 TOKEN: Final = "initial-cluster-token"
 BUMP_REVISION: Final = 1_000_000_000
-"""The value that the Kubernetes documentation suggests. It is too small for a second restore."""
+"""The value that the Kubernetes documentation suggests.
+
+A fixed bump fails when the same backup is restored twice: the second cluster would reuse the
+revisions of the first. So `_bumped` takes the revision from the clock where it can.
+"""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -99,7 +99,9 @@ class Survivor:
         """The index up to which its entries are known to be committed."""
         known = ConfState(voters=[member.id for member in self.members if not member.is_learner])
         voters, _ = members_after(known, self.log.entries, self.applied_index)
-        if voters == {self.member_id}:  # it has acknowledged its last entry before recording that
+        # A sole voter commits an entry by writing it, and responds before the WAL records the new
+        # commit index. So its whole log counts.
+        if voters == {self.member_id}:
             return self.last_index
         return max(self.log.hard_state.commit, self.applied_index)
 
@@ -201,7 +203,9 @@ def read_survivors(
     if len(clusters) > 1:
         names = " and ".join(clusters.values())
         raise ConfigError(f"{names} belong to different clusters; pass those of one cluster")
-    # Without its WAL, a database of etcd 3.4 has no term. It still beats a log that ends before it.
+    # Rank as a Raft election does, by last term and then last index. But a database of etcd 3.4
+    # does not record its term, so without its WAL it would always come last. Therefore a log that
+    # ends before what another survivor has applied loses first, whatever its term.
     applied = max(survivor.applied_index for survivor in survivors)
     survivors.sort(
         key=lambda one: (one.last_index >= applied, one.last_term, one.last_index), reverse=True

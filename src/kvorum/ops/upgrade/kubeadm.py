@@ -74,7 +74,11 @@ class Configuration:
         return f"{repository}/etcd:{self.keys.get('imageTag', '')}".removesuffix(":")
 
     def keys_for(self, image: str, *, is_stock: bool) -> dict[str, str]:
-        """Return the keys that name an image. Stock's gets only those that are not the default."""
+        """Return the `imageRepository` and `imageTag` that make kubeadm start `image`.
+
+        For stock etcd, a value that is kubeadm's default is left out, so that kubeadm goes on
+        choosing it in later upgrades.
+        """
         match = _IMAGE.fullmatch(image)
         assert match is not None
         defaults = {}
@@ -126,7 +130,9 @@ class Kubeadm:
             etcd = document.get("etcd") or {}
             local = None if etcd.get("external") else dict(etcd.get("local") or {})
             metadata = config_map["metadata"]
-            # KUBECONFIG may lead to any cluster. Of an encrypted value, only its revision shows.
+            # KUBECONFIG may lead to any cluster, so check that kubectl has read the object that
+            # this etcd stores. Its UID must occur in the stored value. If the API server encrypts
+            # that, compare the resourceVersion instead, which is the key's mod revision.
             is_own = metadata["uid"].encode() in self.stored.value or (
                 self.stored.value.startswith(b"k8s:enc:")
                 and int(metadata["resourceVersion"]) == self.stored.mod_revision

@@ -94,7 +94,9 @@ class MemberRestart:
                 await self.rolling.wait(f"{entry.label} did not come back")
             return
         if entry.is_restarting and (is_up or is_wanted):
-            # If it is over, the process that the swap would watch may have been replaced since.
+            # If the member already runs the target, do not apply the swap again. Do not use its
+            # `check` either: that watches the process which the earlier run started, and the member
+            # may have been restarted since.
             if not (is_over := is_up and await self._runs(entry.new)):
                 self.swap.apply()
             try:
@@ -109,7 +111,9 @@ class MemberRestart:
             raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
         self._report(f"  restarting it with {entry.old}, as before that run")
         await self._roll_back()
-        if failure and is_wanted and self.swap.is_pod:  # the same Pod again is a second outage
+        # Stop here. Otherwise this run would go on to start the Pod that has just failed, and cause
+        # a second outage.
+        if failure and is_wanted and self.swap.is_pod:
             raise OperationError(f"{failure}. It was rolled back. {self._where_to_look()}")
 
     async def _check_size(self, before: ClusterView, after: ClusterView) -> None:
@@ -133,8 +137,9 @@ class MemberRestart:
         journal.save()
         wait_s = self.rolling.wait_s
         if swap.is_pod:
-            # A short --wait only hastens the rollback. To leave before the kubelet has acted would
-            # omit the repair, without which stock etcd does not start.
+            # A short --wait makes the rollback begin sooner, but must not cut it short.
+            # `swap.repair` runs during this wait, and stock etcd does not start without it. So wait
+            # as long as the kubelet may take to act.
             wait_s = max(wait_s, KUBEADM_WAIT_S)
             self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
         try:

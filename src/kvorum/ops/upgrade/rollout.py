@@ -138,7 +138,9 @@ class Rollout(ABC):
             f"{entry.label} is {'up' if is_up else 'down'} after an interrupted run of"
             f" kvorum {command} (journal {rolling.journal.path})"
         )
-        # The old command line of another operation may be long out of date.
+        # Only the same kind of operation resumes the restart. The journal has the command line with
+        # which the member ran then, and one that an upgrade finds from a migration, or the reverse,
+        # may be long out of date.
         if bool(entry.new.implementation) == self.is_migration and not self.invocation.dry_run:
             to, new = self.options.to, entry.new
             is_wanted = to in {"", new.implementation} or to.startswith(new.version.short)
@@ -167,7 +169,7 @@ class Rollout(ABC):
         labels = [member.label for member in own]
         has_consent, confirm = self.options.yes, self.options.confirm
         if confirm and kubeadm_step and not has_consent:
-            # Before the outage, so that the run needs nobody afterwards.
+            # Ask before the first restart, so that the rest of the run can go unattended.
             question = f"After the last member, {kubeadm_step}?"
             has_consent = invocation.dry_run or (not elsewhere and await confirm(question))
         if own and not invocation.dry_run:
@@ -241,7 +243,10 @@ class Rollout(ABC):
         return own, [member for member in pending if member not in own]
 
     async def _is_sole_witness(self, view: ClusterView, journal: Journal) -> bool:
-        """Return whether the only voter was restarted unverified, so that none vouches for it."""
+        """Return whether an interrupted run has restarted the only voter, and not verified it.
+
+        No second member can then confirm its data, so the journal's baseline is the only evidence.
+        """
         return len(view.voters) == 1 and any(
             [
                 await entry.new.is_run_by(self.invocation.client, view.voters[0])

@@ -1,7 +1,8 @@
 """Finds the key, certificate and CRL files that Kvorum reads and stock etcd does not.
 
 Kvorum takes whatever OpenSSL can load. Go takes a few encodings, and for a JWT only in a file's
-first PEM block. So a key passes here if it is in one of those, not if it lacks a known flaw.
+first PEM block. So the checks list what Go accepts, and reject everything else: a list of known
+flaws would let unknown ones through.
 
 Source: Go crypto/x509, encoding/pem; golang-jwt; tried with 3.4.23, 3.5.36, 3.6.16 and 3.7.5.
 """

@@ -321,9 +321,12 @@ class LeaseManager:
         return future
 
     def _track(self, request: LeaseCheckpointRequest, future: asyncio.Future[bytes]) -> None:
-        """Note proposed checkpoints. A reset counts only in the place of one that has failed.
+        """Record the leases that have a checkpoint in flight, so that a renewal resets it.
 
-        If every reset counted, frequent renewals would keep causing resets for one another.
+        A reset (a checkpoint without a remaining TTL) cannot shorten a lease, so it is normally not
+        recorded: frequent renewals would keep causing resets for one another. The exception is a
+        reset after a checkpoint that failed, and so may still be applied. It takes over that
+        record, which is cleared when the reset is applied.
         """
         unsettled = self._unsettled
         lease_ids = [

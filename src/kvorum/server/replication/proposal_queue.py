@@ -3,8 +3,9 @@
 A proposal leaves the queue only if its caller still waits. Otherwise a write that timed out long
 ago could overwrite a later one.
 
-A leader's own decisions, such as an expiry, leave first. They were made from the state and the log,
-so the requests that were waiting here must not change either before them.
+A leader's own decisions, such as the revoke of an expired lease, leave first. The leader made them
+from its state and its log, without seeing this queue. A request that got ahead could invalidate
+one: a client might revoke the lease and grant its ID again, and the expiry would end the new lease.
 """
 
 from __future__ import annotations

@@ -4,11 +4,11 @@ Reading 400,000 keys takes a second of CPU time. Done at once, it would block al
 the member its leadership. So a read that is not answered inline runs in steps (`mvcc.long_reads`),
 in its connection's share of the time. The reads of a connection take turns.
 
-**Places.** Nothing is estimated, because an estimate can be far below the work. Every read starts
-at once, so a short one never waits for the end of a long one. But a hundred large lists that all
-advance would fill the memory with halves. So reads without a *place* may hold `STARTING_BYTES_MAX`
-together. Beyond that, the largest of them needs one of the few places. If there is none, it drops
-what it has read, and queues holding nothing.
+**Places.** The size of a read is not estimated, because an estimate can be far too low. Every read
+starts at once, so a short one never waits for the end of a long one. But a hundred large lists that
+all advance would fill the memory with half-built responses. So only a few reads may grow large:
+those with a *place*. The others may hold `STARTING_BYTES_MAX` together. Beyond that, the largest of
+them needs a place. If none is free, it drops what it has read, and queues for one.
 
     STARTING ──▶ done ──▶ response, held until its receiver releases it
        │ largest     ▲
@@ -151,7 +151,7 @@ class _Job:
         self.name = name
         self.waiters: dict[asyncio.Future[LongResponse], LongRead] = {}
         self.clients: dict[Hashable, None] = {}
-        """It is in a lane of each, so it advances in the turns of each."""
+        """The clients that wait for it. It is in a lane of each, and advances in their turns."""
         self.stage = _Stage.STARTING
         self.payer: _Lane = (read.client, self.stage)
         """The lane that its memory is charged to."""

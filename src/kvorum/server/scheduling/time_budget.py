@@ -160,7 +160,9 @@ class _Budget:
                     context = {"message": "a step of long work failed", "exception": error}
                     self._loop.call_exception_handler(context)
             elif not step.done():
-                # The task runs in the next iteration, exactly between these two callbacks.
+                # The step belongs to a task, which runs only in the next iteration of the loop.
+                # Callbacks run in order, so one before its wake-up and one after it time exactly
+                # that step.
                 self._loop.call_soon(self._start_clock)
                 step.set_result(None)
                 self._loop.call_soon(self._after_task, share, owner)
@@ -187,7 +189,12 @@ class _Budget:
         return False
 
     def _give_way(self, since_s: float | None, last_s: float) -> None:
-        """Time each iteration after a turn, until one is idle."""
+        """Let other work run after a turn, and start the next turn when the loop is idle.
+
+        asyncio does not tell whether it is idle. So this reschedules itself in each iteration, and
+        takes a very short one as idle. After `BUSY_S_MAX` it stops waiting. The next turn gets half
+        the time that other work took, which is a third of a saturated loop.
+        """
         now_s = monotonic_s()
         if since_s is None:
             self._loop.call_soon(self._give_way, now_s, now_s)

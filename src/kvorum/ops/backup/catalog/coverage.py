@@ -49,7 +49,10 @@ async def find_coverage(
     for lineage in reversed(lineages):
         if lineage.last.cluster_id != position.cluster_id:
             continue
-        # A watch can fetch the first row of a revision. The others count as compacted.
+        # Witnesses are checksums of database rows, and a client can read only some of those: the
+        # first event of a revision is its first row. So fetch the newest such witness. Passing the
+        # current revision as `compacted` makes the check treat all the others as compacted, not as
+        # missing.
         revisions = [main_of(row) for row in lineage.witnesses if row == row_key(main_of(row))]
         rows = {}
         if revisions and (newest := max(revisions)) <= position.revision:

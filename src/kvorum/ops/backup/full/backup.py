@@ -194,13 +194,21 @@ def _read_stores(
 def _candidates(
     backup: Backup, own: Sequence[Lineage], primary: Collection[Owner], watched: str
 ) -> list[Lineage]:
-    """Return the lineages that a backup may continue, best first."""
-    if backup.without_quorum:  # its member may have missed the end of its history
+    """Return the lineages that a backup may continue, best first.
+
+    `own` has the lineages with the backup's cluster ID, the most recent last. `primary` names those
+    in the primary store, and `watched` the one that the service is recording, if any.
+    """
+    if backup.without_quorum:
+        # Its member may have been cut off before a restore, and so still have an older history.
         return [*reversed(own)]
-    # Only the latest, since an older one ended with a restore. But the latest in a shared secondary
-    # store may be that of another cluster with the same ID.
+    if recorded := [lineage for lineage in own if lineage.id == watched]:
+        return recorded
+    # Otherwise only the latest qualifies, since each older one ended with a restore. But clusters
+    # with the same ID may share a secondary store, so the latest of all may be another cluster's.
+    # The latest in the primary store is therefore the second choice.
     in_primary = [lineage for lineage in own if lineage.last.owner in primary]
-    return [lineage for lineage in own if lineage.id == watched] or [*own[-1:], *in_primary[-1:]]
+    return [*own[-1:], *in_primary[-1:]]
 
 
 def _continues(
@@ -218,7 +226,9 @@ def _continues(
         return verdict
     if backup.compact_revision < lineage.last.compact_revision:
         return Verdict.diverged("the compaction revision went back")
-    # No witness is needed if a watch has seen every revision since, or if no key was alive.
+    # Nothing contradicts the lineage, but the verdict is unknown if compactions have removed all
+    # its witnesses. Two cases need none: the service has watched every revision since the last
+    # backup, or that backup had no live key and so has no witnesses.
     return SAME if lineage.id == watched or not lineage.witnesses else verdict
 
 
@@ -260,7 +270,12 @@ class _Download:
     snapshot: Path
 
     async def run(self) -> tuple[Backup, Position, int]:
-        """Use the best member whose hash a second one confirms. The number is `boot_ms`."""
+        """Return the backup, the cluster's position before it, and `StoredBackup.boot_ms`.
+
+        The members that serve linearizable reads are tried in order, until one passes the
+        comparison of hashes. If there are none, the cluster has no quorum, and all are tried,
+        starting with the one that has applied the most.
+        """
         sources: Sequence[tuple[MemberView, Position | None]] = await current_members(
             self.job.client, self.view, self.members
         ) or [(one, None) for one in sorted(self.members, key=lambda one: -one.applied_index)]
@@ -427,7 +442,9 @@ async def verify_restore(snapshot: Path, data_dir: Path, backup: Backup) -> bool
     revision = backup.revision
     start = partial(run_offline_member, "hash", data_dir, str(revision), timeout_s=START_S_MAX)
     restored_hash = int(await to_daemon_thread(start))
-    # They differ, for one, if the source member had compacted further than its snapshot.
+    # A difference from the source member's hash is not yet a fault: HashKV depends on the
+    # compaction revision, and that member may have compacted after its snapshot. So the snapshot
+    # file itself decides whether the restored member is right.
     if restored_hash == backup.hash_kv:
         return True
     response = HashKVResponse(hash=restored_hash, compact_revision=backup.compact_revision)

@@ -21,7 +21,11 @@ from kvorum.ops.errors import RefusedError
 
 
 class StoreMaintenance:
-    """Maintains a job's stores. Unless it `keeps_locks`, it holds one only during a retention."""
+    """Applies retention to a job's stores, and copies to each what it lacks.
+
+    Retention needs a store's lock. The service sets `keeps_locks`, and holds them as long as it
+    runs. `--once` releases each lock as soon as that store is pruned.
+    """
 
     def __init__(self, job: BackupJob, *, keeps_locks: bool) -> None:
         self._job, self._report, self._keeps_locks = job, job.report_progress, keeps_locks
@@ -34,7 +38,7 @@ class StoreMaintenance:
         await to_daemon_thread(self._sync.run, owners)
 
     async def prune(self, store: Store, taken: StoredBackup, in_use: Collection[str] = ()) -> bool:
-        """Clean a store up after a full backup, even if that did not fit.
+        """Remove expired backups and abandoned uploads, also from a store that `taken` missed.
 
         Returns:
             Whether anything was removed.
@@ -50,7 +54,9 @@ class StoreMaintenance:
             return await self._remove(store, taken, {taken.backup.directory, *in_use})
         except RefusedError as error:
             self._report(f"retention skipped: {error.reason}, and applies its own retention")
-            # From another machine, a service's lock in the secondary store may have another scope.
+            # If a service holds the primary store, leave the secondary one to it as well. The lock
+            # there may not stop us: its scope is derived from the primary store's location, which
+            # can differ between machines.
             self._is_left_to_service = store is self._job.stores[0]
             return False
         finally:

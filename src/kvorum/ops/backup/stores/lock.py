@@ -57,7 +57,11 @@ class StoreLock:
         self._objects: set[str] | None = None
         """The lock objects in the scope that are known to exist; None before the takeover."""
         self._expired: set[str] = set()
-        """What dead holders wrote last. In a store without overwrites it stays there."""
+        """The contents of other holders' lock objects when the takeover began.
+
+        A live holder writes new contents at each heartbeat, so unchanged contents mean a dead one.
+        They are remembered because a store that forbids overwrites keeps such an object.
+        """
         self._has_warned = False
 
     async def renew(self, cluster_id: str) -> None:
@@ -140,7 +144,10 @@ class StoreLock:
         return [text for text in texts if not text.startswith(self._me)]
 
     def _check(self, objects: set[str]) -> bool:
-        """Refuse if another holder has written since the takeover began. Return if any is left."""
+        """Return whether the lock object of another holder is still there, unchanged.
+
+        Raises RefusedError if one has been written since the takeover began: its holder is alive.
+        """
         holders = self._read_others(objects)
         for holder in set(holders) - self._expired:
             raise self._refusal(holder)
