@@ -20,7 +20,8 @@ from tests.servers import server_environment
 PRELUDE = """
 import mmap, os, pathlib, resource, sys
 from kvorum.storage import Backend
-from kvorum.storage.buckets import KEY, revision_key
+from kvorum.mvcc.revision import row_key as revision_key
+from kvorum.storage.buckets import KEY
 path = pathlib.Path(sys.argv[1])
 
 def limit_address_space(free_mib):
