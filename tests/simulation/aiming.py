@@ -102,9 +102,9 @@ def _orphan_resets(sim: Simulation, end_s: float) -> None:
 
 
 def _depose_with_queue(sim: Simulation, end_s: float) -> None:
-    """Have a leader hear of its successor while its own decisions are still queued.
+    """Have a leader hear of its successor while its disk holds up its own decisions.
 
-    It is suspended, since a leader that notices its stalled disk empties the queue and resigns.
+    It is suspended, since a leader that notices its stalled disk resigns in good order.
     """
     rng, hits = sim.kernel.rng("deposed"), Counter[str]()
 
@@ -121,7 +121,7 @@ def _depose_with_queue(sim: Simulation, end_s: float) -> None:
 
 
 def _overtake_leader(sim: Simulation, workload: Workload, end_s: float) -> None:
-    """Have followers apply a grant or a revoke before the leader, and renew the lease then."""
+    """Commit a grant or a revoke without the leader's disk, and renew the lease then."""
     client, hits = Client(sim, "overtaker"), Counter[str]()
 
     async def renew_once_changed(lease_id: int, leader: Machine, *, existed: bool) -> None:

@@ -35,7 +35,7 @@ ROUNDING_S = 1e-3
 
 EXPIRY = situation("a leader proposes a lease's expiry", pairs=True)
 CHECKPOINT = situation("a leader proposes a lease's checkpoint", pairs=True)
-QUEUED = situation("an expiry or a checkpoint waits for the leader's WAL")
+QUEUED = situation("a leader proposes an expiry or a checkpoint during a WAL write")
 RESET = situation("a leader proposes to reset a checkpoint")
 LATE_RESET = situation("a new leader applies its predecessor's reset of a checkpoint")
 WAITING_RENEWAL = situation("the response to a renewal waits", pairs=True)
