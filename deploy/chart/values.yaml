@@ -46,7 +46,7 @@ defrag:
 
 backup:
   enabled: false
-  # A URL such as s3://bucket/path, or a directory under /store.
+  # A URL such as s3://bucket/path, or /store, or an existing directory under it.
   store: ""
   # A claim to mount at /store.
   existingClaim: ""

@@ -29,7 +29,7 @@ NODES = ("a", "b", "c")
 COREFILE = """cluster.local {{
     bind {address}
     kubernetes cluster.local {{
-        kubeconfig {kubeconfig} test
+        kubeconfig {access}
     }}
     cache 5
 }}
@@ -95,7 +95,7 @@ def start_kubernetes(directory: Path) -> Iterator[Kubelet]:
             *("kube-proxy", access, "--hostname-override=a", f"--cluster-cidr={POD_NETWORK}"),
             *("--conntrack-max-per-core=0", "--oom-score-adj=0"),  # these are the whole machine's
         )
-        corefile = COREFILE.format(address=NODE_ADDRESS, kubeconfig=plane.kubeconfig)
+        corefile = COREFILE.format(address=NODE_ADDRESS, access=f"{plane.kubeconfig} test")
         (directory / "Corefile").write_text(corefile)
         plane.run(coredns)
         kubelet = Kubelet(plane, directory)

@@ -1,6 +1,6 @@
 """docs/helm.md, and the failures that the chart must survive, under steady writes.
 
-The times that are printed (`pytest -s`) are the page's figures. No test depends on them.
+The times that are printed (`pytest -rP`) are the page's figures. No test depends on them.
 """
 
 from __future__ import annotations
@@ -19,6 +19,16 @@ from tests.stock import require_stock
 
 UPGRADE = "helm upgrade etcd deploy/chart --reset-then-reuse-values"
 ROLLOUT = "kubectl rollout status statefulset/etcd"
+# What the model of tests/unit/ops/pod/ assumes of the API server, and what RBAC must deny.
+FORBIDDEN_WRITES = """
+import re
+from kvorum.ops.pod.kubernetes import OperationError, write
+for target in ("ConfigMap,etcd-cluster,", "ConfigMap,etcd-cluster,1", "ConfigMap,b,", "Secret,b,"):
+    try:
+        write(*target.split(","), {"cluster-id": "0000", "replaced": "", "empty": "0000"})
+    except OperationError as error:
+        print(re.search("conflict|modified|forbidden", str(error))[0])
+"""
 _numbers = itertools.count()
 
 
@@ -136,6 +146,8 @@ def test_install_and_replace_a_lost_volume(operator):
     assert changed(before, voters(operator)) == {"etcd-1"}
     writes.assert_kept()
     assert_no_forced_restart(operator)
+    errors = operator.run(f"kubectl exec etcd-0 -- python -c '{FORBIDDEN_WRITES}'")
+    assert errors.split() == ["conflict", "modified", "forbidden", "forbidden"]
 
 
 @pytest.mark.extended
@@ -231,6 +243,9 @@ def test_two_lost_volumes_wait_for_the_recovery(operator):
     for name in ("etcd-0", "etcd-1", "etcd-2"):
         command = operator.wait_for_log(name, "kubectl [^`]* annotate [^`]*")
     operator.follow("Find out why a Pod is not ready")
+    metrics = f"/api/v1/namespaces/{operator.namespace}/pods/etcd-2:2381/proxy/metrics"
+    committed = f"kubectl get --raw {metrics} | grep '^etcd_server_proposals_committed_total [1-9]'"
+    operator.wait(lambda: operator.attempt(committed).returncode == 0, committed)
     operator.run(f"{command.replace('POD', 'etcd-2')} --dry-run=server")
     operator.follow("Recover from a lost quorum")
     assert changed(before, voters(operator)) == before.keys()

@@ -9,7 +9,9 @@ from typing import NamedTuple
 from kvorum.client import Client
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.methods import MEMBER_LIST
+from kvorum.errors import WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.execute import remove_member
 from kvorum.ops.members.plan import check_can_remove
@@ -54,8 +56,8 @@ class Release(NamedTuple):
 
     async def find_members(
         self, client: Client, cluster_id: int, ordinals: Iterable[int]
-    ) -> dict[int, Peer] | None:
-        """Return the members, if one of these Pods has a quorum, and point the client at it."""
+    ) -> dict[int, Peer] | str:
+        """Return the members, and point the client at a Pod with a quorum; or the first's error."""
         urls = [self.client_url.format(ordinal) for ordinal in ordinals]
         ask = partial(client.transport.unary, MEMBER_LIST, MemberListRequest(linearizable=True))
         calls = (ask(endpoint=url, timeout_s=1.5) for url in urls)
@@ -68,7 +70,8 @@ class Release(NamedTuple):
                     one.ID: Peer(_ordinal_in(self.peer_url, one.peerURLs[0]), one.isLearner)
                     for one in listed.members
                 }
-        return None
+        reason = reason_of(first) if isinstance(first := responses[0], WireError) else None
+        return f"{urls[0]}: {reason or 'it is not of this cluster'}"
 
     async def shrink(self, client: Client, replicas: int | None) -> None:
         """Remove one surplus member, or move the leadership to a Pod that stays and will."""

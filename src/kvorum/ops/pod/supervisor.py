@@ -15,7 +15,7 @@ from kvorum.errors import KvorumError
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.members.execute import CHANGE_S_MAX
 from kvorum.ops.pod import kubernetes, volume
-from kvorum.ops.pod.decision import Action, Facts, Record, decide, is_surplus
+from kvorum.ops.pod.decision import Action, Facts, Peer, Record, decide, is_surplus
 from kvorum.ops.pod.release import Release, remove_with_alarms
 from kvorum.ops.recovery.restore import BUMP_REVISION
 
@@ -40,7 +40,8 @@ class Supervisor:
 
     async def run(self, client: Client) -> None:
         """Supervise until SIGTERM. Raises OperationError if the member fails."""
-        steps = asyncio.create_task(self.take_steps(client, lambda: True))
+        steps: asyncio.Task[None]
+        steps = asyncio.create_task(self.take_steps(client, lambda: not steps.cancelling()))
         asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, steps.cancel)
         with suppress(asyncio.CancelledError):
             await steps
@@ -91,14 +92,19 @@ class Supervisor:
 
     async def _look(self, client: Client) -> Facts:
         data, staged = map(volume.read_ids, (self.data_dir, self.data_dir.with_name("staged")))
-        record, members, is_leader = await self._ask(self.release.read_record), None, False
+        record, is_leader = await self._ask(self.release.read_record), False
         cluster_id = known.cluster_id if (known := data or record) else 0
+        found: dict[int, Peer] | str = ""
         if data and self._is_running():
-            members = await self.release.find_members(client, cluster_id, [self.ordinal])
-            leader_id = (await client.maintenance.status()).leader if members else 0
-            is_leader = leader_id == data.member_id
-        if cluster_id and members is None:
-            members = await self.release.find_members(client, cluster_id, range(REPLICAS_MAX))
+            found = await self.release.find_members(client, cluster_id, [self.ordinal])
+            if not isinstance(found, str):
+                is_leader = (await client.maintenance.status()).leader == data.member_id
+        if cluster_id and isinstance(found, str):
+            others = [ordinal for ordinal in range(REPLICAS_MAX) if ordinal != self.ordinal]
+            found = await self.release.find_members(client, cluster_id, others)
+            if isinstance(found, str):
+                self._log(f"no Pod answers with a quorum; for example {found}")
+        members = None if isinstance(found, str) else found
         # After the members, or one that a scale-up has just added would seem surplus.
         replicas = await self._ask(self.release.read_replicas) if record else None
         self._replicas, is_running = replicas or self._replicas, self._is_running()
