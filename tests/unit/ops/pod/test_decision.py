@@ -140,6 +140,17 @@ def test_scaling_keeps_the_cluster_and_its_quorum(new_world, sizes):
         assert len(world.used) == 1
 
 
+def test_scaling_down_waits_until_the_pods_that_stay_are_a_quorum(new_world):
+    world = new_world(1, 5)
+    assert settles(world)
+    world.pods[1].side = world.pods[2].side = 1
+    world.replicas = 3
+    assert not settles(world)
+    assert len(world.clusters[world.recorded_id].voters) == 5
+    heal(world)
+    assert settles(world)
+
+
 def test_all_volumes_lost_never_bootstraps(new_world):
     world = new_world(1, 3)
     assert settles(world)
