@@ -156,8 +156,10 @@ class Operator:
     def _start(self, command: Command, on: str, prefix: Sequence[str]) -> Running:
         output_path = self.root / f"output{len(self.started)}"
         script = self.translate(command.text, on)
-        if script.startswith(("kvorum ", "etcd ")):
-            script = f"exec {script}"  # so that a signal reaches it
+        if re.match(r"(\w+=\S+ )*(kvorum|etcd|etcdctl) ", script):
+            script = f"exec env {script}"  # so that a signal reaches it
+        elif script.startswith("export "):
+            self.variables |= dict(word.split("=", 1) for word in shlex.split(script)[1:])
         with output_path.open("wb") as output:
             process = subprocess.Popen(
                 [*prefix, "sh", "-ec", script],
