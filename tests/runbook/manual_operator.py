@@ -146,14 +146,15 @@ class Operator:
 
     def begin(self, *, on: str = "m1", prefix: Sequence[str] = ()) -> Running:
         """Start the next command on a machine. `finish` checks it."""
-        return self._start(self.pending.pop(0), on, prefix)
+        return self.start(self.pending.pop(0), on=on, prefix=prefix)
 
     def repeat(self, command: Command, *, prefix: Sequence[str] = ()) -> None:
         """Run a command again where the page says so, without showing the output again."""
-        running = self._start(command, "m1", prefix)
+        running = self.start(command, prefix=prefix)
         assert running.process.wait(DEADLINE_S) == 0, running.output_path.read_text()
 
-    def _start(self, command: Command, on: str, prefix: Sequence[str]) -> Running:
+    def start(self, command: Command, *, on: str = "m1", prefix: Sequence[str] = ()) -> Running:
+        """Start any command on a machine. The variables of an `export` stay set."""
         output_path = self.root / f"output{len(self.started)}"
         script = self.translate(command.text, on)
         if re.match(r"(\w+=\S+ )*(kvorum|etcd|etcdctl) ", script):
@@ -212,7 +213,7 @@ class Operator:
 
 def _replace(text: str, replacements: Mapping[str, str]) -> str:
     pattern = "|".join(map(re.escape, sorted(replacements, key=len, reverse=True)))
-    return re.sub(rf"(?:{pattern})(?!\d)", lambda match: replacements[match[0]], text)
+    return re.sub(rf"(?<!\w)(?:{pattern})(?!\d)", lambda match: replacements[match[0]], text)
 
 
 @contextlib.contextmanager

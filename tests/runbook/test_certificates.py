@@ -1,139 +1,141 @@
-"""The commands of docs/security.md about certificates, run as they stand there."""
+"""The procedures of docs/security.md, with their output."""
 
 from __future__ import annotations
 
-import contextlib
+import json
 import os
 import re
 import shutil
-import subprocess
-from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
 from tests.interop.params import extended
-from tests.runbook.commands import DEADLINE_S, own_address, shell_blocks
-from tests.servers import server_environment
+from tests.runbook.commands import DOCS, shell_blocks
+from tests.runbook.manual_operator import DEADLINE_S, Command, Operator
 from tests.stock import require_stock
-from tests.waiting import wait_until
 
-MEMBERS = ("m1", "m2", "m3")
-
-
-def commands_under(heading: str) -> list[str]:
-    return shell_blocks("security.md", heading)
+READY = "ready to serve client requests"
+TOOLS = ("curl", "openssl")
 
 
-class Machines:
-    """A folder in the place of some machines, whose addresses are of the loopback."""
+def shell(operator: Operator, script: str, code: int = 0) -> str:
+    """Run a command whose output no page shows."""
+    running = operator.start(Command("", "", 0, script))
+    actual_code = running.process.wait(DEADLINE_S)
+    output = running.output_path.read_text()
+    assert actual_code == code, (script, output)
+    return output
 
-    def __init__(self, folder: Path, path: str) -> None:
-        self.folder = folder
-        self._network = own_address().rpartition(".")[0]
-        self._env = server_environment({"PATH": path})
 
-    def address(self, number: int) -> str:
-        return f"{self._network}.{number}"
+def secure_a_cluster(operator: Operator) -> None:
+    """The members read their files from `pki/`, so a change is distributed at once."""
+    operator.places["/etc/etcd"] = str(operator.home / "pki")
+    operator.open("security.md", "Secure a cluster with mTLS")
+    assert sum(not command.text.startswith("export ") for command in operator.pending) == 5
+    while not operator.pending[0].text.startswith("etcd "):
+        operator.run()
+    members = [operator.begin()]
+    for number in (2, 3):
+        shell(operator, f"export NAME=m{number} IP=10.0.0.{number}")
+        members.append(operator.start(members[0].command, on=f"m{number}"))
+    for member in members:
+        member.wait_for(READY)
+    operator.check(members[0].command, members[0].output_path.read_text())
+    operator.run_rest()
 
-    def start(self, text: str, log: int, **env: str) -> subprocess.Popen[str]:
-        """Run a command of the page."""
-        text = text.replace("10.0.0.", f"{self._network}.")
-        for path in ("/etc/etcd", "/etc/kubernetes"):
-            text = text.replace(path, f"{self.folder}{path}")
-        text = text.replace("/var/lib/etcd", f"{self.folder}/$NAME")
-        return subprocess.Popen(
-            ["sh", "-ec", text],
-            cwd=self.folder,
-            env=self._env | env,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=subprocess.STDOUT,
-            text=True,
+
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5"), "stock3.6"])
+def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operator) -> None:
+    if kind != "kvorum":
+        (programs := operator.root / "bin").mkdir()
+        (programs / "etcd").symlink_to(require_stock(kind.removeprefix("stock")).etcd)
+        operator.variables["PATH"] = f"{programs}{os.pathsep}{operator.variables['PATH']}"
+    secure_a_cluster(operator)
+    nobody = "unset ETCDCTL_CERT ETCDCTL_KEY; etcdctl --command-timeout=2s endpoint health"
+    assert "unhealthy" in shell(operator, nobody, code=1)
+
+    operator.open("security.md", "Renew certificates")
+    operator.run_rest()
+
+    shell(operator, "kvorum pki issue client laptop")
+    laptop = "ETCDCTL_CERT=pki/laptop.crt ETCDCTL_KEY=pki/laptop.key etcdctl put k v"
+    assert shell(operator, laptop).endswith("OK\n")
+    operator.open("security.md", "Revoke a certificate")
+    operator.run_rest()
+    assert "OK" not in shell(operator, f"{laptop} --command-timeout=2s", code=1)
+    assert shell(operator, "etcdctl endpoint health").count("is healthy") == 3
+
+
+@pytest.mark.extended
+def test_peer_tls_is_enabled_on_a_running_cluster(operator: Operator) -> None:
+    cluster, pki = operator.cluster, operator.home / "pki"
+    operator.start_cluster()
+    shell(operator, "kvorum pki init")
+    shell(operator, "kvorum pki issue server m1=10.0.0.1 m2=10.0.0.2 m3=10.0.0.3")
+    secure_urls = [f"https://{member.host}:2390" for member in cluster.members]
+
+    def restart(index: int, *flags: str) -> None:
+        cluster.members[index].extra_flags += flags  # a later flag overrides an earlier one
+        cluster.restart(index)
+
+    for index, member in enumerate(cluster.members):
+        restart(
+            index,
+            "--peer-client-cert-auth",
+            f"--peer-cert-file={pki}/{member.name}.crt",
+            f"--peer-key-file={pki}/{member.name}.key",
+            f"--peer-trusted-ca-file={pki}/ca.crt",
+            f"--peer-crl-file={pki}/ca.crl",
+            f"--listen-peer-urls={member.peer_url},{secure_urls[index]}",
         )
 
-    def run(self, text: str, code: int = 0) -> str:
-        process = self.start(text, subprocess.PIPE)
-        told, _ = process.communicate(timeout=DEADLINE_S)
-        assert process.returncode == code, (text, told)
-        return told
+    ids = [f"{cluster.status(index).header.member_id:x}" for index in range(3)]
+    operator.open("security.md", "Enable peer TLS on a running cluster")
+    operator.places[operator.pending[0].text.split()[3]] = ids[0]
+    operator.run()
+    for index in (1, 2):
+        shell(operator, f"etcdctl member update {ids[index]} --peer-urls={secure_urls[index]}")
 
-    @contextlib.contextmanager
-    def cluster(self, text: str) -> Iterator[list[Path]]:
-        """Three members, started by `text`; their logs."""
-        logs = [self.folder / f"{name}.log" for name in MEMBERS]
-        processes = []
-        try:
-            for number, (name, log) in enumerate(zip(MEMBERS, logs, strict=True), start=1):
-                with log.open("wb") as file:
-                    process = self.start(
-                        f"exec {text}", file.fileno(), NAME=name, IP=self.address(number)
-                    )
-                processes.append(process)
-            for log in logs:
-                wait_until(
-                    lambda log=log: "ready to serve client requests" in log.read_text(),
-                    f"{log.stem} serves",
-                )
-            yield logs
-        finally:
-            for process in processes:
-                process.terminate()
-            for process in processes:
-                process.wait(DEADLINE_S)
+    for index, url in enumerate(secure_urls):
+        restart(index, f"--listen-peer-urls={url}", f"--initial-advertise-peer-urls={url}")
+    cluster.wait_healthy()
+    cluster.move_leader(0)
+    operator.run()
 
 
-@pytest.fixture(params=["kvorum", extended("stock3.5"), "stock3.6"])
-def machines(request: pytest.FixtureRequest, tmp_path: Path, shell_path: str) -> Machines:
-    if request.param == "kvorum":
-        return Machines(tmp_path, shell_path)
-    (programs := tmp_path / "bin").mkdir()
-    (programs / "etcd").symlink_to(require_stock(request.param.removeprefix("stock")).etcd)
-    return Machines(tmp_path, f"{programs}{os.pathsep}{shell_path}")
+@pytest.mark.skipif(not all(map(shutil.which, TOOLS)), reason=f"one of {TOOLS} is missing")
+def test_T8_ca_rotation_rbac_and_curl_login(operator: Operator) -> None:
+    secure_a_cluster(operator)
+    operator.open("security.md", "Rotate the CA")
+    while operator.pending:
+        operator.run()
+        shell(operator, "etcdctl endpoint health")
+    shell(operator, "kvorum pki show pki/*.crt")
+
+    for user in ("root", "alice"):
+        (operator.home / f"{user}.password").write_text("secret\n")
+    operator.open("security.md", "RBAC: users and roles")
+    while len(operator.pending) > 1:
+        operator.run()
+    operator.run(code=1)
+
+    operator.open("security.md", "JSON gateway")
+    operator.run()
+    operator.variables["TOKEN"] = json.loads(operator.run())["token"]
+    operator.run()
 
 
-def test_C1_C2_C4_T8_five_commands_secure_a_cluster(machines: Machines) -> None:
-    making, starting, asking = commands_under("Secure a cluster with mTLS")
-    commands = [*making.splitlines(), starting, asking]
-    assert len(commands) == 5
-    machines.run(making)
-    (machines.folder / "etc").mkdir()
-    (machines.folder / "etc" / "etcd").symlink_to(machines.folder / "pki")
-    with machines.cluster(starting):
-        assert machines.run(asking).count("is healthy") == 3
-        nobody = re.sub(r"ETCDCTL_CERT=.*", "ETCDCTL_COMMAND_TIMEOUT=2s", asking)
-        assert "unhealthy" in machines.run(nobody, code=1)
-        machines.run("kvorum pki issue client laptop")
-        laptop = asking.replace("root", "laptop").replace("endpoint health", "put k v")
-        assert machines.run(laptop).endswith("OK\n")
-        showing, renewing, revoking = commands_under("Manage certificates")
-        machines.run(asking + showing)
-        machines.run(renewing)
-        machines.run(revoking)
-        refused = laptop.replace("put", "--command-timeout=2s put")
-        assert "OK" not in machines.run(refused, code=1)
-        assert machines.run(asking).count("is healthy") == 3
+@pytest.mark.skipif(not shutil.which("openssl"), reason="openssl is not installed")
+def test_member_starts_with_the_jwt_key_of_the_page(operator: Operator) -> None:
+    operator.open("security.md", "Tokens")
+    operator.run()
+    flag = re.search(r"`(--auth-token=jwt,.*)`", (DOCS / "security.md").read_text())[1]
+    operator.start_cluster(size=1, flags=[flag.replace("jwt.key", f"{operator.home}/jwt.key")])
 
 
-@pytest.mark.skipif(not shutil.which("curl"), reason="curl is not installed")
-def test_rbac_page_commands_allow_curl_login(tmp_path: Path, shell_path: str) -> None:
-    machines = Machines(tmp_path, shell_path)
-    making, starting, asking = commands_under("Secure a cluster with mTLS")
-    machines.run(making)
-    (tmp_path / "etc").mkdir()
-    (tmp_path / "etc" / "etcd").symlink_to(tmp_path / "pki")
-    text = "".join(commands_under("RBAC: users and roles")).replace("…", "secret")
-    without_prompts = re.sub(r"(user add |--user=)\w+", r"\g<0>:secret", text)
-    with machines.cluster(starting):
-        assert '"Ymx1ZQ=="' in machines.run(asking + without_prompts)  # blue
-
-
-def test_T8_ca_rotation_and_kubeadm_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
-    machines = Machines(tmp_path, shell_path)
-    machines.run(commands_under("Secure a cluster with mTLS")[0])
-    for text in commands_under("Rotate the CA"):
-        machines.run(text)
-    machines.run("kvorum pki show pki/*.crt")
-    for text in shell_blocks("kubernetes.md"):
-        machines.run(text)
-    machines.run("kvorum pki show /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt")
+def test_T8_kubeadm_page_commands_succeed(operator: Operator) -> None:
+    operator.places["/etc/kubernetes"] = f"{operator.root}/etc/kubernetes"
+    shell(operator, "kvorum pki init")
+    for line in "".join(shell_blocks("kubernetes.md")).splitlines():
+        shell(operator, line)
+    shell(operator, "kvorum pki show /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt")

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import re
 import subprocess
 from pathlib import Path
 
@@ -101,20 +100,21 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     operator.run(on="m3")
 
 
-def test_proxies_page_commands_succeed(tmp_path: Path, shell_path: str) -> None:
-    commands = commands_of("proxies.md").replace("&\n", '& started="$started $!"\n')
-    commands = f"trap 'kill $started' EXIT\n{commands}"
-    with start_server() as server:
-        places = {f"127.0.0.1:{port}": server.target for port in (2379, 22379, 32379)}
-        places |= {f"127.0.0.1:{port}": f"127.0.0.1:{free_port()}" for port in (23790, 23791)}
-        pattern = re.compile("|".join(sorted(map(re.escape, places), key=len, reverse=True)))
-        commands = pattern.sub(lambda match: places[match[0]], commands)
-        # The variable is set, as `make up` says: nothing on the page may clash with it.
-        told = run(commands, tmp_path, shell_path, ["http://127.0.0.1:1"])
-        with Calls(server.target) as calls:
-            (greeting,) = calls.get(b"greeting").kvs
-            (team,) = calls.get(b"/teams/red/greeting").kvs
-        assert (greeting.value, team.value) == (b"hello", b"hi"), told
+def test_proxies_page(operator: Operator) -> None:
+    def use_proxy(port: int, ready: str) -> None:
+        operator.places[f"127.0.0.1:{port}"] = f"127.0.0.1:{free_port()}"
+        proxy = operator.begin()
+        proxy.wait_for(ready)
+        operator.run_rest()
+        operator.check(proxy.command, proxy.output_path.read_text())
+
+    operator.start_cluster()
+    operator.open("proxies.md", "Gateway")
+    use_proxy(23790, "ready to proxy client requests")
+    with Calls(operator.cluster.targets[0]) as calls:
+        assert calls.get(b"greeting").kvs[0].value == b"hello"
+    operator.open("proxies.md", "gRPC proxy")
+    use_proxy(23791, "started gRPC proxy")
 
 
 def command_of_job(name: str, places: dict[str, str]) -> list[str]:

@@ -24,6 +24,8 @@ PROCEDURE_PAGES = (
     "keys.md",
     "maintenance.md",
     "migrating.md",
+    "proxies.md",
+    "security.md",
     "troubleshooting.md",
     "upgrading.md",
 )
@@ -32,6 +34,7 @@ _NUMBER = r"\d+(?:\.\d+)?"
 VARYING = {
     "name": r"\b\d{6}-\d{8}T\d{6}Z-[0-9a-f]{4}\b",  # of a backup
     "time": r"\b\d{4}-\d\d-\d\d[T ]\d\d:\d\d:\d\d(?:\.\d+)?(?:Z|\+00:00| UTC)?",
+    "date": r"\b\d{4}-\d\d-\d\d\b",
     "duration": rf"\b{_NUMBER} ?(?:ns|µs|ms|s)\b",
     "size": rf"\b{_NUMBER} ?(?:[KMG]iB|[kMG]?B|bytes)\b|\b{_NUMBER}%",
     "id": r"\b(?:[0-9a-f]{6,8}|[0-9a-f]{12,})\b",  # a bumped revision has 10 digits
