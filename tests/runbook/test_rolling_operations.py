@@ -237,8 +237,10 @@ def test_local_runs_end_on_their_own_machines_and_take_turns():
             return output.read_text()
 
         leader = cluster.wait_leader()
-        for _ in range(2):
-            assert "Next, run the same command on the machine of m" in finish(*begin_on(leader))
+        for is_repeated in (False, True):
+            told = finish(*begin_on(leader))
+            assert "Next, run the same command on the machine of m" in told
+            assert ("No member of this machine needs a restart" in told) == is_repeated
             assert is_kvorum(subject.process(leader).args())
         with Calls(cluster.targets[leader]) as calls:
             calls.grant_call(LeaseGrantRequest(ID=turn.LEASE_ID, TTL=600))

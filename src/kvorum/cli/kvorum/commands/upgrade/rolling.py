@@ -122,6 +122,8 @@ def show_rollout(operation: Operation, result: RolloutResult) -> None:
     last = f"All members run {target}."
     if result.elsewhere:
         last = f"Next, run the same command on the machine of {' and of '.join(result.elsewhere)}."
+        if not members:
+            last = f"No member of this machine needs a restart. {last}"
     document: dict[str, object] = {"to": to, "remaining": result.elsewhere}
     step, failure = result.kubeadm_step, result.kubeadm_failure
     document["kubeadm"] = {"step": step, "consent": result.has_consent, "failure": failure}
