@@ -177,6 +177,8 @@ def check_healthy(case, tmp_path):
         assert dry_run.process.returncode == DONE
         run = operator.run(*words)
         assert run.process.returncode == DONE
+        if case.command == "member remove":  # doctor reports an endpoint without a member
+            healthy.flags[0] = re.sub(rf",{subject.cluster.endpoints[2]}\b", "", healthy.flags[0])
         assert operator.run("doctor", "--sample-time=0").process.returncode == DONE
         healthy.finish()
         if case.command == "member remove":

@@ -6,7 +6,9 @@ Promise T7: docs/facts/promises.md, "Programs".
 from __future__ import annotations
 
 import re
+import signal
 import subprocess
+import sys
 from collections.abc import Sequence
 
 import grpc
@@ -24,6 +26,7 @@ from tests.runbook.ops_cli import (
     FAILED,
     KVORUM,
     REFUSED,
+    STATE,
     WRONG_USE,
     answer_of,
     kvorum,
@@ -216,3 +219,30 @@ def test_skipped_cluster_check_still_checks_the_endpoints() -> None:
             REFUSED,
             True,
         )
+
+
+INTERRUPTED_DEFRAG = """
+import asyncio, runpy, signal
+from kvorum.ops import defrag
+async def press_ctrl_c(*_):
+    signal.raise_signal(signal.SIGINT)
+    await asyncio.Event().wait()
+defrag._wait_serving = press_ctrl_c
+runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
+"""
+
+
+def test_interrupted_defrag_says_how_to_resume() -> None:
+    with start_server() as server:
+        words = ("defrag", f"--endpoints={server.target}")
+        done = subprocess.run(
+            [sys.executable, "-c", INTERRUPTED_DEFRAG, *words],
+            env=server_environment(STATE),
+            capture_output=True,
+            text=True,
+            timeout=DEADLINE_S,
+            check=False,
+        )
+        assert done.returncode == -signal.SIGINT
+        assert done.stderr.endswith("until you run the same command again\n")
+        assert kvorum(*words).returncode == DONE

@@ -16,7 +16,7 @@ from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRev
 from tests.cluster import command_of
 from tests.interop.params import extended
 from tests.robustness.calls import DEADLINE_S, Calls
-from tests.runbook.ops_cli import REFUSED, WRONG_USE, answer_of, kvorum
+from tests.runbook.ops_cli import NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.servers import Server, start_server
 
 
@@ -151,12 +151,14 @@ def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None
     told = answer_of("keys", "undelete", "/gone/", "--prefix", at)
     assert (told["created"], len(told["left_out"])) == (0, 1)
     assert told["skipped"] == told["left_out"]
+    refused = kvorum("keys", "undelete", "/gone/leased", at)
+    assert (refused.returncode, "pass --without-lease" in refused.stderr) == (REFUSED, True)
     told = answer_of("keys", "undelete", "/gone/", "--prefix", "--without-lease", at)
     assert (told["created"], values(calls, b"/gone/")[b"/gone/leased"]) == (1, b"leased")
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED
 
 
-def test_keys_undelete_prefix_after_compaction_names_its_horizon() -> None:
+def test_keys_undelete_prefix_after_compaction_is_verified_only_for_a_revision() -> None:
     with start_server() as server, Calls(server.target) as calls:
         words = ("keys", "undelete", "/a/", "--prefix", f"--endpoints={server.target}")
         calls.put(b"/a/1")
@@ -165,11 +167,16 @@ def test_keys_undelete_prefix_after_compaction_names_its_horizon() -> None:
         told = answer_of(*words, "--dry-run")
         assert (told["created"], told["compact_revision"], told["notes"]) == (1, 0, [])
         calls.compact(compacted)
-        delete(calls, b"/a/2")
-        done = kvorum(*words, "--output=json")
-        told = json.loads(done.stdout)
-        assert (told["created"], told["compact_revision"]) == (1, compacted)
-        assert f"note: the history is compacted at revision {compacted}" in done.stderr
+        deleted = delete(calls, b"/a/2")
+        for flags, created in ((["--dry-run"], 1), ([], 1), ([], 0)):
+            done = kvorum(*words, *flags, "--output=json")
+            told = json.loads(done.stdout)
+            assert (told["created"], told["compact_revision"]) == (created, compacted)
+            assert done.returncode == NOT_CHECKED
+            assert f"not checked: the history is compacted at revision {compacted}" in done.stderr
+            assert "only in backups" in done.stderr
+        assert answer_of(*words, f"--revision={deleted}")["created"] == 0
+        assert (list(values(calls, b"/a/")), calls.revision()) == ([b"/a/2"], deleted + 1)
 
 
 def test_keys_busy_finds_hot_key(server: Server, calls: Calls) -> None:

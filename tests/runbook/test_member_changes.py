@@ -160,7 +160,8 @@ def test_member_commands_refuse_unsafe_changes() -> None:
         before = answer_of("member", "list", at(cluster), code=FAILED)
         for words, instead in (
             (("remove", "m2"), "first remove or replace the unhealthy members: m3"),
-            (("add", "m4", *new_flags()), "`kvorum member remove m3` first"),
+            (("add", "m4", *new_flags()), "`kvorum member replace m3 --name=m3 "),
+            (("replace", "m2", "--name=m4", *new_flags()), "`kvorum member replace m3 --name=m3 "),
         ):
             done = kvorum("member", *words, at(cluster))
             assert done.returncode == REFUSED, done.stderr

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import shlex
 import shutil
+import signal
 import socket
 from pathlib import Path
 
 import pytest
 
-from tests.cluster import start_cluster
+from tests.cluster import start_cluster, start_member
+from tests.interop.params import extended
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import answer_of, kvorum
+from tests.runbook.ops_cli import NOT_CHECKED, answer_of, kvorum
 from tests.servers import free_port
 from tests.waiting import wait_until
 
@@ -71,9 +73,38 @@ def test_recover_quorum_keeps_data_and_accepts_new_member(kind: str, tmp_path: P
         assert [one["name"] for one in listed["members"]] == ["m1"]
         assert output_of(at, "get", "k/", "--prefix", "--keys-only").split() == ["k/0", "k/10"]
 
+        # The others are not added yet.
+        report = answer_of("doctor", everybody, "--sample-time=0", code=NOT_CHECKED)
+        unknown = [one["target"] for one in report["findings"] if one["severity"] == "unknown"]
+        assert (report["verdict"], unknown) == ("unverified", cluster.endpoints[1:])
+        assert kvorum("member", "list", everybody).stderr.count("does not respond") == 2
+
         _, *printed = shlex.split(told["next"][0])
         run = begin(*printed, at, f"--client-url=http://127.0.0.1:{free_port()}")
         shutil.rmtree(cluster.members[1].data_dir)
         fourth = start_with_printed_flags(cluster, kind, run.command_of("m2"))
         run.wait_done()
         cluster.wait_equal_hashes([0, fourth])
+
+
+@pytest.mark.parametrize("number", [signal.SIGINT, extended(signal.SIGTERM)])
+def test_interrupted_recovery_says_how_to_resume(number: int, tmp_path: Path) -> None:
+    # Python imports this module at its start. It holds the temporary member until its parent ends.
+    (tmp_path / "sitecustomize.py").write_text(
+        "import os, sys\n"
+        "if 'force-new-cluster' in sys.orig_argv:\n"
+        "    os.read(0, 1)\n"
+        "    os._exit(1)\n"
+    )
+    with start_member("kvorum") as member, background_runs(tmp_path) as begin:
+        output_of(f"--endpoints={member.target}", "put", "key", "value")
+        member.terminate()
+        words = ("recover-quorum", f"--data-dir={member.data_dir}")
+        run = begin(*words, env={"PYTHONPATH": str(tmp_path)})
+        assert run.wait_for_output("removing the other members"), run.text
+        run.process.send_signal(number)
+        assert run.process.wait() == -number
+        assert run.text.endswith("the same command again, which resumes it\n")
+        resumed = kvorum(*words)
+        assert "an earlier run was interrupted" in resumed.stderr
+        assert "Verified at revision 2." in resumed.stdout

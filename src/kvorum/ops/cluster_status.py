@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
@@ -91,6 +91,12 @@ class ClusterView:
     alarms: tuple[AlarmMember, ...] = ()
     foreign_endpoints: tuple[str, ...] = ()
     """A message for each of the client's endpoints that belongs to another cluster."""
+    stray_endpoints: tuple[tuple[str, str], ...] = ()
+    """Each of the client's endpoints at which no member responds, with a message.
+
+    It may be outdated, or the machine of a member that the cluster should have. Only the operator
+    knows which, so it is no problem that stops an operation, but the health is not verified.
+    """
     alarms_error: str = ""
     """Why the alarms are unknown."""
     divergences: tuple[str, ...] = ()
@@ -266,7 +272,27 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
         if view.has_quorum:
             view = await _with_reads(client, view)
     foreign = await find_foreign_endpoints(client, listed, view.leader_id, responses)
-    return replace(view, foreign_endpoints=foreign)
+    stray = tuple(_find_stray_endpoints(view, client.endpoints, responses))
+    return replace(view, foreign_endpoints=foreign, stray_endpoints=stray)
+
+
+def _find_stray_endpoints(
+    view: ClusterView, endpoints: Sequence[str], responses: dict[str, StatusResponse | str]
+) -> Iterator[tuple[str, str]]:
+    """Leave out the URLs of unreachable members and of other clusters, which are problems."""
+    unreachable = {
+        parse_endpoint(url).address
+        for member in view.members
+        if member.status is None
+        for url in member.client_urls
+    }
+    for url in dict.fromkeys(endpoints):
+        response = responses[url]
+        if isinstance(response, str):
+            if parse_endpoint(url).address not in unreachable:
+                yield url, f"the endpoint {url} does not respond: {response}"
+        elif response.header.cluster_id == view.id and not view.member(response.header.member_id):
+            yield url, f"the endpoint {url} is {response.header.member_id:x}, which is no member"
 
 
 async def _poll_members(

@@ -10,8 +10,14 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import _member_view, fetch_cluster_status, member_client
-from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, Member
+from kvorum.ops.cluster_status import (
+    _find_stray_endpoints,
+    _member_view,
+    _view_of,
+    fetch_cluster_status,
+    member_client,
+)
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest, Member, MemberListResponse, StatusResponse
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
@@ -23,6 +29,26 @@ from tests.stock import require_stock_35
 def test_restored_member_that_was_never_started_is_not_said_to_be_another() -> None:
     restored = Member(ID=1, name="m1", peerURLs=["http://m1:2380"])
     assert "has not been started" in _member_view(restored, 1, [], {}).error
+
+
+def test_endpoint_without_a_member_is_stray_unless_it_is_a_problem_already() -> None:
+    def status(cluster_id: int, member_id: int) -> StatusResponse:
+        return StatusResponse(header={"cluster_id": cluster_id, "member_id": member_id})
+
+    responses = {
+        "http://m1:2379": status(9, 1),
+        "http://m2:2379": "connection refused",
+        "m2:2379": "connection refused",
+        "balancer:2379": status(9, 1),
+        "foreign:2379": status(8, 5),
+        "dead:2379": "connection refused",
+        "removed:2379": status(9, 3),
+    }
+    members = [Member(ID=n, name=f"m{n}", clientURLs=[f"http://m{n}:2379"]) for n in (1, 2)]
+    listed = MemberListResponse(header={"cluster_id": 9}, members=members)
+    view = _view_of(listed, [*responses], responses)
+    stray = dict(_find_stray_endpoints(view, [*responses], responses))
+    assert [*stray] == ["dead:2379", "removed:2379"]
 
 
 @pytest.mark.integration

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import random
+import re
 from dataclasses import replace
 from types import SimpleNamespace
 
@@ -140,6 +141,31 @@ def test_add_is_rejected_while_members_are_down_or_joining() -> None:
     five = cluster("m1", "m2", "m3", "m4 gone", "m5 gone")
     with pytest.raises(RefusedError, match=r"m5 must be healthy.*member remove m5"):
         plan_replace(five, "m4", new("m6"))
+
+
+@pytest.mark.parametrize(
+    ("others", "verb"),
+    [
+        (["m3 gone"], "replace"),
+        (["m3 gone", "m4", "m5"], "replace"),
+        (["m3 gone", "m4 gone", "m5"], "remove"),
+        (["m3 gone", "m4 learner"], "remove"),
+        (["m3 new"], "remove"),
+    ],
+)
+def test_lost_member_in_the_way_is_to_be_replaced_unless_that_is_refused(
+    others: list[str], verb: str
+) -> None:
+    view = cluster("m1", "m2", *others)
+    for plan in (lambda: plan_replace(view, "m2", new("m9")), lambda: plan_add(view, new("m9"))):
+        with pytest.raises(RefusedError) as refused:
+            plan()
+        advised, word = re.findall(r"`kvorum member (\w+) (\w+)", refused.value.instead)[0]
+        assert advised == verb
+        steps = (
+            plan_replace(view, word, new(word)) if verb == "replace" else plan_remove(view, word)
+        )
+        assert steps[0] == Step(Action.REMOVE, view.members[2])
 
 
 def test_scale_up_adds_named_members() -> None:

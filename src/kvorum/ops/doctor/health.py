@@ -22,6 +22,12 @@ def _endpoints(evidence: Evidence) -> Findings:
     )
     for text in evidence.view.foreign_endpoints:
         yield Finding(PROBLEM, Check.ENDPOINTS, CLUSTER, "different clusters", text, fix)
+    fix = (
+        "If a member belongs there, start it, or add it: see `kvorum member add --help`. "
+        "Otherwise correct the endpoints, also in your clients."
+    )
+    for url, text in evidence.view.stray_endpoints:
+        yield Finding(UNKNOWN, Check.ENDPOINTS, url, "no member responds", text, fix)
     if not evidence.view.foreign_endpoints:
         text = "all reachable endpoints belong to one cluster"
         yield Finding(OK, Check.ENDPOINTS, CLUSTER, f"cluster ID {evidence.view.id:x}", text)

@@ -112,7 +112,8 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     """Plan the restore of the deleted keys of a range, with their last values.
 
     Raises:
-        RefusedError: a single key has no uncompacted history, or the plan is too large.
+        RefusedError: a single key has no uncompacted history or an expired lease, or the plan is
+            too large.
     """
     now, count = await _revision_and_count(client, keys)
     deleted: dict[bytes, int] = {}
@@ -132,8 +133,10 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
     _, end = keys
     if not deleted and not end and not count:
         raise await _compacted_error(client, keys, "this key")
-    compacted = oldest if oldest > FIRST_REVISION else 0
-    return replace(builder.plan(keys, now, count), compact_revision=compacted)
+    plan = builder.plan(keys, now, count)
+    if plan.skipped and not end:
+        raise _expired_error(plan.skipped[0])
+    return replace(plan, compact_revision=oldest if oldest > FIRST_REVISION else 0)
 
 
 async def plan_undelete_revision(
@@ -167,8 +170,7 @@ async def plan_undelete_revision(
     if not deleted:
         raise RefusedError(f"revision {revision} deleted no such key", see_history)
     if not plan.changes and plan.skipped:
-        reason = f"the lease of {quote(plan.skipped[0].key)} has expired"
-        raise RefusedError(reason, "pass --without-lease")
+        raise _expired_error(plan.skipped[0])
     if not plan.changes and newer:
         raise RefusedError(f"no key is missing: {newer[0]}", see_history)
     return replace(plan, notes=tuple(newer))
@@ -282,6 +284,10 @@ def operation_of(change: Difference) -> RequestOp:
 async def _revision_and_count(client: Client, keys: Range) -> tuple[int, int]:
     response = await client.kv.get(*keys, count_only=True)
     return response.header.revision, response.count
+
+
+def _expired_error(kv: KeyValue) -> RefusedError:
+    return RefusedError(f"the lease of {quote(kv.key)} has expired", "pass --without-lease")
 
 
 def _too_large_error(reason: str) -> RefusedError:

@@ -309,6 +309,23 @@ def check_can_remove(view: ClusterView, leaving: Sequence[MemberView]) -> None:
         )
 
 
+def _remedy_for(view: ClusterView, unhealthy: MemberView) -> str:
+    """Advise the replacement of a voter, which keeps the cluster's size, unless it is refused."""
+    remove = f"`{remove_command(unhealthy)}`"
+    if not unhealthy.name:
+        return f"start it, or {remove} first"
+    if any(one is not unhealthy and one not in view.healthy for one in view.members):
+        add = add_command(unhealthy.name, unhealthy.peer_urls)
+        return (
+            f"restart it, or {remove} first, and later `{add}`: it cannot be replaced while "
+            "another member is unhealthy or joining"
+        )
+    return (
+        f"restart it. If it is lost, {'stop and ' if unhealthy.status else ''}replace it first: "
+        f"`{replace_command(unhealthy)}`. If it is no longer needed: {remove}"
+    )
+
+
 def _check_can_add(
     view: ClusterView, new: Sequence[NewMember], without: MemberView | None = None
 ) -> None:
@@ -326,7 +343,7 @@ def _check_can_add(
         raise RefusedError(
             f"{', '.join(one.label for one in unhealthy)} must be healthy before a member can be "
             "added",
-            f"restart it, or `{remove_command(unhealthy[0])}` first",
+            _remedy_for(view, unhealthy[0]),
         )
     for member in settled:
         if member.is_learner:

@@ -20,6 +20,7 @@ from kvorum.cli.kvorum.runner import (
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, FlagError
 from kvorum.errors import ConfigError
 from kvorum.ops.defrag import DefragOptions, MemberResult, Report, defragment
@@ -111,7 +112,8 @@ def defrag(call: Context) -> None:
     if call.args:
         raise CommandError(Outcome.WRONG_USE, f"unexpected argument {call.args[0]!r}")
     _read_variables(call)
-    run_operation(call, _defrag)
+    with cleanup_on_signal():
+        run_operation(call, _defrag)
 
 
 def _read_variables(call: Context) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from asyncio import CancelledError
 from pathlib import Path
 
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
@@ -13,6 +14,7 @@ from kvorum.cli.kvorum.runner import (
     skip_check_flag,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import PATH, STRINGS
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
@@ -48,7 +50,8 @@ again.
 @flag("copy-dir", PATH, "", "where to copy the original  [default: beside the data directory]")
 @skip_check_flag(PEERS_CHECK)
 def recover_quorum(call: Context) -> None:
-    run_operation(call, _recover if call.get_strings("data-dir") else _print_steps)
+    with cleanup_on_signal():
+        run_operation(call, _recover_resumably if call.get_strings("data-dir") else _print_steps)
 
 
 async def _print_steps(operation: Operation) -> None:
@@ -107,6 +110,19 @@ def most_advanced(view: ClusterView) -> MemberView:
 
 def _paths(call: Context, name: str) -> list[Path]:
     return [Path(path).absolute() for path in call.get_strings(name)]
+
+
+async def _recover_resumably(operation: Operation) -> None:
+    """Say what state Ctrl-C leaves."""
+    try:
+        await _recover(operation)
+    except (KeyboardInterrupt, CancelledError):
+        if not operation.dry_run:
+            operation.report_progress(
+                "interrupted: the recovery is unfinished. Start no member until you have run the "
+                "same command again, which resumes it"
+            )
+        raise
 
 
 async def _recover(operation: Operation) -> None:

@@ -17,11 +17,13 @@ from kvorum.cli.kvorum.commands.keys.object_format import (
 )
 from kvorum.cli.kvorum.runner import (
     Operation,
+    Outcome,
     connection_flags,
     dry_run_flag,
     run_operation,
 )
 from kvorum.cli.shared.cobra import Context, command, flag
+from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, INT64
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
@@ -102,6 +104,9 @@ async def _rollback(operation: Operation) -> None:
 The restore is one atomic transaction. Existing keys are not touched, and keys that were deleted
 before the last compaction cannot be restored. With --kubernetes an object is restored as it was
 before its deletion began, with its namespace, and without deleted owners.
+
+After a compaction, --prefix restores what it finds, and exits with 4: it cannot tell whether other
+keys were deleted before. With --revision it can.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
@@ -153,13 +158,16 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     for change in plan.changes:
         operation.report_progress(show(change))
     notes = list(plan.notes)
-    if plan.compact_revision and plan.keys[1]:  # a single key is either found or refused
-        notes.append(
-            f"the history is compacted at revision {plan.compact_revision}: keys that were deleted "
-            "up to there are not restored, and are only in backups"
-        )
     for note in notes:
         operation.report_progress(f"note: {note}")
+    # A compaction leaves no trace of a deleted key. A single key is either found or refused.
+    may_miss_keys = plan.compact_revision and plan.keys[1]
+    if may_miss_keys:
+        notes.append(
+            f"the history is compacted at revision {plan.compact_revision}: keys that were deleted "
+            "up to there are not restored, and are only in backups; see `kvorum restore --help`"
+        )
+        operation.checks.not_checked(notes[-1])
     for kv in plan.skipped:
         operation.report_progress(
             f"skipped: {format_key(kv.key)}: its lease has expired; see --without-lease"
@@ -196,3 +204,5 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     if plan.compact_revision is not None:
         document["compact_revision"] = plan.compact_revision
     operation.result(with_legacy_fields(document, skipped="left_out"), text)
+    if may_miss_keys:
+        raise CommandError(Outcome.NOT_CHECKED, None)

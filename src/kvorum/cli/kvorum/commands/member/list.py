@@ -26,6 +26,9 @@ async def _list(operation: Operation) -> None:
     view = await fetch_cluster_status(operation.client)
     problems = view.find_problems()
     operation.result(cluster_document(view), format_cluster(view))
+    # The exit code is about the members. Scripts wait for it with the endpoints of removed ones.
+    for _, text in view.stray_endpoints:
+        operation.report_progress(f"warning: {text}")
     if problems:
         is_unknown = len(problems) == len(view.out_of_reach)
         raise CommandError(Outcome.NOT_CHECKED if is_unknown else Outcome.FAILED, None)
