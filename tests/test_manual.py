@@ -101,7 +101,7 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     """A test that opens a section fails unless it checks all its commands: manual_operator.py."""
     text = (DOCS / page).read_text()
     languages = set(re.findall(r"^ *```(\w*).*\n(?:.*\n)*? *```$", text, re.MULTILINE))
-    assert languages - {"json"} == {"console"}
+    assert languages - {"json", "yaml"} == {"console"}
     tests = "".join(path.read_text() for path in (TESTS / "runbook").glob("test_*.py"))
     opened = re.findall(rf'^ +operator\.open\("{page}", "([^"]+)"\)', tests, re.MULTILINE)
     steps = steps_of(text)

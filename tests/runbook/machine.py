@@ -72,10 +72,11 @@ class Machine:
     pid: int
     """Of its systemd, seen from here."""
 
-    def run(self, commands: str) -> subprocess.CompletedProcess[str]:
+    def run(self, commands: str, *, trace: bool = True) -> subprocess.CompletedProcess[str]:
         """Run commands as its root, in a shell that ends with the first that fails."""
+        options = "-exc" if trace else "-ec"
         return subprocess.run(
-            ["nsenter", f"--target={self.pid}", "--all", "sh", "-exc", commands],
+            ["nsenter", f"--target={self.pid}", "--all", "sh", options, commands],
             stdin=subprocess.DEVNULL,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -21,6 +21,7 @@ import subprocess
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
+from string import Template
 
 from tests.cluster import Cluster
 from tests.robustness.calls import Calls
@@ -160,7 +161,8 @@ class Operator:
         if re.match(r"(\w+=\S+ )*(kvorum|etcd|etcdctl) ", script):
             script = f"exec env {script}"  # so that a signal reaches it
         elif script.startswith("export "):
-            self.variables |= dict(word.split("=", 1) for word in shlex.split(script)[1:])
+            expanded = Template(script).substitute(self.variables, PWD=self.home)
+            self.variables |= dict(word.split("=", 1) for word in shlex.split(expanded)[1:])
         with output_path.open("wb") as output:
             process = subprocess.Popen(
                 [*prefix, "sh", "-ec", script],

@@ -15,8 +15,9 @@ from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.dashboard import dashboard_text
 from tests.cluster import start_cluster, start_member
-from tests.runbook.commands import get, shell_blocks
+from tests.runbook.commands import get
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine
+from tests.runbook.manual_operator import Operator
 from tests.runbook.ops_cli import kvorum
 from tests.servers import free_port, start_server
 from tests.waiting import wait_until
@@ -64,12 +65,23 @@ def test_alert_metrics_exist_in_kvorum_and_stock() -> None:
             )
 
 
-def test_deployment_page_commands_succeed_under_systemd(tmp_path: Path) -> None:
-    commands = [*shell_blocks("deploying.md"), *shell_blocks("monitoring.md")]
+def run_section(operator: Operator, machine: Machine) -> None:
+    """Run the open section as it is written: the machine has the page's address and paths."""
+    while operator.pending:
+        command = operator.pending.pop(0)
+        done = machine.run(f"cd /var\n{command.text}", trace=False)
+        assert done.returncode == 0, done.stdout + told(machine)
+        operator.check(command, done.stdout)
+
+
+def test_deployment_page_commands_succeed_under_systemd(operator: Operator, tmp_path: Path) -> None:
     with start_machine(tmp_path / "log") as machine:
-        for block in commands:
-            done = machine.run(f"cd /var\n{block}")
-            assert done.returncode == 0, done.stdout + told(machine)
+        operator.open("deploying.md", "systemd")
+        run_section(operator, machine)
+        operator.open("deploying.md", "Static Pod and CronJobs")
+        run_section(operator, machine)
+        operator.open("monitoring.md", "Alerts and dashboard")
+        run_section(operator, machine)
         assert machine.run("test -e /etc/etcd/ca.key").returncode == 1
         backup = "http://127.0.0.1:2390"
         wait_until(

@@ -2,13 +2,17 @@
 
 from __future__ import annotations
 
+import os
+import signal
 import subprocess
 from pathlib import Path
+from urllib.request import urlopen
 
 import grpc
 import pytest
 import yaml
 
+from kvorum.cli.kvorum.commands.console import LISTEN
 from tests.certificates import Certificates
 from tests.cluster import Cluster
 from tests.robustness.calls import Calls
@@ -115,6 +119,29 @@ def test_proxies_page(operator: Operator) -> None:
         assert calls.get(b"greeting").kvs[0].value == b"hello"
     operator.open("proxies.md", "gRPC proxy")
     use_proxy(23791, "started gRPC proxy")
+
+
+def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> None:
+    operator.start_cluster(size=1)
+    programs, _, operator.variables["PATH"] = shell_path.partition(os.pathsep)
+    (operator.home / ".venv").mkdir()
+    (operator.home / ".venv" / "bin").symlink_to(programs)
+    operator.open("quickstart.md", "Quick start")
+    operator.run()
+    operator.run()
+    watch = operator.begin()
+    watch.wait_for("hello\n")
+    watch.process.send_signal(signal.SIGINT)
+    operator.finish(watch, code=128 + signal.SIGINT)
+
+    address = f"127.0.0.1:{free_port()}"  # another test may have the default port
+    operator.places |= {LISTEN: address, "console --": f"console --listen={address} --"}
+    operator.open("console.md", "Start the console")
+    console = operator.begin()
+    with urlopen(console.wait_for(r"(http://\S+)\n")[1], timeout=DEADLINE_S) as page:
+        assert b"Kvorum" in page.read()
+    console.process.send_signal(signal.SIGINT)
+    operator.finish(console)
 
 
 def command_of_job(name: str, places: dict[str, str]) -> list[str]:

@@ -20,10 +20,13 @@ OMITTED = "…"
 PROCEDURE_PAGES = (
     "backups.md",
     "clusters.md",
+    "console.md",
+    "deploying.md",
     "disaster-recovery.md",
     "keys.md",
     "maintenance.md",
     "migrating.md",
+    "monitoring.md",
     "proxies.md",
     "security.md",
     "troubleshooting.md",
