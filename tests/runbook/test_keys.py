@@ -158,7 +158,7 @@ def test_keys_undelete_restores_last_value(server: Server, calls: Calls) -> None
     assert kvorum("keys", "undelete", "/gone/never", at).returncode == REFUSED
 
 
-def test_keys_undelete_prefix_after_compaction_is_verified_only_for_a_revision() -> None:
+def test_keys_undelete_prefix_after_compaction_cannot_verify_that_nothing_was_deleted() -> None:
     with start_server() as server, Calls(server.target) as calls:
         words = ("keys", "undelete", "/a/", "--prefix", f"--endpoints={server.target}")
         calls.put(b"/a/1")
@@ -172,7 +172,7 @@ def test_keys_undelete_prefix_after_compaction_is_verified_only_for_a_revision()
             done = kvorum(*words, *flags, "--output=json")
             told = json.loads(done.stdout)
             assert (told["created"], told["compact_revision"]) == (created, compacted)
-            assert done.returncode == NOT_CHECKED
+            assert done.returncode == (0 if created else NOT_CHECKED)
             assert f"not checked: the history is compacted at revision {compacted}" in done.stderr
             assert "only in backups" in done.stderr
         assert answer_of(*words, f"--revision={deleted}")["created"] == 0

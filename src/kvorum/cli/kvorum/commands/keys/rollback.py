@@ -105,8 +105,8 @@ The restore is one atomic transaction. Existing keys are not touched, and keys t
 before the last compaction cannot be restored. With --kubernetes an object is restored as it was
 before its deletion began, with its namespace, and without deleted owners.
 
-After a compaction, --prefix restores what it finds, and exits with 4: it cannot tell whether other
-keys were deleted before. With --revision it can.
+After a compaction, --prefix cannot tell whether other keys were deleted before it. If it finds none
+to restore, it therefore exits with 4.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
@@ -204,5 +204,5 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     if plan.compact_revision is not None:
         document["compact_revision"] = plan.compact_revision
     operation.result(with_legacy_fields(document, skipped="left_out"), text)
-    if may_miss_keys:
+    if may_miss_keys and not plan.changes:
         raise CommandError(Outcome.NOT_CHECKED, None)
