@@ -173,7 +173,7 @@ def test_keys_undelete_prefix_after_compaction_cannot_verify_that_nothing_was_de
             told = json.loads(done.stdout)
             assert (told["created"], told["compact_revision"]) == (created, compacted)
             assert done.returncode == (0 if created else NOT_CHECKED)
-            assert f"not checked: the history is compacted at revision {compacted}" in done.stderr
+            assert f"note: the history is compacted at revision {compacted}" in done.stderr
             assert "only in backups" in done.stderr
         assert answer_of(*words, f"--revision={deleted}")["created"] == 0
         assert (list(values(calls, b"/a/")), calls.revision()) == ([b"/a/2"], deleted + 1)

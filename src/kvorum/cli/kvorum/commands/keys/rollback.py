@@ -158,8 +158,6 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     for change in plan.changes:
         operation.report_progress(show(change))
     notes = list(plan.notes)
-    for note in notes:
-        operation.report_progress(f"note: {note}")
     # A compaction leaves no trace of a deleted key. A single key is either found or refused.
     may_miss_keys = plan.compact_revision and plan.keys[1]
     if may_miss_keys:
@@ -167,7 +165,8 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
             f"the history is compacted at revision {plan.compact_revision}: keys that were deleted "
             "up to there are not restored, and are only in backups; see `kvorum restore --help`"
         )
-        operation.checks.not_checked(notes[-1])
+    for note in notes:
+        operation.report_progress(f"note: {note}")
     for kv in plan.skipped:
         operation.report_progress(
             f"skipped: {format_key(kv.key)}: its lease has expired; see --without-lease"
