@@ -201,8 +201,11 @@ async def _compare_hashes(sim: Simulation) -> None:
         if all(_is_idle(server, index) for server in servers):
             hashes = [await one.call(_hashes(one.server)) for one in sim.members()]
             if sim.oracle.index == index:
-                is_equal = len({keys for keys, _ in hashes}) == 1
-                if not sim.oracle.model.may_run_3_4:  # and each version hashes other rows
+                model, is_equal = sim.oracle.model, len({keys for keys, _ in hashes}) == 1
+                if model.may_run_3_4:
+                    # Members may differ in a tombstone, which counts only if no key is live.
+                    is_equal |= not model.keys[-1]
+                else:  # each version hashes other rows of the database
                     versions = [server.options.version for server in servers]
                     is_equal &= len(set(zip(versions, hashes, strict=True))) == len(set(versions))
                 sim.kernel.check(is_equal, "unequal hashes", hashes.__str__)
