@@ -68,6 +68,14 @@ def test_large_number_in_a_values_file_stays_an_integer(tmp_path):
     assert {"name": "ETCD_QUOTA_BACKEND_BYTES", "value": "8589934592"} in container["env"]
 
 
+@pytest.mark.parametrize("source", ["chart", "cert-manager"])
+def test_name_that_yaml_takes_for_a_boolean_stays_a_string(source):
+    values = f"{EVERYTHING},tls.source={source},tls.issuerRef.name=ca,fullnameOverride=off"
+    rendered = objects("--set", values)
+    assert ("StatefulSet", "off") in rendered
+    assert not re.search(r"(?:[nN]ames?': \[?)False", repr(rendered))
+
+
 def test_alerts_and_dashboard_are_those_of_kvorum_deploy():
     rendered = objects("--set", EVERYTHING)
     rule = rendered["PrometheusRule", "db"]
@@ -109,6 +117,9 @@ def test_cert_manager_issues_the_secrets_that_the_pods_mount():
         ("config.force-new-cluster=true", "config.force-new-cluster"),
         ("config.data-dir=/tmp", "config.data-dir"),
         ("config.DATA_DIR=/tmp", "config.DATA_DIR"),
+        ("extraEnv[0].name=ETCD_FORCE_NEW_CLUSTER", "ETCD_FORCE_NEW_CLUSTER"),
+        ("extraEnv[0].name=ETCD_DATA_DIR", "ETCD_DATA_DIR"),
+        ("persistence.storageClass=-", "storageClass"),
         ("monitoring.alerts=true", "monitoring.podMonitor"),
         ("fullnameOverride=a.b", "fullnameOverride"),
     ],

@@ -1,7 +1,7 @@
 {{/* Takes the context, a component, the suffix of the account's name, and its rules. */}}
 {{- define "kvorum.account" -}}
 {{- $metadata := include "kvorum.metadata" (initial .) -}}
-{{- $name := (fromYaml $metadata).name -}}
+{{- $name := (fromYaml $metadata).name | quote -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:

@@ -29,7 +29,7 @@ app.kubernetes.io/component: {{ last . }}
 
 {{/* Takes the context, a component, and the suffix of the object's name. */}}
 {{- define "kvorum.metadata" -}}
-name: {{ include "kvorum.name" (first .) }}{{ last . }}
+name: {{ print (include "kvorum.name" (first .)) (last .) | quote }}
 namespace: {{ (first .).Release.Namespace | quote }}
 labels:
   {{- include "kvorum.labels" (initial .) | nindent 2 }}

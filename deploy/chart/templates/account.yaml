@@ -6,7 +6,7 @@
   verbs: [get, create, patch, update]
 - apiGroups: [apps]
   resources: [statefulsets/scale]
-  resourceNames: [{{ . }}]
+  resourceNames: [{{ quote . }}]
   verbs: [get]
 {{- end }}
 {{- include "kvorum.account" (list . "member" "" (include "kvorum.memberRules" (include "kvorum.name" .))) }}

@@ -82,7 +82,7 @@ spec:
   secretName: {{ $name }}-member
   issuerRef: {{ toJson .Values.tls.issuerRef }}
   privateKey: {algorithm: ECDSA}
-  commonName: {{ $name }}
+  commonName: {{ quote $name }}
   dnsNames: {{ toJson $names }}
   ipAddresses: {{ toJson $addresses }}
   usages: [digital signature, server auth, client auth]

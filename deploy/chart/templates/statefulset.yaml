@@ -39,11 +39,17 @@
 {{- $_ := set $flags "peer-skip-client-san-verification" true }}
 {{- $_ := set $flags "peer-cert-allowed-hostname" (printf "%s-0.%s" $name $domain) }}
 {{- end }}
+{{- $decided := printf "^(%s|name|wal-dir|config-file|force-new-cluster|initial-cluster.*|discovery.*)$" (keys $flags | join "|") }}
+{{- range .Values.extraEnv }}
+{{- if and (hasPrefix "ETCD_" .name) (regexMatch $decided (trimPrefix "ETCD_" .name | lower | replace "_" "-")) }}
+{{- fail (printf "extraEnv cannot set %s: the chart decides that" .name) }}
+{{- end }}
+{{- end }}
 {{- range $flag, $value := .Values.config }}
 {{- if not (regexMatch "^[a-z][a-z0-9-]*$" $flag) }}
 {{- fail (printf "config.%s is not the name of a flag, such as quota-backend-bytes" $flag) }}
 {{- end }}
-{{- if or (hasKey $flags $flag) (regexMatch "^(name|wal-dir|config-file|force-new-cluster|initial-cluster.*|discovery.*)$" $flag) }}
+{{- if regexMatch $decided $flag }}
 {{- fail (printf "config.%s cannot be set: the chart decides that" $flag) }}
 {{- end }}
 {{- $_ := set $flags $flag $value }}
@@ -69,7 +75,7 @@ spec:
       {{- end }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
-      serviceAccountName: {{ $name }}
+      serviceAccountName: {{ quote $name }}
       # When scaling down, a Pod stays until its member's turn to be removed.
       terminationGracePeriodSeconds: 120
       {{- with .Values.affinity }}
