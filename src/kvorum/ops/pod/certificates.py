@@ -3,6 +3,7 @@
 from base64 import b64decode, b64encode
 from pathlib import Path
 
+from kvorum.ops.errors import OperationError
 from kvorum.ops.pod import kubernetes
 from kvorum.tls.authority import Authority, Usage
 
@@ -17,6 +18,8 @@ def issue_secrets(name: str, hosts: list[str], work: Path) -> None:
     if stored := kubernetes.request("GET", f"secrets/{name}-ca"):
         for file in ("ca.crt", "ca.key"):
             (work / file).write_bytes(b64decode(stored.get("data", {}).get(file, "")))
+    elif kubernetes.request("GET", f"secrets/{name}-member"):  # nobody would trust a new CA
+        raise OperationError(f"restore the Secret {name}-ca, or delete {name}-member for a new CA")
     else:
         Authority.create(work, common_name=f"{name}-ca")
         store("ca", "", "ca.crt", "ca.key")
