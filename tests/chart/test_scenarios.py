@@ -254,6 +254,24 @@ def test_two_lost_volumes_wait_for_the_recovery(operator):
     assert not any(pod.restarts for pod in operator.pods)
 
 
+@pytest.mark.extended
+def test_copy_from_before_the_cluster_grew_stays_out_of_it(operator):
+    operator.run(f"helm install etcd deploy/chart --set replicaCount=1 && {ROLLOUT}")
+    in_volume = "kubectl exec etcd-0 -- sh -c 'cd /var/lib/etcd && {}'".format
+    operator.run(in_volume("cp -a data copy"))
+    scale(operator, 3)
+    writes = Writes(operator)
+    has_peers = "kubectl get configmap etcd-cluster --output=jsonpath={.data.has-peers}"
+    operator.wait(lambda: operator.run(has_peers) == "1")
+    operator.run(in_volume("mv data newer && mv copy data"))
+    kill(operator, operator.pod("etcd-0"))
+    operator.wait_for_log("etcd-0", "not starting: the data is an old copy")
+    assert "starting the member" not in operator.pod("etcd-0").log
+    lose_volumes(operator, 0)
+    wait_until_whole(operator)
+    writes.assert_kept()
+
+
 def back_up(operator):
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
     path = f"/api/v1/namespaces/{operator.namespace}/persistentvolumeclaims"

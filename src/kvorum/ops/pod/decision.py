@@ -5,7 +5,7 @@ cluster's ID is recorded in Kubernetes, by compare-and-set, before its first mem
 record can be deleted too, so a new cluster also needs every Pod's word that it has no data.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Set
 from enum import Enum
 from typing import NamedTuple
 
@@ -19,6 +19,7 @@ class Record(NamedTuple):
     cluster_id: int = 0
     replaced: frozenset[int] = frozenset()  # the IDs of the clusters before each recovery
     empty: frozenset[int] = frozenset()  # the Pods that had no data while there was no ID
+    has_peers: bool = False  # the cluster has several voters, and is not shrinking to one
     recover_from: int | None = None  # the operator's request, which any write withdraws
 
 
@@ -38,8 +39,13 @@ class Facts(NamedTuple):
     record: Record | None
     replicas: int | None
     members: Mapping[int, Peer] | None  # by a linearizable read of the data's or record's cluster
+    voters: Set[int]  # those of `members`; but while the member is stopped, those in its data
     is_running: bool
     is_leader: bool
+
+    @property
+    def has_peers(self) -> bool:
+        return len(self.voters) > 1 and self.replicas != 1
 
 
 class Action(Enum):
@@ -66,8 +72,8 @@ class Action(Enum):
         " `{kubectl} delete configmap {record}` creates a new cluster, {origin}"
     )
     HALT = (
-        "not starting: the data is not that of the cluster in the ConfigMap {record}. If the"
-        " data is obsolete, delete this Pod and its claim. Otherwise delete the ConfigMap"
+        "not starting: the data is an old copy, or another cluster's. If other Pods have the right"
+        " data, delete this Pod and its claim. Otherwise delete the ConfigMap {record}"
     )
 
 
@@ -80,6 +86,8 @@ def decide(facts: Facts) -> Action:
         return _decide_without_data(facts)
     if record and record.cluster_id not in {0, data.cluster_id}:
         return Action.SET_ASIDE if data.cluster_id in record.replaced else Action.HALT
+    if record and record.has_peers and facts.voters == {data.member_id}:
+        return Action.HALT  # a copy from before the cluster grew would be a quorum on its own
     if members is None:
         if record and record.recover_from == facts.ordinal:
             return Action.RECOVER
@@ -90,6 +98,8 @@ def decide(facts: Facts) -> Action:
         return Action.START
     if record and (not record.cluster_id or record.recover_from is not None):
         return Action.RECORD  # the quorum shows that this cluster is current, and needs no recovery
+    if record and facts.is_leader and record.has_peers != facts.has_peers:
+        return Action.RECORD  # before SHRINK, or the last voter would seem to be such a copy
     if members[data.member_id].is_learner:
         return Action.WAIT_SURPLUS if is_surplus(facts.ordinal, facts.replicas) else Action.PROMOTE
     if facts.is_leader and any(is_surplus(one.ordinal, facts.replicas) for one in members.values()):

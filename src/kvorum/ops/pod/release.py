@@ -19,7 +19,7 @@ from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.decision import Peer, Record, is_surplus
 from kvorum.proto.rpc_pb2 import MemberListRequest
 
-_KEYS = ("cluster-id", "replaced", "empty")
+_KEYS = ("cluster-id", "replaced", "empty", "has-peers")
 
 
 class Release(NamedTuple):
@@ -38,18 +38,19 @@ class Release(NamedTuple):
             return Record()
         try:
             words = [stored["data"][key].split() for key in _KEYS]
-            ids, replaced, empty = (frozenset(int(word, 16) for word in one) for one in words)
+            ids, replaced, empty, peers = (frozenset(int(n, 16) for n in one) for one in words)
         except (KeyError, ValueError):
             raise OperationError(f"the ConfigMap {self.name}-cluster is damaged") from None
         metadata = stored["metadata"]
         pod = metadata.get("annotations", {}).get("recover-from")
         source = None if pod is None else _ordinal_in(f"{self.name}-{{}}", pod)
         version = f"{metadata['uid']}/{metadata['resourceVersion']}"
-        return Record(version, max(ids, default=0), replaced, empty, source)
+        return Record(version, max(ids, default=0), replaced, empty, any(peers), source)
 
     async def write_record(self, record: Record) -> None:
         """Raise OperationError if the record has changed since `record.version`."""
-        fields = zip(_KEYS, ({record.cluster_id}, record.replaced, record.empty), strict=True)
+        values = ({record.cluster_id}, record.replaced, record.empty, {record.has_peers})
+        fields = zip(_KEYS, values, strict=True)
         data = {key: " ".join(f"{one:x}" for one in sorted(numbers)) for key, numbers in fields}
         name, version = f"{self.name}-cluster", record.version.rpartition("/")[2]
         await asyncio.to_thread(kubernetes.write, "ConfigMap", name, version, data)

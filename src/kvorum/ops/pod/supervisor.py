@@ -12,12 +12,14 @@ from typing import TypeVar
 from kvorum.client import Client
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.errors import KvorumError
+from kvorum.ops.checks import Checks
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.members.execute import CHANGE_S_MAX
 from kvorum.ops.pod import kubernetes, volume
 from kvorum.ops.pod.decision import Action, Facts, Peer, Record, decide, is_surplus
 from kvorum.ops.pod.release import Release, remove_with_alarms
 from kvorum.ops.recovery.restore import BUMP_REVISION
+from kvorum.ops.recovery.survivor import Survivor
 
 BUSY_S, IDLE_S = 0.5, 5.0  # the pause after a step; the longer one while the member just serves
 REPLICAS_MAX = 7  # as in the chart's values.schema.json
@@ -64,6 +66,7 @@ class Supervisor:
         names["kubectl"] = f"kubectl --namespace={kubernetes.namespace()}"
         while goes_on():
             if self._member and self._member.returncode:  # a removed member exits with 0
+                self._log("etcd has failed. If its data is at fault, delete this Pod and its claim")
                 raise OperationError(f"etcd has exited with code {self._member.returncode}")
             action, self._earlier_lines, self._lines = None, self._lines, ()
             try:
@@ -92,13 +95,13 @@ class Supervisor:
 
     async def _look(self, client: Client) -> Facts:
         data, staged = map(volume.read_ids, (self.data_dir, self.data_dir.with_name("staged")))
-        record, is_leader = await self._ask(self.release.read_record), False
+        record, leads = await self._ask(self.release.read_record), False
         cluster_id = known.cluster_id if (known := data or record) else 0
         found: dict[int, Peer] | str = ""
         if data and self._is_running():
             found = await self.release.find_members(client, cluster_id, [self.ordinal])
             if not isinstance(found, str):
-                is_leader = (await client.maintenance.status()).leader == data.member_id
+                leads = (await client.maintenance.status()).leader == data.member_id
         if cluster_id and isinstance(found, str):
             others = [ordinal for ordinal in range(REPLICAS_MAX) if ordinal != self.ordinal]
             found = await self.release.find_members(client, cluster_id, others)
@@ -107,8 +110,15 @@ class Supervisor:
         members = None if isinstance(found, str) else found
         # After the members, or one that a scale-up has just added would seem surplus.
         replicas = await self._ask(self.release.read_replicas) if record else None
-        self._replicas, is_running = replicas or self._replicas, self._is_running()
-        return Facts(self.ordinal, data, staged, record, replicas, members, is_running, is_leader)
+        self._replicas, runs = replicas or self._replicas, self._is_running()
+        sources = [one for one in range(replicas or REPLICAS_MAX) if data or one != self.ordinal]
+        if record and record.recover_from not in {None, *sources}:
+            self._log("ignoring recover-from: it must be the name of a Pod that has its data")
+        voters = {key for key, one in (members or {}).items() if not one.is_learner}
+        if data and not runs:
+            with suppress(KvorumError, OSError):  # it is new, or `etcd` will report the damage
+                voters = Survivor.read(self.data_dir, None, Checks(lambda _: None)).voters
+        return Facts(self.ordinal, data, staged, record, replicas, members, voters, runs, leads)
 
     async def _change_volume(self, action: Action, facts: Facts) -> None:
         record = facts.record or Record()
@@ -128,14 +138,14 @@ class Supervisor:
     async def _change_cluster(self, action: Action, facts: Facts, client: Client) -> None:
         record, ids = facts.record or Record(), facts.data or volume.Ids(0, 0)
         match action:
-            case Action.START:
+            case Action.START if not (self._member and self._member.returncode):
                 self._member = await asyncio.create_subprocess_exec("etcd")
             case Action.REPORT_EMPTY:
                 reported = record._replace(empty=record.empty | {self.ordinal})
                 await self.release.write_record(reported)
             case Action.RECORD:
                 current = Record(record.version, ids.cluster_id, record.replaced)
-                await self.release.write_record(current)
+                await self.release.write_record(current._replace(has_peers=facts.has_peers))
             case Action.REMOVE_OLD:
                 by_ordinal = {one.ordinal: key for key, one in (facts.members or {}).items()}
                 await remove_with_alarms(client, by_ordinal[self.ordinal])
@@ -151,14 +161,13 @@ class Supervisor:
     async def _create_cluster(self, facts: Facts, record: Record, restore: Sequence[str]) -> None:
         """Stage a cluster of one member, and record it."""
         name, staged = f"{self.release.name}-{self.ordinal}", self.data_dir.with_name("staged")
-        url = self.release.peer_url.format(self.ordinal)
+        url, token = self.release.peer_url.format(self.ordinal), record.version
         # A write that has timed out may still land, so the next attempt must get the same ID.
-        cluster = bootstrap({name: (url,)}, record.version)
+        cluster = bootstrap({name: (url,)}, token)
         if facts.staged != (ids := volume.Ids(cluster.cluster_id, cluster.members[0].id)):
             shutil.rmtree(staged, ignore_errors=True)
             flags = [f"--data-dir={staged}", f"--name={name}", f"--initial-cluster={name}={url}"]
-            flags += [f"--initial-advertise-peer-urls={url}"]
-            flags += [f"--initial-cluster-token={record.version}"]
+            flags += [f"--initial-advertise-peer-urls={url}", f"--initial-cluster-token={token}"]
             # Clients may have seen later revisions than the restored one, and must resynchronize.
             flags += [f"--bump-revision={BUMP_REVISION}", "--mark-compacted"]
             if not restore:

@@ -95,13 +95,16 @@ class Survivor:
         return (self.log.entries[-1] if self.log.entries else self.log.start).term
 
     @property
+    def voters(self) -> set[int]:
+        known = ConfState(voters=[member.id for member in self.members if not member.is_learner])
+        return members_after(known, self.log.entries, self.applied_index)[0]
+
+    @property
     def commit_index(self) -> int:
         """The index up to which its entries are known to be committed."""
-        known = ConfState(voters=[member.id for member in self.members if not member.is_learner])
-        voters, _ = members_after(known, self.log.entries, self.applied_index)
         # A sole voter commits an entry by writing it, and responds before the WAL records the new
         # commit index. So its whole log counts.
-        if voters == {self.member_id}:
+        if self.voters == {self.member_id}:
             return self.last_index
         return max(self.log.hard_state.commit, self.applied_index)
 

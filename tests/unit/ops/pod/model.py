@@ -59,6 +59,8 @@ class Pod:
     coroutine: types.CoroutineType | None = None
     is_leaving: bool = False
     process: Process | None = None
+    is_old_copy: bool = False
+    """Its data is from when its member was the only voter."""
     side: int = 0
     has_api: bool = True
     log: list[str] = field(default_factory=list)
@@ -126,6 +128,7 @@ class World:
         for module in (supervisor, release):
             patch.setattr(module, "asyncio", loop)
         patch.setattr(supervisor, "shutil", SimpleNamespace(rmtree=self._delete))
+        patch.setattr(supervisor, "Survivor", SimpleNamespace(read=self._read_data))
         patch.setattr(release, "fetch_cluster_status", lambda client: client.view())
         patch.setattr(release, "remove_member", lambda client, key: client.remove(key))
         patch.setattr(kubernetes, "namespace", lambda: "default")
@@ -155,6 +158,9 @@ class World:
             pod.coroutine.send(None)
         except (StopIteration, Killed):
             self.kill(pod)
+        except OperationError:
+            assert pod.process.returncode == 1
+            self.kill(pod)
         with_quorum = {one.running.cluster_id for one in self.pods if self.quorum_of(one)}
         assert len(with_quorum) <= 1, "two clusters accept writes"
 
@@ -179,6 +185,7 @@ class World:
             self._create(Path("staged"), Ids(first.cluster_id, first.members[0].id), first)
             return Process(pod.volume["staged"], 0)
         assert not pod.running
+        assert not pod.is_old_copy, "an old copy is a second cluster"
         pod.process = Process(ids := pod.volume["data"])
         if ids.cluster_id not in self.used:
             self.used.append(ids.cluster_id)
@@ -190,6 +197,11 @@ class World:
     def _may_die(self):
         if self.is_faulty():
             raise Killed
+
+    def _read_data(self, *_):
+        ids = self._pod.volume["data"]
+        voters = {ids.member_id} if self._pod.is_old_copy else self.clusters[ids.cluster_id].voters
+        return SimpleNamespace(voters=voters)
 
     def _delete(self, path, ignore_errors):
         self._may_die()

@@ -29,6 +29,7 @@ def new_world(monkeypatch):
 def lose_volume(world, pod):
     world.kill(pod)
     pod.volume.clear()
+    pod.is_old_copy = False
     if not (world.recorded_id or any("data" in one.volume for one in world.pods)):
         world.clusters_allowed = len(world.used) + 1  # with the record gone too, nothing is left
 
@@ -78,6 +79,11 @@ def is_whole(world):
         and sorted(cluster.members.values()) == [Peer(pod.ordinal, False) for pod in wanted]
         and all(len(world.quorum_of(pod)) == world.replicas for pod in wanted)
     )
+
+
+def run(world, steps=500):
+    for _ in range(steps):
+        world.step()
 
 
 def settles(world, steps=2500):
@@ -165,14 +171,72 @@ def test_recovery_request_with_a_quorum_is_withdrawn(new_world):
     assert settles(world)
     version, data = world.record["metadata"]["resourceVersion"], world.record["data"]
     world.compare_and_set(version, data, **{"recover-from": "db-1"})
-    for _ in range(500):
-        world.step()
+    run(world)
     assert not world.record["metadata"]["annotations"]
     assert is_whole(world)
 
 
+@pytest.mark.parametrize("others", ["running", "restarted", "partitioned"])
+def test_copy_from_before_the_cluster_grew_does_not_start(new_world, others):
+    world = new_world(1, 3)
+    assert settles(world)
+    run(world)
+    first = world.pods[0]
+    for pod in world.pods if others == "restarted" else [first]:
+        world.kill(pod)
+    first.is_old_copy, first.side = True, int(others == "partitioned")
+    run(world)
+    assert "old copy" in first.log[-1]
+    heal(world)
+    lose_volume(world, first)
+    assert settles(world)
+
+
+def test_copy_that_started_without_the_api_stops_when_it_reads_the_record():
+    record, members = Record("v", 7, has_peers=True), {8: Peer(0, False)}
+    facts = Facts(0, Ids(7, 8), None, record, 3, members, {8}, is_running=True, is_leader=True)
+    assert decide(facts) is Action.HALT
+
+
+def test_last_voter_of_a_shrunk_cluster_is_no_old_copy(new_world):
+    for seed in seeds(3):
+        world = new_world(seed, 3)
+        assert settles(world)
+        run(world)
+        world.replicas = 1
+        assert settles(world)
+        world.kill(world.pods[0])
+        world.replicas = 3
+        assert settles(world)
+
+
+def test_failure_of_the_member_ends_the_container_at_any_point_of_the_loop(new_world):
+    for seed in seeds(10):
+        world = new_world(seed, 1)
+        assert settles(world)
+        run(world, 5 * seed % 100)
+        pod = world.pods[0]
+        failed = pod.process
+        failed.returncode = 1
+        while pod.process is failed:
+            world.step()
+        assert "etcd has failed" in pod.log[-1]
+
+
+@pytest.mark.parametrize(("source", "told"), [("db2", 3), ("db-3", 3), ("db-0", 1), ("", 3)])
+def test_recovery_request_that_nobody_can_follow_is_reported(new_world, source, told):
+    world = new_world(1, 3)
+    assert settles(world)
+    for pod in world.pods[:2]:
+        lose_volume(world, pod)
+    version, data = world.record["metadata"]["resourceVersion"], world.record["data"]
+    assert world.compare_and_set(version, data, **{"recover-from": source})
+    assert not settles(world, 500)
+    assert sum("ignoring recover-from" in str(pod.log) for pod in world.pods) == told
+
+
 def test_data_starts_without_the_api_and_halts_for_another_recorded_cluster():
-    facts = Facts(1, Ids(7, 8), None, None, None, None, is_running=False, is_leader=False)
+    facts = Facts(1, Ids(7, 8), None, None, None, None, {8}, is_running=False, is_leader=False)
     assert decide(facts) is Action.START
     assert decide(facts._replace(record=Record("v", 9))) is Action.HALT
     assert decide(facts._replace(record=Record("v", 9, frozenset({7})))) is Action.SET_ASIDE
