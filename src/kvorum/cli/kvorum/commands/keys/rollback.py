@@ -203,5 +203,5 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     if plan.compact_revision is not None:
         document["compact_revision"] = plan.compact_revision
     operation.result(with_legacy_fields(document, skipped="left_out"), text)
-    if may_miss_keys and not plan.changes:
+    if may_miss_keys and not (plan.changes or plan.skipped):
         raise CommandError(Outcome.NOT_CHECKED, None)
