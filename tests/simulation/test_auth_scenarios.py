@@ -9,7 +9,7 @@ import pytest
 
 from kvorum import client as library
 from kvorum.client.options import ClientOptions
-from kvorum.errors import UserEmptyError
+from kvorum.errors import MemberNotLearnerError, UserEmptyError
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.server.interfaces.clients import Caller
 from tests.simulation.clients.client import Client
@@ -70,6 +70,28 @@ def test_serializable_range_stream_is_checked_when_it_starts_to_read(ready: Simu
             await anext(chunks)
 
     ready.wait(leader.call(read()))
+
+
+def test_promotion_through_a_follower_is_forwarded_although_auth_is_being_disabled(
+    ready: Simulation,
+) -> None:
+    behind = ready.followers[0]
+    enable_and_write(ready)
+    ready.settle()
+    ready.cut([ready.leader], [behind])
+    ready.call(*auth_request("AuthDisable"))
+    root = behind.server.callers.api(lambda: Caller(b"root"))
+
+    async def promote() -> None:
+        assert behind.server.state.auth.enabled
+        with pytest.raises(MemberNotLearnerError):
+            await root.member_promote(ready.id_of(behind))
+
+    promoting = ready.spawn(behind.call(promote()))
+    ready.run(0.05)
+    ready.heal()
+    ready.run_until(promoting.done, "the promotion ends")
+    promoting.result()
 
 
 def test_library_is_served_by_a_member_whose_clock_is_ahead_by_more_than_a_jwts_ttl() -> None:

@@ -9,7 +9,7 @@ from contextlib import suppress
 from typing import Final
 
 from kvorum.auth import ROOT
-from kvorum.errors import LeaseNotFoundError
+from kvorum.errors import AuthNotEnabledError, LeaseNotFoundError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse
 from kvorum.server.api.auth import AuthApi
 from kvorum.server.api.authorization import Access
@@ -78,7 +78,10 @@ class MemberApi(KvApi, LeasesApi, ClusterApi, AuthApi, MaintenanceApi):
         only here, since each member counts the idle time by itself.
         """
         parts = self._parts
-        response = await parts.credentials.log_in(ROOT, parts.state.auth.revision)
+        try:
+            response = await parts.credentials.log_in(ROOT, parts.state.auth.revision)
+        except AuthNotEnabledError:
+            return ""  # it was disabled meanwhile, so the leader asks for no token
         with suppress(LeaseNotFoundError):
             # The leader responds only after it has applied everything, the login included.
             await parts.membership.leader_forwarder.lease_time_to_live(NO_LEASE, with_keys=False)
