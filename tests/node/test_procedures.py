@@ -1,4 +1,4 @@
-"""docs/kubernetes.md on a whole kubeadm node, with a release's files, command by command."""
+"""docs/kubernetes.md on a whole kubeadm node, with a release's files, and the output it shows."""
 
 from __future__ import annotations
 
@@ -18,13 +18,15 @@ import yaml
 
 from kvorum.ops.deploy.containerfile import release_image_name
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.node.guest import Guest
+from tests.node.guest import Answers, Guest
 from tests.release.containers import ROOT, require_archive, require_image
 from tests.runbook.backups import object_store
+from tests.runbook.transcript import Step, matches, steps_of
 
 pytestmark = pytest.mark.node
 
 PAGE = (ROOT / "docs/kubernetes.md").read_text()
+STEPS = steps_of(PAGE)
 IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
 KUBECTL = "kubectl --kubeconfig=/etc/kubernetes/admin.conf"
 # The Pods of this test use the host's network, so kube-proxy would only cost time; so would RSA.
@@ -37,19 +39,32 @@ proxy: {disabled: true}
 """
 AGREES = r"kubeadm-config .* OK"
 YES = {r"\[y/N\]: $": lambda _: "y"}
+ASSIGNMENT = re.compile(r"export |\w+=")
+CRICTL_WARNING = re.compile(r"^\S*WARN\S*\[\d+\] .*\n", re.MULTILINE)
+"""The page says to ignore these."""
 DIAGNOSIS = """
 crictl ps --all; journalctl --unit=kubelet --lines=30 --no-pager --output=cat
 tail --lines=20 /var/log/pods/kube-system_{etcd,kvorum,first}*/*/*.log
 """
 
 
-def blocks(heading: str) -> list[str]:
-    """Return the command blocks of a section, without those of its subsections."""
-    section = re.split(r"\n#+ ", PAGE.partition(f"# {heading}\n")[2])[0]
-    return re.findall(r"```shell\n(.*?)```", section, re.DOTALL)
+def commands(heading: str) -> list[Step]:
+    """Return the commands of a section, apart from those that set variables."""
+    return [one for one in STEPS if one.heading == heading and not ASSIGNMENT.match(one.command)]
 
 
 class Node(Guest):
+    def __init__(self, disk: Path, work: Path) -> None:
+        super().__init__(disk, work)
+        self.outputs: dict[Step, str] = {}
+        """They are compared at the end: a run takes too long to stop at the first difference."""
+
+    def follow(self, step: Step, answers: Answers | None = None) -> None:
+        """Run a command of the page, with the variables that its section has set by then."""
+        earlier = [one.command for one in STEPS[: STEPS.index(step)] if one.heading == step.heading]
+        script = "\n".join([*filter(ASSIGNMENT.match, earlier), step.command])
+        self.outputs[step] = CRICTL_WARNING.sub("", self.run(script, answers))
+
     def kubectl(self, words: str) -> str:
         return self.output(f"{KUBECTL} {words}")
 
@@ -132,14 +147,14 @@ def init_on_stock(node):
 
 
 def migrate_in_six_commands(node):
-    (install,), (check, migrate) = blocks("1. Install"), blocks("2. Migrate")
-    assert len((install + check + migrate).splitlines()) <= 6
+    install, (check, migrate) = commands("1. Install"), commands("2. Migrate")
+    assert len([*install, check, migrate]) <= 6
     before, manifest = node.objects(), node.output("cat /etc/kubernetes/manifests/etcd.yaml")
-    node.run(install)
-    node.run(check)
+    for step in (*install, check):
+        node.follow(step)
     assert node.output("cat /etc/kubernetes/manifests/etcd.yaml") == manifest
     with node.showing_outage():
-        node.run(migrate, YES)
+        node.follow(migrate, YES)
     assert node.running_image() == IMAGE
     assert "{imageRepository}/etcd:{imageTag}".format(**node.kubeadm_etcd()) == IMAGE
     assert node.objects() == before
@@ -147,8 +162,8 @@ def migrate_in_six_commands(node):
 
 
 def run_the_cronjobs(node):
-    for block in blocks("Schedule backups and defragmentation"):
-        node.run(block)
+    for step in commands("Schedule backups and defragmentation"):
+        node.follow(step)
     node.kubectl("create configmap scheduled")
     system = "--namespace=kube-system"
     node.kubectl(f"{system} create job defrag --from=cronjob/kvorum-defrag")
@@ -167,14 +182,19 @@ def restore_the_scheduled_backup(node):
     assert "scheduled" in before
     node.kubectl("delete secret password")
     node.kubectl("create configmap later")
-    restore, *commands = blocks("Restore a backup")
-    steps = dict(zip("124567", commands, strict=True))
+    restore, *rest = commands("Restore a backup")
+    titles = {title.start(): title[1] for title in re.finditer(r"\*\*(\d)/7\.", PAGE)}
+    steps: dict[str, list[Step]] = {}
+    for step in rest:
+        number = titles[max(start for start in titles if start < step.span[0])]
+        steps.setdefault(number, []).append(step)
 
     def do_step(prompt):
-        node.run(steps.pop(prompt[1]))
+        for step in steps.pop(prompt[1]):
+            node.follow(step)
         return ""
 
-    node.run(restore, {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step})
+    node.follow(restore, {r"(\d)/7 .*\n\s+Press Enter.*\n": do_step})
     assert not steps
     assert node.objects() == before
     node.assert_controllers_work(2)
@@ -182,8 +202,8 @@ def restore_the_scheduled_backup(node):
 
 def upgrade_with_kubeadm(node):
     before = node.objects()
-    (upgrade,) = blocks("Upgrade Kubernetes")
-    node.run(upgrade, YES)
+    (upgrade,) = commands("Upgrade Kubernetes")
+    node.follow(upgrade, YES)
     node.wait_for_api()
     assert node.running_image() == IMAGE
     assert node.objects() == before
@@ -201,9 +221,9 @@ def repair_stock_on_kvorums_data(node):
 
 def migrate_back(node):
     before = node.objects()
-    (roll_back,) = blocks("Roll back")
+    (roll_back,) = commands("Roll back")
     with node.showing_outage():
-        node.run(roll_back, YES)
+        node.follow(roll_back, YES)
     assert "kvorum" not in node.running_image()
     assert node.kubeadm_etcd() == {"dataDir": "/var/lib/etcd"}
     assert node.objects() == before
@@ -224,3 +244,10 @@ def test_from_stock_to_kvorum_and_back(tmp_path):
         except AssertionError:
             print(node.attempt(f"set +e\n{DIAGNOSIS}").stdout)
             raise
+    assert node.outputs.keys() == {one for one in STEPS if not ASSIGNMENT.match(one.command)}
+    differing = {
+        step.command: output
+        for step, output in node.outputs.items()
+        if not matches(step.shown, output)
+    }
+    assert not differing
