@@ -21,6 +21,7 @@ from tests.runbook.manual_operator import Operator
 from tests.runbook.ops_cli import DEADLINE_S, answer_of
 from tests.servers import free_port, server_environment, start_server
 from tests.stock import require_stock_35
+from tests.test_up import read_welcome, run_up
 from tests.waiting import wait_until
 
 QUOTA_BYTES = 4 << 20
@@ -121,8 +122,28 @@ def test_proxies_page(operator: Operator) -> None:
     use_proxy(23791, "started gRPC proxy")
 
 
+def test_local_cluster_of_the_readme_and_the_quickstart(
+    operator: Operator, shell_path: str
+) -> None:
+    ports = [free_port() for _ in range(6)]
+    for shown, port in zip((2379, 22379, 32379), ports, strict=False):
+        operator.places[f"127.0.0.1:{shown}"] = f"127.0.0.1:{port}"
+    operator.variables["ETCDCTL_ENDPOINTS"] = f"127.0.0.1:{ports[0]}"
+    (operator.home / ".venv").mkdir()
+    (operator.home / ".venv" / "bin").symlink_to(shell_path.partition(os.pathsep)[0])
+    with run_up(operator.home / ".kvorum", ports) as up:
+        read_welcome(up)
+        operator.open("../README.md", "Kvorum")
+        operator.run_rest()
+        operator.open("quickstart.md", "Local cluster")
+        operator.run_rest()
+
+
 def test_quickstart_and_console_pages(operator: Operator, shell_path: str) -> None:
-    operator.start_cluster(size=1)
+    operator.open("quickstart.md", "Single member")
+    start = operator.pending.pop()
+    operator.check_log(start, operator.start_member(start.text))
+    operator.use_endpoints(1)
     programs, _, operator.variables["PATH"] = shell_path.partition(os.pathsep)
     (operator.home / ".venv").mkdir()
     (operator.home / ".venv" / "bin").symlink_to(programs)
