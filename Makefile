@@ -127,6 +127,8 @@ images: $(foreach version,3.4 3.5 3.6 3.7,$(call IMAGE,$(version)))  ## build th
 release: $(VENV)/.dev images  ## build the archive, the images, the sdists and the wheels into dist/, and try each
 	$(BIN)/python tools/release.py dist
 
+# What mypy infers for a mix of types can depend on the hash seed.
+lint: export PYTHONHASHSEED := $(SEED)
 lint: $(VENV)/.dev  ## style, types, import layers
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .

@@ -49,8 +49,8 @@ class Release(NamedTuple):
 
     async def write_record(self, record: Record) -> None:
         """Raise OperationError if the record has changed since `record.version`."""
-        values = ({record.cluster_id}, record.replaced, record.empty, {record.has_peers})
-        fields = zip(_KEYS, values, strict=True)
+        cluster, peers = frozenset([record.cluster_id]), frozenset([int(record.has_peers)])
+        fields = zip(_KEYS, (cluster, record.replaced, record.empty, peers), strict=True)
         data = {key: " ".join(f"{one:x}" for one in sorted(numbers)) for key, numbers in fields}
         name, version = f"{self.name}-cluster", record.version.rpartition("/")[2]
         await asyncio.to_thread(kubernetes.write, "ConfigMap", name, version, data)
