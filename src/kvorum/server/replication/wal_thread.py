@@ -92,6 +92,8 @@ class WalWriter:
         self._queue: SimpleQueue[AppendJob | WalJob | None] = SimpleQueue()
         self._jobs_in_flight = 0
         """Jobs whose `done` has not run. While there are any, the thread owns the WAL's files."""
+        self._last_barrier: Callable[[], None] | None = None
+        """Set by `stop`, after which the thread would never reach another one."""
         self.reads_count: Callable[[], int] | None = None
         """Returns the number of reads served. If unset, many are assumed."""
         self._reads_seen = 0
@@ -111,6 +113,8 @@ class WalWriter:
 
         Any thread may call that function. It raises WalFailedError if they never will be.
         """
+        if self._last_barrier is not None:
+            return self._last_barrier
         if not self._jobs_in_flight:
             return noop
         job = AppendJob((), None, False, noop)  # a WalJob would split a group commit
@@ -179,6 +183,7 @@ class WalWriter:
         """Finish the submitted jobs, write `last_state` and close the WAL."""
         if last_state is not None:
             self.submit(AppendJob((), last_state, False, noop))
+        self._last_barrier = self.barrier()
         self._queue.put(None)
         return asyncio.to_thread(self._writer.join)
 

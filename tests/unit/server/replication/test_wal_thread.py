@@ -93,6 +93,25 @@ async def test_barrier_splits_no_group_commit_and_needs_no_event_loop(bench: Ben
     await bench.writer.stop(None)
 
 
+@pytest.mark.parametrize("has_ended", [False, True])
+async def test_barrier_after_stop_passes_before_the_loop_has_run_any_callback(
+    bench: Bench, has_ended: bool
+) -> None:
+    """Newer Pythons do not yield to the loop when they await a thread that has finished."""
+    go_on = bench.hold()
+    bench.submit(1)
+    stopped = asyncio.ensure_future(bench.writer.stop(None))
+    if has_ended:
+        go_on.set()
+        bench.writer._writer.join()
+    wait = bench.writer.barrier()
+    go_on.set()
+    wait()
+    assert bench.done == []
+    await stopped
+    assert [entry.index for entry in bench.read_back().entries] == [1]
+
+
 async def test_wal_job_keeps_order_between_appends(bench: Bench) -> None:
     go_on = bench.hold()
     seen: list[int] = []
