@@ -14,7 +14,8 @@ import time
 from tests.servers import is_healthy
 from tests.waiting import wait_until
 
-from bench.production import Figures, Members, commands_of, new_server, table
+from bench.arguments import ROUNDS, commands_of, run
+from bench.production import Figures, Members, new_server, table
 
 IDLE_S = 2
 
@@ -37,7 +38,7 @@ def measure(command: str) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.first_start", description=__doc__)
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
-    parser.add_argument("--rounds", type=int, default=11)
+    parser.add_argument("--rounds", type=ROUNDS, default=11)
     chosen = parser.parse_args()
     commands = commands_of(chosen.servers, parser)
     rounds = [
@@ -48,4 +49,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    run(main)

@@ -24,9 +24,10 @@ from tests.robustness.calls import Calls
 from tests.servers import Server, free_port
 from tests.waiting import wait_until
 
+from bench import arguments
+from bench.arguments import ROOT, commands_of
 from bench.backup_size import anonymous_mib, children_of
 from bench.data_files import make_snapshot
-from bench.production import ROOT, commands_of
 from kvorum.proto.rpc_pb2 import CompactionRequest, MemberAddRequest, PutRequest
 from kvorum.server.maintenance.index_saver import CHANGES_MIN
 
@@ -157,4 +158,4 @@ def main() -> None:
 
 
 if __name__ == "__main__":
-    main()
+    arguments.run(main)

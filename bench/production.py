@@ -14,30 +14,23 @@ import sys
 import tempfile
 import time
 import urllib.request
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from tests.certificates import Certificates
-from tests.servers import Server, ServerError, free_port, is_healthy
+from tests.servers import Server, free_port, is_healthy
 from tests.slow_disk import SlowDisk
 from tests.waiting import wait_until
 
+from bench.arguments import DELAY_MS, ROUNDS, SERVERS, between, commands_of, new_file, run
 from bench.facts import machine_facts
 from bench.loadgen import LoadError, build, load, relay, start_beside
 from bench.results import number, ratio
 from bench.secured import certificates
 
-ROOT = Path(__file__).parent.parent
-KVORUM = f"{sys.executable} -P -m kvorum.cli.etcd"
-SERVERS = {
-    "stock 3.6": f"{ROOT}/.stock/3.6/bin/etcd",
-    "stock 3.7": f"{ROOT}/.stock/3.7/bin/etcd",
-    "pure": f"env PYTHONPATH={ROOT}/src {KVORUM}",
-    "compiled": f"env PYTHONPATH={ROOT}/build/compiled {KVORUM}",
-}
 RATES = {"500 requests/s": 500, "saturated": 0}
 WORKERS = 96
 FAILOVER = "failover: longest call, ms"
@@ -194,68 +187,65 @@ def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
-def commands_of(servers: Sequence[str], parser: argparse.ArgumentParser) -> dict[str, str]:
-    """Resolve arguments of the form NAME[=COMMAND]."""
-    commands = {}
-    for name, _, command in (server.partition("=") for server in servers):
-        if not command and name not in SERVERS:
-            parser.error(f"{name!r} needs a command; known without one: {', '.join(SERVERS)}")
-        commands[name] = command or SERVERS[name]
-    return commands
+def add_disk_flag(parser: argparse.ArgumentParser, default_ms: float) -> None:
+    parser.add_argument(
+        "--fsync-ms",
+        type=DELAY_MS,
+        default=default_ms,
+        help="simulate a disk whose fsync takes this long; 0: the real disk (default: %(default)s)",
+    )
+
+
+def add_network_flag(parser: argparse.ArgumentParser) -> None:
+    parser.add_argument(
+        "--round-trip-ms", type=DELAY_MS, default=2, help="between members (default: %(default)s)"
+    )
+
+
+def on_disk(command: str, fsync_ms: float, folder: str) -> str:
+    """Return the command that runs `command` on the disk of `--fsync-ms`."""
+    if not fsync_ms:
+        return command
+    return f"{shlex.join(SlowDisk(Path(folder, 'fsync'), fsync_ms / 1000).command())} {command}"
 
 
 def compare(
     parser: argparse.ArgumentParser,
-    arguments: Sequence[str] | None,
     measure_one: Callable[[Path, str, Certificates, argparse.Namespace], Figures],
     fsync_ms: float = 0,
-) -> int:
+) -> None:
     """Measure the chosen servers in alternating rounds, and print the table."""
-    parser.add_argument(
-        "--fsync-ms",
-        type=float,
-        default=fsync_ms,
-        help="simulate a disk whose fsync takes this long; 0: the real disk (default: %(default)s)",
-    )
-    parser.add_argument("--rounds", type=int, default=5)
-    parser.add_argument("--json", type=Path, help="write every round to this file")
-    chosen = parser.parse_args(arguments)
+    add_disk_flag(parser, fsync_ms)
+    parser.add_argument("--rounds", type=ROUNDS, default=5)
+    parser.add_argument("--json", type=new_file, help="write every round to this file")
+    chosen = parser.parse_args()
     commands = commands_of(chosen.servers, parser)
     names, facts, rounds = list(commands), machine_facts(), []
     del facts["build of Kvorum"]
     options = {
         name: value for name, value in vars(chosen).items() if isinstance(value, int | float)
     }
-    try:
-        program = build()
-        with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
-            if chosen.fsync_ms:
-                disk = SlowDisk(Path(folder, "fsync"), chosen.fsync_ms / 1000)
-                commands = {n: f"{shlex.join(disk.command())} {commands[n]}" for n in names}
-            for count in range(chosen.rounds):
-                print(f"round {count + 1}", file=sys.stderr, flush=True)
-                order = names[::-1] if count % 2 else names
-                rounds.append({n: measure_one(program, commands[n], certs, chosen) for n in order})
-    except (LoadError, ServerError, AssertionError) as error:
-        print(error, file=sys.stderr)
-        return 1
+    program = build()
+    with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
+        commands = {name: on_disk(commands[name], chosen.fsync_ms, folder) for name in names}
+        for count in range(chosen.rounds):
+            print(f"round {count + 1}", file=sys.stderr, flush=True)
+            order = names[::-1] if count % 2 else names
+            rounds.append({n: measure_one(program, commands[n], certs, chosen) for n in order})
     print(table(rounds, names))
     if chosen.json:
         result = {"facts": facts, "options": options, "rounds": rounds}
         chosen.json.write_text(json.dumps(result, indent=1) + "\n")
-    return 0
 
 
-def main(arguments: Sequence[str] | None = None) -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
     parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
-    parser.add_argument("--seconds", type=float, default=8, help="of each load")
+    parser.add_argument("--seconds", type=between(0.5, 600.0), default=8, help="of each load")
     parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
-    parser.add_argument(
-        "--round-trip-ms", type=float, default=2, help="between members (default: %(default)s)"
-    )
-    return compare(parser, arguments, measure, fsync_ms=2)
+    add_network_flag(parser)
+    compare(parser, measure, fsync_ms=2)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run(main)

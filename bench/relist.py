@@ -11,7 +11,6 @@ import argparse
 import json
 import os
 import re
-import sys
 import tempfile
 import time
 import urllib.request
@@ -23,8 +22,9 @@ from tests.certificates import Certificates
 from tests.servers import Server, free_port, is_healthy
 from tests.waiting import wait_until
 
+from bench.arguments import SERVERS, between, run
 from bench.loadgen import load
-from bench.production import SERVERS, Figures, Members, compare, new_server
+from bench.production import Figures, Members, compare, new_server
 
 STREAMS = "3 RangeStreams"
 PHASES: dict[str, dict[str, object]] = {
@@ -120,13 +120,13 @@ def measure(
         return figures
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.relist", description=__doc__)
     default = ["stock 3.6", "stock 3.7", f"compiled={SERVERS['compiled']} --emulated-version=3.7"]
     parser.add_argument("servers", nargs="*", default=default)
-    parser.add_argument("--pods", type=int, default=150_000)
-    return compare(parser, None, measure)
+    parser.add_argument("--pods", type=between(1, 1_000_000), default=150_000)
+    compare(parser, measure)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run(main)

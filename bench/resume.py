@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import os
-import sys
 import tempfile
 import time
 from contextlib import AsyncExitStack
@@ -22,6 +21,7 @@ from tests.certificates import Certificates
 from tests.servers import Server, is_healthy
 from tests.waiting import in_time, wait_until
 
+from bench.arguments import between, run
 from bench.production import Figures, compare, new_server
 from bench.relist import cpu_s
 from kvorum.client import Client, Watcher, op_put, prefix_range
@@ -110,12 +110,12 @@ def measure(_: Path, command: str, __: Certificates, chosen: argparse.Namespace)
     return figures
 
 
-def main() -> int:
+def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.resume", description=__doc__)
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
-    parser.add_argument("--watches", type=int, default=400)
-    return compare(parser, None, measure)
+    parser.add_argument("--watches", type=between(1, 100_000), default=400)
+    compare(parser, measure)
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run(main)

@@ -21,10 +21,9 @@ from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
-from tests.slow_disk import SlowDisk
-
+from bench.arguments import between, run
 from bench.loadgen import build, load
-from bench.production import three_members
+from bench.production import add_disk_flag, add_network_flag, on_disk, three_members
 from bench.secured import certificates
 from kvorum.raft import RawNode
 from kvorum.raft.log import RaftLog
@@ -111,15 +110,17 @@ def steps_of(origin: Times, leader: Times, members: list[Times]) -> list[float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.write_path", description=__doc__)
-    parser.add_argument("--fsync-ms", type=float, default=2)
-    parser.add_argument("--round-trip-ms", type=float, default=2)
-    parser.add_argument("--rate", type=int, default=500, help="requests/s; 0: a closed loop")
-    parser.add_argument("--seconds", type=float, default=8)
+    add_disk_flag(parser, 2)
+    add_network_flag(parser)
+    parser.add_argument(
+        "--rate", type=between(0, 100_000), default=500, help="requests/s; 0: a closed loop"
+    )
+    parser.add_argument("--seconds", type=between(2 * LAST_S, 600.0), default=8)
     chosen, program = parser.parse_args(), build()
     with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
-        disk = SlowDisk(Path(folder, "fsync"), chosen.fsync_ms / 1000)
-        command = [*disk.command(), sys.executable, "-m", "bench.write_path", "member", folder]
-        with three_members(program, shlex.join(command), certs, chosen.round_trip_ms) as members:
+        traced = shlex.join([sys.executable, "-m", "bench.write_path", "member", folder])
+        command = on_disk(traced, chosen.fsync_ms, folder)
+        with three_members(program, command, certs, chosen.round_trip_ms) as members:
             targets = ",".join(server.target for server in members.servers)
             flags = {"rate": chosen.rate, "seconds": chosen.seconds, **members.client_flags}
             began_s = time.monotonic()
@@ -133,6 +134,7 @@ def main() -> None:
             for proposal, times in records[index].items()
             if began_s < times.get("proposed", 0) < began_s + chosen.seconds - LAST_S
         ]
+        assert writes, "a member got no write: raise --rate or --seconds"
         means = list(map(statistics.mean, zip(*writes, strict=True)))
         total = seen[f"write_at_{index}_mean_ms"]
         columns.append([*means, total - sum(means), total])
@@ -148,4 +150,4 @@ if __name__ == "__main__":
         del sys.argv[1:3]
         run_member(Path(folder, name))
     else:
-        main()
+        run(main)
