@@ -88,7 +88,7 @@ class Operator:
     def translate(self, text: str, machine: str = "m1") -> str:
         """Turn the page's addresses and paths into those of the test."""
         own = {path: f"{self.root}/{machine}{path}" for path in ("/var/lib", "/mnt")}
-        return _replace(text, self.places | own)
+        return _replace(text, own | self.places)
 
     def translate_back(self, text: str) -> str:
         text = re.sub(rf"{re.escape(str(self.root))}/m\d(?=/)", "", text)
