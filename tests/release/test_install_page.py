@@ -29,7 +29,7 @@ runtime = "runc"
 """
 STORAGE_CONF = """\
 [storage]
-driver = "vfs"
+driver = "overlay"
 graphroot = "{0}/storage"
 runroot = "/run/containers"
 """
@@ -73,7 +73,6 @@ def podman_host(operator: Operator, tmp_path: Path) -> Iterator[list[str]]:
         assert host.stdout.readline()
         pids = f"--pid=/proc/{host.pid}/ns/pid_for_children"
         yield ["nsenter", f"--target={host.pid}", "--net", "--mount", pids, f"--wd={operator.home}"]
-    shutil.rmtree(tmp_path / "storage")  # gigabytes
 
 
 def test_container_image(operator: Operator, podman_host: list[str]) -> None:
