@@ -177,10 +177,10 @@ def _port(service: str) -> int:
             return port
         if service.isdigit() and not port:
             return 0
-    else:
-        with suppress(OSError, ValueError):
-            return socket.getservbyname(service.lower(), "tcp")
-    raise ConfigError(f"address tcp/{service}: unknown port")
+        raise ConfigError(f"address {service}: invalid port")
+    with suppress(OSError, ValueError):
+        return socket.getservbyname(service.lower(), "tcp")
+    raise ConfigError(f"lookup tcp/{service}: unknown port")
 
 
 def _endpoints(texts: Sequence[str]) -> tuple[Endpoint, ...]:

@@ -44,8 +44,9 @@ def test_endpoint_is_parsed_as_in_etcd(text: str, target: str, tls: TlsUse) -> N
         ("[::1", "address [::1: missing ']' in address"),
         ("::1:2379", "address ::1:2379: too many colons in address"),
         ("ftp://127.0.0.1:1", "address ftp://127.0.0.1:1: too many colons in address"),
-        ("127.0.0.1:2379/", "address tcp/2379/: unknown port"),
-        ("127.0.0.1:99999", "address tcp/99999: unknown port"),
+        ("127.0.0.1:2379/", "lookup tcp/2379/: unknown port"),
+        ("127.0.0.1:99999", "address 99999: invalid port"),
+        ("127.0.0.1:-1", "address -1: invalid port"),
     ],
 )
 def test_undialable_address_has_gos_error(text: str, problem: str) -> None:
