@@ -254,11 +254,9 @@ class Normaliser:
         # With --debug the transport's own log follows the flags: it is no contract. Nor is what
         # `stty` says, which stock runs before it asks for a password, when there is no terminal.
         # And 3.5 announces that 3.6 will pause before it deletes a range, which ours never does.
-        return b"".join(
-            line
-            for line in data.splitlines(keepends=True)
-            if not re.match(rb"(INFO|WARNING): |[IWED]\d{4} |stty: |In etcd v3.6, the op", line)
-        )
+        ignored = rb"([\d/]+ [\d:]+ )?(INFO|WARNING): |[IWED]\d{4} |stty: |In etcd v3.6, the op"
+        lines = data.splitlines(keepends=True)
+        return b"".join(line for line in lines if not re.match(ignored, line))
 
     @staticmethod
     def _log_line(line: bytes) -> bytes:
