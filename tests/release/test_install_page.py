@@ -97,5 +97,6 @@ def test_container_image(operator: Operator, podman_host: list[str]) -> None:
 @pytest.mark.parametrize("heading", ["Python client", "From source"])
 def test_pip(operator: Operator, heading: str) -> None:
     subprocess.run(["git", "clone", "--quiet", "--shared", ROOT, operator.home], check=True)
+    operator.variables["PIP_COMPILE"] = "false"  # most of pip's time, and none of its output
     operator.open("install.md", heading)
     operator.run_rest()
