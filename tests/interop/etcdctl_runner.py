@@ -254,7 +254,8 @@ class Normaliser:
         # With --debug the transport's own log follows the flags: it is no contract. Nor is what
         # `stty` says, which stock runs before it asks for a password, when there is no terminal.
         # And 3.5 announces that 3.6 will pause before it deletes a range, which ours never does.
-        ignored = rb"([\d/]+ [\d:]+ )?(INFO|WARNING): |[IWED]\d{4} |stty: |In etcd v3.6, the op"
+        data = re.sub(rb"(?m)^[\d/]+ [\d:]+ (INFO|WARNING): .*\n([ }].*\n)*", b"", data)
+        ignored = rb"(INFO|WARNING): |[IWED]\d{4} |stty: |In etcd v3.6, the op"
         lines = data.splitlines(keepends=True)
         return b"".join(line for line in lines if not re.match(ignored, line))
 
