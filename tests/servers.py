@@ -199,7 +199,10 @@ class Server:
 
         def are_set() -> bool:
             with urllib.request.urlopen(f"{self.peer_url}/version", timeout=10) as response:
-                return {"not_decided", "unknown"}.isdisjoint(json.load(response).values())
+                versions = json.load(response)
+            # Until stock has stored its storage version, it reports "unknown" or detects 3.5.0.
+            cluster = versions["etcdcluster"]
+            return cluster != "not_decided" and versions.get("storage", cluster) == cluster
 
         wait_until(are_set, lambda: f"a version is not set{self._tail()}")
 
