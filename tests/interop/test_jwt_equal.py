@@ -55,12 +55,16 @@ def token_texts(random: Random, method: str, revision: int) -> Iterator[tuple[st
         yield f'{{"alg":"{method}"{more}}}', f"{{{pairs}}}"
 
 
-def signed(header: str, claims: str, method: str, key: Any, random: Random) -> str:
-    """Sign with PyJWT's algorithms, but none of its rules. Some tokens are then damaged."""
+def signed(header: str, claims: str, method: str, key: Any) -> str:
+    """Sign with PyJWT's algorithms, but none of its rules."""
     message = b".".join(encoded(part.encode()) for part in (header, claims))
     algorithm = jwt.get_algorithm_by_name(method)
-    token = (message + b"." + encoded(algorithm.sign(message, key))).decode()
-    damaged = (token + "=", token + "==", token + ".", token[:-1], token[:-4], message.decode())
+    return (message + b"." + encoded(algorithm.sign(message, key))).decode()
+
+
+def sometimes_damaged(token: str, random: Random) -> str:
+    unsigned = token.rpartition(".")[0]
+    damaged = (token + "=", token + "==", token + ".", token[:-1], token[:-4], unsigned)
     return random.choice(damaged) if random.random() < 0.1 else token
 
 
@@ -85,16 +89,19 @@ def test_jwt_verdicts_equal_stock(version: str, method: str, tmp_path: Path) -> 
                 assert verifier.answer(put(b"a1"), issuer.token("both")) == "ok"
             revision = stock.answer(STATUS, stock.token("root"))
             assert isinstance(revision, int)
+            # First, because the log is sampled after 100 like lines in a second.
+            claims = json.dumps({"username": "both", "revision": revision, "exp": 1})
+            expired = signed(f'{{"alg":"{method}"}}', claims, method, key)
+            assert ours.answer(put(b"a1"), expired) == BAD_TOKEN
+            assert '"error":"token is expired"' in server.log_text()
             verdicts = set()
             for header, claims in token_texts(random, method, revision):
-                token = signed(header, claims, method, key, random)
+                token = sometimes_damaged(signed(header, claims, method, key), random)
                 verdict = stock.answer(put(b"a1"), token)
                 assert ours.answer(put(b"a1"), token) == verdict, (header, claims, token)
                 assert token.split(".")[1] not in server.log_text()
                 verdicts.add(verdict)
             assert {"ok", BAD_TOKEN} <= verdicts
-            lines = [json.loads(line) for line in server.log_text().splitlines() if "JWT" in line]
-            assert "token is expired" in {line.get("error") for line in lines}
 
 
 @pytest.mark.extended
