@@ -57,7 +57,7 @@ def etcdctl(
 
 def output_of(*arguments: str, client: str = "kvorum", **more: bytes) -> str:
     """The standard output of an etcdctl that must succeed."""
-    # The default of 5 s is too short on a busy machine for workers, which have a low priority.
+    # The default of 5 s is too short for a snapshot or a defragmentation beside other tests.
     if not any(word.startswith("--command-timeout") for word in arguments):
         more["env"] = {"ETCDCTL_COMMAND_TIMEOUT": "50s", **(more.get("env") or {})}
     done = etcdctl(*arguments, client=client, **more)  # type: ignore[arg-type]

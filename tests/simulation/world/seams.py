@@ -251,7 +251,6 @@ def _files(kernel: Kernel) -> list[tuple[object, object]]:
         fsync=lambda fd: disk().fsync(fd),
         fdatasync=lambda fd: disk().fsync(fd),
         getpid=lambda: kernel.thread.process.pid,
-        nice=lambda _: None,
     )
     return [
         (os, simulated_os),

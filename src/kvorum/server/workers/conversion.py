@@ -11,20 +11,16 @@ from __future__ import annotations
 
 import sys
 from pathlib import Path
-from typing import Final
 
 from kvorum.errors import CorruptionError
 from kvorum.server.workers.worker import run_worker, signal_ready, watch_input
 from kvorum.storage.bulk import copy_database
 from kvorum.storage.files import open_database
 
-NICENESS: Final = 10
-"""Lower priority than the member, but not lowest: the leader retains its Raft log meanwhile."""
-
 
 def main(arguments: list[str]) -> int:
     received, target = map(Path, arguments)
-    return run_worker(lambda: _convert(received, target), NICENESS)
+    return run_worker(lambda: _convert(received, target))
 
 
 def _convert(received: Path, target: Path) -> None:

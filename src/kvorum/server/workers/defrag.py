@@ -17,8 +17,6 @@ from kvorum.storage.buckets import KEY, TABLES
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.lmdb_file import LmdbFile
 
-NICENESS: Final = 10
-"""Lower priority than the member, but not lowest: the file grows until the copy is done."""
 FEW_ROWS: Final = 10_000
 PASSES_MAX: Final = 10
 _MIB: Final = 1 << 20
@@ -26,7 +24,7 @@ _MIB: Final = 1 << 20
 
 def main(arguments: list[str]) -> int:
     used, copy = map(Path, arguments)
-    return run_worker(lambda: _copy(used, copy, watch_input()), NICENESS)
+    return run_worker(lambda: _copy(used, copy, watch_input()))
 
 
 def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:

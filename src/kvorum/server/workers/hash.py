@@ -9,7 +9,6 @@ import os
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
-from typing import Final
 
 from kvorum.mvcc.hashing import hash_buckets
 from kvorum.server.workers.worker import STDOUT, run_worker, signal_ready, watch_input
@@ -17,13 +16,11 @@ from kvorum.storage.buckets import BUCKETS, META, Bucket
 from kvorum.storage.files import Row
 from kvorum.storage.lmdb_file import LmdbFile
 
-NICENESS: Final = 10
-
 
 def main(arguments: list[str]) -> int:
     path, *ignored = arguments
     names = {name.encode() for name in ignored}
-    return run_worker(lambda: _print_hash(Path(path), names), NICENESS)
+    return run_worker(lambda: _print_hash(Path(path), names))
 
 
 def _print_hash(path: Path, ignored: set[bytes]) -> None:

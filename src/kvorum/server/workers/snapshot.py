@@ -38,8 +38,6 @@ HEAD: Final = Struct("<QQQII")
 The size is 0 in LMDB's format, where it is known last. The blocks are the configuration (JSON, as
 in the bucket `meta`) and the membership (as in a Raft snapshot).
 """
-NICENESS: Final = 10
-"""Not 19: it would starve on a busy machine, and a slow follower would wait forever."""
 
 
 class Format(StrEnum):
@@ -55,7 +53,7 @@ class Format(StrEnum):
 
 def main(arguments: list[str]) -> int:
     path, form = arguments
-    return run_worker(lambda: _write_snapshot(Path(path), Format(form)), NICENESS)
+    return run_worker(lambda: _write_snapshot(Path(path), Format(form)))
 
 
 def _write_snapshot(path: Path, form: Format) -> None:

@@ -21,9 +21,13 @@ class NotWantedError(Exception):
     """The member has exited or cancelled the work."""
 
 
-def run_worker(work: Callable[[], None], niceness: int) -> int:
-    """Run `work` at low priority. Returns the exit code; errors go to stderr."""
-    os.nice(niceness)
+def run_worker(work: Callable[[], None]) -> int:
+    """Run `work`. Returns the exit code; errors go to stderr.
+
+    A worker keeps the member's priority, because a peer or a client waits for it with a timeout.
+    At nice 10 it would get a tenth of any other process's share of a busy machine: a follower
+    would give up on each snapshot, and never catch up.
+    """
     try:
         work()
     except (NotWantedError, BrokenPipeError):

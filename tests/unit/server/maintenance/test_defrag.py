@@ -83,7 +83,7 @@ async def test_defrag_keeps_concurrent_writes(backend: Backend, defragmenter: De
             backend.put(KEY, revision_key(number, 0), b"meanwhile")
             backend.delete(KEY, revision_key(min(number - ROWS, ROWS), 0))
             backend.maybe_commit_nowait()
-            # At full speed the writes would outrun the worker, which has a low priority.
+            # At full speed the writes would outrun the worker.
             await asyncio.sleep(0 if number % 10 else 0.005)
         await running
     assert number > ROWS + 10

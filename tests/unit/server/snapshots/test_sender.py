@@ -137,6 +137,13 @@ async def test_closed_snapshot_leaks_nothing(backend: Backend, sources: Snapshot
     assert readers_count(backend.path) == 0
 
 
+async def test_worker_has_the_members_priority(sources: SnapshotSources) -> None:
+    source = await sources.open()
+    (worker,) = children()
+    assert os.getpriority(os.PRIO_PROCESS, worker) == os.getpriority(os.PRIO_PROCESS, 0)
+    await source.close()
+
+
 async def test_pages_are_reused_after_worker_is_killed(
     backend: Backend, sources: SnapshotSources
 ) -> None:
