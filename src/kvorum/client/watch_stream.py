@@ -1,8 +1,8 @@
 """Multiplexes watches over one gRPC stream, and resumes them when it breaks.
 
-One task reads the stream and one writes it. Create requests are answered in order, so `_pending`
-matches a "created" response to its watcher. Watch IDs cannot: a rejection has ID -1, and members
-before 3.4 assign their own.
+One task reads the stream and one writes it. As in the Go client, one create request is in flight at
+a time, because nothing else matches a "created" response to its watcher. Stock's gRPC proxy
+responds out of order, it and members before 3.4 assign their own IDs, and a rejection has ID -1.
 
 A watcher is in at most one of these, and in none once it is done:
 
@@ -27,6 +27,7 @@ from kvorum.client.calls.classify import is_transient
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.limits import SAME_ENDPOINT_FACTOR
 from kvorum.client.calls.methods import RANGE, STATUS, WATCH
+from kvorum.client.calls.status import wire_error
 from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import Transport
@@ -40,9 +41,11 @@ from kvorum.client.options import WatchLimits
 from kvorum.client.watch_progress import Progress, has_reliable_progress
 from kvorum.client.watcher import Watcher, cancel_error
 from kvorum.errors import (
+    Code,
     InvalidAuthTokenError,
     NoLeaderError,
     WireError,
+    status_of,
 )
 from kvorum.proto.rpc_pb2 import (
     RangeRequest,
@@ -93,7 +96,7 @@ class WatchStream:
         """Streams closed for lack of a leader since a watch was last created."""
         self._ignored_count = 0
         """Streams left since a watch was last created, because they ignored a create request."""
-        self._is_receiving = self._has_created = False
+        self._is_receiving = self._is_creating = self._has_created = False
         self._asks_for_leader = require_leader
         self._last_id = self._member_id = 0
         self._progress = Progress()
@@ -203,6 +206,7 @@ class WatchStream:
 
     def _reset_connection(self) -> None:
         self._outbox.clear()
+        self._is_creating = False
         self._progress = Progress()
         self._confirmed = None
 
@@ -230,11 +234,17 @@ class WatchStream:
             self._is_receiving = False
             if not response.created:
                 self._dispatch(response)
-            elif response.canceled and await self._has_stale_token(stream, response):
+                continue
+            if response.canceled and status_of(error := cancel_error(response)) is Code.UNAVAILABLE:
+                # A gRPC proxy checks the permission with a read, and its member has failed.
+                raise wire_error(Code.UNAVAILABLE, error.message, stream.endpoint.text)
+            if response.canceled and await self._has_stale_token(stream, response):
                 self._renew_token()
             else:
                 await self._check_history(self._pending[0], response.header)
                 self._on_created(self._pending.popleft(), response)
+            self._is_creating = False
+            self._outgoing.set()
 
     async def _write(self, stream: _Stream) -> None:
         """Send the requests. Raise `ConnectionLostError` if the member ignores a new watch."""
@@ -243,6 +253,10 @@ class WatchStream:
         while True:
             with suppress(TransportError):  # the reader learns why
                 while self._outbox:
+                    if self._outbox[0].HasField("create_request"):
+                        if self._is_creating:
+                            break
+                        self._is_creating = True
                     await stream.send(self._outbox.popleft())
             self._outgoing.clear()
             patience_s = self._transport.options.read_attempt_s * 2**self._ignored_count

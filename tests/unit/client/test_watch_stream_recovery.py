@@ -124,6 +124,25 @@ async def test_progress_that_predates_a_watch_does_not_advance_it() -> None:
             assert revisions(await anext(second)) == [6]
 
 
+@pytest.mark.parametrize(
+    "reason",
+    [
+        "rpc error: code = Unavailable desc = error reading from server: connection reset by peer",
+        "etcdserver: request timed out",
+    ],
+)
+async def test_watch_is_retried_if_a_proxy_cannot_reach_its_member(reason: str) -> None:
+    member = HistoryMember()
+    member.refusal = WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason)
+    async with serving(member), Client(member.endpoint, options=QUICK) as client:
+        watcher = client.watch(b"k", start_revision=5)
+        await async_wait_until(lambda: len(member.created) > 1 or watcher.is_done)
+        member.refusal = None
+        await watcher.wait_created()
+        member.send(watcher.watch_id, 6)
+        assert revisions(await anext(watcher)) == [6]
+
+
 async def test_new_token_leaves_running_watches_and_mirror_stays_in_its_prefix() -> None:
     async with member_with_users("kvorum") as (server, root), ann(server) as client:
         watchers = []

@@ -1,0 +1,45 @@
+"""The client's watches behind a gRPC proxy."""
+
+from __future__ import annotations
+
+import asyncio
+from random import Random
+
+import pytest
+
+from kvorum.client import Client
+from tests.interop.proxy_processes import start_proxy
+from tests.interop.test_grpc_proxy import DEADLINE_S
+from tests.seeds import seeds
+from tests.servers import Server, free_port, start_server
+from tests.stock import require_stock_36
+
+KEYS_COUNT = 30
+
+
+@pytest.fixture
+def server():
+    with start_server() as running:
+        yield running
+
+
+@pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])
+async def test_watches_that_start_together_get_their_own_events(server: Server, kind: str) -> None:
+    """Stock's proxy confirms a coalesced watch at once, before those that wait for a member."""
+    program = kind if kind == "kvorum" else str(require_stock_36().etcd)
+    port = free_port()
+    flags = f"--endpoints={server.target}", f"--advertise-client-url=127.0.0.1:{port}"
+    with start_proxy("grpc-proxy", *flags, kind=program, port=port) as proxy:
+        for seed in seeds(2):
+            random = Random(seed)
+            keys = [b"%d/%d" % (seed, number) for number in range(KEYS_COUNT)]
+            async with asyncio.timeout(DEADLINE_S), Client(proxy.target) as client:
+                start = (await client.kv.put(b"start")).header.revision + 1
+                for key in random.sample(keys, KEYS_COUNT // 2):
+                    await client.watch(key, start_revision=start).wait_created()
+                watchers = {key: client.watch(key, start_revision=start) for key in keys}
+                await asyncio.gather(*(one.wait_created() for one in watchers.values()))
+                for key in keys:
+                    await client.kv.put(key)
+                seen = [(await anext(watchers[key])).events[0].kv.key for key in keys]
+                assert seen == keys
