@@ -240,5 +240,8 @@ def test_removed_member_exits_also_after_restart(kind: str) -> None:
         assert told in removed.log_text()
         removed.log_path.unlink()
         removed.start()
-        assert removed.wait_exit(60) == 0
+        code = removed.wait_exit(60)
+        # In stock's `main`, the stop races with the listeners' error, if it was never ready.
+        raced = '"msg":"listener failed","error":"server is stopping"' in removed.log_text()
+        assert code == (1 if kind == "stock3.5" and raced else 0)
         assert told in removed.log_text()

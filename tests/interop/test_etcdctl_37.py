@@ -76,13 +76,16 @@ def test_etcdutl_table_equals_3_7(member: StockEtcd, tmp_path: Path) -> None:
 def test_member_changes_print_hex_ids_as_3_7() -> None:
     with start_stock_etcd(require_stock("3.7")) as member:
         flags = f"--endpoints={member.client_url}", "--hex", "--write-out=json", "member"
-        urls, shown = f"--peer-urls=http://127.0.0.1:{free_port()}", []
+        shown = []
         for of in (None, member):
+            # An ID is a hash of the URL and the current second, and cannot be used twice.
+            url = f"http://127.0.0.1:{free_port()}"
+            urls = f"--peer-urls={url}"
             added = output("etcdctl", *flags, "add", "new", "--learner", urls, of=of)
             new_id = json.loads(added)["member"]["ID"]
             updated = output("etcdctl", *flags, "update", new_id, urls, of=of)
             removed = output("etcdctl", *flags, "remove", new_id, of=of)
-            texts = (text.replace(new_id, "new") for text in (added, updated, removed))
+            texts = (re.sub(f"{new_id}|{url}\\b", "new", one) for one in (added, updated, removed))
             responses = list(map(json.loads, texts))
             for response in responses:
                 response["members"].sort(key=lambda one: one["ID"])

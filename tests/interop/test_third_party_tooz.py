@@ -47,10 +47,12 @@ def stock() -> Iterator[Server]:
 
 def outcomes(server: Server, *names: str) -> dict[str, str]:
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH", "")]))
+    # A test holds a lock without renewing it while it spawns Python. The default TTL is 30 s.
+    url = f"etcd3+{server.client_url}?lock_timeout={SUITE_S}"
     ran = subprocess.run(
         [sys.executable, "-W", "ignore", "-m", "tests.interop.third_party.tooz_suite", *names],
         cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": path, "TOOZ_TEST_URL": f"etcd3+{server.client_url}"},
+        env={**os.environ, "PYTHONPATH": path, "TOOZ_TEST_URL": url},
         capture_output=True,
         text=True,
         timeout=SUITE_S,
@@ -70,4 +72,4 @@ def test_tooz_own_suite_matches_stock(server: Server, stock: Server) -> None:
         ours, theirs = pool.map(outcomes, (server, stock))
     assert ours == theirs
     assert sum(outcome == "passed" for outcome in ours.values()) >= OWN_PASSES
-    assert not [name for name, outcome in ours.items() if outcome.startswith("failed")]
+    assert not {name: outcome for name, outcome in ours.items() if outcome.startswith("failed")}
