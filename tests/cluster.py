@@ -326,7 +326,7 @@ class Cluster:
 
         def common_hash() -> HashKVResponse | None:
             for index in chosen:
-                response = self._hash_of(index)
+                response = self._hash_of(index, deadline_s)
                 if response is None:
                     states[index] = None
                     return None
@@ -349,10 +349,11 @@ class Cluster:
         member = self.members[index]
         return is_healthy(member.client_port, host=member.host)
 
-    def _hash_of(self, index: int) -> HashKVResponse | None:
+    def _hash_of(self, index: int, timeout_s: float) -> HashKVResponse | None:
+        """A hash reads every revision, and a retry would start over: so it gets all the time."""
         with Calls(self.members[index].target) as calls:
             try:
-                answer: HashKVResponse = calls.hash_kv_call(HashKVRequest(), timeout=CALL_S)
+                answer: HashKVResponse = calls.hash_kv_call(HashKVRequest(), timeout=timeout_s)
             except grpc.RpcError:
                 return None
             return answer

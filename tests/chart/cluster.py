@@ -181,6 +181,7 @@ class Operator:
             lines = pod.log.splitlines()
             shown = [line for line in lines if not line.startswith(("{", "acknowledged"))]
             print(f"--- {pod.name} at {pod.address}", *shown[-25:], *lines[-2:], sep="\n")
+        print(self.attempt("kubectl get pods,pvc,events").stdout)
         everything = "statefulsets,deployments,cronjobs,jobs,pods"
         self.attempt(f"kubectl delete {everything} --all --force --wait=false")
         for pod in self.pods:

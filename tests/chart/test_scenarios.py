@@ -114,10 +114,19 @@ def lose_volumes(operator, *ordinals):
 
 
 def kill(operator, *pods):
+    api, send = f"/api/v1/namespaces/{operator.namespace}", operator.kubelet.send
+
+    def is_replaced(pod):
+        # The StatefulSet may create the Pod just before its old claim is gone, and no new claim.
+        new = send("GET", f"{api}/pods/{pod.name}")
+        if new and not send("GET", f"{api}/persistentvolumeclaims/data-{pod.name}"):
+            options = {"preconditions": {"uid": new["metadata"]["uid"]}}
+            send("DELETE", f"{api}/pods/{pod.name}", options)
+        return operator.pod(pod.name) is not pod
+
     for pod in pods:
-        path = f"/api/v1/namespaces/{operator.namespace}/pods/{pod.name}"
-        operator.plane.request("DELETE", path, {"gracePeriodSeconds": 0})
-    operator.wait(lambda: all(operator.pod(pod.name) is not pod for pod in pods), "no new Pod")
+        operator.plane.request("DELETE", f"{api}/pods/{pod.name}", {"gracePeriodSeconds": 0})
+    operator.wait(lambda: all(map(is_replaced, pods)), "no new Pod")
 
 
 def wait_until_whole(operator, replicas=3):

@@ -176,6 +176,8 @@ def test_long_lived_go_client_sees_the_same_as_on_stock(
 
         apps.expect("restart", "pause")
         wait_tokens_expired(cluster)
+        if not is_jwt:  # 5 s into a stream, our proxy renews its token once, by a status request
+            wait_tokens_expired(cluster)
         apps.expect("token expiry", "resume")
         apps.expect_working("token expiry", new_watch=INVALID)
         apps.expect("token expiry", "unlock")
