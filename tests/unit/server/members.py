@@ -28,6 +28,7 @@ DEADLINE_S = 60.0
 CLIENT_URLS = ("http://127.0.0.1:2379",)
 PLAN = bootstrap({"m1": ["http://127.0.0.1:2380"]}, "token")
 NEVER_S = 3600.0
+BATCH_PUTS = 600
 NO_TICKS = {"heartbeat_interval_ms": 3_600_000, "election_timeout_ms": 36_000_000}
 """Options that disable Raft ticks."""
 
@@ -98,7 +99,10 @@ async def put(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) -
 
 
 async def put_many(server: EtcdServer, count: int, prefix: bytes = b"k") -> None:
-    await asyncio.gather(*(put_nowait(server, b"%b%06d" % (prefix, n)) for n in range(count)))
+    """Put in batches, because the request timeout of each put starts with its batch."""
+    keys = [b"%b%06d" % (prefix, n) for n in range(count)]
+    for first in range(0, count, BATCH_PUTS):
+        await asyncio.gather(*(put_nowait(server, key) for key in keys[first : first + BATCH_PUTS]))
 
 
 def rows(server: EtcdServer) -> dict[bytes, tuple[bytes, int]]:
