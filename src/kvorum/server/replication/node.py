@@ -333,6 +333,10 @@ class Node:
         state, self._deferred_hard_state = self._deferred_hard_state, None
         return state
 
+    def is_stopped(self) -> bool:
+        """Return whether the node has stopped. The storage then lacks the writes in flight."""
+        return self._stopped
+
     def stop(self) -> None:
         """Stop the node. Pending requests are failed by their owners."""
         self._stopped = True

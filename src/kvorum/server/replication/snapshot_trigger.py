@@ -156,6 +156,8 @@ class SnapshotTrigger:
 
     def _written(self, sealed: _Sealed, node: Node) -> None:
         self._writing = False
+        if node.is_stopped():
+            return  # the storage may lack the snapshot's last entries, and nothing reads it again
         if sealed.last_index <= self._storage.snapshot().metadata.index:
             return  # a leader's snapshot arrived meanwhile
         self._storage.create_snapshot(sealed.last_index, sealed.conf_state, sealed.data)

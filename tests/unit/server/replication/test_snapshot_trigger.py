@@ -1,7 +1,9 @@
-"""Raft snapshots, log compaction and WAL purging on a single member."""
+"""Raft snapshots, log compaction and WAL purging."""
 
 from __future__ import annotations
 
+import asyncio
+import threading
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -13,9 +15,11 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import ConfChange, ConfChangeType
 from kvorum.server.bootstrap import open_member
 from kvorum.server.replication import snapshot_trigger
+from kvorum.server.replication.wal_thread import WalJob, noop
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
 from kvorum.wal import SnapshotFiles, Wal
+from tests.unit.embed.clusters import cluster_of_three
 from tests.unit.server.members import (
     crashed_copy,
     founding,
@@ -217,3 +221,27 @@ async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
         await put_many(server, 200)
         storage = server.node._storage
         await async_wait_until(lambda: storage.last_index() - storage.first_index() <= 15)
+
+
+async def test_snapshot_of_entries_that_a_stopped_node_has_not_stored(tmp_path: Path) -> None:
+    """A removed member's timers outlive its node, and it may have applied ahead of its WAL."""
+    errors: list[dict[str, Any]] = []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+    async with cluster_of_three(tmp_path) as members:
+        leader, follower = members[0].server, members[2].server
+        snapshotter, may_write = follower._snapshotter, threading.Event()
+        # A follower that is still being probed would get no entry while its disk is blocked.
+        await put(leader, b"first")
+        index = leader.state.applied.index
+        await async_wait_until(lambda: leader.node.matched()[follower.member_id] >= index)
+        follower.node.disk.submit(WalJob(may_write.wait, noop))
+        try:
+            revision = await put(leader, b"key")
+            await async_wait_until(lambda: follower.state.store.revision == revision)
+            follower.node.stop()
+        finally:
+            may_write.set()
+        snapshotter.want()
+        last = follower.node._storage.last_index()
+        await async_wait_until(lambda: snapshotter._index > last and not snapshotter._writing)
+    assert not errors
