@@ -224,8 +224,17 @@ def _export_when_stopped(directories: Directories, restart: Callable[[], None]) 
     except (KvorumError, OSError) as error:
         if isinstance(error, ConfigError) and "in use" in str(error):
             return
+        # A supervisor may be starting stock etcd already, which deletes temporary files before it
+        # takes any lock. The export is then as if killed, and the next call repeats it.
+        if isinstance(error, FileNotFoundError) and _is_temporary(error.filename):
+            return
         raise OperationError(f"{data_dir} could not be exported: {error}") from None
     restart()
+
+
+def _is_temporary(path: object) -> bool:
+    """Return whether stock etcd deletes this file of `member/snap` at its start."""
+    return Path(str(path)).name.startswith(("tmp", "db.tmp"))
 
 
 def output_of(*args: str) -> str:
