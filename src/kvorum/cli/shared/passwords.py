@@ -5,8 +5,11 @@ Surrounding whitespace is stripped, as in stock etcdctl: a pipe may add a newlin
 
 from __future__ import annotations
 
+import os
+import select
 import signal
 import sys
+from collections.abc import Callable
 
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.stdio import stdin, write_text
@@ -21,19 +24,19 @@ def prompt_password(prompt: str) -> str:
     if sys.platform == "win32":
         from getpass import getpass  # noqa: PLC0415
 
-        return getpass(prompt).strip() if stdin().isatty() else _prompt(prompt)
+        return getpass(prompt).strip() if stdin().isatty() else _prompt(prompt, read_piped)
     import termios  # noqa: PLC0415 - rarely needed
 
     try:
         before = termios.tcgetattr(0)
     except termios.error:  # no terminal
-        return _prompt(prompt)
+        return _prompt(prompt, read_piped)
     silent = [*before]
     silent[3] &= ~termios.ECHO
     handler = signal.signal(signal.SIGINT, signal.default_int_handler)
     try:
         termios.tcsetattr(0, termios.TCSADRAIN, silent)
-        return _prompt(prompt)
+        return _prompt(prompt, _read_typed)
     except KeyboardInterrupt:
         pass
     finally:
@@ -43,11 +46,26 @@ def prompt_password(prompt: str) -> str:
     raise KeyboardInterrupt
 
 
-def _prompt(prompt: str) -> str:
+def _prompt(prompt: str, read: Callable[[], str]) -> str:
     write_text(prompt)
-    password = read_piped()
+    password = read()
     write_text("\n")
     return password
+
+
+def _read_typed() -> str:
+    """Return the terminal's next line; at EOF, what there is of it.
+
+    Python runs a signal's handler between bytecodes. A signal that arrives just before a blocking
+    read does not interrupt it, so Ctrl-C would have no effect until Enter. Hence the timeout.
+    """
+    line = bytearray()
+    while not line.endswith(b"\n"):
+        if select.select([0], [], [], 0.1)[0]:
+            if not (byte := os.read(0, 1)):
+                break
+            line += byte
+    return to_text(bytes(line)).strip()
 
 
 def prompt_new_password(user: str) -> str:

@@ -9,7 +9,8 @@ import signal
 import subprocess
 import sys
 import termios
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from contextlib import closing
 
 import pytest
 
@@ -21,10 +22,10 @@ DEADLINE_S = 60.0
 class Terminal:
     """An `etcdctl user add ann` that is started on a terminal."""
 
-    def __init__(self) -> None:
+    def __init__(self, program: Sequence[str] = ("-m", "kvorum.cli.etcdctl")) -> None:
         self._master, self._slave = pty.openpty()
         self.process = subprocess.Popen(
-            [sys.executable, "-m", "kvorum.cli.etcdctl", "user", "add", "ann"],
+            [sys.executable, *program, "user", "add", "ann"],
             stdin=self._slave,
             stdout=self._slave,
             stderr=subprocess.PIPE,
@@ -77,6 +78,22 @@ def test_ctrl_c_restores_terminal_mode(terminal: Terminal) -> None:
     terminal.process.send_signal(signal.SIGINT)
     assert terminal.process.wait(DEADLINE_S) == -signal.SIGINT
     assert terminal.echoes
+
+
+def test_sigint_that_does_not_interrupt_the_read_ends_the_prompt() -> None:
+    """As one that arrives just before the read: `interrupt_main` only schedules the handler."""
+    program = (
+        "import _thread, runpy, signal;"
+        "signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1]);"
+        "_thread.start_new_thread("
+        "lambda: (signal.sigwait([signal.SIGUSR1]), _thread.interrupt_main()), ());"
+        "runpy.run_module('kvorum.cli.etcdctl', run_name='__main__')"
+    )
+    with closing(Terminal(("-c", program))) as terminal:
+        terminal.read_until(b"Password of ann: ")
+        terminal.process.send_signal(signal.SIGUSR1)
+        assert terminal.process.wait(DEADLINE_S) == -signal.SIGINT
+        assert terminal.echoes
 
 
 def test_empty_stdin_password_is_rejected() -> None:
