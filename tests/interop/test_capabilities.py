@@ -4,7 +4,7 @@ import re
 import zlib
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
-from functools import cache
+from functools import cache, partial
 from random import Random
 
 import pytest
@@ -102,11 +102,10 @@ def stock_agrees_on(method, fields):
     )
 
 
-def use(members, seed):
+def use(members, tokens, seed):
     """Send random requests to the first member, Kvorum, and some to the stock ones."""
     random, outcomes = Random(seed), []
     requests = Requests(random, txn_leases=False)
-    tokens = [{user: member.login(user) for user in ("root", *GRANTS)} for member in members]
     for _ in range(STEPS):
         user, index = random.choice(("root", "app", "other")), 0
         method, fields = requests.any()
@@ -147,8 +146,10 @@ def test_random_requests_do_not_crash_or_diverge_old_stock_members(version):
                 cluster.restart(0)
             members[0].enable_auth(GRANTS)
             add_users(members[0], Random(seed))
+            # Before the threads start: their requests change a password.
+            tokens = [{user: one.login(user) for user in ("root", *GRANTS)} for one in members]
             with ThreadPoolExecutor(2) as pool:
-                first, second = pool.map(use, [members] * 2, [f"{seed}/a", f"{seed}/b"])
+                first, second = pool.map(partial(use, members, tokens), [f"{seed}/a", f"{seed}/b"])
             assert cluster.running() == [0, 1, 2]
             states = []
 
