@@ -80,6 +80,9 @@ def _listen(server: Server, step: Listen) -> tuple[int, list[bytes]]:
         connection.request("POST", step.path, step.body)
         response = connection.getresponse()
         lines = [normal(response.readline()) for _ in range(step.first_lines)]
+        # Stock sends progress notifications through another channel than control responses, and
+        # Go's `select` picks between the two at random.
+        lines.sort(key=lambda line: b'"watch_id":"-1"}' in line)
         for post in step.then:
             _post(server, post)
             lines.append(normal(response.readline()))

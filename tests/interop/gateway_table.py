@@ -111,7 +111,6 @@ MANY_REQUESTS = Listen(
     '{"cancel_request":{"watch_id":"1"}} {"progress_request":{}}',
     first_lines=4,
 )
-"""Stock 3.6 may answer about progress before the rest."""
 WATCHES = Script(
     "watches",
     (
@@ -372,7 +371,6 @@ STOPS_36 = (
     Post("/v3"),
     Post("/v3//kv/range"),
     Post("/v3/kv/../kv/put?x=1"),
-    MANY_REQUESTS,
     HALF_PAIR,  # refused by both; stock quotes what stands behind the half
 )
 """Where stock 3.6 says nothing that could be compared, or what differs from build to build."""
