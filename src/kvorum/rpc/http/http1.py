@@ -375,7 +375,9 @@ class Http1Connection:
             self.send_body(body)
             self._write(h11.EndOfMessage())
             self.flush()
-        self._transport.close()
+            self._linger()
+        else:
+            self._transport.close()
 
     def _linger(self) -> None:
         """Half-close, and discard input until the client has had time to read the response."""

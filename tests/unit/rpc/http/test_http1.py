@@ -113,11 +113,30 @@ async def test_unused_body_is_skipped() -> None:
         assert (await client.read())[2] == b"GET /c"
 
 
-async def test_body_over_limit_ends_connection() -> None:
+@pytest.mark.parametrize(
+    ("start", "status"),
+    [
+        (get("/a", "POST", "Content-Length: 2000000\r\n"), 413),
+        (b"GET / HTTP/1.1\r\nHost: x\r\nX: ", 431),
+        (get("/a", "POST", "bad header\r\nContent-Length: 2000000\r\n"), 400),
+        (get("/a", "POST", "Transfer-Encoding: chunked\r\n") + b"zz\r\n", 400),
+    ],
+    ids=["long body", "long head", "bad head", "bad chunk"],
+)
+async def test_client_that_is_still_sending_gets_the_error(
+    start: bytes, status: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Most clients send the whole request before they read, and report only a failed send."""
+    monkeypatch.setattr(http1, "LINGER_S", DEADLINE_S)
     async with serving() as (_, _, client):
-        client.writer.write(get("/a", "POST", "Content-Length: 2000000\r\n") + b"x" * 2_000_000)
-        answer = await client.ends()
-        assert answer.startswith(b"HTTP/1.1 413 ") or not answer  # reset: our bytes were unread
+        sock = client.writer.get_extra_info("socket")
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)  # less than the request
+        client.writer.transport.set_write_buffer_limits(0)
+        client.writer.write(start + b"x" * 2_000_000)
+        async with asyncio.timeout(DEADLINE_S):
+            await client.writer.drain()
+        assert (await client.read())[0] == status
+        assert await client.ends() == b""
 
 
 async def test_head_over_limit_ends_connection() -> None:
