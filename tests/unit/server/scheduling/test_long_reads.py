@@ -64,6 +64,7 @@ def read(server: EtcdServer, **fields: Any) -> LongRead:
 @pytest.fixture(autouse=True)
 def one_step_per_turn(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(time_budget, "TIME_SLICE_S", 0)
+    monkeypatch.setattr(time_budget, "TURN_S_MAX", 0)  # or a stall of the process lengthens a turn
 
 
 @pytest.fixture(autouse=True)
