@@ -170,7 +170,7 @@ def long_txn(store: Store, request: TxnRequest) -> Steps:
     return _pinned(store, min(store.revision, min(readable, default=store.revision)), steps)
 
 
-def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | WireError:
+def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | type[WireError]:
     """Start a branch's ranges, or return the error to raise if the branch is taken."""
     ranges = []
     for operation in branch:
@@ -178,7 +178,7 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | Wi
         try:
             check_range_in(store, range_request)
         except WireError as error:
-            return error
+            return type(error)  # an instance would be in a cycle with its traceback's frames
         revision = range_request.revision if range_request.revision > 0 else store.revision
         ranges.append(begin_range(store, range_request, revision))
     return ranges
@@ -203,12 +203,12 @@ def _txn_steps(
     store: Store,
     compares: Iterable[Compare],
     revision: int,
-    success: list[Steps] | WireError,
-    failure: list[Steps] | WireError,
+    success: list[Steps] | type[WireError],
+    failure: list[Steps] | type[WireError],
 ) -> Steps:
     succeeded = yield from _all_hold(store, compares, revision)
     ranges = success if succeeded else failure
-    if isinstance(ranges, WireError):
+    if not isinstance(ranges, list):
         raise ranges
     parts, keys, range_head = [txn_head(succeeded)], 0, revision_header(revision)
     for steps in ranges:

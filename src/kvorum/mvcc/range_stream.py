@@ -95,24 +95,23 @@ class RangeChunks:
             self._sorted = range_inline(store, request, b"")
             if self._sorted is None:
                 raise StatusError(Code.UNIMPLEMENTED, _NO_SORTING)
-        self._steps = self._read()
 
     def __iter__(self) -> Iterator[bytes]:
-        return self
-
-    def __next__(self) -> bytes:
-        """Return the next chunk, without a header.
+        """Yield the chunks, without a header. Call it once.
 
         Raises:
             CompactedError: the revision has been compacted meanwhile.
         """
-        if self.is_last:
-            raise StopIteration
+        steps = self._read()  # as an attribute, it would be a reference cycle
+        while not self.is_last:
+            yield self._next_chunk(steps)
+
+    def _next_chunk(self, steps: Iterator[bytes | None]) -> bytes:
         store = self._store
         store.check_readable(self._revision, self._revision)
         work_max = store.work + INLINE_WORK_MAX
         while store.work <= work_max:
-            if (chunk := next(self._steps)) is not None:
+            if (chunk := next(steps)) is not None:
                 return chunk
         return b""
 

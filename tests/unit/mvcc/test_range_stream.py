@@ -121,7 +121,7 @@ def test_stream_reports_revision_of_its_start(client: Client) -> None:
 
 def test_compaction_beyond_its_revision_ends_stream(client: Client) -> None:
     fill(client, 100)
-    stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
+    stream = iter(RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB))
     next(stream)
     client.put(b"x")
     client.compact(client.store.revision)
@@ -132,7 +132,7 @@ def test_compaction_beyond_its_revision_ends_stream(client: Client) -> None:
 def test_compaction_up_to_its_revision_keeps_stream(client: Client) -> None:
     fill(client, 100)
     before = client.range(**ALL)
-    stream = RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB)
+    stream = iter(RangeChunks(client.store, RangeRequest(**ALL), 64 * KIB))
     first = RangeResponse.FromString(next(stream))
     client.put(b"x")
     client.compact(client.store.revision - 1)

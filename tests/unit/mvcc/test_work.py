@@ -138,6 +138,7 @@ def test_random_range_stream_takes_bounded_steps_and_answers_alike(
     for seed in seeds(12):
         request = random_range(random.Random(seed))
         chunks, answer = RangeChunks(queue.store, request, 1_500_000), b""
+        steps = iter(chunks)
         while not chunks.is_last:
-            answer += meter.step(next, chunks)
+            answer += meter.step(next, steps)
         assert answer == apply_range(queue.store, request)

@@ -15,7 +15,7 @@ Source: docs/facts/client.md, "Watches"; IDs and the order of checks as in stock
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, final
 
 from kvorum.errors import CompactedError, TooManyRequestsError
@@ -117,8 +117,8 @@ class WatchStream:
     ) -> None:
         self._hub = hub
         self._authorize = authorize
-        self.send = sink.send
-        self._send_parts = sink.send_parts
+        self.send: Callable[[bytes], bool] = sink.send
+        self._send_parts: Callable[[Sequence[bytes | memoryview]], bool] = sink.send_parts
         self.watchers: dict[int, Watcher] = {}
         self.unsynced: dict[Watcher, None] = {}
         self.stalled: dict[Watcher, None] = {}
@@ -154,6 +154,9 @@ class WatchStream:
             self._hub.drop(watcher)
         self.watchers.clear()
         self._hub.forget(self)
+        # The sink usually owns this stream, and the cycle would keep its connection in memory.
+        self.send = _discard
+        self._send_parts = _discard
 
     def reply(self, message: bytes) -> None:
         if not self.send(message):
@@ -206,6 +209,10 @@ class WatchStream:
         if watcher is not None:
             self._hub.drop(watcher)
             self.reply(response.canceled(self._hub.header(), watcher.id_part))
+
+
+def _discard(_: object) -> bool:
+    return True
 
 
 def _flags(request: WatchCreateRequest) -> int:

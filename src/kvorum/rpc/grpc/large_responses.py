@@ -107,5 +107,5 @@ class _Sender:
         if response is not None:
             response.release()
         self._parts = iter(())
-        self._stream.on_writable = None
+        self._stream.receiver = self._stream.on_writable = None
         self._deadlines.discard(self, None)

@@ -60,6 +60,8 @@ class FairSemaphore:
             if not waiter.cancelled():  # the slot was granted just now
                 self._release()
             raise
+        finally:
+            del waiter  # if it has failed, it refers to this frame through its traceback
 
     def _evict(self, user: Hashable) -> None:
         longest = max(self._waiting, key=lambda name: len(self._waiting[name]), default=user)

@@ -107,15 +107,19 @@ class LongRead:
 
 async def await_response(response: Any) -> bytes | LongResponse:
     """Resolve a `ReadResponse`, or another awaitable of one. The caller releases the result."""
-    result = response if isinstance(response, bytes | LongRead) else await response
-    if not isinstance(result, LongRead):
-        return result
-    future = result.start()
+    future = None
     try:
+        result = response if isinstance(response, bytes | LongRead) else await response
+        if not isinstance(result, LongRead):
+            return result
+        future = result.start()
         return await future
     except asyncio.CancelledError:
-        abandon(future)  # it may have completed just before
+        if future is not None:
+            abandon(future)  # it may have completed just before
         raise
+    finally:
+        del response, future  # a failed Future refers to this frame, through its traceback
 
 
 class _Stage(Enum):
