@@ -36,7 +36,6 @@ KEPT = {
         peer.service. storage.lmdb_file. server.maintenance.quota_forecast. server.workers.pool.
         mvcc.gc_untrack. storage.bulk.MAP_BYTES_MIN server.metrics. wal.reader.READS_MAX
         server.maintenance.remote_defrag. server.membership.leadership.LEADERLESS_MAX
-        server.replication.wal_thread.READS_BESIDE_MAX
     """,
     "it limits a rate, so leases would outlive their TTL": "lease.lessor._SCAN_MAX",
     "the run of the Raft core alone varies it": "raft.config.",

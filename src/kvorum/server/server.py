@@ -14,7 +14,6 @@ from __future__ import annotations
 import asyncio
 import secrets
 from collections.abc import Callable, Coroutine
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -133,7 +132,6 @@ class EtcdServer:
         """Create the Raft node and connect it to the WAL and the apply loop."""
         options = self.options
         self._disk = WalWriter(opened.wal, self._loop, self._fail)
-        self._disk.reads_count = lambda: self.state.store.counters.ranges
         raw = consensus_core(options, opened)
         self.installer = SnapshotInstaller(
             options.snap_path,
@@ -215,7 +213,7 @@ class EtcdServer:
             options.heartbeat_interval_s,
             build_heartbeats=node.raw.heartbeat_messages,
             send=self.transport.send_from_thread,
-            is_disk_stalled=partial(self._disk.is_stuck, options.election_timeout_s),
+            is_disk_stalled=lambda: self._disk.waited_s() >= options.election_timeout_s,
             stopping=self.stopping,
             on_stall=self._on_stall,
         )

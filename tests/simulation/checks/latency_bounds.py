@@ -9,7 +9,6 @@ from __future__ import annotations
 from collections.abc import Collection
 
 from kvorum.server.maintenance.lease_expiry import ROUND_S
-from kvorum.server.replication.wal_thread import LONE_SYNC_S
 from tests.simulation.cluster import Simulation
 from tests.simulation.world.kernel import SPREAD
 from tests.simulation.world.loop import ITERATION_S
@@ -37,12 +36,6 @@ class LatencyBounds:
         self._fsyncs = 2 + ROTATION_FSYNCS * rotates
         self._disk_s = self._fsyncs * fsyncs_s[settings.voters // 2]
         self._cpu_s = STEPS * settings.step_s + WAKE_UPS * (settings.jitter_s + ITERATION_S)
-        # A member fsyncs on its event loop while its disk is fast: the leader, then a follower.
-        self._cpu_s += (
-            2
-            * self._fsyncs
-            * max((one_s for one_s in fsyncs_s if one_s <= SPREAD**2 * LONE_SYNC_S), default=0)
-        )
 
     def _path_s(self, hops: int) -> float:
         """Add the client's request and response."""

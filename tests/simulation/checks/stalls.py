@@ -54,9 +54,7 @@ class Stalls:
         self._send(messages)
 
     def _is_disk_stuck(self) -> bool:
-        disk = self._server._disk
-        is_loop_waiting = disk.waited_s() > 0 and not disk._jobs_in_flight
-        return is_loop_waiting or disk.waited_s() >= self._server.options.election_timeout_s
+        return self._server._disk.waited_s() >= self._server.options.election_timeout_s
 
     def note_wake_up(self) -> None:
         self._wake_ups += 1

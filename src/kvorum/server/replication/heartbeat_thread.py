@@ -17,7 +17,7 @@ which Raft tolerates:
 - A leader that was replaced or removed meanwhile cannot keep others from following the new one.
 
 The thread stops sending when the member cannot make progress: after `STALL_S_MAX`, or at once if
-the loop waits for a WAL fsync. The others then elect a new leader. It counts its own wake-ups, not
+its disk is stalled too. The others then elect a new leader. It counts its own wake-ups, not
 clock time: if the whole process was paused, the loop was not busy and nothing is sent.
 
 The thread also samples the loop's stack to attribute the stall, at no cost to requests.

@@ -486,11 +486,6 @@ class Node:
             self.disk.submit(AppendJob((), None, False, lambda: self._appended(message)))
             return
         self._deferred_hard_state = None
-        # On a fast disk, a single entry is not worth the thread handoff.
-        is_alone = self.raw.raft.tracker.is_singleton
-        if len(entries) == 1 and self.disk.write_now(entries, state, is_alone=is_alone):
-            self._stored(message)
-            return
         self._appends_in_flight += 1
         self.disk.submit(AppendJob(entries, state, must_sync, lambda: self._appended(message)))
 

@@ -3,15 +3,9 @@
 The event loop submits jobs and continues. A job's `done` runs on the loop once its bytes are as
 durable as requested. Jobs complete in submission order.
 
-An fsync takes 0.1 ms on a good disk and 100 ms on a bad one. Heartbeats, reads and watches must not
-wait for it, and Python releases the GIL during the call.
-
-But the handoff to a thread and back takes as long as a fast disk's fsync, and milliseconds on a
-busy machine. So while the disk is fast and the thread is idle, `write_now` writes a single entry on
-the loop. One slow fsync moves writes back to the thread.
-
-A single-member cluster with hardly any reads blocks nothing else, so it tolerates a slower disk
-(`LONE_SYNC_S`). A member with peers must not: one disk stall would cost it the leadership.
+The event loop never writes, although the handoff to the thread takes as long as a fast disk's
+fsync. Any fsync may be the one that stalls, and heartbeats, renewals and liveness probes must not
+wait for it.
 """
 
 from __future__ import annotations
@@ -27,16 +21,8 @@ from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import Wal
 from kvorum.wal.writer import WalFailedError
 
-QUICK_SYNC_S: Final = 0.0005
-"""The mean write latency up to which the event loop may write inline."""
-LONE_SYNC_S: Final = 0.003
-"""The same limit for a single-member cluster with hardly any reads."""
-READS_BESIDE_MAX: Final = 10
-"""Reads since the last inline write that count as hardly any: a client reading its own writes."""
 LIVENESS_S: Final = 0.1
 """How often a barrier checks that the thread is alive."""
-_WEIGHT: Final = 0.2  # of the newest write in the moving average
-_SLOW_FACTOR: Final = 4  # a write this many times slower than QUICK_SYNC_S resets the average
 
 
 class AppendJob:
@@ -91,13 +77,9 @@ class WalWriter:
         self._failed = failed
         self._queue: SimpleQueue[AppendJob | WalJob | None] = SimpleQueue()
         self._jobs_in_flight = 0
-        """Jobs whose `done` has not run. While there are any, the thread owns the WAL's files."""
+        """Jobs whose `done` has not run."""
         self._last_barrier: Callable[[], None] | None = None
         """Set by `stop`, after which the thread would never reach another one."""
-        self.reads_count: Callable[[], int] | None = None
-        """Returns the number of reads served. If unset, many are assumed."""
-        self._reads_seen = 0
-        self._write_s = 2 * LONE_SYNC_S  # use the thread until the disk has proved fast
         self._started_s = 0.0
         """When the current disk operation started; 0 if idle."""
         self._writer = threading.Thread(target=self._run, name="wal", daemon=True)
@@ -128,56 +110,17 @@ class WalWriter:
 
         return wait
 
-    def write_now(
-        self, entries: Sequence[Entry], hard_state: HardState | None, *, is_alone: bool
-    ) -> bool:
-        """Write and fsync on the event loop, if that is faster than the handoff.
-
-        `is_alone` is true in a single-member cluster.
-
-        Returns:
-            False if nothing was written: submit a job instead.
-
-        Raises:
-            Exception: the write failed, and the WAL must not be touched again.
-        """
-        if self._jobs_in_flight or self._write_s > self._inline_limit_s(is_alone):
-            return False
-        self._timed_save(hard_state, entries, True)
-        return True
-
-    def _inline_limit_s(self, is_alone: bool) -> float:
-        """Return the write latency that the event loop may block for."""
-        if not is_alone or self.reads_count is None:
-            return QUICK_SYNC_S
-        seen, self._reads_seen = self._reads_seen, self.reads_count()
-        return LONE_SYNC_S if self._reads_seen - seen <= READS_BESIDE_MAX else QUICK_SYNC_S
-
     def waited_s(self) -> float:
-        """Return how long the current disk operation has been running."""
+        """Return how long the current disk operation has been running. Thread-safe."""
         started_s = self._started_s
         return monotonic_s() - started_s if started_s else 0.0
-
-    def is_stuck(self, limit_s: float) -> bool:
-        """Return whether the disk blocks the member. Thread-safe.
-
-        It does while the loop waits in `write_now`, and once an operation has taken `limit_s`.
-        """
-        return self._started_s > 0 and (not self._jobs_in_flight or self.waited_s() >= limit_s)
 
     def _timed_save(
         self, hard_state: HardState | None, entries: Sequence[Entry], must_sync: bool
     ) -> None:
-        started_s = self._started_s = monotonic_s()
+        self._started_s = monotonic_s()
         self._save(hard_state, entries, must_sync=must_sync)
-        took_s = monotonic_s() - started_s
         self._started_s = 0.0
-        if not must_sync:
-            return  # it says nothing of the disk
-        if took_s > _SLOW_FACTOR * QUICK_SYNC_S:
-            self._write_s = took_s
-        else:
-            self._write_s += _WEIGHT * (took_s - self._write_s)
 
     def stop(self, last_state: HardState | None) -> Awaitable[None]:
         """Finish the submitted jobs, write `last_state` and close the WAL."""

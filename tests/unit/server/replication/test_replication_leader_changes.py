@@ -118,7 +118,6 @@ def stalled_disk(server: EtcdServer) -> Iterator[None]:
     disk, resumed = server.node.disk, threading.Event()
     save = disk._save
     disk._save = lambda *args, **kwargs: (resumed.wait(DEADLINE_S), save(*args, **kwargs))
-    disk._write_s = 1.0  # a disk that has been slow is not written on the event loop
     try:
         yield
     finally:

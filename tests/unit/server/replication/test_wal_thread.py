@@ -7,19 +7,11 @@ import os
 import threading
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Any
 
 import pytest
 
 from kvorum.proto.raftpb import Entry, HardState
-from kvorum.server.replication.wal_thread import (
-    LONE_SYNC_S,
-    QUICK_SYNC_S,
-    READS_BESIDE_MAX,
-    AppendJob,
-    WalJob,
-    WalWriter,
-)
+from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter
 from kvorum.wal import Wal, WalContents, WalSnapshot
 from kvorum.wal.writer import WalFailedError
 from tests.unit.server.members import DEADLINE_S
@@ -146,74 +138,12 @@ async def test_stop_drains_queue_and_writes_last_hard_state(bench: Bench) -> Non
     assert contents.hard_state == HardState(1, 1, 2)
 
 
-async def test_inline_write_needs_fast_idle_disk(
-    bench: Bench,
-) -> None:
-    entry = [Entry(0, 1, 1, b"data")]
-    assert not bench.writer.write_now(
-        entry, None, is_alone=True
-    )  # nothing is known of the disk yet
-    bench.writer._write_s = QUICK_SYNC_S / 2
-    assert bench.writer.write_now(entry, None, is_alone=True)
-    assert bench.saved == [[1]]
+async def test_waited_time_is_that_of_the_unfinished_job(bench: Bench) -> None:
+    assert bench.writer.waited_s() == 0
     go_on = bench.hold()
-    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
+    await async_wait_until(lambda: bench.writer.waited_s() > 0.05)
     go_on.set()
-    await bench.writer.stop(None)
-
-
-async def test_inline_write_tolerates_slower_disk_with_few_reads(bench: Bench) -> None:
-    reads = 0
-    bench.writer.reads_count = lambda: reads
-    bench.writer._write_s = (QUICK_SYNC_S + LONE_SYNC_S) / 2
-    assert not bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=False)
-    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
-    bench.writer._write_s = (QUICK_SYNC_S + LONE_SYNC_S) / 2
-    reads += READS_BESIDE_MAX + 1
-    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
-    assert bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
-    await bench.writer.stop(None)
-
-
-async def test_unfinished_job_marks_disk_stuck(bench: Bench) -> None:
-    limit_s = 0.05
-    assert not bench.writer.is_stuck(0)
-    go_on = bench.hold()
-    await async_wait_until(lambda: bench.writer.waited_s() > 0)
-    assert not bench.writer.is_stuck(DEADLINE_S)
-    await async_wait_until(lambda: bench.writer.is_stuck(limit_s))
-    go_on.set()
-    await async_wait_until(lambda: not bench.writer.is_stuck(limit_s))
-    await bench.writer.stop(None)
-
-
-async def test_inline_write_marks_disk_stuck_immediately(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    seen: list[bool] = []
-    save = bench.wal.save
-
-    def look_and_save(*args: Any, **more: Any) -> None:
-        seen.append(bench.writer.is_stuck(DEADLINE_S))
-        save(*args, **more)
-
-    monkeypatch.setattr(bench.writer, "_save", look_and_save)
-    bench.writer._write_s = QUICK_SYNC_S / 2
-    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
-    bench.submit(2)
-    await bench.writer.stop(None)
-    assert seen == [True, False]
-
-
-async def test_slow_inline_write_switches_back_to_thread(
-    bench: Bench, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    bench.writer._write_s = QUICK_SYNC_S / 2
-    times = iter([0.0, 100 * QUICK_SYNC_S])
-    monkeypatch.setattr("kvorum.server.replication.wal_thread.monotonic_s", lambda: next(times))
-    assert bench.writer.write_now([Entry(0, 1, 1, b"data")], None, is_alone=True)
-    assert not bench.writer.write_now([Entry(0, 1, 2, b"data")], None, is_alone=True)
-    monkeypatch.undo()
+    await async_wait_until(lambda: bench.writer.waited_s() == 0)
     await bench.writer.stop(None)
 
 
