@@ -68,24 +68,31 @@ class SnapshotSender:
 
     def send(self, message: Message) -> None:
         self.cancel()  # Raft has requested a newer one
-        self._task = asyncio.ensure_future(self._run(message))
+        assert message.snapshot is not None
+        index = message.snapshot.metadata.index
+        # After the transfer, Raft probes at this index, and requests another snapshot if the log
+        # has been compacted past it. That could happen even before the task's first step.
+        retention = ExitStack()
+        retention.enter_context(self._port.retaining_log(index))
+        self._task = asyncio.ensure_future(self._run(message, index, retention))
+        self._task.add_done_callback(lambda _: retention.close())  # if it never takes that step
 
     def cancel(self) -> None:
         if self._task is not None:
             self._task.cancel()
 
-    async def _run(self, message: Message) -> None:
+    async def _run(self, message: Message, index: int, retention: ExitStack) -> None:
         port, fields = self._port, {"to": f"{self._to:x}"}
-        assert message.snapshot is not None
-        index, started_s = message.snapshot.metadata.index, monotonic_s()
+        started_s = monotonic_s()
         self._log.info("sending database snapshot", snapshot_index=index, **fields)
         # The receiver may reject the LMDB format (another byte order, say), which can look like any
         # broken connection. So every third attempt is in bbolt.
         offers_lmdb = self._can_copy_lmdb and self._failures_in_a_row % 3 < 2
         try:
-            size_bytes = await send_snapshot(
-                message, self._urls, self._options, port, offers_lmdb=offers_lmdb
-            )
+            with retention:
+                size_bytes = await send_snapshot(
+                    message, self._urls, self._options, port, offers_lmdb=offers_lmdb
+                )
         except Exception as error:
             self.failures += 1
             self._failures_in_a_row += 1

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-from collections.abc import AsyncIterator
+from collections.abc import Iterator
 from math import inf
 from typing import TYPE_CHECKING, Any
 
@@ -35,8 +35,8 @@ class MemberBounds:
         self._compaction: tuple[object, ...] = ()
         """The running compaction and its steps, one round ago."""
         self._start_index = self._server.state.applied.index
-        self._open_snapshot = self._server.raft_api.snapshot_bytes
-        self._server.raft_api.snapshot_bytes = self._transfer
+        self._retaining_log = self._server.raft_api.retaining_log
+        self._server.raft_api.retaining_log = self._transfer
         self._start_node, self._server.node.start = self._server.node.start, self._start
 
     def _start(self, **options: Any) -> None:
@@ -44,13 +44,15 @@ class MemberBounds:
         self._start_node(**options)
         self._kernel.after(INTERVAL_S, self._round)
 
-    @contextlib.asynccontextmanager
-    async def _transfer(self, *arguments: Any, **options: Any) -> AsyncIterator[Any]:
+    @contextlib.contextmanager
+    def _transfer(self, index: int) -> Iterator[None]:
+        is_kept = self._server.node.raw.raft.log.first_index() <= index + 1
+        self._kernel.check(is_kept, "late hold", lambda: f"{self._machine} has compacted {index}")
         claim, release_s = [self._kernel.now, inf], 0.0
         self._transfers.append(claim)
         try:
-            async with self._open_snapshot(*arguments, **options) as snapshot:
-                yield snapshot
+            with self._retaining_log(index):
+                yield
             release_s = min(RELEASE_S, retention.RELEASE_DELAY_S) / self._process.rate
         finally:
             claim[1] = self._kernel.now + release_s

@@ -93,6 +93,9 @@ class RecordingHandler:
     def indexing_snapshot(self, path: str) -> contextlib.AbstractContextManager[None]:
         return contextlib.nullcontext()
 
+    def retaining_log(self, index: int) -> contextlib.AbstractContextManager[None]:
+        return contextlib.nullcontext()
+
     def snapshot_dir(self) -> str:
         return self.folder
 

@@ -135,24 +135,28 @@ class _Transport(NoPeers):
                 asyncio.get_running_loop().call_soon(cluster.deliver, message)
 
     async def _send_snapshot(self, message: Message) -> None:
-        cluster = self._cluster
-        path = cluster.directory / f"download-{id(message)}"
         try:
-            async with self._port.snapshot_bytes(message, lmdb=True) as database:
-                path.write_bytes(b"".join([chunk async for chunk in database]))
-                sent = database.message
-                cluster.snapshots.append(
-                    (message.snapshot.metadata.index, sent.snapshot.metadata.index)
-                )
-                await cluster.before_install()
-                receiver = cluster.running.get(message.to)
-                if receiver is None or cluster.holds(message):
-                    raise PeerError("connection refused")
-                await receiver.raft_api.receive_snapshot(sent, str(path))
+            with self._port.retaining_log(message.snapshot.metadata.index):
+                await self._transfer(message)
         except (PeerError, KvorumError):
             self._port.report_snapshot(message.to, ok=False)
         else:
             self._port.report_snapshot(message.to, ok=True)
+
+    async def _transfer(self, message: Message) -> None:
+        cluster = self._cluster
+        path = cluster.directory / f"download-{id(message)}"
+        async with self._port.snapshot_bytes(message, lmdb=True) as database:
+            path.write_bytes(b"".join([chunk async for chunk in database]))
+            sent = database.message
+            cluster.snapshots.append(
+                (message.snapshot.metadata.index, sent.snapshot.metadata.index)
+            )
+            await cluster.before_install()
+            receiver = cluster.running.get(message.to)
+            if receiver is None or cluster.holds(message):
+                raise PeerError("connection refused")
+            await receiver.raft_api.receive_snapshot(sent, str(path))
 
 
 @contextlib.asynccontextmanager

@@ -154,6 +154,9 @@ class RaftApi:
             self._node.step(message)
             self._installer.forget_unused(self._node.snapshots_in_flight())
 
+    def retaining_log(self, index: int) -> AbstractContextManager[None]:
+        return self._retention.transfer(index)
+
     @asynccontextmanager
     async def snapshot_bytes(
         self, message: Message, *, lmdb: bool = False
@@ -165,16 +168,14 @@ class RaftApi:
         """
         check_no_marker(self._installer.directory, _V2_ADVICE)
         assert message.snapshot is not None
-        requested_index = message.snapshot.metadata.index
-        with self._retention.transfer(requested_index):
-            source = await self._sources.open(form=Format.LMDB if lmdb else Format.BBOLT)
-            try:
-                # The marker may have appeared meanwhile
-                check_no_marker(self._installer.directory, _V2_ADVICE)
-                self._assert_reaches(source, requested_index)
-                yield OutgoingSnapshot(source, _at(source, message))
-            finally:
-                await source.close()
+        source = await self._sources.open(form=Format.LMDB if lmdb else Format.BBOLT)
+        try:
+            # The marker may have appeared meanwhile
+            check_no_marker(self._installer.directory, _V2_ADVICE)
+            self._assert_reaches(source, message.snapshot.metadata.index)
+            yield OutgoingSnapshot(source, _at(source, message))
+        finally:
+            await source.close()
 
     def _assert_reaches(self, source: SnapshotSource, index: int) -> None:
         """Stop the member if its snapshot is too old: Raft would resend it forever."""

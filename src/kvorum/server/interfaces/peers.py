@@ -106,6 +106,10 @@ class RaftHandler(Protocol):
         """Stop, because a peer reports that this member was removed."""
         ...
 
+    def retaining_log(self, index: int) -> AbstractContextManager[None]:
+        """Retain the entries after `index` for a transfer, which failed if the block raises."""
+        ...
+
     def snapshot_bytes(
         self, message: Message, *, lmdb: bool
     ) -> AbstractAsyncContextManager[SnapshotBytes]:
