@@ -104,7 +104,7 @@ def _orphan_resets(sim: Simulation, end_s: float) -> None:
 def _depose_with_queue(sim: Simulation, end_s: float) -> None:
     """Have a leader hear of its successor while its disk holds up its own decisions.
 
-    It is suspended, since a leader that notices its stalled disk resigns in good order.
+    It is suspended, since a stalled disk alone does not depose a leader so soon.
     """
     rng, hits = sim.kernel.rng("deposed"), Counter[str]()
 

@@ -27,7 +27,7 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
 from tests.simulation import limits, situations
-from tests.simulation.checks import bounds, guards, read_indexes, stalls
+from tests.simulation.checks import bounds, guards, read_indexes, readiness, stalls
 from tests.simulation.checks.audits import Audits
 from tests.simulation.checks.durability import Disks
 from tests.simulation.checks.leases import Leases
@@ -154,6 +154,7 @@ class Simulation:
         self.peers.install(patches)
         guards.install(patches, self.kernel)
         stalls.install(patches, self.kernel)
+        readiness.install(patches, self.kernel)
         Links(self)
         for path, value in self.settings.constants.items():
             limits.shrink(patches, path, value)
@@ -259,9 +260,11 @@ class Simulation:
         DryRuns(self, observed)
         observed.stalls = stalls.Stalls(observed)
         durability.observe()
+        observed.readiness = readiness.Readiness(self, observed)
 
         def check_sent(message: Message) -> None:
             durability.check_sent(message)
+            observed.readiness.check_sent(message)
             if message.type == MessageType.PROP:
                 oracle.leases.check_forwarded(name, message.entries)
 

@@ -27,6 +27,7 @@ KINDS = {
     **dict.fromkeys(("terminate", "blocked_loop", "slow_disk", "stalled_disk"), 0.6),
     **dict.fromkeys(("starved", "kill_workers", "deaf_transfer", "suspend"), 0.6),
     "torn_write": 2.0,
+    "stopped_disks": 0.6,
     "lying_disk": 0.6,
     "held_compaction": 0.8,
     **dict.fromkeys(("reset", "cut_clients", "pause_client"), 0.6),
@@ -63,6 +64,8 @@ def draw_faults(rng: Random, seconds: float) -> list[Fault]:
     while (at_s := at_s + rng.expovariate(1 / pause_s)) < seconds:
         (kind,) = rng.choices([*weights], [*weights.values()])
         duration_s = min(longest_s * rng.random() ** 2, 6 * pause_s, seconds - at_s)
+        if kind == "stopped_disks":  # every stage of a stall needs its time
+            duration_s = min(rng.uniform(0, 9), seconds - at_s)
         faults.append(Fault(len(faults), kind, at_s, duration_s, waits=rng.random() < waiting))
         if rng.random() < cascading:  # as one ends, or meanwhile, another hits the same member
             (kind,) = rng.choices([*weights], [*weights.values()])
@@ -277,6 +280,14 @@ class _Faults:
 
     def stalled_disk(self) -> AbstractContextManager[None]:
         return self._disk("is_stalled", True, False)
+
+    @contextmanager
+    def stopped_disks(self) -> Iterator[None]:
+        """Stop any set of disks, as the failure of a shared storage system does."""
+        for victim in self._rng.choice((self._some(), self._all)):
+            fault = Fault(3_000 + self._sim.unique(), "stalled_disk", 0, self._duration_s)
+            inject(self._sim, fault, victim)
+        yield
 
     def full_disk(self) -> AbstractContextManager[None]:
         return self._disk("is_full", True, False)

@@ -54,9 +54,9 @@ PAST_FAULTS = {
     "read-index-retry": [
         ("raft/readonly.py", "\nclass ReadQueue:", _READS_BY_CONTEXT),
         (
-            _NODE,
-            "context = self.next_id()",
-            "context = (read_round.contexts or [0])[0] or self.next_id()",
+            "server/replication/read_rounds.py",
+            "context = self._next_id()",
+            "context = (read_round.contexts or [0])[0] or self._next_id()",
         ),
     ],
     "snapshot-older-than-log": _INDEX_WITH_CHANGES_ONLY,

@@ -9,7 +9,6 @@ import zlib
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.server.replication.read_index import Reads
 from tests.seeds import SEED
 from tests.simulation import __main__ as command
 from tests.simulation import mutations, random_run
@@ -65,14 +64,13 @@ def test_same_seed_gives_same_timeline_in_another_process():
     assert other.stdout.strip() == digest_of(SHORT_SEEDS[0]) != digest_of(SHORT_SEEDS[1])
 
 
-def test_read_without_read_index_fails_the_check(monkeypatch):
+def test_read_without_read_index_fails_the_check():
     with Simulation(SEED) as sim:
         sim.settle()
         lagging = sim.followers[0]
         sim.isolate(lagging)
         sim.put(b"k")
-        monkeypatch.setattr(Reads, "read", lambda _, __, respond, request: respond(request))
-        lagging.server.api._read = lagging.server.reads.read
+        lagging.server.api._read = lambda _, respond, request: respond(request)
         with pytest.raises(Violation, match="stale read"):
             sim.get(b"k", at=lagging)
 

@@ -5,6 +5,7 @@ import asyncio
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
+from tests.simulation.settings import Settings
 
 TTL_S = 4
 
@@ -51,3 +52,24 @@ def test_every_member_serves_while_a_follower_writes(sim, fsync_s, slow):
     assert sim.get(b"renewed") is not None
     assert sim.leader is leader
     writer.cancel()
+
+
+DISTANT = Settings(
+    options={"snapshot_count": 2, "snapshot_catchup_entries": 1}, network_latency_s=0.08
+)
+
+
+@pytest.mark.parametrize("sim", [DISTANT], indirect=True, ids=[""])
+def test_returning_member_gets_one_snapshot_although_connecting_is_slow(sim):
+    leader, late, transfers = sim.leader, sim.followers[0], []
+    send = leader.server.raft_api.snapshot_bytes
+    leader.server.raft_api.snapshot_bytes = lambda *a, **k: (transfers.append(a), send(*a, **k))[1]
+    sim.crash(late)
+    write_steadily(sim, leader, 0.1)
+    sim.run(3)
+    transfers.clear()
+    late.disk.latency_s = 0.1
+    sim.restart(late)
+    sim.run_until(lambda: late.is_serving, "it catches up")
+    sim.run(2)
+    assert len(transfers) == 1

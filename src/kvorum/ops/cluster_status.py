@@ -8,7 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 
 from kvorum.client import Client, parse_endpoint
@@ -19,8 +19,8 @@ from kvorum.ops import member_reads
 from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.foreign_endpoints import find_foreign_endpoints
-from kvorum.ops.member_reads import list_members, read_revision, wait_applied
-from kvorum.proto.alarms import alarm_name
+from kvorum.ops.member_reads import applied_index, list_members, read_revision, wait_applied
+from kvorum.proto.alarms import DISK_STALLED, alarm_name
 from kvorum.proto.rpc_pb2 import (
     NOSPACE,
     AlarmMember,
@@ -72,8 +72,11 @@ class MemberView:
 
     @property
     def applied_index(self) -> int:
-        """The applied index; before 3.4 the commit index, since only that is reported."""
-        return (self.status.raftAppliedIndex or self.status.raftIndex) if self.status else 0
+        return applied_index(self.status) if self.status else 0
+
+    @property
+    def is_disk_stalled(self) -> bool:
+        return DISK_STALLED in (self.read_error, *(self.status.errors if self.status else ()))
 
     def has_id(self, word: str) -> bool:
         return word in {f"{self.id:x}", f"{self.id:016x}"}
@@ -206,6 +209,8 @@ class ClusterView:
             if member.name:
                 return f"{label} is unreachable: {member.error}"
             return f"{label} has not been started ({', '.join(member.peer_urls)})"
+        if member.is_disk_stalled:
+            return f"{label} cannot write: its disk is stalled"
         if member.status.leader != self.leader_id:
             return f"{label} has no leader, or a different one"
         if member.read_error:
@@ -270,7 +275,7 @@ async def fetch_cluster_status(client: Client) -> ClusterView:
         if view.out_of_reach and source.status:
             view = replace(view, leader_id=source.status.leader)
         if view.has_quorum:
-            view = await _with_reads(client, view)
+            view = await _with_reads(client, view, source.endpoint)
     foreign = await find_foreign_endpoints(client, listed, view.leader_id, responses)
     stray = tuple(_find_stray_endpoints(view, client.endpoints, responses))
     return replace(view, foreign_endpoints=foreign, stray_endpoints=stray)
@@ -312,10 +317,10 @@ async def _poll_members(
 
 
 def _closest_to_leader(view: ClusterView) -> MemberView | None:
-    """Return the leader, or else the most advanced voter that knows one."""
+    """Return the leader, or else the most advanced voter that knows one and can write."""
     return max(
         (member for member in view.voters if member.status and member.status.leader),
-        key=lambda member: (member.id == view.leader_id, member.applied_index),
+        key=lambda one: (not one.is_disk_stalled, one.id == view.leader_id, one.applied_index),
         default=None,
     )
 
@@ -431,22 +436,28 @@ async def _read_alarms(
             return tuple(response.alarms), ""
 
 
-async def _with_reads(client: Client, view: ClusterView) -> ClusterView:
+async def _with_reads(client: Client, view: ClusterView, source: str) -> ClusterView:
     """Find the members that do not replicate, or that serve another history."""
     commit_index = max((one.status.raftIndex for one in view.members if one.status), default=0)
+    if view.learners:
+        with suppress(WireError):  # the index of the alarms' entry
+            status = await client.maintenance.status(source, timeout_s=REQUEST_TIMEOUT_S)
+            commit_index = max(commit_index, status.raftIndex)
     revisions: dict[int, int] = {}
 
     async def read(member: MemberView) -> MemberView:
+        if member.is_disk_stalled:
+            return replace(member, read_error=DISK_STALLED)
         if member.status is None or not member.status.leader:
             return member
         try:
-            if member.is_learner:
-                await wait_applied(client, member.endpoint, commit_index)
-            else:
-                revisions[member.id] = await read_revision(client, member.endpoint)
+            if not member.is_learner:
+                with _suppress_auth_error():
+                    revisions[member.id] = await read_revision(client, member.endpoint)
+            # A read proves only that the entries have arrived, not that they are on disk.
+            await wait_applied(client, member.endpoint, commit_index if member.is_learner else 0)
         except WireError as error:
-            if not is_auth_error(error):  # as `etcdctl endpoint health`: it follows the ReadIndex
-                return replace(member, read_error=reason_of(error))
+            return replace(member, read_error=reason_of(error))
         except TimeoutError:
             return replace(member, read_error="it has not caught up")
         return member
@@ -464,3 +475,13 @@ async def _with_reads(client: Client, view: ClusterView) -> ClusterView:
         if not member.read_error and revisions.get(member.id, newest) < newest
     )
     return replace(view, members=members, divergences=divergences)
+
+
+@contextmanager
+def _suppress_auth_error() -> Iterator[None]:
+    """Accept a denied read, as `etcdctl endpoint health` does: it follows the ReadIndex."""
+    try:
+        yield
+    except WireError as error:
+        if not is_auth_error(error):
+            raise

@@ -7,15 +7,18 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.client.calls.methods import MEMBER_LIST, RANGE
+from kvorum.errors import Code, StatusError
+from kvorum.proto.alarms import DISK_STALLED
 from kvorum.proto.rpc_pb2 import (
     MemberListRequest,
     MemberListResponse,
     RangeRequest,
+    StatusResponse,
 )
 
 REQUEST_TIMEOUT_S = 3.0
 """A member that does not respond within this time is unreachable."""
-POLL_S: Final = 0.1
+POLL_S: Final = 0.02
 
 
 async def list_members(client: Client, endpoint: str) -> MemberListResponse:
@@ -33,10 +36,23 @@ async def read_revision(client: Client, endpoint: str, timeout_s: float = REQUES
     return response.header.revision
 
 
-async def wait_applied(client: Client, endpoint: str, index: int) -> None:
-    """Return once the member has applied the entry `index`. Raises TimeoutError or WireError."""
+async def wait_applied(client: Client, endpoint: str, index: int = 0) -> None:
+    """Return once the member has stored and applied the entry `index`, by default its commit index.
+
+    Raises:
+        TimeoutError, WireError: it has not.
+    """
     async with asyncio.timeout(REQUEST_TIMEOUT_S):
         while True:
-            if (await client.maintenance.status(endpoint)).raftAppliedIndex >= index:
+            status = await client.maintenance.status(endpoint)
+            index = index or status.raftIndex
+            if DISK_STALLED in status.errors:
+                raise StatusError(Code.UNAVAILABLE, DISK_STALLED)
+            if applied_index(status) >= index:
                 return
             await asyncio.sleep(POLL_S)
+
+
+def applied_index(status: StatusResponse) -> int:
+    """Return the applied index; before 3.4 the commit index, since only that is reported."""
+    return status.raftAppliedIndex or status.raftIndex

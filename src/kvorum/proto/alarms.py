@@ -1,4 +1,4 @@
-"""Alarm types, and the default quota that NOSPACE enforces."""
+"""Alarm types, the other errors in a Status, and the default quota that NOSPACE enforces."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ from typing import Final
 
 from kvorum.proto.rpc_pb2 import AlarmType
 
+DISK_STALLED: Final = "etcdserver: disk is stalled"
+"""Among the errors in a Kvorum member's Status, beside its alarms."""
 QUOTA_BYTES_DEFAULT: Final = 2 << 30
 """The quota of a member without --quota-backend-bytes."""
 

@@ -19,7 +19,7 @@ from kvorum.proto.raftpb import (
 )
 from kvorum.raft import leader
 from kvorum.raft.confchange import changed, encode_change
-from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, Config
+from kvorum.raft.config import APPEND_THREAD, APPLY_THREAD, NO_MEMBER, Config
 from kvorum.raft.core import Raft
 from kvorum.raft.errors import LocalMessageError, PeerNotFoundError
 from kvorum.raft.ready import Ready, SoftState, StateRole
@@ -213,6 +213,15 @@ class RawNode:
     def forget_leader(self) -> None:
         """Let a follower grant votes although it heard the leader recently."""
         self.raft.step(Message(MessageType.FORGET_LEADER))
+
+    def step_down(self) -> None:
+        """Become a follower without a leader, as after a restart.
+
+        Unlike `forget_leader`, it keeps the promise to ignore votes for an election timeout.
+        """
+        raft = self.raft
+        raft.become_follower(raft.term, NO_MEMBER)
+        raft.restart_ticks = raft.config.election_tick
 
     def report_unreachable(self, peer: int) -> None:
         """Report that a message to `peer` could not be sent."""

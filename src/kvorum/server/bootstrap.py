@@ -45,11 +45,11 @@ from kvorum.proto.raftpb import HardState, Snapshot
 from kvorum.raft import MemoryStorage
 from kvorum.server.options import MIB, V2_SKIP_CHECK, ServerOptions
 from kvorum.server.snapshots.receiver import (
+    complete_database,
     received_database,
     remove_partial,
     remove_received,
     remove_unfinished,
-    use_database,
 )
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONF_STATE, CONSISTENT_INDEX, META
@@ -187,7 +187,8 @@ def _use_received(backend: Backend, snap_dir: Path, snapshot: Snapshot | None, l
         return
     if received.exists():
         log.info("using the database of a received snapshot", snapshot_index=index)
-        use_database(backend, Cluster(0, MembershipStore(backend)), received, snapshot)
+        complete_database(received, snapshot)  # earlier releases do that after the WAL record
+        backend.replace(received)
 
 
 def _make_directories(*directories: Path, fsync: bool) -> None:

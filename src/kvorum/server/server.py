@@ -45,6 +45,7 @@ from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.options import ServerOptions
+from kvorum.server.replication.disk_monitor import DiskMonitor
 from kvorum.server.replication.heartbeat_thread import HeartbeatThread
 from kvorum.server.replication.node import Node, consensus_core
 from kvorum.server.replication.proposals import Proposals
@@ -209,6 +210,8 @@ class EtcdServer:
             counters=self.counters,
             log=log,
         )
+        transfer = self.membership.leadership.transfer_on_stall
+        self._disk_monitor = DiskMonitor(options, node, state.backend, self.reads, transfer, log)
         self._heartbeat_thread = HeartbeatThread(
             options.heartbeat_interval_s,
             build_heartbeats=node.raw.heartbeat_messages,
@@ -278,18 +281,19 @@ class EtcdServer:
             local_server_version=str(options.version),
             cluster_id=hex_id(state.cluster.id),
         )
-        self._every(options.heartbeat_interval_s, self.node.tick)
+        self._every(options.heartbeat_interval_s, self._tick)
         self._every(options.backend_batch_interval_s, self._commit_round)
         self._every(ROUND_S, self._expiry_round)
         self._every(options.watch_progress_notify_interval_s, state.hub.progress_round)
         self._heartbeat_thread.start()
-        self._every(options.heartbeat_interval_s, self._beat)
         self.membership.start(self._every)
         self.maintenance.start(self._every)
         if options.initial_corrupt_check and not self._is_new:
             await self.maintenance.corruption.check_initially()
         self.maintenance.start_compacting()
         self.node.start(at_once=options.initial_election_tick_advance)
+        # Only now: the replay of the WAL has no other backpressure.
+        state.backend.backlog_wait_s = options.election_timeout_s
         await self._unless_failed(self.membership.publisher.publish(self.stopping))
         state.caught_up()
 
@@ -377,10 +381,10 @@ class EtcdServer:
         started_s = deadline_s - self.options.request_timeout_s
         return self.membership.leadership.timeout_error(started_s)
 
-    def _beat(self) -> None:
+    def _tick(self) -> None:
+        self._disk_monitor.tick()
+        self.node.tick()
         self._heartbeat_thread.beat()
-        if self.node.is_leader():
-            self.membership.leadership.transfer_if_disk_stalled(self._disk.waited_s())
 
     def _on_stall(self, took_s: float, by: str) -> None:
         """Record an event loop stall."""
@@ -415,7 +419,7 @@ class EtcdServer:
         """Replace the state with the database of a leader's snapshot."""
         index = snapshot.metadata.index
         self.log.info("applying snapshot", incoming_leader_snapshot_index=index)
-        keys = self.state.replace(database, snapshot, stored)
+        keys = self.state.replace(database, stored)
         self._apply_loop.restored(snapshot.metadata.term)
         self._snapshotter.restored(snapshot)
         self.state.applied.advance(index)

@@ -77,6 +77,9 @@ class Backend:
         self._wait: Callable[[], None] | None = None
         self._refusal: Refusal | None = None
         self.is_closed = False
+        # See `maybe_commit_nowait`.
+        self.backlog_wait_s: float | None = None
+        self._has_waited = False
         # Called on the owner's thread just before a batch is sealed. What it puts is in the same
         # transaction.
         self.before_commit: Callable[[Backend], None] | None = None
@@ -279,7 +282,8 @@ class Backend:
         """Submit the batch to the committer if it is due. Call it between Raft entries.
 
         It blocks only for backpressure: when the batch has grown to `BACKLOG_FACTOR` times its
-        limits while the previous one is still being written.
+        limits while the previous one is still being written. If that takes `backlog_wait_s`, it
+        blocks no more, and the owner must stop its writes while `is_stalled`.
 
         Raises:
             CommitFailedError: a batch could not be written.
@@ -288,8 +292,12 @@ class Backend:
         if self._sealed is not EMPTY:
             if self._committer.finished:
                 self._settle()
-            elif self._is_backlogged():
-                self._drain()
+            elif self._is_backlogged() and not self._has_waited:
+                wait_s = self.backlog_wait_s
+                if wait_s is None or self._committer.finishes_within(wait_s):
+                    self._drain()
+                else:
+                    self._has_waited = True
         if self._held:
             self._give_way()
         if self._sealed is EMPTY and not self._held and self.due():
@@ -353,6 +361,11 @@ class Backend:
         """Whether a full batch waits for the committer. Background work should wait too."""
         return self._sealed is not EMPTY and len(self._pending) >= self._limit
 
+    @property
+    def is_stalled(self) -> bool:
+        """Whether a full backlog has waited `backlog_wait_s` for the committer, and still does."""
+        return self._has_waited and not self._committer.finished
+
     def _is_backlogged(self) -> bool:
         return (
             self._bytes >= self._limit_bytes * BACKLOG_FACTOR
@@ -385,6 +398,7 @@ class Backend:
     def _settle(self) -> None:
         """Handle the result of the finished batch."""
         assert self._committer.finished
+        self._has_waited = False
         error = self._committer.error
         if error is None:
             self._flushes = False

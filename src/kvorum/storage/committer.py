@@ -73,6 +73,10 @@ class Committer:
         while not self._idle.wait(LIVENESS_S):
             assert self._thread.is_alive()
 
+    def finishes_within(self, timeout_s: float) -> bool:
+        """Block for at most `timeout_s`, and return `finished`."""
+        return self._idle.wait(timeout_s)
+
     def stop(self) -> None:
         """Finish the batch in flight and stop the thread."""
         self._jobs.put(None)

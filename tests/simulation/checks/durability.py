@@ -93,7 +93,9 @@ class Disks:
 
         def checked_write(environment: Environment, batch: Any, write: Any = Environment.write):
             durability = self.of.get(kernel.thread.process.host)
-            if durability is not None and (index := batch.rows[META.index].get(CONSISTENT_INDEX)):
+            index = batch.rows[META.index].get(CONSISTENT_INDEX)
+            # A received database is a leader's, until the WAL has its snapshot.
+            if durability is not None and index and not environment.path.name.endswith(".snap.db"):
                 durability.check_commit(int.from_bytes(index, "big"))
             write(environment, batch)
 

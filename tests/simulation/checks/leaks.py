@@ -30,7 +30,7 @@ def held(member: Machine) -> dict[str, object]:
         "compactions": len(state.store.compactions),
         "bytes of long reads": (long.held_bytes, long._starting_bytes, long._unplaced_bytes),
         "long reads": (len(long._jobs), long._slots, len(long._joinable), len(long._placed)),
-        "reads": (len(reads._waiting), len(reads._behind), len(node._reads)),
+        "reads": (len(reads._waiting), len(reads._behind), len(node.read_rounds.queued)),
         "proposals": (len(server.proposals.pending), len(node._queue.batch)),
         "bytes of proposals": (node._queue._size_bytes, node.raw.raft.uncommitted_bytes),
         "WAL jobs": (node._appends_in_flight, server._disk._jobs_in_flight, len(node._saving)),

@@ -40,6 +40,7 @@ _OTHER_INPUTS = (
     "propose_conf_change",
     "apply_conf_change",
     "report_disconnected",
+    "step_down",
 )
 _TICK = Message(MessageType.BEAT)
 _LOCAL = Message(MessageType.PROP)

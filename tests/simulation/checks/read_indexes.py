@@ -8,7 +8,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from kvorum.server.replication.node import IndexWaiter, Node
+from kvorum.server.replication.node import Node
+from kvorum.server.replication.read_rounds import IndexWaiter
 from tests.simulation.checks.raft_checks import RaftHistory
 
 
@@ -18,7 +19,7 @@ class _Waiter(NamedTuple):
 
 
 def observe(name: str, node: Node, history: RaftHistory) -> None:
-    wait, respond = node.read_index, node._on_read_index
+    wait, respond = node.read_index, node.read_rounds.on_response
     answered = b""
 
     def noted_response(context: bytes, index: int) -> None:
@@ -37,4 +38,4 @@ def observe(name: str, node: Node, history: RaftHistory) -> None:
 
         wait(_Waiter(on_read_index, waiter.is_done))
 
-    node.read_index, node._on_read_index = checked_wait, noted_response
+    node.read_index, node.read_rounds.on_response = checked_wait, noted_response

@@ -240,12 +240,15 @@ class Responses:
         self._require(is_right, "unauthorized login", call, f"got {token}")
 
     def _check_status(self, call: Call, response: Any) -> None:
-        index = response.raftAppliedIndex
-        is_known = call.applied_index <= index <= min(self._oracle.index, response.raftIndex)
-        self._require(is_known, "wrong response", call, "got", response)
-        state = self._oracle.states[index]
+        """Its applied index counts only durable entries, so its state may be a later one."""
+        first = max(call.applied_index, response.raftAppliedIndex)
+        stored_index = self._sim.disks.of[call.machine].wal.stored.last[0]
+        self._require(response.raftAppliedIndex <= stored_index, "readiness", call, "got", response)
         alarms = [text for text in response.errors if "alarm" in text]
-        is_right = (response.header.revision, len(alarms)) == (state.revision, len(state.alarms))
+        is_right = any(
+            (response.header.revision, len(alarms)) == (state.revision, len(state.alarms))
+            for state in self._oracle.states[first : response.raftIndex + 1]
+        )
         self._require(is_right, "wrong response", call, "got", response)
 
     def _check_hash(self, call: Call, response: Any) -> None:

@@ -67,6 +67,7 @@ class Disk:
     """Attributes:
     latency_s: the mean time of an fsync.
     is_stalled: no fsync completes.
+    wal_fsync: a token for the WAL fsync in progress, or None.
     is_full: whatever needs a new block fails.
     error_rate: the share of fsyncs that fail.
     errors: counts the injected errors.
@@ -80,6 +81,7 @@ class Disk:
         self.latency_s = latency_s
         self.sector_bytes = sector_bytes
         self.is_stalled = False
+        self.wal_fsync: object = None
         self.is_full = False
         self.error_rate = 0.0
         self.errors = 0
@@ -132,10 +134,14 @@ class Disk:
         self._tell("fsynced", name)
 
     def _wait(self, name: str, *, grows: bool) -> None:
-        kernel = self._kernel
+        kernel, is_wal = self._kernel, name.endswith(".wal")
+        if is_wal:
+            self.wal_fsync = object()
         kernel.thread.sleep(around(self._rng, self.latency_s))
         while self.is_stalled:
             kernel.thread.sleep(0.05)
+        if is_wal:
+            self.wal_fsync = None
         self._tell("fsync", name)
         if grows:
             self.allocate()

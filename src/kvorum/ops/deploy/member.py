@@ -195,8 +195,8 @@ def _probes(*, is_36: bool) -> Document:
     The startup probe only checks liveness. A learner is not ready until it has caught up, and would
     be killed meanwhile.
     """
-    old = "/health?exclude=NOSPACE&serializable=true"
-    alive, ready = ("/livez", "/readyz") if is_36 else (old, old)
+    health = "/health?exclude=NOSPACE"
+    alive, ready = ("/livez", "/readyz") if is_36 else (f"{health}&serializable=true", health)
     return {
         "livenessProbe": _probe(alive, period_s=10, failures=8),
         "readinessProbe": _probe(ready, period_s=1, failures=3),

@@ -52,6 +52,10 @@ def _members(evidence: Evidence) -> Findings:
                 f"`{remove_command(member)}`."
             )
             yield Finding(PROBLEM, Check.MEMBER, label, "unstarted", text, fix)
+        elif member.is_disk_stalled:
+            text = evidence.view.problem_of(member)
+            fix = "Check its disk. It catches up by itself once writes complete again."
+            yield Finding(PROBLEM, Check.MEMBER, label, "disk stalled", text, fix)
         elif text := evidence.view.problem_of(member):
             value = "not replicating" if member.read_error else "no leader"
             fix = "Check its server log, its disk, and the network to the other members' peer URLs."

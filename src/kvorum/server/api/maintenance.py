@@ -6,9 +6,16 @@ import asyncio
 from collections.abc import Callable
 from typing import Any, Final
 
-from kvorum.errors import Code, ConfigError, NoLeaderError, StatusError, WireError
+from kvorum.errors import (
+    Code,
+    ConfigError,
+    NoLeaderError,
+    RequestTimeoutError,
+    StatusError,
+    WireError,
+)
 from kvorum.proto import entries
-from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT, alarm_name
+from kvorum.proto.alarms import DISK_STALLED, QUOTA_BYTES_DEFAULT, alarm_name
 from kvorum.proto.rpc_pb2 import AlarmRequest, AlarmType
 from kvorum.proto.versions import VERSION_NOT_DECIDED, Version
 from kvorum.server.api.authorization import Access
@@ -18,6 +25,7 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.state import STORAGE_VERSION_SINCE
 from kvorum.server.interfaces.clients import Response
 from kvorum.server.metrics.raft_status import describe_raft
+from kvorum.server.replication.wal_thread import AppendJob
 from kvorum.server.snapshots.sender import SnapshotSource
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
@@ -61,7 +69,19 @@ class MaintenanceApi:
         return self._propose(entries.ALARM, raw, self._state.applier.alarm, request)
 
     async def _active_alarms(self, request: AlarmRequest) -> bytes:
-        await self._reads.wait_linearizable()
+        """List the alarms through the Raft log, as stock does.
+
+        Health checks rely on that entry: in an idle cluster, nothing else shows a stalled disk.
+        """
+        await self._reads.wait_linearizable()  # without a quorum, no entries pile up
+        await self._state.propose(entries.ALARM, AlarmRequest(action=AlarmRequest.GET))
+        is_stored = asyncio.Event()
+        self._node.disk.submit(AppendJob((), None, False, is_stored.set))
+        try:
+            async with asyncio.timeout(self._options.request_timeout_s):
+                await is_stored.wait()
+        except TimeoutError:
+            raise RequestTimeoutError from None
         self._access.check(ALARM, request)
         return self._state.applier.alarm(request)
 
@@ -103,6 +123,8 @@ class MaintenanceApi:
 
     async def check_read(self, *, linearizable: bool) -> None:
         if linearizable:
+            if self._node.is_stalled:
+                raise StatusError(Code.UNAVAILABLE, DISK_STALLED)
             await self._reads.wait_linearizable()
         self._state.store.index.count(b"\0", b"")
         self._state.backend.range(META, b"", None, 1)  # raises if the file is unreadable
@@ -136,10 +158,12 @@ class MaintenanceApi:
             "leader": raft.lead,
             "raftIndex": raft.log.committed,
             "raftTerm": raft.term,
-            "raftAppliedIndex": self._state.applied.index,
+            # Tools wait for this index before they rely on a member. Stock has stored its entry.
+            "raftAppliedIndex": min(state.applied.index, self._node.stable_index()),
             "isLearner": raft.is_learner,
             "errors": [
                 *([] if raft.lead else [NoLeaderError.text]),
+                *([DISK_STALLED] if self._node.is_stalled else []),
                 *map(alarm_text, state.alarms.active()),
             ],
         }

@@ -34,7 +34,6 @@ from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto import entries
 from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
-from kvorum.proto.raftpb import Snapshot
 from kvorum.proto.versions import Version
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.apply.applier import Applier, AuthorizedApply
@@ -47,7 +46,6 @@ from kvorum.server.replication.applied_index import AppliedIndex
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.snapshot_trigger import SnapshotTrigger
 from kvorum.server.scheduling.time_budget import Background, call_in_turn
-from kvorum.server.snapshots.receiver import use_database
 from kvorum.storage.buckets import META, STORAGE_VERSION
 
 STORAGE_VERSION_SINCE: Final = Version(3, 6)
@@ -210,19 +208,19 @@ class State:
         index = self.applied.in_progress - (self._options.version >= TOKEN_INDEX_BEFORE_SINCE)
         return b"%b.%d" % (letters, index)
 
-    def replace(self, database: Path, snapshot: Snapshot, stored: StoredIndex | None) -> KeyIndex:
+    def replace(self, database: Path, stored: StoredIndex | None) -> KeyIndex:
         """Replace the database with a leader's, in one event loop iteration.
 
         Args:
             database: an LMDB file; it is moved.
-            snapshot: the Raft snapshot that it belongs to.
             stored: its key index, if already built.
 
         Returns:
             The previous key index, which is slow to free.
         """
         keys = self.store.index
-        use_database(self.backend, self.cluster, database, snapshot)
+        self.backend.replace(database)
+        self.cluster.restore()
         self.proposals.limit_to(self.usable_version)
         self.alarms.reload(self.backend)
         was_enabled = self.auth.enabled

@@ -85,7 +85,7 @@ class Maintenance:
             has_unapplied_change=unapplied.has,
             has_unapplied_revoke=unapplied.has_revoke,
             wait_read_index=reads.wait_read_index,
-            wait_linearizable=reads.wait_linearizable,
+            wait_linearizable=reads.wait_caught_up,
         )
         self.exports_on_shutdown = False
         """Set by a migration to stock etcd."""

@@ -12,6 +12,7 @@ from typing import Final, Protocol
 
 from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import hex_id
+from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.errors import (
     BadLeaderTransfereeError,
@@ -145,50 +146,45 @@ class Leadership:
             raise StatusError(Code.UNKNOWN, TRANSFER_TOOK_TOO_LONG)
 
     async def transfer_on_shutdown(self) -> None:
-        """Before shutdown, transfer leadership to the longest-connected voter."""
+        """Before shutdown, transfer leadership, if this member has it."""
         if self._port.leader_id() != self._own_id:
             return
-        transferee = self._connectivity.longest(self._cluster.voters())
-        if transferee is None:
-            return
-        if not await self._transfer(transferee.id):
+        transferee = self._choose_transferee()
+        if transferee is not None and not await self._transfer(transferee.id):
             self._log.warn(
                 "leadership transfer failed",
                 local_member_id=hex_id(self._own_id),
                 error=TRANSFER_TOOK_TOO_LONG,
             )
 
-    def transfer_if_disk_stalled(self, waited_s: float) -> None:
-        """Transfer leadership if the WAL's disk is stalled. Called on each tick of a leader.
-
-        Nothing can be proposed meanwhile, yet heartbeats continue, so no other member would
-        campaign. Stock's heartbeats block on the disk, which causes an election (3.5.1: after 1.2
-        s).
-
-        Args:
-            waited_s: how long the current write has taken. The limit is one election timeout.
-        """
-        if waited_s < self._options.election_timeout_s:
+    def transfer_on_stall(self, waited_s: float) -> None:
+        """Start a transfer, because this leader's disk has been stalled for `waited_s`."""
+        transferee = self._choose_transferee()
+        if transferee is None or self._port.is_transferring():
             return
-        if self._port.is_transferring():
-            return  # Raft aborts it after an election timeout
-        matched = self._port.matched()
-        candidates = [
-            member.id
-            for member in self._cluster.voters()
-            if member.id != self._own_id and self._connectivity.is_reachable(member.id)
-        ]
-        if not candidates:
-            return
-        # A member whose disk is stalled too has a lower match index.
-        transferee = max(candidates, key=lambda member_id: matched.get(member_id, 0))
         self._log.warn(
             "WAL writes are stalled; transferring leadership",
             waited=duration_text(waited_s),
             local_member_id=hex_id(self._own_id),
-            transferee_member_id=hex_id(transferee),
+            transferee_member_id=hex_id(transferee.id),
         )
-        self._port.transfer_leader(transferee)
+        self._port.transfer_leader(transferee.id)
+
+    def _choose_transferee(self) -> Member | None:
+        """Return the longest-connected of the voters that have stored the most entries.
+
+        Stock goes by the connection alone, but a member whose disk is stalled stays connected.
+        """
+        matched = self._port.matched()
+        peers = [
+            member
+            for member in self._cluster.voters()
+            if member.id != self._own_id and self._connectivity.is_reachable(member.id)
+        ]
+        newest = max((matched.get(peer.id, 0) for peer in peers), default=0)
+        return self._connectivity.longest(
+            peer for peer in peers if matched.get(peer.id, 0) == newest
+        )
 
     async def _transfer(self, target_id: int) -> bool:
         """Transfer leadership and wait. Returns False on a timeout or an unreachable target."""

@@ -49,48 +49,31 @@ from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import ProposalQueue
+from kvorum.server.replication.read_rounds import IndexWaiter, ReadRounds
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
 LOCAL_APPLY: Final[int] = MessageType.STORAGE_APPLY
 _APPEND_RESP: Final[int] = MessageType.STORAGE_APPEND_RESP
 _PROP: Final[int] = MessageType.PROP
+_APP: Final[int] = MessageType.APP
+_SNAP: Final[int] = MessageType.SNAP
 _NORMAL: Final[int] = EntryType.NORMAL
-
-READ_RETRY_S: Final = 0.5
-"""The retry interval of ReadIndex requests. Source: etcd (readIndexRetryTime)."""
 
 MAX_INFLIGHT_MESSAGES: Final = 512
 MAX_SIZE_PER_MESSAGE: Final = 1024 * 1024
 APPLY_BYTES_MAX: Final = 64 * 1024 * 1024
 """Committed entries per Ready; bounds how long one apply pass blocks the loop."""
 assert MAX_SIZE_PER_MESSAGE <= APPLY_BYTES_MAX, "what comes in one message is applied in one pass"
+UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
+UNCOMMITTED_ENTRIES_MAX: Final = 50_000
+"""At either limit a leader appends no more, and proposals wait in the queue."""
 
 
 class Transport(Protocol):
     """Sends messages to other members. It may drop any of them."""
 
     def send(self, messages: list[Message]) -> None: ...
-
-
-class IndexWaiter(Protocol):
-    """A read that waits for its read index."""
-
-    def on_read_index(self, index: int) -> None: ...
-    def is_done(self) -> bool:
-        """Return whether the read has completed or was cancelled."""
-        ...
-
-
-class _Round:
-    """Reads that share a read index. The response to any of their requests serves them."""
-
-    __slots__ = ("contexts", "requested_s", "waiters")
-
-    def __init__(self, waiters: list[IndexWaiter]) -> None:
-        self.waiters = waiters
-        self.contexts: list[bytes] = []
-        self.requested_s = 0.0
 
 
 class Node:
@@ -148,9 +131,7 @@ class Node:
         self._failed = failed
         self._loop = asyncio.get_running_loop()
         self._queue = ProposalQueue(pending)
-        self._reads: list[IndexWaiter] = []
-        self._read_round: _Round | None = None
-        self.read_rounds = 0
+        self.read_rounds = ReadRounds(raw, next_id)
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run."""
         self._outbox: list[Message] = []
@@ -161,6 +142,11 @@ class Node:
         self._scheduled = False
         self._draining = False
         self._stopped = False
+        # `DiskMonitor` sets these three, and explains them.
+        self.is_stalled = False
+        self.is_withdrawn = False
+        self.is_backlogged = False
+        """The database takes no more changes, so no entry is added to the log."""
 
     # Leadership.
 
@@ -172,6 +158,16 @@ class Node:
         """Return the leader's ID, or 0 if none is known."""
         return self.raw.raft.lead
 
+    def is_only_voter(self) -> bool:
+        raft = self.raw.raft
+        return raft.tracker.is_singleton and raft.id in raft.tracker.config.all_voters
+
+    def withdraw(self) -> None:
+        """Step down, and ignore other members until `is_withdrawn` is reset."""
+        self.is_withdrawn = True
+        self.raw.step_down()
+        self._pump()  # at once: a leader must stop renewing leases
+
     def is_transferring(self) -> bool:
         """Return whether a leadership transfer is in progress."""
         return self.raw.raft.lead_transferee != 0
@@ -180,6 +176,10 @@ class Node:
         """Return each member's match index. Only valid on the leader."""
         progress = self.raw.raft.tracker.progress
         return {member_id: member.match for member_id, member in progress.items()}
+
+    def stable_index(self) -> int:
+        """Return the last entry that is durable in this member's WAL."""
+        return min(self._storage.last_index(), self.raw.raft.log.unstable.offset - 1)
 
     # Requests.
 
@@ -225,7 +225,7 @@ class Node:
         """
         if self._stopped:
             raise StoppedError
-        self._reads.append(waiter)
+        self.read_rounds.queued.append(waiter)
         if not self._scheduled:
             self._schedule()
 
@@ -240,17 +240,18 @@ class Node:
             at_once: in a single-member cluster, campaign without waiting for the election timeout.
         """
         self._drain()
-        tracker = self.raw.raft.tracker
-        if at_once and tracker.is_singleton and self.raw.raft.id in tracker.progress:
+        if at_once and self.is_only_voter():
             self.raw.campaign()
             self._drain()
 
     def tick(self) -> None:
         """Advance the Raft clock by one heartbeat interval."""
-        self.raw.tick()
+        # A candidate that cannot store its own vote would only take the votes of the others.
+        if self.is_leader() or not self.is_stalled:
+            self.raw.tick()
+        self._queue.drop_abandoned(self._loop.time())
         self.flush_state()
-        if self._read_round is not None:
-            self._retry_read_index(self._read_round)
+        self.read_rounds.tick()
         self._schedule()
 
     def flush_state(self) -> None:
@@ -265,7 +266,7 @@ class Node:
         Raises:
             RaftError: the core rejected it; nothing has changed.
         """
-        if self._stopped:
+        if self._stopped or (self.is_stalled and self._is_ignored(message)):
             return
         if message.type == _PROP and self.is_leader() and self._keep_forwarded(message):
             return
@@ -278,6 +279,11 @@ class Node:
                 raise
             self._end(error)
         self._schedule()
+
+    def _is_ignored(self, message: Message) -> bool:
+        if self.is_withdrawn:
+            return message.type != _SNAP  # its database has just been fsynced, and is costly
+        return self.is_backlogged and message.type == _APP
 
     def _keep_forwarded(self, message: Message) -> bool:
         """Keep a follower's MsgProp for later. Returns False if the core gets it at once."""
@@ -340,8 +346,7 @@ class Node:
     def stop(self) -> None:
         """Stop the node. Pending requests are failed by their owners."""
         self._stopped = True
-        self._reads.clear()
-        self._read_round = None
+        self.read_rounds.clear()
 
     # The loop.
 
@@ -359,8 +364,7 @@ class Node:
             is_held = self._appends_in_flight and self.raw.raft.tracker.is_singleton
             if self._may_propose() and not is_held:
                 self._propose_queued()
-            if self._reads and self._read_round is None:
-                self._start_read_round()
+            self.read_rounds.start()
             self._drain()
         except Exception as error:
             self._end(error)
@@ -371,50 +375,32 @@ class Node:
         self._failed(error)
 
     def _may_propose(self) -> bool:
-        """Return whether there are proposals, and a leader for them.
+        """Return whether there are proposals, and a leader that takes them.
 
-        A proposal that waits out a failover succeeds; one sent to a dead leader can only fail.
+        A proposal that waits out a failover or a transfer succeeds; one that is sent can only fail.
         """
         raft = self.raw.raft
-        return bool(self._queue.batch) and raft.lead != 0 and not raft.leader_lost
+        if not self._queue.batch or self.is_backlogged:
+            return False
+        return raft.lead != 0 and not raft.leader_lost and not raft.lead_transferee
 
     def _propose_queued(self) -> None:
-        batch = self._queue.take(self.raw.raft.term, self.is_leader(), self._loop.time())
+        raft, is_leader = self.raw.raft, self.is_leader()
+        uncommitted = raft.log.last_index - raft.log.committed if is_leader else 0
+        batch = self._queue.take(
+            raft.term,
+            is_leader,
+            self._loop.time(),
+            UNCOMMITTED_ENTRIES_MAX - uncommitted,
+            UNCOMMITTED_BYTES_MAX - raft.uncommitted_bytes,
+        )
         if batch:
             try:
                 self.raw.propose_batch(batch)
             except ProposalDroppedError:
                 self._pending.drop(batch)
-
-    def _start_read_round(self) -> None:
-        self._read_round = read_round = _Round(self._reads)
-        self._reads = []
-        self.read_rounds += 1
-        self._request_read_index(read_round)
-
-    def _request_read_index(self, read_round: _Round) -> None:
-        # A stock leader keys the reads of all members by context, so each attempt needs its own.
-        context = self.next_id().to_bytes(8, "big")
-        read_round.contexts.append(context)
-        read_round.requested_s = self._loop.time()
-        self.raw.read_index(context)
-
-    def _on_read_index(self, context: bytes, index: int) -> None:
-        read_round = self._read_round
-        if read_round is not None and context in read_round.contexts:
-            self._read_round = None
-            for waiter in read_round.waiters:
-                waiter.on_read_index(index)
-        if self._reads:
-            self._schedule()
-
-    def _retry_read_index(self, read_round: _Round) -> None:
-        """Retry a ReadIndex request whose message or response may have been lost."""
-        if all(waiter.is_done() for waiter in read_round.waiters):
-            # All waiters gave up. The tick goes on to reads that arrived meanwhile.
-            self._read_round = None
-        elif self._loop.time() - read_round.requested_s >= READ_RETRY_S:
-            self._request_read_index(read_round)
+            if self._queue.batch:
+                self._schedule()  # a follower forwards the rest in another message
 
     def _drain(self) -> None:
         """Process Ready after Ready until the core has none."""
@@ -431,9 +417,7 @@ class Node:
                     self._term = raw.raft.term
                     self._role_changed()
                     self._schedule()  # proposals may have waited for a leader
-                    if self._read_round is not None:
-                        # Retry at the next tick: the old leader may be gone
-                        self._read_round.requested_s = -READ_RETRY_S
+                    self.read_rounds.on_leader_change()
                 others: list[Message] = []
                 append: Message | None = None
                 committed: Message | None = None
@@ -452,11 +436,15 @@ class Node:
                     self._append(append, ready.must_sync)
                     self._send()  # the responses to a write that is done already
                 for state in ready.read_states:
-                    self._on_read_index(state.context, state.index)
+                    self.read_rounds.on_response(state.context, state.index)
+                    if self.read_rounds.queued:
+                        self._schedule()
                 if committed is not None:
                     self._apply(committed.entries)
                     for response in committed.responses:
                         raw.step(response)
+                    if self._queue.batch:
+                        self._schedule()  # they may have waited for this commit
             self._send()
         finally:
             self._draining = False
@@ -581,4 +569,4 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
     )
 
 
-__all__ = ["IndexWaiter", "Node", "Transport", "consensus_core"]
+__all__ = ["Node", "Transport", "consensus_core"]

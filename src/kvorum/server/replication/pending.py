@@ -30,6 +30,9 @@ class PendingTable:
     def __len__(self) -> int:
         return len(self._by_data)
 
+    def has(self, data: bytes) -> bool:
+        return data in self._by_data
+
     def add(self, data: bytes, proposal: Proposal) -> None:
         self._by_data[data] = proposal
 

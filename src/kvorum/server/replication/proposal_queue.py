@@ -68,23 +68,55 @@ class ProposalQueue:
             return  # Raft has no response to a proposal, so the follower times out
         self._forwarded[data] = (term, deadline_s)
 
-    def take(self, term: int, is_leader: bool, now_s: float) -> list[bytes]:
-        """Empty the queue. Returns the proposals that are still awaited, for the core."""
-        batch, self.batch, self._size_bytes = self.batch, [], 0
+    def take(
+        self, term: int, is_leader: bool, now_s: float, room_count: int, room_bytes: int
+    ) -> list[bytes]:
+        """Remove proposals for the core, and return those that are still awaited.
+
+        The last one may exceed `room_bytes`, or a large one would never leave.
+        """
+        if room_count <= 0 or room_bytes <= 0:
+            return []
         led_term = term if is_leader else -1
         if self._leader_terms:
-            terms, self._leader_terms = self._leader_terms, {}
-            batch = [*terms, *(data for data in batch if data not in terms)]
+            terms = self._leader_terms
+            self.batch = [*terms, *(data for data in self.batch if data not in terms)]
             for data, bound_term in terms.items():
                 if bound_term != led_term:
                     self._pending.fail(data, NotLeaderError())
-        forwarded, self._forwarded = self._forwarded, {}
-        awaited = []
-        for data in batch:
-            until = forwarded.get(data)
+        awaited: list[bytes] = []
+        count = 0
+        for data in self.batch:
+            count += 1
+            until = self._forwarded.get(data)
             if until is None:
-                if self._pending.mark_sent(data, term):
-                    awaited.append(data)
-            elif until[0] == led_term and now_s < until[1]:
+                is_awaited = self._pending.mark_sent(data, term)
+            else:
+                is_awaited = until[0] == led_term and now_s < until[1]
+            if is_awaited:
                 awaited.append(data)
+                room_bytes -= len(data)
+                if room_bytes <= 0 or len(awaited) == room_count:
+                    break
+        self._remove_first(count)
         return awaited
+
+    def drop_abandoned(self, now_s: float) -> None:
+        """Free the oldest proposals once they have timed out, so that they reject no new one."""
+        count = 0
+        for data in self.batch:
+            until = self._forwarded.get(data)
+            if self._pending.has(data) or (until is not None and now_s < until[1]):
+                break
+            count += 1
+        self._remove_first(count)
+
+    def _remove_first(self, count: int) -> None:
+        if count == len(self.batch):
+            self.batch, self._size_bytes, self._leader_terms, self._forwarded = [], 0, {}, {}
+            return
+        for data in self.batch[:count]:
+            self._size_bytes -= len(data)
+            self._leader_terms.pop(data, None)
+            self._forwarded.pop(data, None)
+        del self.batch[:count]

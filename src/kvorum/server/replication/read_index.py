@@ -3,6 +3,9 @@
 In a single-member cluster the applied state is current, and reads are served at once. Otherwise the
 leader confirms its commit index, in one request shared by the reads of all clients. A waiting read
 has no task and no timer, which would cost 5 µs each.
+
+Clients take a linearizable read for a health check, so it also waits while this member's disk is
+stalled (`disk_monitor`).
 """
 
 from __future__ import annotations
@@ -23,7 +26,7 @@ from kvorum.server.scheduling.long_reads import LongRead, LongReads
 
 
 class _Read:
-    """A waiting read; implements `node.IndexWaiter`."""
+    """A waiting read; implements `read_rounds.IndexWaiter`."""
 
     __slots__ = ("future", "reads", "request", "requested_s", "respond")
 
@@ -48,7 +51,13 @@ class _Read:
         return self.future.done()
 
 
-class _Confirmation(_Read):
+class _CatchUp(_Read):
+    """A leader's own wait. It ignores a stalled disk, since clients of all members depend on it."""
+
+    __slots__ = ()
+
+
+class _Confirmation(_CatchUp):
     """Waits for a read index, but not until that is applied."""
 
     __slots__ = ()
@@ -85,7 +94,7 @@ class Reads:
         self._waiting: deque[_Read] = deque()
         """Oldest first. Some have completed already."""
         self._behind: list[tuple[int, _Read]] = []
-        """Reads that have their read index and wait for apply."""
+        """Reads that have their read index and wait for apply or for the disk."""
         applied.on_advance = self._on_applied
 
     def read(
@@ -100,20 +109,23 @@ class Reads:
         if serializable:
             return respond(request)
         index = self._node.read_index_nowait()
-        if index is not None and index <= self._applied.index:
+        if index is not None and index <= self._applied.index and not self._node.is_stalled:
             return respond(request)
         read = _Read(self, respond, request, self._loop.create_future(), monotonic_s())
+        return self._start(read, index)
+
+    def _start(self, read: _Read, index: int | None) -> asyncio.Future[bytes | LongRead]:
         if index is None:
             self._node.read_index(read)
         else:
-            self._behind.append((index, read))
+            self.respond_at(index, read)
         self._waiting.append(read)
         return read.future
 
     def is_new_enough(self) -> bool:
         """Return whether a linearizable read can be served without waiting."""
         index = self._node.read_index_nowait()
-        return index is not None and index <= self._applied.index
+        return index is not None and index <= self._applied.index and not self._node.is_stalled
 
     def wait_linearizable(self) -> Coroutine[Any, Any, None]:
         """Wait until everything committed before the call is applied here.
@@ -123,16 +135,20 @@ class Reads:
         """
         return completion_of(lambda: self.read(False, _empty_response, None))
 
+    def wait_caught_up(self) -> asyncio.Future[Any]:
+        """Like `wait_linearizable`, but do not wait for a stalled disk."""
+        read = _CatchUp(self, _empty_response, None, self._loop.create_future(), monotonic_s())
+        return self._start(read, self._node.read_index_nowait())
+
     def wait_read_index(self) -> asyncio.Future[Any]:
         """Wait until a quorum has confirmed a leader. Raises the errors of `read`."""
         read = _Confirmation(self, _empty_response, None, self._loop.create_future(), monotonic_s())
-        self._node.read_index(read)
-        self._waiting.append(read)
-        return read.future
+        return self._start(read, None)
 
     def respond_at(self, index: int, read: _Read) -> None:
         """Serve a read once `index` has been applied."""
-        if self._applied.index < index:
+        waits_for_disk = self._node.is_stalled and not isinstance(read, _CatchUp)
+        if self._applied.index < index or waits_for_disk:
             self._behind.append((index, read))
         else:
             self._respond(read)
@@ -169,12 +185,15 @@ class Reads:
                 future.set_exception(error)
         self.long.stop(error)
 
-    def _on_applied(self, index: int) -> None:
+    def serve_waiting(self) -> None:
+        """Serve the reads that need wait no longer."""
+        behind, self._behind = self._behind, []
+        for index, read in behind:
+            self.respond_at(index, read)
+
+    def _on_applied(self, _: int) -> None:
         if self._behind:
-            ready = [read for read_index, read in self._behind if read_index <= index]
-            self._behind = [item for item in self._behind if item[0] > index]
-            for read in ready:
-                self._respond(read)
+            self.serve_waiting()
 
     def _respond(self, read: _Read) -> None:
         future, request = read.future, read.request

@@ -7,7 +7,7 @@ for an LMDB file during the download (`indexing`). The swap then takes one event
 Crash safety needs this order:
 
     1. the new database is durable, as `member/snap/<index>.snap.db`          (`take`)
-    2. the `.snap` file and the WAL's snapshot record are durable             (`save`)
+    2. its metadata, the `.snap` file and the WAL's record are durable        (`save`)
     3. the new database replaces `member/snap/db`                             (`restore`)
 
 After a crash between 2 and 3, the next start finds a snapshot newer than the database and does step
@@ -66,10 +66,10 @@ def received_database(directory: Path, index: int) -> Path:
     return directory / f"{index:016x}.snap.db"
 
 
-def use_database(backend: Backend, cluster: Cluster, database: Path, snapshot: Snapshot) -> None:
-    """Write the snapshot's metadata into a received database, and install it.
+def complete_database(database: Path, snapshot: Snapshot) -> None:
+    """Write the snapshot's metadata into a received database.
 
-    The metadata comes first, so a crash leaves one of the two databases complete.
+    It comes before the installation, so a crash leaves one of the two databases complete.
 
     Raises:
         CorruptionError: the database or the snapshot is corrupt.
@@ -77,8 +77,6 @@ def use_database(backend: Backend, cluster: Cluster, database: Path, snapshot: S
     with Backend.open(database, lock_wait_s=0) as received:
         _complete(received, snapshot)
     lock_table(database).unlink(missing_ok=True)
-    backend.replace(database)
-    cluster.restore()
 
 
 def _complete(received: Backend, snapshot: Snapshot) -> None:
@@ -215,6 +213,7 @@ class SnapshotInstaller:
     def save(self, snapshot: Snapshot) -> None:
         """Persist the snapshot and its WAL record. Runs on the WAL thread."""
         metadata = snapshot.metadata
+        complete_database(received_database(self.directory, metadata.index), snapshot)
         self._files.save(snapshot)
         self._wal.save_snapshot(WalSnapshot(metadata.index, metadata.term, metadata.conf_state))
         self._wal.release_to(metadata.index)

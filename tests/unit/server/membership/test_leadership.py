@@ -181,29 +181,30 @@ async def test_move_leader_times_out(tmp_path: Path) -> None:
             await in_time(member.leadership.move(2), DEADLINE_S)
 
 
-async def test_shutdown_transfers_to_longest_connected_member(member: LocalMember) -> None:
+@pytest.mark.parametrize(("match", "transferee"), [(9, 3), (8, 2)])
+async def test_shutdown_transfers_to_longest_connected_member_unless_it_lags(
+    member: LocalMember, match: int, transferee: int
+) -> None:
+    member.matches[3] = match
     await member.leadership.transfer_on_shutdown()
-    assert member.transfers == [3]
+    assert member.transfers == [transferee]
 
 
 async def test_stuck_disk_transfers_to_most_up_to_date_member(
     member: LocalMember,
 ) -> None:
     member.takes_over = False
-    timeout_s = options_of(Path()).election_timeout_s
-    member.leadership.transfer_if_disk_stalled(timeout_s / 2)
-    assert member.transfers == []
     for _ in range(3):
-        member.leadership.transfer_if_disk_stalled(timeout_s)
+        member.leadership.transfer_on_stall(60.0)
     assert member.transfers == [2], "once: raft waits for an answer"
 
 
 async def test_stuck_disk_transfers_only_to_connected_member(member: LocalMember) -> None:
     del member.connected_s[2]
-    member.leadership.transfer_if_disk_stalled(60.0)
+    member.leadership.transfer_on_stall(60.0)
     assert member.transfers == [3]
     member.connected_s.clear()
-    member.leadership.transfer_if_disk_stalled(60.0)
+    member.leadership.transfer_on_stall(60.0)
     assert member.transfers == [3]
 
 

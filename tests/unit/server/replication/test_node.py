@@ -138,12 +138,12 @@ async def test_linearizable_read_sees_acknowledged_writes(tmp_path: Path) -> Non
 async def test_reads_of_one_iteration_share_read_index(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a")
-        before, waiters = server.node.read_rounds, [Waiter() for _ in range(50)]
+        before, waiters = server.node.read_rounds.count, [Waiter() for _ in range(50)]
         for waiter in waiters:
             server.node.read_index(waiter)
         await in_time(waiters[-1].told, DEADLINE_S)
         assert {waiter.told.result() for waiter in waiters} == {server.state.applied.index}
-        assert server.node.read_rounds == before + 1
+        assert server.node.read_rounds.count == before + 1
 
 
 async def test_stop_persists_commit_index(tmp_path: Path) -> None:

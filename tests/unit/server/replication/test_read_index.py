@@ -27,7 +27,7 @@ def ask(server: EtcdServer, answer: Callable[[Any], bytes]) -> asyncio.Future[by
 
 def silence(server: EtcdServer) -> None:
     """Let no question for an index be answered."""
-    server.node._request_read_index = server.node._reads.clear
+    server.node.read_rounds._request = lambda _: None
 
 
 async def test_read_completes_after_read_index(tmp_path: Path) -> None:
@@ -35,7 +35,7 @@ async def test_read_completes_after_read_index(tmp_path: Path) -> None:
         await put(server, b"a")
         asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
         assert await in_time(asyncio.gather(*asked), DEADLINE_S) == [b"0", b"1", b"2"]
-        assert server.node.read_rounds == 1
+        assert server.node.read_rounds.count == 1
 
 
 async def test_read_waits_for_applied_index(tmp_path: Path) -> None:

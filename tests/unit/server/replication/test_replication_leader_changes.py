@@ -57,7 +57,9 @@ async def test_read_index_response_of_an_earlier_round_serves_no_later_read(tmp_
         await in_time(first, DEADLINE_S)
         count = len(cluster.held)
         second = follower.api.range(RangeRequest(key=b"k"))
-        await async_wait_until(lambda: follower.node.read_rounds >= 2 and len(cluster.held) > count)
+        await async_wait_until(
+            lambda: follower.node.read_rounds.count >= 2 and len(cluster.held) > count
+        )
         cluster.deliver(late)
         await put(follower, b"k")
         assert not second.done()
@@ -225,10 +227,10 @@ async def test_one_confirmation_serves_all_earlier_renewals_after_an_aborted_tra
         await grant_with_key(cluster, leader)
         leader.node.raw.raft.sent_timeout_now = True
         renewals = [leader.api.lease_renew(LEASE_ID + number % 2) for number in range(100)]
-        before = leader.node.read_rounds
+        before = leader.node.read_rounds.count
         ttls = [await renewal for renewal in renewals]
         assert ttls == [100_000, 0] * 50
-        assert leader.node.read_rounds == before + 2  # the unknown lease also waits for apply
+        assert leader.node.read_rounds.count == before + 2  # the unknown lease also waits for apply
 
 
 @pytest.mark.parametrize("ending", ["cancelled", "timed out", "forwarded", "deposed"])
