@@ -131,6 +131,7 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
     patches.replace_everywhere(
         [*_clocks(kernel), *_threads(kernel), *_randomness(kernel), *_files(kernel)]
     )
+    patches.set(bcrypt, "gensalt", partial(_salt, kernel))  # no module imports it at its top
     for module in modules():
         patches.add(module, "open", partial(_open, kernel))
     for name in ORDERED:
@@ -191,15 +192,16 @@ def _threads(kernel: Kernel) -> list[tuple[object, object]]:
     ]
 
 
+def _salt(kernel: Kernel, cost: int, prefix: bytes) -> bytes:
+    return b"$%s$%02d$%021d." % (prefix, cost, kernel.thread.process.rng.getrandbits(64))
+
+
 def _randomness(kernel: Kernel) -> list[tuple[object, object]]:
     def rng() -> random.Random:
         return kernel.thread.process.rng
 
     def generator() -> random.Random:
         return random.Random(rng().random())
-
-    def salt(cost: int, prefix: bytes) -> bytes:
-        return b"$%s$%02d$%021d." % (prefix, cost, rng().getrandbits(64))
 
     simulated_secrets = SimpleNamespace(
         randbits=lambda count: rng().getrandbits(count),
@@ -208,7 +210,6 @@ def _randomness(kernel: Kernel) -> list[tuple[object, object]]:
     )
     return [
         (secrets, simulated_secrets),
-        (bcrypt, _like(bcrypt, gensalt=salt)),
         (random, SimpleNamespace(Random=generator, random=lambda: rng().random())),
         (random.Random, generator),
     ]
