@@ -152,7 +152,11 @@ PAST_FAULTS = {
             "future.set_exception(error.with_traceback(None))",
             "future.set_exception(error); self._denied.add(job)",
         ),
-        (_LONG_READS, "job.payer, len(waiting)", "job.payer, len(waiting) + (job in self._denied)"),
+        (
+            _LONG_READS,
+            "for _, read in waiting]",
+            "for _, read in waiting * (1 + (job in self._denied))]",
+        ),
         ("mvcc/compaction.py", "monotonic() - self._blocked_s < pins.WAIT_S_MAX", "True"),
     ],
     # Positions take turns, so they never meet, and each reads all later history on its own.

@@ -9,9 +9,9 @@ A read sees one revision, the requested one or the current one at its start, and
 compaction (`mvcc.pins`). If a leader's snapshot replaces the store (`Store.reloads`), restart it.
 
 It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
-Their values are read again once the selection is known. So are those of a `streamed` range beyond
-`HELD_BYTES_MAX`: gRPC sends a message's length first, so they are read once for their size, and
-again as the client takes them.
+Their values are read again once the selection is known. A `streamed` read also keeps the row keys
+of its response (`mvcc.response_body`), and beyond `HELD_BYTES_MAX` only those: gRPC sends the size
+first, so the values are read once for that, and again as the client takes them.
 """
 
 from __future__ import annotations
@@ -19,14 +19,12 @@ from __future__ import annotations
 from collections.abc import Generator, Iterable, Iterator, Sequence
 from heapq import merge
 from itertools import islice
-from math import inf
 from operator import itemgetter
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
 
-from kvorum.errors import CompactedError, StoppedError, WireError
+from kvorum.errors import CompactedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.keyvalue import parse
-from kvorum.mvcc.pins import Pin
 from kvorum.mvcc.requests import (
     SORT_BY_KEY,
     SORT_DESCEND,
@@ -42,61 +40,10 @@ from kvorum.mvcc.requests import (
     sort_key,
     txn_head,
 )
-from kvorum.mvcc.revision import PUT_ROW_BYTES
+from kvorum.mvcc.response_body import Chunks, Rows
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
-
-
-class Unread:
-    """The end of a range's response, as row keys. They are pinned from `open` to `close`."""
-
-    def __init__(self, store: Store, revision: int) -> None:
-        self._store = store
-        self._steps: list[bytes] = []
-        self.revision = revision
-        self.size = 0
-        """Its encoded size."""
-        self.held_bytes = 0
-        self._pin: Pin | None = None
-
-    def open(self) -> None:
-        self._pin = self._store.pins.add(self.revision)
-
-    def close(self) -> None:
-        if self._pin is not None:
-            self._pin.release()
-
-    def add(self, rows: Sequence[bytes], size: int) -> None:
-        self._steps.append(b"".join(rows))
-        self.size += size
-        self.held_bytes += len(self._steps[-1])
-
-    def __iter__(self) -> Iterator[bytes]:
-        """Read and encode it, a step at a time.
-
-        Raises:
-            CompactedError: a compaction has revoked the pin.
-            CorruptionError: a row is missing, as it may be after a leader's snapshot.
-            StoppedError: the member has stopped.
-        """
-        for step in self._steps:
-            if self._store.backend.is_closed:
-                raise StoppedError
-            if self._pin is not None and self._pin.is_revoked:
-                raise CompactedError
-            rows = [step[at : at + PUT_ROW_BYTES] for at in range(0, len(step), PUT_ROW_BYTES)]
-            yield b"".join(encoded_kvs(self._store.values(rows), keys_only=False))
-
-
-class Chunks(NamedTuple):
-    """A response without its header, in parts, and the number of keys in it."""
-
-    parts: list[bytes]
-    keys: int
-    unread: Unread | None = None
-    """What belongs before the last part."""
-
 
 Steps = Generator[int, None, Chunks]
 """A read in steps. Each yields the growth of its memory in bytes; the last returns the response."""
@@ -106,7 +53,7 @@ STEP_KEYS: Final = 512
 STEP_BYTES: Final = 256 * 1024
 """Bytes of values read per step, exceeded by at most one value. They stay in the CPU cache."""
 HELD_BYTES_MAX: Final = 64 * 1024 * 1024
-"""What a streamed range keeps in memory. A page of 10,000 Pods fits, and is read only once."""
+"""What a streamed read keeps in memory. A page of 10,000 Pods fits, and is read only once."""
 RUN_BYTES: Final = 1024 * 1024
 RUN_KEYS: Final = 16 * STEP_KEYS
 """Keys, or bytes of them, that are sorted at once. Sorted runs are merged in steps."""
@@ -114,15 +61,23 @@ SORTED_KEY_BYTES: Final = 150
 """The memory of a key that waits to be sorted."""
 
 
+class _Room:
+    """The bytes that the ranges of one streamed read may still keep."""
+
+    def __init__(self) -> None:
+        self.left_bytes = HELD_BYTES_MAX
+
+
 def long_range(store: Store, request: RangeRequest, *, streamed: bool = False) -> Steps:
-    """Return the steps of a range. Only if it is `streamed` may the result have `unread` rows.
+    """Return the steps of a range. Only if it is `streamed` does the result have `rows`.
 
     Raises:
         FutureRevisionError, CompactedError
     """
     revision = request.revision if request.revision > 0 else store.revision
     store.check_readable(revision, store.revision)
-    return _pinned(store, revision, begin_range(store, request, revision, streamed=streamed))
+    room = _Room() if streamed else None
+    return _pinned(store, revision, begin_range(store, request, revision, room))
 
 
 def range_keys(store: Store, request: RangeRequest) -> int:
@@ -160,17 +115,21 @@ def txn_inline(store: Store, request: TxnRequest) -> bytes | None:
     return None
 
 
-def long_txn(store: Store, request: TxnRequest) -> Steps:
-    """Return the steps of a read-only transaction."""
+def long_txn(store: Store, request: TxnRequest, *, streamed: bool = False) -> Steps:
+    """Return the steps of a read-only transaction. See `long_range`."""
+    room = _Room() if streamed else None
     # Start both branches now: a compaction may come before the compares are decided.
-    success, failure = _begin_branch(store, request.success), _begin_branch(store, request.failure)
+    success = _begin_branch(store, request.success, room)
+    failure = _begin_branch(store, request.failure, room)
     steps = _txn_steps(store, request.compare, store.revision, success, failure)
     named = (operation.request_range.revision for operation in (*request.success, *request.failure))
     readable = (revision for revision in named if revision >= max(store.compact_revision, 1))
     return _pinned(store, min(store.revision, min(readable, default=store.revision)), steps)
 
 
-def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | type[WireError]:
+def _begin_branch(
+    store: Store, branch: Iterable[RequestOp], room: _Room | None
+) -> list[Steps] | type[WireError]:
     """Start a branch's ranges, or return the error to raise if the branch is taken."""
     ranges = []
     for operation in branch:
@@ -180,7 +139,7 @@ def _begin_branch(store: Store, branch: Iterable[RequestOp]) -> list[Steps] | ty
         except WireError as error:
             return type(error)  # an instance would be in a cycle with its traceback's frames
         revision = range_request.revision if range_request.revision > 0 else store.revision
-        ranges.append(begin_range(store, range_request, revision))
+        ranges.append(begin_range(store, range_request, revision, room))
     return ranges
 
 
@@ -192,7 +151,7 @@ def _pinned(store: Store, revision: int, steps: Steps) -> Steps:
             yield next(steps)
     except StopIteration as end:
         chunks: Chunks = end.value
-        return chunks
+        return chunks._replace(revision=revision)
     finally:
         pin.release()
         steps.close()
@@ -211,16 +170,18 @@ def _txn_steps(
     if not isinstance(ranges, list):
         raise ranges
     parts, keys, range_head = [txn_head(succeeded)], 0, revision_header(revision)
+    rows: dict[int, Rows] = {}
     for steps in ranges:
         chunks = yield from steps
-        size = len(range_head) + sum(map(len, chunks.parts))
-        parts += (response_head(b"\x0a", size), range_head, *chunks.parts)
+        parts += (response_head(b"\x0a", len(range_head) + chunks.size), range_head)
+        rows |= {len(parts) + at: part_rows for at, part_rows in chunks.rows.items()}
+        parts += chunks.parts
         keys += chunks.keys
         store.work += OPERATION_WORK
         yield 0
     store.counters.txns += len(ranges) > 1
     store.counters.ranges += len(ranges)
-    return Chunks(parts, keys)
+    return Chunks(parts, keys, rows)
 
 
 def _all_hold(
@@ -250,11 +211,10 @@ def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None
 
 
 def begin_range(
-    store: Store, request: RangeRequest, revision: int, *, streamed: bool = False
+    store: Store, request: RangeRequest, revision: int, room: _Room | None = None
 ) -> Steps:
     """Return the steps of a range. The caller keeps `revision` from being compacted."""
     counting = begin_count(store, request.key, range_bound(request.range_end), revision)
-    room = HELD_BYTES_MAX if streamed and not request.keys_only else inf
     return _range_steps(store, request, revision, counting, room)
 
 
@@ -280,7 +240,7 @@ def _range_steps(
     request: RangeRequest,
     revision: int,
     counting: Generator[int, None, int],
-    room_bytes: float,
+    room: _Room | None,
 ) -> Steps:
     count = yield from counting
     if request.count_only or not count:
@@ -292,21 +252,33 @@ def _range_steps(
     if selected.filtered or selected.reorders:
         chosen, matching = yield from _chosen(store, rows, request, selected)
         rows = (chosen[at : at + STEP_KEYS] for at in range(0, len(chosen), STEP_KEYS))
-    parts, keys, unread = [], 0, Unread(store, revision)
-    for step_rows, values in scan_values(store, rows):
-        keys += len(values)
-        fields = encoded_kvs(values, keys_only=request.keys_only)
+    chunks = yield from _encode(store, rows, room, keys_only=request.keys_only)
+    chunks.parts.append(range_tail(count, more=0 < selected.limit < matching))
+    return chunks
+
+
+def _encode(
+    store: Store, lists: Iterable[Sequence[bytes]], room: _Room | None, *, keys_only: bool
+) -> Steps:
+    """Encode rows as the field `kvs`, a part in each step."""
+    parts: list[bytes] = []
+    rows: dict[int, Rows] = {}
+    keys = 0
+    for step_rows, values in scan_values(store, lists):
         if not values:
             yield 0
-        elif room_bytes > 0:
-            parts.append(b"".join(fields))
-            room_bytes -= len(parts[-1])
-            yield len(parts[-1])
-        else:
-            unread.add(step_rows, sum(map(len, fields)))
-            yield PUT_ROW_BYTES * len(values)
-    parts.append(range_tail(count, more=0 < selected.limit < matching))
-    return Chunks(parts, keys, unread if unread.size else None)
+            continue
+        keys += len(values)
+        fields = encoded_kvs(values, keys_only=keys_only)
+        part = b"".join(fields) if room is None or room.left_bytes > 0 else b""
+        row_keys = b""
+        if room is not None:
+            room.left_bytes -= len(part)
+            row_keys = b"".join(step_rows)
+            rows[len(parts)] = Rows(row_keys, len(part) or sum(map(len, fields)), keys_only)
+        parts.append(part)
+        yield len(part) + len(row_keys)
+    return Chunks(parts, keys, rows)
 
 
 def scan_rows(

@@ -28,7 +28,8 @@ def held(member: Machine) -> dict[str, object]:
     kinds = {
         "pins": len(state.store.pins),
         "compactions": len(state.store.compactions),
-        "bytes of long reads": (long.held_bytes, long._starting_bytes, long._unplaced_bytes),
+        "bytes of long reads": (long.held_bytes, long._starting_bytes, long._unfinished_bytes),
+        "unsent responses": (len(long._unsent._shared), len(long._unsent.bytes_by_payer)),
         "long reads": (len(long._jobs), long._slots, len(long._joinable), len(long._placed)),
         "reads": (len(reads._waiting), len(reads._behind), len(node.read_rounds.queued)),
         "proposals": (len(server.proposals.pending), len(node._queue.batch)),

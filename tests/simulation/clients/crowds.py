@@ -27,14 +27,13 @@ SHARED_READ = situation("a user loses its access while its long read waits with 
 
 @contextmanager
 def _without_memory(member: Machine) -> Iterator[long_reads.LongReads]:
-    """Take the memory of long reads, as a huge response does that its client is slow to read."""
+    """Keep long reads waiting, as the unsent responses of their own connections do."""
     reads, loop = member.server.reads.long, member.loop
-    lane, size = (object(), long_reads._Stage.STARTING), reads._bytes_max + long_reads.RESERVE_BYTES
-    reads._hold(lane, size)
+    reads._has_room = lambda *_: False
     try:
         yield reads
     finally:
-        reads._hold(lane, -size)
+        vars(reads).pop("_has_room", None)
         loop.call_soon(reads._wake)
 
 
@@ -78,14 +77,15 @@ async def _check_released(
     root: Client, member: Machine, reads: long_reads.LongReads, clients: Container[object]
 ) -> None:
     """A member frees a response that has been read. A restart would soon hide a leak."""
+    held = reads._unsent.bytes_by_payer
     for _ in range(ROUND_TRIPS_MAX):
-        if not any(client in clients for client, _ in reads._lane_bytes):
+        if not any(client in clients for client, _ in held):
             return
         await asyncio.sleep(1)
         is_alive = await root.attempt("Maintenance/Status", rpc.StatusRequest(), member)
         if not is_alive or member.server is None or member.server.reads.long is not reads:
             return
-    root.sim.kernel.check(False, "leak", lambda: f"{member} holds {reads._lane_bytes} for reads")
+    root.sim.kernel.check(False, "leak", lambda: f"{member} holds {held} for reads")
 
 
 async def _lock_out(root: Client, user: Client, member: Machine) -> None:

@@ -1,10 +1,10 @@
 """Large unary responses, sent part by part as the client reads.
 
 A stream buffers at most `UNSENT_BYTES_MAX` plus one part. The remainder stays in the response,
-which counts toward the memory budget of long reads, so a slow client must not keep it forever.
-Progress is checked every `POLL_INTERVAL_S`. The stream is reset after two consecutive checks
-without progress or, while other reads or a compaction wait for it, after one with less than
-`PROGRESS_BYTES_MIN`. A client that waits for the member is not slow.
+as bytes or as row keys, and counts toward the memory budget of long reads. Progress is checked
+every `POLL_INTERVAL_S`, and the stream is reset after two consecutive checks without any. Only a
+response that has to keep its bytes while other reads wait for memory needs `PROGRESS_BYTES_MIN` at
+each. A client that waits for the member is not slow.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from kvorum.http2.streams import Stream
 from kvorum.rpc.grpc.deadlines import Deadlines
 from kvorum.rpc.grpc.responses import ok_block, start_block
 from kvorum.server.scheduling.long_response import LongResponse
+from kvorum.server.scheduling.time_budget import call_in_turn, current_client
 
 UNSENT_BYTES_MAX: Final = 256 * 1024
 POLL_INTERVAL_S: Final = 30.0
@@ -42,6 +43,9 @@ class _Sender:
         self._parts = iter(response)
         self._stream = stream
         self._deadlines = deadlines
+        self._client = current_client.get()
+        self._awaits_turn = False
+        """The next part has to be read from the store."""
         self._given_bytes = 0
         """Bytes passed to the stream."""
         self._sent_bytes = 0
@@ -51,11 +55,17 @@ class _Sender:
 
     def resume(self) -> None:
         """Send further parts until the stream's buffer is full."""
+        if self._awaits_turn or self._response is None:
+            return
         stream = self._stream
         try:
             while stream.pending is None or stream.pending.size <= UNSENT_BYTES_MAX:
                 if (part := next(self._parts, None)) is None:
                     break
+                if not part:
+                    self._awaits_turn = True
+                    call_in_turn(self._take_turn, self._client)
+                    return
                 stream.send(part)
                 self._given_bytes += len(part)
         except CompactedError:
@@ -72,6 +82,10 @@ class _Sender:
         self.cancelled()
         stream.end(ok_block(stream))
 
+    def _take_turn(self) -> None:
+        self._awaits_turn = False
+        self.resume()
+
     def expired(self) -> None:
         """Check the client's progress. Implements `deadlines.Expiring`."""
         response, pending = self._response, self._stream.pending
@@ -80,12 +94,13 @@ class _Sender:
         taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
         is_silent, self._was_silent = self._was_silent, taken_bytes == 0
         code = ErrorCode.ENHANCE_YOUR_CALM  # gRPC maps it to RESOURCE_EXHAUSTED
-        if self._stream.connection.awaits_turn and self._stream.window > 0:
+        awaits_member = self._awaits_turn or self._stream.connection.awaits_turn
+        if awaits_member and self._stream.window > 0:
             self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
         elif is_silent and taken_bytes == 0:
             self._reset(code, "the client stopped reading")
         elif taken_bytes < PROGRESS_BYTES_MIN and response.delays_others():
-            self._reset(code, "the client reads slowly while other reads or a compaction wait")
+            self._reset(code, "the client reads slowly while other reads wait for memory")
         else:
             self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
 

@@ -180,7 +180,7 @@ def _has_list(store: Store, request: TxnRequest) -> bool:
 
 def _steps(store: Store, request: Any, streamed: bool) -> Steps:
     if isinstance(request, TxnRequest):
-        return long_txn(store, request)
+        return long_txn(store, request, streamed=streamed)
     return long_range(store, request, streamed=streamed)
 
 

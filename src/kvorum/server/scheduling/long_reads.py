@@ -15,10 +15,11 @@ them needs a place. If none is free, it drops what it has read, and queues for o
        ▼             │
     QUEUED ──────▶ PLACED
 
-**Memory.** All reads and their unreleased responses share `bytes_max`, and a connection gets half.
-Those without a place have `RESERVE_BYTES` more, so that no large response can starve them. When the
-memory runs out, only the oldest placed read continues. It waits only for memory that sending will
-free, never for an unfinished read, so reads cannot deadlock and one response may exceed the budget.
+**Memory.** All reads and their unreleased responses share `bytes_max`. Responses that take half of
+it shrink to their row keys (`unsent`), and those of one connection get no more than half. When the
+memory runs out all the same, only the oldest placed read continues. It waits only for memory that
+sending will free, never for an unfinished read, so reads cannot deadlock and one response may
+exceed the budget. Small reads continue too: they wait only for their own connection's responses.
 
 **Coalescing.** A read shares the response of an equal one that has not begun. After a restart of
 many clients, or of a Kubernetes API server, most of them list the same ranges.
@@ -30,7 +31,7 @@ When there are too many, the connection with the most is rejected.
 from __future__ import annotations
 
 import asyncio
-from collections import Counter, OrderedDict
+from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from functools import partial
@@ -39,15 +40,19 @@ from typing import Any, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, LongReadRefusedError, StatusError, WireError
-from kvorum.mvcc.long_reads import STEP_BYTES, Chunks, Steps, Unread
+from kvorum.mvcc.long_reads import STEP_BYTES, Steps
+from kvorum.mvcc.response_body import Chunks, ResponseBody
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.scheduling.time_budget import call_in_turn, current_client
+from kvorum.server.scheduling.unsent import UnsentResponses
 
 BYTES_MAX: Final = 512 * 1024 * 1024
-RESERVE_BYTES: Final = 64 * 1024 * 1024
-STARTING_BYTES_MAX: Final = RESERVE_BYTES // 2
-"""Below the reserve, so that unfinished reads alone never exhaust it."""
+STARTING_BYTES_MAX: Final = 32 * 1024 * 1024
+SMALL_BYTES_MAX: Final = 8 * 1024 * 1024
+"""While the budget is full, a larger read needs a place. An inline read may have as much."""
+ALLOWANCE_BYTES: Final = 1024 * 1024
+"""While the budget is full, a connection's small reads wait once their responses hold this."""
 PLACES: Final = 4
 PLACES_PER_CLIENT: Final = 2
 STEP_WORK: Final = 1024
@@ -141,7 +146,7 @@ class _Job:
         "held_bytes",
         "moved_s",
         "name",
-        "payer",
+        "place",
         "read",
         "reloads",
         "requested_s",
@@ -157,8 +162,8 @@ class _Job:
         self.clients: dict[Hashable, None] = {}
         """The clients that wait for it. It is in a lane of each, and advances in their turns."""
         self.stage = _Stage.STARTING
-        self.payer: _Lane = (read.client, self.stage)
-        """The lane that its memory is charged to."""
+        self.place: _Lane | None = None
+        """The lane whose place it takes, once it has one."""
         self.requested_s = self.moved_s = monotonic_s()
         self.head = b""
         self.steps: Steps | None = None
@@ -208,11 +213,15 @@ class LongReads:
         self._starting: dict[_Job, None] = {}
         """The jobs without a place that hold memory."""
         self._starting_bytes = 0
-        self._lane_bytes: Counter[_Lane] = Counter()
-        self._unplaced_bytes = 0
-        """The part of `held_bytes` that reads without a place, and their responses, hold."""
-        self.held_bytes = 0
+        self._unfinished_bytes = 0
+        self._unsent = UnsentResponses(bytes_max // 2)
+        """Its payers are lanes."""
         self.refused_total = 0
+
+    @property
+    def held_bytes(self) -> int:
+        """The memory of all reads and their unreleased responses."""
+        return self._unfinished_bytes + self._unsent.held_bytes
 
     def __len__(self) -> int:
         """Return the number of unfinished reads."""
@@ -313,19 +322,16 @@ class LongReads:
 
     # Memory and places.
 
-    def _hold(self, lane: _Lane, size: int) -> None:
-        """Charge `size` bytes to a lane; a negative size releases them."""
-        self.held_bytes += size
-        if lane[1] is not _Stage.PLACED:
-            self._unplaced_bytes += size
-        self._lane_bytes[lane] += size
-        if not self._lane_bytes[lane]:
-            del self._lane_bytes[lane]
+    def _is_full(self) -> bool:
+        return self.held_bytes >= self._bytes_max
+
+    def _is_memory_awaited(self) -> bool:
+        return self._is_full() and len(self) > 0
 
     def _grow(self, job: _Job, size: int) -> None:
         job.held_bytes += size
-        self._hold(job.payer, size)
-        if job.payer[1] is not _Stage.PLACED:
+        self._unfinished_bytes += size
+        if job.place is None:
             self._starting_bytes += size
             if job.held_bytes:
                 self._starting[job] = None
@@ -340,24 +346,28 @@ class LongReads:
 
     def _has_room(self, job: _Job, lane: _Lane) -> bool:
         """Return whether a job may take a step in the turn of `lane`."""
-        is_full = self.held_bytes >= self._bytes_max
         if job.stage is _Stage.STARTING:
-            has_reserve = self._unplaced_bytes < RESERVE_BYTES
-            return (has_reserve or not is_full) and self._lane_bytes[lane] < self._bytes_max / 2
-        if not is_full:
+            return self._may_respond(lane)
+        if not self._is_full():
             return True
         # Unfinished reads free nothing while they wait, so only responses may block the oldest.
-        unfinished_bytes = self._starting_bytes + sum(placed.held_bytes for placed in self._placed)
-        return job is self._placed[0] and self.held_bytes - unfinished_bytes < self._bytes_max
+        return job is self._placed[0] and self._unsent.held_bytes < self._bytes_max
+
+    def _may_respond(self, lane: _Lane) -> bool:
+        """Return whether the unsent responses of a lane leave it room for another."""
+        bytes_max = self._bytes_max // 2
+        if self._is_full():
+            bytes_max = min(bytes_max, ALLOWANCE_BYTES)
+        return self._unsent.bytes_by_payer[lane] < bytes_max
 
     def _grant_places(self) -> None:
         """Give the free places to queued reads, round-robin by client."""
         queued = self._lanes[_Stage.QUEUED]
-        while queued and len(self._placed) < PLACES and self.held_bytes < self._bytes_max:
+        while queued and len(self._placed) < PLACES and not self._is_full():
             for client in queued:
                 lane = (client, _Stage.PLACED)
-                places = sum(placed.payer == lane for placed in self._placed)
-                if places < PLACES_PER_CLIENT and self._lane_bytes[lane] < self._bytes_max / 2:
+                places = sum(placed.place == lane for placed in self._placed)
+                if places < PLACES_PER_CLIENT and self._may_respond(lane):
                     break
             else:
                 return
@@ -365,7 +375,7 @@ class LongReads:
             job = next(iter(queued[client]))
             size = job.held_bytes
             self._grow(job, -size)
-            job.payer = lane
+            job.place = lane
             self._grow(job, size)
             self._placed.append(job)
             self._move(job, _Stage.PLACED)
@@ -409,17 +419,19 @@ class LongReads:
         jobs.move_to_end(job)
         self._jobs.move_to_end(job)
         job.moved_s = monotonic_s()
-        self._step(job, lane)
+        self._step(job)
+        if job in self._starting and job.held_bytes > SMALL_BYTES_MAX and self._is_full():
+            self._require_place(job)
         while self._starting_bytes > self._starting_bytes_max:
             self._require_place(max(self._starting, key=lambda job: job.held_bytes))
         if lane[0] in self._lanes[lane[1]]:
             self._schedule(lane)
 
-    def _step(self, job: _Job, lane: _Lane) -> None:
+    def _step(self, job: _Job) -> None:
         store, before_bytes = self._store, job.held_bytes
         try:
             # If a leader's snapshot has replaced the store, begin again on the newer state.
-            if (job.steps is None or job.reloads != store.reloads) and not self._begin(job, lane):
+            if (job.steps is None or job.reloads != store.reloads) and not self._begin(job):
                 return
             assert job.steps is not None
             work_max, bytes_max = store.work + STEP_WORK, job.held_bytes + STEP_BYTES
@@ -437,7 +449,7 @@ class LongReads:
             if job.held_bytes < before_bytes:
                 self._wake()
 
-    def _begin(self, job: _Job, lane: _Lane) -> bool:
+    def _begin(self, job: _Job) -> bool:
         """Check each waiter's permission, and begin the read unless none is left."""
         self._discard_progress(job)
         if self._joinable.get(job.name) is job:
@@ -451,54 +463,34 @@ class LongReads:
         if not job.waiting():
             self._fail(job, LongReadRefusedError())
             return False
-        if job.stage is _Stage.STARTING:
-            job.payer = lane
         job.reloads = self._store.reloads
         job.head, job.steps = job.read.begin(job.read.streamed)
         return True
 
     def _respond(self, job: _Job, chunks: Chunks) -> None:
-        parts, unread, request = [job.head, *chunks.parts], chunks.unread, job.read.request
-        size = sum(map(len, parts))
         try:
-            _check_size(size + (unread.size if unread else 0))
+            _check_size(len(job.head) + chunks.size)
         except StatusError as error:
             self._fail(job, error.with_traceback(None))
             return
-        waiting = self._remove(job)
-        payer, unreleased = job.payer, len(waiting)
-        held_bytes = size + (unread.held_bytes if unread else 0)
+        if waiting := self._remove(job):
+            body = ResponseBody(self._store, job.head, chunks)
+            self._unsent.add(body, [(read.client, job.stage) for _, read in waiting])
+            dropped = partial(self._count_dropped, job.read.request)
+            for future, read in waiting:
+                released = partial(self._release, body, (read.client, job.stage))
+                response = LongResponse(body, released, self._is_memory_awaited, dropped)
+                future.set_result(response)
+            self._ended(monotonic_s() - job.requested_s, job.read.request, response)
+        self._wake()
 
-        def released() -> None:
-            nonlocal unreleased
-            unreleased -= 1
-            if not unreleased:
-                if unread is not None:
-                    unread.close()
-                self._hold(payer, -held_bytes)
-                self._wake()
-
-        delays_others = partial(self._delays_others, unread)
-        dropped = partial(self._count_dropped, request)
-        for future, _ in waiting:
-            response = LongResponse(parts, chunks.keys, released, delays_others, unread, dropped)
-            future.set_result(response)
-        if waiting:
-            self._hold(payer, held_bytes)
-            if unread is not None:
-                unread.open()
-            self._ended(monotonic_s() - job.requested_s, request, response)
+    def _release(self, body: ResponseBody, lane: _Lane) -> None:
+        self._unsent.release(body, lane)
         self._wake()
 
     def _count_dropped(self, request: Any, reason: str) -> None:
         self.refused_total += 1
         self._dropped(request, reason)
-
-    def _delays_others(self, unread: Unread | None) -> bool:
-        """Return whether reads wait for memory, or a compaction for the pin of `unread`."""
-        if unread is not None and unread.revision < self._store.compact_revision:
-            return True
-        return self.held_bytes >= self._bytes_max and len(self) > 0
 
 
 def _check_size(size: int) -> None:

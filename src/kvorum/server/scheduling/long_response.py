@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Callable, Iterator
 from typing import Any, Self
 
-from kvorum.mvcc.long_reads import Unread
+from kvorum.mvcc.response_body import ResponseBody
 
 
 class LongResponse:
@@ -16,50 +16,48 @@ class LongResponse:
     a member in a steady state may never run.
 
     Args:
-        parts: the encoded response.
-        keys: the number of keys in it.
+        body: the content. Its `parts` are complete unless the read was `streamed`.
         released: called once, by `release`.
-        delays_others: returns whether other reads or a compaction wait for its release.
-        unread: the rows before the last part that a streamed range has not kept.
+        is_memory_awaited: returns whether other reads wait for memory.
         dropped: called with the reason if the member gives up sending it.
     """
 
-    __slots__ = ("_released", "_size", "_unread", "delays_others", "dropped", "keys", "parts")
+    __slots__ = ("_body", "_is_memory_awaited", "_released", "_size", "dropped", "keys", "parts")
 
     def __init__(
         self,
-        parts: list[bytes],
-        keys: int,
+        body: ResponseBody,
         released: Callable[[], None],
-        delays_others: Callable[[], bool],
-        unread: Unread | None = None,
-        dropped: Callable[[str], None] = lambda _: None,
+        is_memory_awaited: Callable[[], bool],
+        dropped: Callable[[str], None],
     ) -> None:
-        self.parts = parts
-        self.keys = keys
-        self.delays_others = delays_others
+        self.parts = body.parts
+        self.keys = body.keys
         self.dropped = dropped
+        self._body: ResponseBody | None = body
         self._released: Callable[[], None] | None = released
-        self._unread = unread
-        self._size = sum(map(len, parts)) + (unread.size if unread else 0)
+        self._is_memory_awaited = is_memory_awaited
+        self._size = body.size
 
     def __len__(self) -> int:
         return self._size
 
     def __iter__(self) -> Iterator[bytes]:
-        parts, unread = self.parts, self._unread
-        yield from parts[:-1]
-        yield from unread or ()
-        yield from parts[-1:]
+        """See `ResponseBody.__iter__`."""
+        return iter(self._body or self.parts)
 
     def __bytes__(self) -> bytes:
         return b"".join(self)
+
+    def delays_others(self) -> bool:
+        """Return whether it has had to keep its bytes, and other reads wait for memory."""
+        return self._body is not None and self._body.is_whole and self._is_memory_awaited()
 
     def release(self) -> None:
         """Give up the content. Its size and its first part, the header, stay. Idempotent."""
         released, self._released = self._released, None
         if released is not None:
-            self.parts, self._unread = self.parts[:1], None
+            self.parts, self._body = self.parts[:1], None
             released()
 
     def __enter__(self) -> Self:

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+from types import SimpleNamespace
 
 import pytest
 
-from kvorum.errors import CorruptionError
 from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import DATA, frame
+from kvorum.mvcc.response_body import Chunks, ResponseBody, Rows
+from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling.long_response import LongResponse
+from tests.unit.mvcc.stores import open_client
 from tests.unit.rpc.peer import LATER, STREAM, H2Client, grpc_frame, messages_in
 from tests.waiting import async_wait_until
 
@@ -35,13 +38,14 @@ class Asked:
         self.client.h2.send_data(self.stream, message, end_stream=True)
         self.client.exchange()
 
-    async def answer(self, parts: list[bytes] = PARTS, unread=None) -> None:
-        future = self.client.server.methods.futures.pop()
-        future.set_result(
-            LongResponse(
-                parts, 1, self._freed, lambda: self.others_wait, unread, self.reasons.append
-            )
-        )
+    def resolve(self, parts: list[bytes], rows=None, store=None) -> None:
+        chunks = Chunks(parts, 1, rows or {}, 1)
+        body = ResponseBody(store or SimpleNamespace(reloads=0), b"", chunks)
+        response = LongResponse(body, self._freed, lambda: self.others_wait, self.reasons.append)
+        self.client.server.methods.futures.pop().set_result(response)
+
+    async def answer(self, parts: list[bytes] = PARTS) -> None:
+        self.resolve(parts)
         await asyncio.sleep(0)
         self.client.exchange()
 
@@ -60,15 +64,11 @@ async def test_reading_client_gets_whole_response() -> None:
 
 
 async def test_response_whose_rows_are_gone_is_reset() -> None:
-    class Replaced:
-        size = 2 * PART_BYTES
-
-        def __iter__(self):
-            yield bytes(PART_BYTES)
-            raise CorruptionError("bucket key", None, "the row is missing")
-
     asked = Asked(reads=True)
-    await asked.answer(unread=Replaced())
+    with open_client(7, 8) as empty:
+        asked.resolve([b"head", b""], {1: Rows(bytes(PUT_ROW_BYTES), 100, False)}, empty.store)
+        await async_wait_until(lambda: asked.reasons)
+    asked.client.exchange()
     response = asked.client.responses[asked.stream]
     assert (response.reset, response.ended) == (ErrorCode.REFUSED_STREAM, False)
     assert asked.reasons == ["the database was replaced or closed"]
@@ -137,8 +137,7 @@ async def test_client_that_waits_for_the_member_is_not_slow() -> None:
 
 async def test_response_of_a_call_that_was_just_cancelled_is_released() -> None:
     asked = Asked(reads=True)
-    response = LongResponse(PARTS, 1, asked._freed, lambda: False)
-    asked.client.server.methods.futures.pop().set_result(response)
+    asked.resolve(PARTS)
     asked.client.server.connection.lost()
     await asyncio.sleep(0)
     assert asked.held_bytes == 0
@@ -148,8 +147,7 @@ async def test_empty_parts_are_not_sent_as_data_frames() -> None:
     """Node.js and Envoy close a connection that has runs of them."""
     asked = Asked(reads=True)
     connection = asked.client.server.connection
-    response = LongResponse([b"head", *[b""] * 20, b"tail", b""], 0, asked._freed, lambda: False)
-    asked.client.server.methods.futures.pop().set_result(response)
+    asked.resolve([b"head", *[b""] * 20, b"tail", b""])
     await asyncio.sleep(0)
     assert frame(DATA, 0, asked.stream, b"") not in b"".join(connection.output)
     asked.client.exchange()

@@ -19,8 +19,9 @@ from kvorum.errors import (
     StatusError,
     StoppedError,
 )
-from kvorum.mvcc.long_reads import Chunks, Steps, Unread
+from kvorum.mvcc.long_reads import Steps
 from kvorum.mvcc.pins import Pins
+from kvorum.mvcc.response_body import Chunks, Rows
 from kvorum.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -39,6 +40,7 @@ from tests.unit.server.members import DEADLINE_S, running
 from tests.waiting import async_wait_until, in_time
 
 KEYS = 3000
+CLIENTS = 5
 ALL = {"key": b"\0", "range_end": b"\0"}
 
 
@@ -78,6 +80,7 @@ def budget(server: EtcdServer, bytes_max: int) -> LongReads:
     """Let the server's long reads have another budget."""
     reads = server.reads.long
     reads._bytes_max, reads._starting_bytes_max = bytes_max, bytes_max // 4
+    reads._unsent._bytes_max = bytes_max // 2
     return reads
 
 
@@ -324,13 +327,13 @@ def sized_read(reads: LongReads, name: int, growth: list[int], *, fails: bool = 
             pin.release()
         if fails:
             raise CompactedError
-        return Chunks([bytes(sum(growth))], 1, Unread(store, 1))
+        return Chunks([bytes(sum(growth))], 1, {0: Rows(b"", sum(growth), False)}, 1)
 
     return LongRead(reads, RangeRequest(limit=name), lambda _: (b"", steps()))
 
 
 def scheduler(bytes_max: int) -> LongReads:
-    store: Any = SimpleNamespace(reloads=0, work=0, pins=Pins())
+    store: Any = SimpleNamespace(reloads=0, work=0, compact_revision=2, pins=Pins())
     return LongReads(store, lambda *_: None, bytes_max)
 
 
@@ -342,7 +345,9 @@ async def until_idle(reads: LongReads) -> None:
 
 
 def set_reserve(monkeypatch: pytest.MonkeyPatch, size: int) -> None:
-    monkeypatch.setattr(long_reads, "RESERVE_BYTES", size)
+    """Set what small reads may take beyond the budget: half while they run, half once done."""
+    monkeypatch.setattr(long_reads, "ALLOWANCE_BYTES", max(1, size // 2 // CLIENTS))
+    monkeypatch.setattr(long_reads, "SMALL_BYTES_MAX", size // 2 // CLIENTS)
     monkeypatch.setattr(long_reads, "STARTING_BYTES_MAX", size // 2)
 
 
@@ -355,6 +360,25 @@ async def test_response_over_budget_leaves_reserve_to_small_reads(
     few = sized_read(reads, 1, [10]).start("other")
     await until_idle(reads)
     assert few.done()
+
+
+async def test_small_read_waits_only_for_responses_of_its_own_connection(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    set_reserve(monkeypatch, 100)
+    reads = scheduler(1000)
+    for name in range(200):
+        slow, fast = (sized_read(reads, name, [10]).start(client) for client in (name, "fast"))
+        await until_idle(reads)
+        fast.result().release()
+    large = sized_read(reads, 200, [10] * 3).start("fast")
+    own = [sized_read(reads, name, [10]).start(199) for name in (201, 202)]
+    small = sized_read(reads, 203, [1] * 10).start("fast")
+    await until_idle(reads)
+    assert [future.done() for future in (small, large, *own)] == [True, False, True, False]
+    assert slow.result().delays_others()
+    abandon(own[0])
+    await done(own[1])
 
 
 async def test_stalled_client_cannot_take_whole_budget(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -407,7 +431,7 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
             growth.append(-sizes.randint(0, sum(growth)))  # as a sort frees its keys
         read = sized_read(reads, name, growth, fails=sizes.random() < 0.1)
         read.check = deny if rng.random() < 0.1 else None
-        futures.append(read.start(rng.randrange(5)))
+        futures.append(read.start(rng.randrange(CLIENTS)))
 
     async def send_all() -> None:
         for future in [future for future in futures if future.done()]:
@@ -435,4 +459,5 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
         await send_all()
     await until_idle(reads)
     assert (len(reads), reads.held_bytes, len(reads._store.pins)) == (0, 0, 0)
-    assert not any((reads._joinable, reads._lane_bytes, reads._slots, *reads._lanes.values()))
+    assert not any((reads._joinable, reads._slots, *reads._lanes.values()))
+    assert not reads._unsent.bytes_by_payer

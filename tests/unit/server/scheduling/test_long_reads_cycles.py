@@ -9,6 +9,7 @@ from contextlib import aclosing, suppress
 import pytest
 
 from kvorum.errors import FutureRevisionError, StoppedError
+from kvorum.mvcc.range_stream import RangeChunks
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest, WatchRequest
 from kvorum.server.scheduling import time_budget
 from kvorum.server.scheduling.long_reads import await_response
@@ -73,6 +74,8 @@ async def test_ended_read_leaves_no_reference_cycle(tmp_path, call):
         try:
             await call(server)
             await time_budget.next_turn()
+            # Closing a generator breaks its cycle, which the collector then does not count.
+            assert not any(type(one) is RangeChunks for one in gc.get_objects(0))
             assert gc.collect() == 0
         finally:
             gc.enable()

@@ -12,7 +12,7 @@ from kvorum.errors import CompactedError, StatusError
 from kvorum.mvcc import long_reads, pins
 from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, PutRequest, RangeRequest
 from kvorum.server.scheduling import long_reads as scheduling
-from kvorum.server.scheduling import time_budget
+from kvorum.server.scheduling import time_budget, unsent
 from kvorum.server.scheduling.long_reads import LongRead
 from tests.rows import apply_range
 from tests.seeds import seeds
@@ -27,6 +27,7 @@ HELD_BYTES = 2000
 def small_steps(monkeypatch):
     monkeypatch.setattr(long_reads, "HELD_BYTES_MAX", HELD_BYTES)
     monkeypatch.setattr(long_reads, "STEP_BYTES", 500)
+    monkeypatch.setattr(unsent, "STEP_BYTES", 500)
 
 
 async def put(server, number, value):
@@ -68,7 +69,7 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
             response = await read.start("client", streamed=True)
             assert server.reads.long.held_bytes < len(expected) / 3
             received = []
-            for part in response:
+            for part in filter(None, response):
                 received.append(part)
                 number = rng.randrange(KEYS)
                 if rng.random() < 0.5:
@@ -84,15 +85,13 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
             assert not store.pins
 
 
-async def test_waiting_compaction_makes_a_slow_client_droppable(tmp_path: Path):
+async def test_waiting_compaction_does_not_make_a_slow_client_droppable(tmp_path: Path):
     async with running(tmp_path) as server:
         await fill(server)
         response = await read_all(server).start("client", streamed=True)
-        await compact(server)
-        assert not response.delays_others(), "it deletes no row of this revision"
         await put(server, 0, b"")
         await compact(server)
-        assert response.delays_others()
+        assert not response.delays_others()
 
 
 @pytest.mark.pure

@@ -1,0 +1,116 @@
+"""The encoded response of a long read, whose values can be dropped and read again.
+
+A row never changes, so its key stands for its bytes until a compaction deletes it. A body pins its
+revision only once it depends on rows. One that has all of its bytes delays no compaction, and has
+to keep them after one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from typing import NamedTuple
+
+from kvorum.errors import CompactedError, StoppedError
+from kvorum.mvcc.pins import Pin
+from kvorum.mvcc.requests import encoded_kvs
+from kvorum.mvcc.revision import PUT_ROW_BYTES
+from kvorum.mvcc.store import Store
+
+
+class Rows(NamedTuple):
+    """What one part of a response is encoded from."""
+
+    row_keys: bytes
+    """Concatenated."""
+    encoded_bytes: int
+    keys_only: bool
+
+
+class Chunks(NamedTuple):
+    """A response without its header, in parts, and the number of keys in it."""
+
+    parts: list[bytes]
+    keys: int
+    rows: Mapping[int, Rows] = {}
+    """The parts that can be read again, by index. Such a part is empty if it was not kept."""
+    revision: int = 0
+    """A pin of this revision keeps those rows."""
+
+    @property
+    def size(self) -> int:
+        """The encoded size, with the parts that were not kept."""
+        missing = (rows.encoded_bytes for at, rows in self.rows.items() if not self.parts[at])
+        return sum(map(len, self.parts)) + sum(missing)
+
+
+class ResponseBody:
+    """A finished read's response. Create it in the read's last step, and `close` it.
+
+    Attributes:
+        size: its encoded size.
+        held_bytes: the memory of its parts and row keys.
+        droppable_bytes: what `drop_values` would free of that.
+        is_whole: it has all of its parts.
+    """
+
+    def __init__(self, store: Store, head: bytes, chunks: Chunks) -> None:
+        self._store = store
+        self._reloads = store.reloads
+        self._revision = chunks.revision
+        self._rows = {at + 1: rows for at, rows in chunks.rows.items()}
+        self._pin: Pin | None = None
+        self.parts = [head, *chunks.parts]
+        self.keys = chunks.keys
+        self.size = len(head) + chunks.size
+        kept_bytes = sum(map(len, self.parts))
+        self.held_bytes = kept_bytes + sum(len(rows.row_keys) for rows in self._rows.values())
+        self.droppable_bytes = sum(len(self.parts[at]) for at in self._rows)
+        self.part_bytes_max = max((rows.encoded_bytes for rows in self._rows.values()), default=0)
+        self.is_whole = kept_bytes == self.size
+        # A compaction that has waited for the read would start now, so a later pin comes too late.
+        if not self.is_whole or (self._rows and self._revision < store.compact_revision):
+            self._pin = store.pins.add(self._revision)
+
+    def can_drop_values(self) -> bool:
+        """Return whether its rows are certain to exist."""
+        if self._pin is None or self._reloads != self._store.reloads:
+            return self._revision >= self._store.compact_revision
+        return not self._pin.is_revoked
+
+    def drop_values(self) -> None:
+        """Keep only the row keys."""
+        assert self.can_drop_values()
+        self._pin = self._pin or self._store.pins.add(self._revision)
+        for at in self._rows:
+            self.parts[at] = b""
+        self.held_bytes -= self.droppable_bytes
+        self.droppable_bytes, self.is_whole = 0, False
+
+    def close(self) -> None:
+        if self._pin is not None:
+            self._pin.release()
+
+    def __iter__(self) -> Iterator[bytes]:
+        """Yield the parts. An empty one announces a step of long work: the next has to be read.
+
+        Raises:
+            CompactedError: a compaction has revoked the pin.
+            CorruptionError: a row is missing, as it may be after a leader's snapshot.
+            StoppedError: the member has stopped.
+        """
+        for at, part in enumerate(self.parts):
+            if part:
+                yield part
+            elif at in self._rows:
+                yield b""
+                yield self._read(self._rows[at])
+
+    def _read(self, rows: Rows) -> bytes:
+        assert self._pin is not None
+        if self._store.backend.is_closed:
+            raise StoppedError
+        if self._pin.is_revoked:
+            raise CompactedError
+        joined = rows.row_keys
+        row_keys = [joined[at : at + PUT_ROW_BYTES] for at in range(0, len(joined), PUT_ROW_BYTES)]
+        return b"".join(encoded_kvs(self._store.values(row_keys), keys_only=rows.keys_only))
