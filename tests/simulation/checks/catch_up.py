@@ -51,21 +51,22 @@ def _draw_request(replay: Replay, rng: Random) -> rpc.WatchCreateRequest:
 
 def find_problem(replay: Replay, model: Model, rng: Random) -> str | None:
     """Return how the responses to some new watches differ from the model's, if they do."""
-    hub, sink = replay.hub, _Sink(replay, rng)
-    stream, watches = hub.new_stream(sink), []
-    for _ in range(WATCHES):
-        request = _draw_request(replay, rng)
-        watches.append(Watch(model, request))
+    hub, sink, watches = replay.hub, _Sink(replay, rng), {}
+    streams = [hub.new_stream(sink, client=rng.randrange(3)) for _ in range(rng.randint(1, 3))]
+    for watch_id in range(1, WATCHES + 1):
+        request, stream = _draw_request(replay, rng), rng.choice(streams)
+        request.watch_id = watch_id
+        watches[watch_id] = Watch(model, request)
         stream.handle(rpc.WatchRequest(create_request=request))
         for _ in range(rng.randrange(8)):
             rng.choices((replay.step, stream.writable, hub.progress_round), (8, 1, 1))[0]()
     while replay.revision < replay.newest:
         replay.step()
     for _ in range(ROUNDS_MAX):
-        if not (stream.unsynced or stream.stalled):
+        if not any(stream.unsynced or stream.stalled for stream in streams):
             break
         if not hub.sync_round():
-            stream.writable()
+            rng.choice(streams).writable()
     else:
         return f"never syncs its watchers, with {hub.limits}"
     for response, compacted in sink.responses:
@@ -73,7 +74,7 @@ def find_problem(replay: Replay, model: Model, rng: Random) -> str | None:
         if not (response.created or _accepts(watch, response, compacted)):
             due = watch.missing(response.header.revision)
             return describe(watch.request, "got", *watch.fragments, response, "and not", *due)
-    for watch in watches:
+    for watch in watches.values():
         if not watch.has_ended and (owed := watch.owed(replay.newest)):
             return describe(watch.request, "never got", *owed)
     return None

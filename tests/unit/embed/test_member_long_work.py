@@ -77,6 +77,18 @@ async def test_each_connection_owns_all_of_its_long_work(member, monkeypatch):
         seen.add(owner)
 
 
+async def test_watches_of_each_connection_have_their_own_share_of_catch_up(member):
+    connections = member.server.state.hub._connections
+    async with (
+        Client(member.client_urls) as first,
+        Client(member.client_urls) as second,
+        first.watch(b"a"),
+        second.watch(b"a"),
+    ):
+        await async_wait_until(lambda: len(connections) == 2)
+    await async_wait_until(lambda: not connections)
+
+
 async def test_cancelled_and_failed_reads_leave_no_pin_and_no_buffer(member, monkeypatch):
     monkeypatch.setattr(long_reads, "HELD_BYTES_MAX", 100_000)
     rng, reads, store = random.Random(SEED), member.server.reads.long, member.server.state.store

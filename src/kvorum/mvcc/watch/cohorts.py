@@ -118,7 +118,16 @@ class CohortQueue:
 class Sweep:
     """One elevator over the queue. It holds a cohort only while a window takes several rounds."""
 
-    __slots__ = ("_first", "_is_near", "_next", "_queue", "cohort", "compact_revision", "steps")
+    __slots__ = (
+        "_first",
+        "_is_near",
+        "_next",
+        "_queue",
+        "cohort",
+        "compact_revision",
+        "detour",
+        "steps",
+    )
 
     def __init__(self, queue: CohortQueue, *, is_near: bool) -> None:
         self._queue = queue
@@ -128,6 +137,7 @@ class Sweep:
         self.cohort: Cohort | None = None
         self.steps: Iterator[bool] = iter(())  # of the cohort's window
         self.compact_revision = 0  # when that window began
+        self.detour = 0  # the revision of a cohort that gets one window out of order
 
     def has_work(self) -> bool:
         return self.cohort is not None or bool(self._queue.revisions)
@@ -141,6 +151,9 @@ class Sweep:
     def take(self, newest: int) -> Cohort:
         """Take the next cohort from the queue, which must not be empty."""
         queue = self._queue
+        if self.detour:
+            cohort = self.cohort = queue.take(self.detour)
+            return cohort
         # The near sweep covers the cohorts that are at most twice as far behind as the nearest.
         lowest = 2 * queue.revisions[-1] - (newest + 1) if self._is_near else 0
         revision = queue.first_from(max(lowest, self._next))
@@ -155,7 +168,9 @@ class Sweep:
         cohort, self.cohort, self.steps = self.cohort, None, iter(())
         if cohort is None:
             return
-        if cohort.revision > newest:
+        if self.detour:
+            self.detour = 0
+        elif cohort.revision > newest:
             self._first = self._next = 0
         # Move on only if the cohort still has watchers. If all have stalled, they will resume from
         # where they were, and would then be just behind the sweep and wait for a whole new one.

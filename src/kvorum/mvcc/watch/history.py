@@ -32,6 +32,8 @@ if TYPE_CHECKING:
 
 PREV_KV_WORK: Final = 10
 """The cost of reading a `prev_kv`, in the unit of `WatchLimits.work_per_round_max`."""
+CROWDED_RATIO: Final = 4
+"""Trying a cohort's groups one by one pays off if a key matches this many times as many."""
 
 
 def frame_with_prev(history: History, event: Event) -> bytes:
@@ -101,6 +103,7 @@ class HistoryWindow:
     __slots__ = (
         "_cohort",
         "_history",
+        "_is_index_crowded",
         "_limits",
         "_parts",
         "_parts_group",
@@ -121,6 +124,7 @@ class HistoryWindow:
         self.is_large = False  # it has taken more than one round
         self.is_short = False  # it has read at most a quarter of what a round may
         self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
+        self._is_index_crowded = False
         self._size = 0  # the bytes of this round's events
         self._parts: dict[int, Part] = {}  # by first frame; of one group, to bound the memory
         self._parts_group: WatchGroup | None = None
@@ -151,6 +155,7 @@ class HistoryWindow:
                 if row >= ahead:
                     queue.absorb_until(cohort, main_of(row))
                     ahead = first_row(queue.first_from(cohort.revision))
+                    self._is_index_crowded = False
                 if is_full:
                     yield True
                     self.begin_round()
@@ -158,9 +163,12 @@ class HistoryWindow:
                     is_full = False
                 rows_left -= 1
                 bytes_left -= len(stored)
-                groups = index.matching(key_of(stored))
+                if self._is_index_crowded:
+                    groups = self._own_groups(key_of(stored))
+                else:
+                    groups = index.matching(key_of(stored))
                 if (
-                    (groups and self._collect(groups, row, stored))
+                    ((groups or self._is_index_crowded) and self._collect(groups, row, stored))
                     or rows_left <= 0
                     or bytes_left <= 0
                 ):
@@ -170,9 +178,17 @@ class HistoryWindow:
             and 4 * bytes_left >= 3 * limits.read_bytes_max
         )
 
+    def _own_groups(self, key: bytes) -> Sequence[WatchGroup]:
+        """Match a key without the index, whose cost depends on the watches of other clients."""
+        self.work += len(self._cohort.groups)
+        return [group for group in self._cohort.groups if group.contains(key)]
+
     def _collect(self, groups: Sequence[WatchGroup], row: bytes, stored: bytes) -> bool:
         """Add a row to the groups that want it. Returns whether the round has had enough."""
-        self.work += len(groups)
+        if len(groups) > CROWDED_RATIO * len(self._cohort.groups):
+            self._is_index_crowded = True
+        else:
+            self.work += len(groups)
         unwanted, main = NO_DELETE if is_tombstone(row) else NO_PUT, main_of(row)
         plain = with_prev = b""
         for group in groups:

@@ -7,7 +7,7 @@ Each watcher gets its events once and in order. It is only sent revisions from `
 which never decreases. While it is synced, `notify` sends it each revision. If it starts in the past
 or its stream's sink is full, it is unsynced: `notify` skips it, and sync rounds read history from
 `min_revision` until they reach the current revision. It becomes synced in that same call, and
-nothing can intervene on a single thread. `cohorts` decides whose history a round reads.
+nothing can intervene on a single thread. `lanes` and `cohorts` decide whose history a round reads.
 
 A full sink only marks the stream; each watcher becomes unsynced at the first event that it misses.
 Beyond what its sink holds, a slow client costs one number, `min_revision`, while its events stay in
@@ -17,7 +17,7 @@ Invariants
     I1  a watcher in group.synced has been sent all events up to the hub's current revision,
         or has a `min_revision` above it
     I2  a watcher is in stream.unsynced exactly if it is in a cohort, which is queued or held by a
-        sweep
+        sweep, in its connection's lane
 
 Source: docs/facts/client.md, "Watches".
 """
@@ -28,11 +28,13 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import TYPE_CHECKING, Final, final
 
+from kvorum.clock import monotonic_s
 from kvorum.mvcc.watch import response
-from kvorum.mvcc.watch.cohorts import Cohort, CohortQueue, Sweep
+from kvorum.mvcc.watch.cohorts import Cohort, Sweep
 from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev, new_response
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
+from kvorum.mvcc.watch.lanes import LANE_ROUNDS, Connection, Lane, next_lane
 from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
 
 if TYPE_CHECKING:
@@ -42,8 +44,6 @@ if TYPE_CHECKING:
     from kvorum.mvcc.watch.index import WatchGroup
     from kvorum.mvcc.watch.interfaces import History, StreamSink
 
-ROUNDS_PER_NEAR_ROUND: Final = 4
-"""One round in this many is for nearly synced watchers, which adds at most half to a pass."""
 WATCHER_WORK: Final = 10
 """The cost of a response to a watcher, or of moving it; see `WatchLimits.work_per_round_max`."""
 
@@ -80,6 +80,7 @@ class WatchHub:
         limits: WatchLimits | None = None,
         wake: Callable[[], None] = _ignore,
         refuses_negative_start: bool = True,
+        clock: Callable[[], float] | None = None,
     ) -> None:
         """Create a hub without streams.
 
@@ -90,6 +91,7 @@ class WatchHub:
             wake: called, possibly repeatedly, when `sync_round` has work. Must not reenter.
             refuses_negative_start: reject a negative start revision, as etcd does since 3.5.24.
                 Otherwise the watcher is created, and then cancelled as compacted.
+            clock: times the sync rounds, in seconds. None for the monotonic clock.
         """
         self.limits = limits or WatchLimits()
         self.refuses_negative_start = refuses_negative_start
@@ -97,6 +99,7 @@ class WatchHub:
         self._history = history
         self._header = header
         self._wake = wake
+        self._clock: Callable[[], float] = clock or monotonic_s
         self._streams: dict[WatchStream, None] = {}
         self._notified_revision = history.revision
         self._progress_requests: dict[WatchStream, None] = {}  # pending progress requests
@@ -105,17 +108,27 @@ class WatchHub:
         self._progress_revision = history.revision  # at the last progress round
         self._quiet_since = history.revision  # at the round before that
         self._events_total = 0
-        self._queue = CohortQueue()
-        self._sweep = Sweep(self._queue, is_near=False)
-        self._near_sweep = Sweep(self._queue, is_near=True)
-        self._rounds = 0
+        self._lanes = [Lane(rounds_max) for rounds_max in LANE_ROUNDS]
+        self._connections: dict[object, Connection] = {}
         self._has_spare_round = False  # the last step has synced a cohort, with few rows
 
     # Called by the owner.
 
-    def new_stream(self, sink: StreamSink, authorize: WatchAuthorizer = permit) -> WatchStream:
-        """Create a stream. `authorize` returns the denial of a watch, or None to permit it."""
-        stream = WatchStream(self, sink, authorize)
+    def new_stream(
+        self, sink: StreamSink, authorize: WatchAuthorizer = permit, client: object = None
+    ) -> WatchStream:
+        """Create a stream.
+
+        Args:
+            sink: gets its responses.
+            authorize: returns the denial of a watch, or None to permit it.
+            client: identifies its connection, whose streams have one share of the catch-up.
+        """
+        connection = self._connections.get(client)
+        if connection is None:
+            connection = self._connections[client] = Connection(client, self._lanes[0])
+        connection.streams += 1
+        stream = WatchStream(self, sink, authorize, connection)
         self._streams[stream] = None
         return stream
 
@@ -162,26 +175,21 @@ class WatchHub:
 
         Call it after each `wake`, and again while it returns True.
         """
-        self._rounds += 1
-        sweep, near = self._sweep, self._near_sweep
-        if near.has_work() and (
-            self._rounds % ROUNDS_PER_NEAR_ROUND == 2
-            or not sweep.has_work()
-            or sweep.would_skip(near.cohort)
-        ):
-            self._step(near)
+        lane = next_lane(self._lanes)
+        if lane is not None:
+            sweep, started_s = lane.next_sweep(), self._clock()
+            self._step(lane, sweep)
             # New watchers just behind the current revision are always the nearest, so a steady flow
-            # of them could take every round of this sweep. They need hardly any rows, though, and
+            # of them could take every round of the near sweep. They need hardly any rows, and
             # no new one can arrive during a round. So the rest of the round goes to the cohorts
             # further back. Each such step at least doubles the distance, so there are few.
-            while self._has_spare_round and near.has_work():
-                self._step(near)
-        elif sweep.has_work():
-            self._step(sweep)
+            while sweep is lane.near and self._has_spare_round and sweep.has_work():
+                self._step(lane, sweep)
+            lane.charge(self._clock() - started_s)
         for stream in tuple(self._progress_requests):
             self._send_requested_progress(stream)
         self._send_due_progress()
-        return bool(self._progress_due) or sweep.has_work() or near.has_work()
+        return bool(self._progress_due) or any(one.has_work() for one in self._lanes)
 
     def progress_round(self) -> None:
         """Schedule progress notifications for watchers without an event since the last round.
@@ -197,8 +205,9 @@ class WatchHub:
         """Switch to a store that a leader's snapshot has replaced."""
         self._history = history
         newest = history.revision
-        self._sweep.release(newest)
-        self._near_sweep.release(newest)
+        for lane in self._lanes:
+            lane.sweep.release(newest)
+            lane.near.release(newest)
         for stream in self._streams:
             for watcher in stream.watchers.values():
                 if watcher.home is watcher.group.synced:
@@ -261,6 +270,9 @@ class WatchHub:
     def forget(self, stream: WatchStream) -> None:
         self._streams.pop(stream, None)
         self._progress_requests.pop(stream, None)
+        stream.connection.streams -= 1
+        if not stream.connection.streams:
+            del self._connections[stream.connection.key]
 
     def resume(self, stream: WatchStream) -> None:
         """Resume syncing the watchers of a stream whose sink is writable again."""
@@ -332,28 +344,28 @@ class WatchHub:
 
     def _fall_behind(self, watcher: Watcher, next_revision: int) -> None:
         stream = watcher.stream
-        self._queue.discard(watcher)
+        stream.connection.dequeue(watcher)
         watcher.min_revision = next_revision
         if stream.is_blocked:
             watcher.move(stream.stalled)
         else:
             watcher.move(stream.unsynced)
-            self._queue.add(watcher)
+            stream.connection.enqueue(watcher)
             self._wake()
 
-    def _step(self, sweep: Sweep) -> None:
+    def _step(self, lane: Lane, sweep: Sweep) -> None:
         """Begin a sweep's next window, or continue one that takes several rounds."""
         self._has_spare_round = False
         cohort, compact_revision = sweep.cohort, self._history.compact_revision
         if cohort is None:
             cohort = sweep.take(self._history.revision)
-            sweep.steps, sweep.compact_revision = self._sync_window(cohort), compact_revision
+            sweep.steps, sweep.compact_revision = self._sync_window(lane, cohort), compact_revision
         # A compaction since then may have deleted rows that the window has yet to read.
         is_overtaken = compact_revision >= max(cohort.revision, sweep.compact_revision + 1)
         if is_overtaken or not cohort.groups or not next(sweep.steps, False):
             sweep.release(self._history.revision)
 
-    def _sync_window(self, cohort: Cohort) -> Iterator[bool]:
+    def _sync_window(self, lane: Lane, cohort: Cohort) -> Iterator[bool]:
         """Advance a cohort by one window. Yields between rounds.
 
         A watcher becomes synced only in the round that has read the current revision: the next
@@ -364,40 +376,59 @@ class WatchHub:
             self._drop_compacted(cohort)
             return
         window = HistoryWindow(self._history, cohort, self.limits)
-        yield from window.read(self.index, self._queue)
+        yield from window.read(self.index, lane.queue)
         is_last = window.last_revision == self._history.revision and not window.is_large
         groups = list(cohort.groups) if is_last else list(window.events)
+        work_of: dict[Connection, int] = {}
         for watcher in cohort.watchers_of(groups):
+            connection = watcher.stream.connection
+            work = work_of.get(connection, 0)
+            if (
+                work > lane.rounds_max * self.limits.work_per_round_max
+                and len(lane.connections) > 1
+            ):
+                connection.move_to(self._lanes[self._lanes.index(lane) + 1])
+                continue
             while watcher.cohort is cohort and window.has_events(watcher):
-                self._send_part(window, watcher)
+                work += self._send_part(window, watcher)
                 if window.is_round_over() and not is_last:
                     yield True
                     window.begin_round()
             if is_last and watcher.cohort is cohort:
-                self._queue.discard(watcher)
-                watcher.min_revision = window.last_revision + 1
-                watcher.move(watcher.group.synced)
+                self._become_synced(watcher, window.last_revision + 1)
+                work += WATCHER_WORK
                 window.work += WATCHER_WORK
                 if window.is_round_over() and cohort.groups:
                     return
+            work_of[connection] = work
         cohort.revision = window.last_revision + 1
         self._has_spare_round = is_last and window.is_short and not window.is_round_over()
 
-    def _send_part(self, window: HistoryWindow, watcher: Watcher) -> None:
-        """Send a watcher its next response, or continue to build that."""
+    def _become_synced(self, watcher: Watcher, next_revision: int) -> None:
+        connection = watcher.stream.connection
+        connection.dequeue(watcher)
+        watcher.min_revision = next_revision
+        watcher.move(watcher.group.synced)
+        if not connection.unsynced:
+            connection.move_to(self._lanes[0])
+
+    def _send_part(self, window: HistoryWindow, watcher: Watcher) -> int:
+        """Send a watcher its next response, or continue to build that. Returns the work."""
         stream = watcher.stream
         if stream.is_blocked:
             # All stall together. Otherwise each would run ahead to its next event, and they would
             # resume from as many positions after every pause.
             for other in tuple(stream.unsynced):
                 self._fall_behind(other, other.next_revision())
-            return
+            return 0
+        work_before = window.work
         part = window.next_part(watcher)
         if part.is_complete:
             watcher.min_revision, watcher.is_quiet = part.last_revision + 1, False
             stream.send_events(part.response, self.header(), watcher.id_part)
             self._events_total += part.response.events_count
             window.work += WATCHER_WORK + (part.response.size_bytes >> 10)
+        return window.work - work_before
 
     def _drop_compacted(self, cohort: Cohort) -> None:
         """Dissolve a round's worth of a cohort that a compaction has overtaken."""
@@ -420,7 +451,7 @@ class WatchHub:
         )
 
     def _retire(self, watcher: Watcher) -> None:
-        self._queue.discard(watcher)
+        watcher.stream.connection.dequeue(watcher)
         watcher.move(None)
         watcher.stream.future.pop(watcher, None)
         self._progress_watchers.pop(watcher, None)

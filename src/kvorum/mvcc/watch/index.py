@@ -47,6 +47,11 @@ class WatchGroup:
         self.synced: dict[Watcher, None] = {}
         self.last_revision = 0  # of the last event sent to the synced watchers
 
+    def contains(self, key: bytes) -> bool:
+        if self.end == ONE_KEY:
+            return key == self.key
+        return self.key <= key and (key < self.end or self.end == TO_LAST_KEY)
+
     def wants(self, event: Event) -> bool:
         """Return whether the event passes the filters. Its key is not checked."""
         return not self.flags & (NO_DELETE if event.is_delete else NO_PUT)

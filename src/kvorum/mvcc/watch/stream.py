@@ -37,6 +37,7 @@ if TYPE_CHECKING:
     from kvorum.mvcc.watch.hub import WatchHub
     from kvorum.mvcc.watch.index import WatchGroup
     from kvorum.mvcc.watch.interfaces import StreamSink
+    from kvorum.mvcc.watch.lanes import Connection
     from kvorum.proto.rpc_pb2 import WatchRequest
 
 DUPLICATE_ID_REASON = "mvcc: duplicate watch ID provided on the WatchStream"
@@ -103,6 +104,7 @@ class WatchStream:
         "_hub",
         "_next_id",
         "_send_parts",
+        "connection",
         "future",
         "is_blocked",
         "is_closed",
@@ -113,9 +115,10 @@ class WatchStream:
     )
 
     def __init__(
-        self, hub: WatchHub, sink: StreamSink, authorize: WatchAuthorizer = permit
+        self, hub: WatchHub, sink: StreamSink, authorize: WatchAuthorizer, connection: Connection
     ) -> None:
         self._hub = hub
+        self.connection = connection
         self._authorize = authorize
         self.send: Callable[[bytes], bool] = sink.send
         self._send_parts: Callable[[Sequence[bytes | memoryview]], bool] = sink.send_parts
@@ -149,6 +152,8 @@ class WatchStream:
 
     def close(self) -> None:
         """Drop all watchers without notifying the client. Later calls do nothing."""
+        if self.is_closed:
+            return
         self.is_closed = True
         for watcher in self.watchers.values():
             self._hub.drop(watcher)

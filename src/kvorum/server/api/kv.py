@@ -29,7 +29,7 @@ from kvorum.server.apply.quota import PUT_OVERHEAD_BYTES, put_cost, txn_cost
 from kvorum.server.interfaces.clients import ReadResponse, Response, WatchHandle, WatchSink
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 from kvorum.server.replication.proposals import canonical
-from kvorum.server.scheduling.time_budget import next_turn
+from kvorum.server.scheduling.time_budget import current_client, next_turn
 from kvorum.server.workers.pool import wait_committed
 from kvorum.storage.buckets import CONSISTENT_INDEX, META, encode_u64
 
@@ -192,4 +192,4 @@ class KvApi:
         return result
 
     def new_watch_stream(self, sink: WatchSink) -> WatchHandle:
-        return self._state.hub.new_stream(sink, self._access.watch_refusal)
+        return self._state.hub.new_stream(sink, self._access.watch_refusal, current_client.get())

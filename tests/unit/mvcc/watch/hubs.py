@@ -46,8 +46,14 @@ class Member:
     def __init__(self, backend: Backend, limits: WatchLimits | None, **options: Any) -> None:
         self.store = Store(backend, NoLeases())
         self.wakes = 0
+        self.now_s = 0.0
         self.hub = WatchHub(
-            self.store, header=header_of, limits=limits, wake=self._count_wake, **options
+            self.store,
+            header=header_of,
+            limits=limits,
+            wake=self._count_wake,
+            clock=lambda: self.now_s,
+            **options,
         )
         self.store.on_events = self.hub.notify
 
@@ -83,8 +89,9 @@ class Member:
                 return count
         raise AssertionError("the hub does not come to rest")
 
-    def client(self, capacity: int | None = None) -> Client:
-        return Client(self.hub, capacity)
+    def client(self, capacity: int | None = None, connection: object = None) -> Client:
+        """Open a stream, by default on a connection of its own."""
+        return Client(self.hub, capacity, connection or object())
 
 
 @contextmanager
@@ -99,12 +106,12 @@ def member(limits: WatchLimits | None = None, **options: Any) -> Iterator[Member
 class Client:
     """A stream and its sink, which is full after `capacity` responses; None: never."""
 
-    def __init__(self, hub: WatchHub, capacity: int | None) -> None:
+    def __init__(self, hub: WatchHub, capacity: int | None, connection: object) -> None:
         self.responses: list[WatchResponse] = []
         self.messages: list[bytes] = []
         self.part_sizes: list[int] = []
         self.capacity = capacity
-        self.stream = hub.new_stream(self)
+        self.stream = hub.new_stream(self, client=connection)
 
     def send(self, message: bytes) -> bool:
         self.messages.append(message)

@@ -3,13 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from dataclasses import replace
 from random import Random
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.ranges import prefix_range
+from kvorum.proto.rpc_pb2 import WatchRequest
 from tests.seeds import SEED
 from tests.unit.mvcc.watch.hubs import Client, Member, member
 
@@ -182,4 +185,50 @@ def test_catch_up_neither_waits_nor_reads_for_paused_clients(run: Run) -> None:
         client.drain()
     run.until(run.is_synced, 3 * PASS_ROUNDS)
     assert run.passes() < 2
+    run.check_events()
+
+
+@pytest.mark.parametrize("kind", ["one stream", "many streams", "overlapping ranges"])
+def test_catch_up_gives_a_connection_with_many_watchers_one_share(run: Run, kind: str) -> None:
+    def send_slowly(_: object) -> bool:
+        run.m.now_s += 0.001
+        return True
+
+    run.m.hub.limits = replace(LIMITS, work_per_round_max=1_000)
+    sink = SimpleNamespace(send=send_slowly, send_parts=send_slowly)
+    streams = [run.m.hub.new_stream(sink, client="greedy") for _ in range(500)]
+    for number, stream in enumerate(streams):
+        end = b"z%d" % number if kind == "overlapping ranges" else b"z"
+        create = {"key": b"0", "range_end": end, "start_revision": 2}
+        (streams[0] if kind == "one stream" else stream).handle(WatchRequest(create_request=create))
+    modest = run.watch(2, run.any_key())
+    run.until(has_caught_up(modest), 3 * PASS_ROUNDS // 2)
+    assert streams[0].unsynced
+    run.check_events()
+
+
+def test_catch_up_of_a_connection_does_not_wait_for_the_sweeps_of_another(run: Run) -> None:
+    """The other keeps both sweeps busy, while this one's buffer is full after each response."""
+    other, paused = run.m.client(), run.watch(2, run.any_key()[:3])
+    paused.capacity = 1
+
+    def arrive_and_read() -> None:
+        run.watch(run.anywhere(), b"quiet", other)
+        if paused.stream.stalled and run.random.random() < 0.5:
+            paused.drain(1)
+
+    stream = paused.stream
+    run.until(lambda: not (stream.unsynced or stream.stalled), 12 * PASS_ROUNDS, arrive_and_read)
+    run.check_events()
+
+
+def test_catch_up_of_connections_with_many_watchers_still_shares_reads(run: Run) -> None:
+    run.m.hub._lanes[0].rounds_max = 0.002  # two responses
+    for _ in range(40):
+        client, name, start = run.m.client(), run.any_key()[:3], run.anywhere()
+        for _ in range(4):
+            run.watch(start, name, client)
+    run.watch(2, run.any_key())
+    run.until(run.is_synced, 10 * PASS_ROUNDS)
+    assert run.passes() < 3 * 2, "a sweep in the first lane, two in the second; unshared, 20"
     run.check_events()

@@ -9,8 +9,9 @@ from unittest.mock import Mock
 import pytest
 
 from kvorum.mvcc.watch import history
-from kvorum.mvcc.watch.hub import ROUNDS_PER_NEAR_ROUND, WATCHER_WORK
+from kvorum.mvcc.watch.hub import WATCHER_WORK
 from kvorum.mvcc.watch.interfaces import WatchLimits
+from kvorum.mvcc.watch.lanes import ROUNDS_PER_NEAR_ROUND
 from kvorum.mvcc.write import LARGE_CHANGES
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.storage.buckets import KEY

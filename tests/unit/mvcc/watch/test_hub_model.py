@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchResponse
-from tests.unit.mvcc.watch.hubs import Client, Member, member
+from tests.unit.mvcc.watch.hubs import Member, member
 
 NOPUT, NODELETE = WatchCreateRequest.NOPUT, WatchCreateRequest.NODELETE
 CLIENTS = 3
@@ -102,7 +102,7 @@ class Run:
         self.m = m
         self.history: list[Change] = []
         self.alive: dict[bytes, bytes] = {}
-        self.clients = [Client(m.hub, None) for _ in range(CLIENTS)]
+        self.clients = [m.client() for _ in range(CLIENTS)]
         self.watches: list[dict[int, Watch]] = [{} for _ in range(CLIENTS)]
         self.read = [0] * CLIENTS
         self.last_header = [0] * CLIENTS
