@@ -104,7 +104,9 @@ def live_rows(database: DatabaseFile, revision: int) -> Iterator[bytes]:
             alive = f"SELECT row FROM newest WHERE length(row) = {PUT_ROW_BYTES} ORDER BY row"
             yield from (row for (row,) in index.execute(alive))
     except sqlite3.Error as error:
-        raise OSError(f"the temporary index of keys: {error}; set TMPDIR") from None
+        raise OSError(
+            f"the temporary index of keys: {error}; set TMPDIR, or --work-dir if there is one"
+        ) from None
 
 
 def compact_revision(database: DatabaseFile) -> int:

@@ -7,9 +7,10 @@ therefore remove what a killed one left behind.
 from __future__ import annotations
 
 import shutil
+import sqlite3
 import tempfile
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import closing, contextmanager, nullcontext, suppress
 from pathlib import Path
 from typing import Final
 
@@ -22,7 +23,11 @@ _LOCK: Final = "lock"
 
 @contextmanager
 def work_directory(parent: str | Path = "") -> Iterator[Path]:
-    """Create a directory under `parent` or $TMPDIR, and remove it on exit. Raises ConfigError."""
+    """Create a directory under `parent` or $TMPDIR, and remove it on exit. Raises ConfigError.
+
+    Meanwhile, a directory under `parent` takes all other temporary files of the process too.
+    """
+    redirect = _redirect_temporary_files if parent else nullcontext
     parent = Path(parent or tempfile.gettempdir())
     try:
         _remove_stale(parent)
@@ -31,10 +36,29 @@ def work_directory(parent: str | Path = "") -> Iterator[Path]:
     except OSError as error:
         raise ConfigError(f"--work-dir {parent}: {(error.strerror or '').lower()}") from None
     try:
-        yield directory
+        with redirect(directory):
+            yield directory
     finally:
         shutil.rmtree(directory, ignore_errors=True)
         lock.release()
+
+
+@contextmanager
+def _redirect_temporary_files(directory: Path) -> Iterator[None]:
+    previous, tempfile.tempdir = tempfile.tempdir, str(directory)
+    _set_sqlite_directory(str(directory))
+    try:
+        yield
+    finally:
+        tempfile.tempdir = previous
+        _set_sqlite_directory("")
+
+
+def _set_sqlite_directory(path: str) -> None:
+    """Set it for the whole process. SQLite reads $TMPDIR only once, and takes only UTF-8."""
+    quoted = path.replace("'", "''")
+    with suppress(UnicodeError), closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute(f"PRAGMA temp_store_directory = '{quoted}'")
 
 
 def _remove_stale(parent: Path) -> None:
