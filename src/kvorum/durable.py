@@ -1,7 +1,8 @@
-"""Crash-safe file operations: directory fsync and atomic replace."""
+"""File operations: directory fsync, atomic replace, and the deletion of obsolete files."""
 
 from __future__ import annotations
 
+import errno
 import os
 import sys
 import tempfile
@@ -68,3 +69,27 @@ def replace_file(path: Path, content: bytes, *, mode: int = 0o644) -> None:
         os.unlink(beside)
         raise
     fsync_directory(path.parent)
+
+
+def discard(path: Path) -> bool:
+    """Delete a file that nothing needs, or else log a warning. Return whether it is gone."""
+    try:
+        path.unlink(missing_ok=True)
+    except OSError as error:
+        import logging  # noqa: PLC0415 - a short command need not import it
+
+        logging.getLogger(__name__).warning("failed to delete an obsolete file: %s", error)
+        return False
+    return True
+
+
+def suggest_remedy(error: BaseException) -> str:
+    """Return what an operator should do about a failed write."""
+    number = error.errno if isinstance(error, OSError) else None
+    if isinstance(error, MemoryError) or number == errno.ENOMEM:
+        return "raise the memory limit"
+    if number in {errno.EMFILE, errno.ENFILE}:
+        return "raise the limit on open files"
+    if number in {errno.EACCES, errno.EPERM}:
+        return "correct the owner and mode of the files"
+    return "free disk space or repair the disk"

@@ -579,3 +579,10 @@ _BY_STATUS: dict[tuple[Code, str], type[WireError]] = {
     if isinstance(cls, type) and issubclass(cls, WireError) and cls.text
 }
 _BY_TEXT = {cls.text: cls for cls in reversed(_BY_STATUS.values())}  # the first definition wins
+
+
+def describe_error(error: BaseException) -> str:
+    """Return an exception's text, which unlike its `str()` is never empty."""
+    if isinstance(error, MemoryError):
+        return str(error) or "out of memory"
+    return str(error) or type(error).__name__

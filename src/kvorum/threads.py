@@ -1,7 +1,7 @@
-"""Daemon threads for blocking calls that wait for the network, such as DNS lookups.
+"""Starts threads, in ways that allow for a thread limit such as `pids.max`.
 
-Such a call cannot be cancelled. In a thread pool it would hold up the calls behind it, and the exit
-of the process.
+A blocking call that waits for the network, such as a DNS lookup, cannot be cancelled. In a thread
+pool it would hold up the calls behind it, and the exit of the process. So it gets a daemon thread.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable, Hashable
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
 from threading import Thread
 from typing import Any, Final, TypeVar
@@ -17,6 +17,7 @@ from typing import Any, Final, TypeVar
 T = TypeVar("T")
 
 THREADS_MAX: Final = 1024
+NO_THREAD: Final = "cannot start a thread; raise the limit on tasks (pids.max, ulimit -u) or memory"
 
 _running: dict[Hashable, Future[Any]] = {}
 if hasattr(os, "register_at_fork"):
@@ -50,9 +51,32 @@ def start_call(function: Callable[..., T], *arguments: Hashable) -> Future[T]:
         else:
             future.set_result(result)
 
-    if not sys.is_finalizing():  # then a thread would never run
-        with suppress(RuntimeError):  # no thread can be started
-            Thread(target=call, name="kvorum-network", daemon=True).start()
-            return future
-    call()
+    start_or_call(call, "kvorum-network")
     return future
+
+
+def start_or_call(work: Callable[[], None], name: str) -> Thread | None:
+    """Start `work` on a daemon thread and return that. If none can be started, do the work now."""
+    if not sys.is_finalizing():  # then a thread would never run
+        thread = Thread(target=work, name=name, daemon=True)
+        with suppress(RuntimeError):
+            thread.start()
+            return thread
+    work()
+    return None
+
+
+def start_serial_executor(name: str) -> ThreadPoolExecutor:
+    """Return an executor whose only thread is running, so that `submit` cannot fail.
+
+    A pool that fails to start a thread in `submit` raises, and may still run the job later.
+
+    Raises:
+        OSError: No thread can be started.
+    """
+    executor = ThreadPoolExecutor(1, name)
+    try:
+        executor.submit(lambda: None)
+    except RuntimeError:
+        raise OSError(NO_THREAD) from None
+    return executor

@@ -8,7 +8,6 @@ Source: docs/facts/disk.md, "Defragmentation".
 
 from __future__ import annotations
 
-import contextlib
 import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
@@ -16,7 +15,7 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.datadir.stopped import StoppedMember
-from kvorum.durable import fsync_directory
+from kvorum.durable import discard, fsync_directory
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
@@ -101,8 +100,7 @@ def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> 
             copy_database(source, copy, takes_place=True)
     except OSError as error:
         log.error("failed to defragment", path=str(backend.path), error=error)
-        with contextlib.suppress(FileNotFoundError):
-            copy.unlink()
+        discard(copy)
         return
     backend.replace(copy)
     log.info(

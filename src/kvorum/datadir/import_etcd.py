@@ -39,7 +39,7 @@ from kvorum.datadir.stored_state import (
     missing_wal_error,
     newest_snapshot,
 )
-from kvorum.durable import fsync_directory
+from kvorum.durable import discard, fsync_directory
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.logs.logger import Logger
 from kvorum.proto.etcdserver_pb2 import Metadata
@@ -141,7 +141,7 @@ def import_from_etcd(
 def remove_temp_files(snap_dir: Path) -> None:
     """Delete temporary files left by a killed process. The caller holds the database lock."""
     for path in snap_dir.glob(f"{TEMP_PREFIX}*"):
-        path.unlink(missing_ok=True)
+        discard(path)
 
 
 def _has_only_received_snapshot(options: ImportOptions) -> bool:

@@ -22,16 +22,17 @@ def newest_snapshot(wal_dir: Path, files: SnapshotFiles) -> Snapshot | None:
     """Return the latest Raft snapshot that the WAL records.
 
     The WAL is read from the newest snapshot file's index. Only if that snapshot has no record (a
-    crash between the two writes) is it read from further back.
+    crash between the two writes) is it read from further back, where a segment may be unreadable.
 
     Raises:
         CorruptionError: The WAL is corrupt.
     """
-    for index in (files.newest_index(), files.oldest_index()):
-        if index is not None:
-            snapshot = files.load_newest(valid_snapshot_entries(wal_dir, from_index=index))
-            if snapshot is not None:
-                return snapshot
+    indexes = files.indexes()
+    del indexes[2:-1]  # each attempt reads the WAL, and the oldest covers these
+    for index in indexes:
+        snapshot = files.load_newest(valid_snapshot_entries(wal_dir, from_index=index))
+        if snapshot is not None:
+            return snapshot
     return None
 
 

@@ -18,6 +18,7 @@ from pathlib import Path
 from sortedcontainers import SortedList
 
 from kvorum.clock import monotonic_s
+from kvorum.durable import discard
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.keyvalue import parse
@@ -83,7 +84,7 @@ def open_index(backend: Backend, rules: Rules, path: Path, log: Logger) -> Store
     try:
         return _read_behind(backend, rules, path)
     except UnfitIndexError as error:
-        path.unlink(missing_ok=True)
+        discard(path)
         rows = backend.count(KEY)
         if rows:
             log.info("building the key index from all revisions", reason=str(error), rows=rows)

@@ -12,10 +12,10 @@ import tempfile
 from asyncio import get_running_loop
 from collections import deque
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final
 
 from kvorum.durable import start_writeback
+from kvorum.threads import start_serial_executor
 
 UNWRITTEN_BYTES_MAX: Final = 4 * 1024 * 1024
 WRITEBACK_BYTES: Final = 16 * 1024 * 1024
@@ -30,10 +30,10 @@ class IncomingFile:
     """
 
     def __init__(self, directory: str, prefix: str, on_written: Callable[[], object]) -> None:
-        self._fd, self.path = tempfile.mkstemp(dir=directory, prefix=prefix)
         self._on_written = on_written
         # Only this thread uses the file, so it is never closed during a write.
-        self._thread = ThreadPoolExecutor(1, "snapshot")
+        self._thread = start_serial_executor("snapshot")
+        self._fd, self.path = tempfile.mkstemp(dir=directory, prefix=prefix)
         self.size_bytes = 0
         self._written_bytes = 0
         self._waiting: deque[bytes] = deque()

@@ -8,6 +8,8 @@ from __future__ import annotations
 import shutil
 from pathlib import Path
 
+from kvorum.durable import suggest_remedy
+from kvorum.errors import describe_error
 from kvorum.golang.text import format_size
 from kvorum.storage.batch import Rows
 from kvorum.storage.committer import CommitFailedError
@@ -26,9 +28,9 @@ class Refusal(list[Rows]):
 
     def error(self) -> CommitFailedError:
         error = CommitFailedError(
-            f"{self._path}: a batch could not be written ({self._cause}; {self._free_space});"
-            " free disk space or repair the disk, then restart the member: it replays what is"
-            " missing from the WAL"
+            f"{self._path}: a batch could not be written ({describe_error(self._cause)};"
+            f" {self._free_space}); {suggest_remedy(self._cause)}, then restart the member: it"
+            " replays what is missing from the WAL"
         )
         error.__cause__ = self._cause
         return error

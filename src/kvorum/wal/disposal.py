@@ -12,10 +12,10 @@ import signal
 import time
 from contextlib import suppress
 from pathlib import Path
-from threading import Thread
 from typing import Final
 
 from kvorum.durable import fsync_directory
+from kvorum.threads import start_or_call
 
 STEP_BYTES: Final = 4 << 20
 PAUSE_S: Final = 0.01
@@ -28,7 +28,7 @@ def dispose(path: Path) -> None:
         try:
             path.unlink()
         finally:
-            Thread(target=_shrink, args=(fd, path.parent), name="wal purge", daemon=True).start()
+            start_or_call(lambda: _shrink(fd, path.parent), "wal purge")
     else:
         path.unlink()
 

@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import os
+from itertools import count
 from pathlib import Path
 from threading import Thread
 
+from kvorum.durable import discard
+from kvorum.threads import start_or_call
 from kvorum.wal.segments import open_locked, reserve
 
 
@@ -25,8 +28,7 @@ class SegmentPipeline:
     def start(self) -> None:
         """Start preallocating a file."""
         assert self._thread is None
-        self._thread = Thread(target=self._prepare_quietly, name="wal prepare", daemon=True)
-        self._thread.start()
+        self._thread = start_or_call(self._prepare_quietly, "wal prepare")
 
     def take(self) -> tuple[int, Path]:
         """Return the preallocated file, locked and zeroed. The caller owns the descriptor.
@@ -48,7 +50,7 @@ class SegmentPipeline:
         if self._ready is not None:
             fd, path = self._ready
             self._ready = None
-            path.unlink(missing_ok=True)
+            discard(path)
             os.close(fd)
 
     def _join(self) -> None:
@@ -63,13 +65,15 @@ class SegmentPipeline:
             self._ready = None  # `take` retries and raises
 
     def _prepare(self) -> None:
-        path = self._directory / f"{self._count % 2}.tmp"
+        # A leftover may belong to another user. If it cannot be deleted, take the next name.
+        paths = (self._directory / f"{number}.tmp" for number in count(self._count % 2, 2))
+        path = next(path for path in paths if not os.path.lexists(path) or discard(path))
         self._count += 1
         fd = open_locked(path, create=True)
         try:
             reserve(fd, 0, self._segment_bytes)
         except BaseException:
             os.close(fd)
-            path.unlink(missing_ok=True)
+            discard(path)
             raise
         self._ready = fd, path

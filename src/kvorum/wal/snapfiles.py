@@ -13,11 +13,12 @@ import logging
 import os
 import re
 from collections.abc import Collection
+from contextlib import suppress
 from pathlib import Path
 from time import monotonic
 from typing import Final
 
-from kvorum.durable import fsync_directory
+from kvorum.durable import discard, fsync_directory
 from kvorum.errors import DecodeError
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto import wire
@@ -53,7 +54,7 @@ class SnapshotFiles:
         self._fsync = fsync
         self.metrics = SnapshotMetrics()
         for path in directory.glob(f"{TEMPORARY_PREFIX}*.snap"):
-            path.unlink(missing_ok=True)
+            discard(path)
 
     def save(self, snapshot: Snapshot) -> Path:
         """Write and fsync a snapshot. Write its WAL record afterwards.
@@ -104,7 +105,8 @@ class SnapshotFiles:
             except DecodeError as error:
                 broken = path.with_name(path.name + ".broken")
                 log.warning("cannot read snapshot %s (%s), renaming to %s", path, error, broken)
-                path.rename(broken)
+                with suppress(OSError):
+                    path.rename(broken)
                 continue
             place = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
             if any(place.matches(one) for one in valid):
@@ -116,20 +118,13 @@ class SnapshotFiles:
         names = self._names()
         return read_snapshot(names[-1]) if names else None
 
-    def oldest_index(self) -> int | None:
-        """Return the index in the oldest file's name, or None."""
-        return min((int(path.stem[17:], 16) for path in self._names()), default=None)
-
-    def newest_index(self) -> int | None:
-        """Return the index in the newest file's name, or None."""
-        return max((int(path.stem[17:], 16) for path in self._names()), default=None)
+    def indexes(self) -> list[int]:
+        """Return the indexes in the files' names, newest first."""
+        return sorted((int(path.stem[17:], 16) for path in self._names()), reverse=True)
 
     def purge(self, max_snapshots: int = MAX_SNAPSHOTS) -> list[Path]:
         """Delete all but the newest `max_snapshots` files (0 keeps all), and return them."""
-        removed = self._names()[:-max_snapshots]
-        for path in removed:
-            path.unlink()
-        return removed
+        return [path for path in self._names()[:-max_snapshots] if discard(path)]
 
     def _names(self) -> list[Path]:
         """Return the files, oldest first. Their names sort by age."""

@@ -11,6 +11,7 @@ Source: etcd server/storage/wal/wal.go; docs/facts/disk.md, "WAL segments".
 
 from __future__ import annotations
 
+import logging
 import os
 import shutil
 from collections.abc import Sequence
@@ -19,8 +20,8 @@ from threading import Lock
 from time import monotonic
 from typing import Final
 
-from kvorum.durable import fsync_directory
-from kvorum.errors import ConfigError, CorruptionError, KvorumError
+from kvorum.durable import fsync_directory, suggest_remedy
+from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
 from kvorum.histogram import SECONDS, Histogram
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
@@ -37,6 +38,7 @@ MAX_WALS: Final = 5
 # 0.5 ms) instead of 156. With 4 MiB, the fsync that writes the zeros takes 6 ms.
 FILL_BYTES: Final = 256 << 10
 _ZEROS: Final = bytes(FILL_BYTES)
+_log: Final = logging.getLogger(__name__)
 
 
 class WalFailedError(KvorumError):
@@ -255,9 +257,11 @@ class Wal:
             raise self._failed() from error
 
     def _failed(self) -> WalFailedError:
+        failure = self._failure
+        assert failure is not None
         return WalFailedError(
-            f"{self._locked[-1][0].path}: the WAL could not be written ({self._failure}); free"
-            " disk space or repair the disk, then restart the member"
+            f"{self._locked[-1][0].path}: the WAL could not be written ({describe_error(failure)});"
+            f" {suggest_remedy(failure)}, then restart the member"
         )
 
     def _cut(self) -> None:
@@ -325,12 +329,16 @@ class Wal:
 
 
 def purge_segments(directory: Path, max_wals: int) -> list[Path]:
-    """Delete old segments, stopping at the first locked one so that no gap appears."""
+    """Delete old segments, stopping at the first that is locked or fails, to leave no gap."""
     removed = []
     for segment in files.list_segments(directory)[:-max_wals]:  # none for 0
-        if files.is_locked(segment.path):
+        try:
+            if files.is_locked(segment.path):
+                break
+            dispose(segment.path)
+        except OSError as error:
+            _log.warning("failed to purge a WAL segment, so all later ones stay too: %s", error)
             break
-        dispose(segment.path)
         removed.append(segment.path)
     return removed
 

@@ -40,7 +40,7 @@ def test_newest_snapshot_in_wal_is_loaded(files: SnapshotFiles) -> None:
 
 def test_empty_directory_loads_no_snapshot(files: SnapshotFiles) -> None:
     assert files.load_newest([WalSnapshot()]) is None
-    assert files.oldest_index() is None
+    assert files.indexes() == []
 
 
 def test_corrupt_snapshot_is_renamed_and_previous_loaded(
@@ -91,7 +91,7 @@ def test_only_the_newest_files_are_kept(files: SnapshotFiles) -> None:
     paths = [files.save(snapshot(index)) for index in range(1, 9)]
     assert files.purge(5) == paths[:3]
     assert [path.exists() for path in paths] == [False] * 3 + [True] * 5
-    assert files.oldest_index() == 4
+    assert files.indexes() == [8, 7, 6, 5, 4]
 
 
 def test_purge_without_limit_keeps_all_files(files: SnapshotFiles) -> None:

@@ -14,12 +14,14 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from kvorum.datadir.stored_state import newest_snapshot
 from kvorum.errors import ConfigError, CorruptionError
-from kvorum.proto.raftpb import ConfState, Entry, HardState
+from kvorum.proto.raftpb import ConfState, Entry, HardState, Snapshot, SnapshotMetadata
 from kvorum.wal import (
     Wal,
     WalFailedError,
     WalSnapshot,
+    disposal,
     exists,
     read_wal,
     valid_snapshot_entries,
@@ -27,6 +29,8 @@ from kvorum.wal import (
 from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.records import METADATA as METADATA_KIND
 from kvorum.wal.segments import list_segments
+from kvorum.wal.snapfiles import SnapshotFiles
+from tests.exhaustion import no_file_left, no_thread_left
 from tests.unit.wal.logs import (
     METADATA,
     SEGMENT_BYTES,
@@ -516,3 +520,60 @@ def test_close_is_idempotent(directory: Path) -> None:
     wal.close()
     wal.close()
     assert contents(directory).metadata == METADATA
+
+
+def write_segments(wal: Wal) -> None:
+    for index in range(1, 61):
+        wal.save(HardState(1, 1, index), [entry(index, bytes(300))], must_sync=False)
+    wal.save_snapshot(WalSnapshot(50, 1))
+    wal.release_to(50)
+
+
+def make_unreadable(path: Path) -> None:
+    path.unlink()
+    path.symlink_to(path)  # root ignores a file's mode
+
+
+def test_purge_warns_and_stops_at_unreadable_segment(directory: Path, caplog) -> None:
+    with create(directory, segment_bytes=SMALL) as wal:
+        write_segments(wal)
+        first, second, *_ = list_segments(directory)
+        make_unreadable(second.path)
+        assert wal.purge(1) == [first.path]
+    assert str(second.path) in caplog.text
+
+
+def test_start_after_unrecorded_snapshot_needs_no_old_segment(directory: Path) -> None:
+    with create(directory, segment_bytes=SMALL) as wal:
+        write_segments(wal)
+        for index in (61, 62):
+            wal.save(HardState(1, 1, index), [entry(index, bytes(SMALL))], must_sync=False)
+    snapshots = SnapshotFiles(directory.parent, fsync=False)
+    for index in (1, 50, 62):
+        snapshots.save(Snapshot(b"data", SnapshotMetadata(ConfState(), index, 1)))
+    make_unreadable(list_segments(directory)[0].path)
+    assert newest_snapshot(directory, snapshots).metadata.index == 50
+
+
+def test_cut_avoids_undeletable_leftovers(directory: Path) -> None:
+    for name in ("0.tmp", "1.tmp"):
+        (directory / name).mkdir(parents=True)
+    with create(directory, segment_bytes=SMALL) as wal:
+        write_segments(wal)
+    assert len(list_segments(directory)) > 3
+
+
+def test_cut_and_purge_work_at_thread_limit(directory: Path, monkeypatch) -> None:
+    monkeypatch.setattr(disposal, "STEP_BYTES", SMALL // 2)
+    with create(directory, segment_bytes=SMALL) as wal, no_thread_left():
+        write_segments(wal)
+        assert wal.purge(1)
+
+
+def test_cut_without_descriptors_advises_to_raise_their_limit(directory: Path) -> None:
+    with (
+        create(directory, segment_bytes=SMALL) as wal,
+        pytest.raises(WalFailedError, match="; raise the limit on open files, then restart"),
+        no_file_left(),
+    ):
+        write_segments(wal)

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from typing import Final
+
+from kvorum.threads import start_serial_executor
 
 RECORDS_MAX: Final = 4
 """Each pending record holds a parsed request, of up to 100 MB."""
@@ -20,7 +21,7 @@ class Backlog:
 
     def __init__(self, write: Callable[[str], None]) -> None:
         self._write = write
-        self._thread = ThreadPoolExecutor(1, "kvorum-audit-format")
+        self._thread = start_serial_executor("kvorum-audit-format")
         self._pending: set[asyncio.Future[str]] = set()
 
     @property

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from concurrent.futures import Executor
 from functools import partial
 from time import monotonic
 from typing import Final
@@ -29,6 +30,7 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import COMMIT_POLL_S, DatabaseWorkers
 from kvorum.storage import Backend, CommitFailedError
 from kvorum.storage.online_defrag import Rewrite, RewriteCancelledError
+from kvorum.threads import start_serial_executor
 
 FEW_ROWS: Final = 10_000
 """The rows that may be left for the final round, during which commits pause."""
@@ -57,6 +59,8 @@ class Defragmenter:
         self._log = log
         self._running: asyncio.Task[None] | None = None
         self._next: asyncio.Task[None] | None = None
+        self._thread: Executor
+        """Of the running one. The loop's pool may raise, and yet install the copy later."""
         self._count = 0
         self._pause_s = 0.0
         self.listeners: list[Callable[[], None]] = []
@@ -105,7 +109,11 @@ class Defragmenter:
         )
         self._note_running(1)
         try:
-            await self._rewrite()
+            self._thread = start_serial_executor("defrag")
+            try:
+                await self._rewrite()
+            finally:
+                self._thread.shutdown(wait=False)
         except (OSError, lmdb.Error, CommitFailedError, WireError) as error:
             self._log.error("failed to defragment", path=str(backend.path), error=error)
             if isinstance(error, WireError):
@@ -151,18 +159,18 @@ class Defragmenter:
                 if rewrite.cancelled:  # a leader's snapshot replaced the worker's source
                     raise RewriteCancelledError from None
                 raise
-            await _in_thread(rewrite.open_copy)
+            await self._in_thread(rewrite.open_copy)
             for _ in range(ROUNDS_MAX):
                 if await self._round(rewrite) <= FEW_ROWS:
                     break
-            await _in_thread(rewrite.flush)
+            await self._in_thread(rewrite.flush)
             async with self._workers.gate.replacing():
                 await self._replace(rewrite)
         finally:
             if rewrite.installed:
                 backend.take_over(rewrite)
             backend.forget_rewrite(rewrite)
-            await _in_thread(rewrite.close)
+            await self._in_thread(rewrite.close)
 
     async def _round(self, rewrite: Rewrite) -> int:
         """Replay the pending changes onto the copy. Returns the number of rows."""
@@ -171,7 +179,7 @@ class Defragmenter:
             if rewrite.cancelled:
                 raise RewriteCancelledError
             count += len(chunk)
-            await _in_thread(partial(rewrite.write, chunk))
+            await self._in_thread(partial(rewrite.write, chunk))
         return count
 
     async def _replace(self, rewrite: Rewrite) -> None:
@@ -183,7 +191,7 @@ class Defragmenter:
                 await asyncio.sleep(COMMIT_POLL_S)
                 backend.maybe_commit_nowait()
             await self._round(rewrite)
-            await _in_thread(rewrite.flush)
+            await self._in_thread(rewrite.flush)
             if rewrite.cancelled:
                 raise RewriteCancelledError
             if backend.is_held:
@@ -192,7 +200,7 @@ class Defragmenter:
             raise OSError("writes arrive faster than they can be copied")
         rewrite.is_final = True
         try:
-            await _in_thread(partial(rewrite.install, path))
+            await self._in_thread(partial(rewrite.install, path))
         except OSError as error:
             if rewrite.installed:
                 backend.fail(error)
@@ -200,12 +208,11 @@ class Defragmenter:
         backend.take_over(rewrite)
         self._pause_s = monotonic() - held_s
 
-
-async def _in_thread(work: Callable[[], None]) -> None:
-    """Run blocking work on a thread, and wait for it to finish even if cancelled."""
-    done = asyncio.get_running_loop().run_in_executor(None, work)
-    try:
-        await asyncio.shield(done)
-    except asyncio.CancelledError:
-        await asyncio.wait((done,))
-        raise
+    async def _in_thread(self, work: Callable[[], None]) -> None:
+        """Run blocking work on the thread, and wait for it to finish even if cancelled."""
+        done = asyncio.get_running_loop().run_in_executor(self._thread, work)
+        try:
+            await asyncio.shield(done)
+        except asyncio.CancelledError:
+            await asyncio.wait((done,))
+            raise

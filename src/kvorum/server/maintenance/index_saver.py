@@ -25,7 +25,7 @@ from typing import BinaryIO, Final
 
 from kvorum.clock import monotonic_s
 from kvorum.datadir.import_etcd import TEMP_PREFIX
-from kvorum.durable import fsync_directory
+from kvorum.durable import discard, fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
@@ -162,7 +162,7 @@ class IndexSaver:
             return
         finally:
             saving.close()
-            work.unlink(missing_ok=True)
+            discard(work)
         if saving.is_void:
             return  # the replacement database lacks the mark
         store.saved_revision = saving.revision

@@ -29,7 +29,7 @@ from kvorum.cluster import v2store
 from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
-from kvorum.durable import fsync_directory, fsync_file
+from kvorum.durable import discard, fsync_directory, fsync_file
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, read_index
 from kvorum.proto.raftpb import Snapshot
@@ -99,13 +99,13 @@ def remove_partial(directory: Path) -> None:
     """Delete partial downloads, at startup."""
     for pattern in ("*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
         for path in directory.glob(pattern):
-            path.unlink()
+            discard(path)
 
 
 def remove_received(directory: Path) -> None:
     """Delete the downloads that were not installed, at startup."""
     for path in directory.glob("*.snap.db"):
-        path.unlink()
+        discard(path)
 
 
 def remove_unfinished(directory: Path, newest_index: int) -> None:
@@ -208,7 +208,7 @@ class SnapshotInstaller:
         kept = [received_database(self.directory, index) for index in needed]
         for path in self.directory.glob("*.snap.db"):
             if path not in kept:
-                path.unlink()
+                discard(path)
 
     def save(self, snapshot: Snapshot) -> None:
         """Persist the snapshot and its WAL record. Runs on the WAL thread."""

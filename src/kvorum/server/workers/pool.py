@@ -10,6 +10,7 @@ While a worker reads, LMDB cannot reuse freed pages, so the file grows with ever
 from __future__ import annotations
 
 import asyncio
+import errno
 import os
 import socket
 import subprocess
@@ -64,20 +65,30 @@ async def start_worker(
 
     Blocks the loop for 1 to 2 ms, regardless of the member's size (vfork). Up to twice
     `output_bytes_max` of its output is buffered.
+
+    Raises:
+        StatusError: no process can be started.
     """
     # Not `connect_read_pipe`: uvloop 0.24 closes a pipe's descriptor, and the file object closes it
     # again much later, when the number may belong to a WAL segment or the database.
     ours, written = socket.socketpair()
     with written:
         written.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, output_bytes_max)
-        process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
-            # -P: never import from the working directory.
-            [sys.executable, "-P", "-m", module, *arguments],
-            stdin=subprocess.PIPE,
-            stdout=written.fileno(),
-            stderr=subprocess.PIPE,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
-        )
+        try:
+            process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
+                # -P: never import from the working directory.
+                [sys.executable, "-P", "-m", module, *arguments],
+                stdin=subprocess.PIPE,
+                stdout=written.fileno(),
+                stderr=subprocess.PIPE,
+                env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+            )
+        except OSError as error:
+            ours.close()
+            reason = "too many processes and threads" if error.errno == errno.EAGAIN else error
+            raise StatusError(
+                Code.UNKNOWN, f"etcdserver: cannot start a worker: {reason}"
+            ) from None
     output = WorkerOutput(2 * output_bytes_max)
     try:
         transport, _ = await asyncio.get_running_loop().connect_accepted_socket(

@@ -11,7 +11,7 @@ import sys
 from collections.abc import Callable
 from typing import Final
 
-from kvorum.errors import KvorumError
+from kvorum.errors import KvorumError, describe_error
 
 READY: Final = b"\n"
 STDIN, STDOUT = 0, 1
@@ -33,7 +33,7 @@ def run_worker(work: Callable[[], None]) -> int:
     except (NotWantedError, BrokenPipeError):
         return 1
     except (KvorumError, OSError, MemoryError) as error:
-        sys.stderr.write(f"{error or type(error).__name__}\n")
+        sys.stderr.write(f"{describe_error(error)}\n")
         return 1
     return 0
 

@@ -5,7 +5,9 @@ from __future__ import annotations
 import asyncio
 import errno
 import logging
+import threading
 from collections.abc import AsyncIterator, Iterator
+from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import pytest
@@ -18,7 +20,9 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import DatabaseWorkers, OpeningGate
 from kvorum.storage import Backend
 from kvorum.storage.buckets import CONSISTENT_INDEX, KEY, META, encode_u64
+from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.online_defrag import Rewrite
+from tests.exhaustion import no_thread_left
 from tests.rows import hash_all, revision_key
 
 HASH_WORKER = "kvorum.server.workers.hash"
@@ -238,3 +242,41 @@ async def test_defragment_on_a_full_disk_fails_and_leaves_a_working_database(
     backend.commit()
     await defragmenter.defragment()
     assert (backend.range(KEY, b"", None), backend.get(META, b"k")) == (rows, b"goes on")
+
+
+async def test_defrag_at_thread_limit_fails_with_the_reason(defragmenter: Defragmenter) -> None:
+    with no_thread_left(), pytest.raises(StatusError, match="cannot start a thread"):
+        await defragmenter.defragment()
+
+
+async def test_thread_limit_just_before_install_loses_no_later_write(
+    backend: Backend, defragmenter: Defragmenter, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    loop, released = asyncio.get_running_loop(), threading.Event()
+
+    def exhaust_pool(rewrite: Rewrite, name: str, value: object) -> None:
+        object.__setattr__(rewrite, name, value)
+        if (name, value) == ("is_final", True):
+            limit.enter_context(no_thread_left())
+            limit.callback(released.set)
+            with suppress(RuntimeError):
+                for _ in range(32):
+                    loop.run_in_executor(None, released.wait)
+
+    monkeypatch.setattr(Rewrite, "__setattr__", exhaust_pool)
+    with ExitStack() as limit:
+        outcome = await asyncio.gather(defragmenter.defragment(), return_exceptions=True)
+    await loop.shutdown_default_executor()
+    backend.put(META, b"later", b"write")
+    backend.commit()
+    with LmdbFile.open(backend.path) as file:
+        assert file.get(META.name, b"later") == b"write"
+    assert outcome == [None]
+
+
+async def test_worker_that_cannot_start_fails_with_the_reason(
+    workers: DatabaseWorkers, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr("sys.executable", "/no/python")
+    with pytest.raises(StatusError, match=r"cannot start a worker: .*/no/python"):
+        await workers.run(HASH_WORKER)

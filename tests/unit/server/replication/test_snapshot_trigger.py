@@ -63,7 +63,7 @@ async def test_snapshots_follow_count_and_old_ones_are_purged(tmp_path: Path) ->
         assert files_of(tmp_path) == []
         await fill(server)
         assert 1 <= len(files_of(tmp_path)) <= 2
-        newest = SnapshotFiles(tmp_path / "member" / "snap").newest_index()
+        newest = max(SnapshotFiles(tmp_path / "member" / "snap").indexes(), default=None)
         assert newest == server._snapshotter._index > 600
 
 
