@@ -221,7 +221,9 @@ def test_initial_corrupt_check_stops_only_corrupt_member() -> None:
         healthy = (index + 1) % 3
         cluster.members[healthy].extra_flags.append("--experimental-initial-corrupt-check")
         cluster.restart(healthy)
-        assert "initial corruption checking passed" in cluster.members[healthy].log_text()
+        wait_until(
+            lambda: "initial corruption checking passed" in cluster.members[healthy].log_text()
+        )
 
 
 @pytest.mark.extended
@@ -244,4 +246,8 @@ def test_compact_hash_check_raises_alarm() -> None:
             assert etcdctl(endpoints_of(cluster), "put", "b", str(number)).returncode == 0
         assert etcdctl(endpoints_of(cluster), "compaction", "4").returncode == 0
         wait_alarm(cluster)
-        assert any("Detected compaction hash mismatch" in one.log_text() for one in cluster.members)
+        wait_until(
+            lambda: any(
+                "Detected compaction hash mismatch" in one.log_text() for one in cluster.members
+            )
+        )

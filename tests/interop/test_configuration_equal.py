@@ -11,6 +11,7 @@ import pytest
 from kvorum.config.deprecated import DEPRECATED
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 SAMPLE = """
 name: default
@@ -91,7 +92,7 @@ def test_sample_config_file_starts_member(version: str, tmp_path: Path) -> None:
     path.write_text(text)
     kind = stock(version) if version else OURS
     with start_server(kind, extra_flags=[f"--config-file={path}"], client_port=client) as server:
-        assert "ready to serve client requests" in server.log_text()
+        wait_until(lambda: "ready to serve client requests" in server.log_text())
 
 
 def test_deprecated_flag_warnings_match_stock() -> None:

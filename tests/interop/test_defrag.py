@@ -180,7 +180,7 @@ def test_bootstrap_defrag_runs_only_above_threshold() -> None:
         )
         server.stop()
         server.restart()
-        assert "Skipping defragmentation" in server.log_text()
+        wait_until(lambda: "Skipping defragmentation" in server.log_text())
 
 
 def _collect(watch: object, told: list[bytes]) -> None:

@@ -19,6 +19,7 @@ from tests.interop.test_secured_clients import curl, secured
 from tests.runbook.commands import CLIENTS, output_of
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
+from tests.waiting import wait_until
 
 
 @pytest.mark.parametrize("stock", [require_stock_35, require_stock_36])
@@ -104,4 +105,4 @@ def test_gateway_forwards_and_skips_dead_endpoint(client: str) -> None:
         through = f"--endpoints={gateway.target}"
         assert output_of(through, "put", "k", "v", client=client) == "OK\n"
         assert output_of(through, "get", "k", client=client) == "k\nv\n"
-        assert "deactivated endpoint" in gateway.log_text()
+        wait_until(lambda: "deactivated endpoint" in gateway.log_text())

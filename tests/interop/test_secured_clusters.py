@@ -15,6 +15,7 @@ from tests.robustness.calls import Calls
 from tests.runbook.commands import output_of
 from tests.runbook.writer import Writer
 from tests.servers import free_port
+from tests.waiting import wait_until
 
 ARRANGEMENTS = [
     ("kvorum3.5", "stock3.5", "stock3.5"),
@@ -80,7 +81,11 @@ def test_peer_tls_carries_snapshots(late: str, certificates: Certificates) -> No
         put_quickly(cluster.targets[0], b"far", BEHIND)
         cluster.restart(2)
         cluster.wait_equal_hashes()
-        assert any("sent database snapshot" in cluster.members[one].log_text() for one in (0, 1))
+        wait_until(
+            lambda: any(
+                "sent database snapshot" in cluster.members[one].log_text() for one in (0, 1)
+            )
+        )
 
 
 def test_peer_tls_uses_separate_client_certificate(certificates: Certificates) -> None:

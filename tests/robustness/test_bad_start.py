@@ -220,7 +220,7 @@ def test_flag_conflicts_with_its_environment_variable() -> None:
 
 def test_unknown_environment_variable_only_warns() -> None:
     with start_server(env={"ETCD_NO_SUCH": "x"}) as server:
-        assert "unrecognized environment variable" in server.log_text()
+        wait_until(lambda: "unrecognized environment variable" in server.log_text())
         fill(server)
 
 
@@ -248,4 +248,8 @@ def test_world_readable_key_only_warns(tmp_path: Path) -> None:
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as server:
         if not under_test_is_stock():
-            assert f"a private key is world-readable: chmod 600 {pair.key}" in server.log_text()
+            wait_until(
+                lambda: (
+                    f"a private key is world-readable: chmod 600 {pair.key}" in server.log_text()
+                )
+            )

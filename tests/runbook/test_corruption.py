@@ -69,7 +69,7 @@ def test_initial_corrupt_check_stops_damaged_member() -> None:
         damage(cluster.members[2], b"key7")
         cluster.restart(2, wait=False)
         wait_until(lambda: cluster.members[2].returncode is not None, "the member ends")
-        assert "found data inconsistency with peers" in cluster.members[2].log_text()
+        wait_until(lambda: "found data inconsistency with peers" in cluster.members[2].log_text())
 
 
 def test_corrupt_check_ignores_unfinished_compaction() -> None:

@@ -256,6 +256,7 @@ def test_U13_debug_logging_is_off_unless_asked_for(server: Server) -> None:
     assert server.target in loud.stdout + loud.stderr
     with start_server(extra_flags=["--log-level=debug"]) as asked:
         output_of(f"--endpoints={asked.target}", "put", "u13", "not to be told")
+        wait_until(lambda: "/etcdserverpb.KV/Put" in asked.log_text())
         lines = [line for line in asked.log_text().splitlines() if '"level":"debug"' in line]
         assert any("/etcdserverpb.KV/Put" in line for line in lines)
         assert "not to be told" not in asked.log_text()

@@ -18,6 +18,7 @@ from typing import Final
 
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Level
+from kvorum.logs.streams import standard_queue
 
 JOURNAL_SOCKET: Final = "/run/systemd/journal/socket"
 
@@ -42,11 +43,10 @@ class Journal:
             raise ConfigError(
                 f"can't find journal (dial unixgram {path}: connect: {reason})"
             ) from None
-        self._socket.setblocking(False)
         self._program = Path(sys.argv[0]).name.encode()
 
-    def write(self, line: str, event: Event) -> None:
-        """Send one line."""
+    def frame(self, line: bytes, event: Event) -> bytes:
+        """Return the entry for a line."""
         priority = _PRIORITIES.get(event.level, _CRITICAL)
         package = event.caller.rpartition("/")[0] or "."
         entry = b"PRIORITY=%d\nPACKAGE=%b\nSYSLOG_IDENTIFIER=%b\n" % (
@@ -54,14 +54,16 @@ class Journal:
             package.encode(),
             self._program,
         )
-        message = line.encode()
         # A value that may contain newlines is prefixed with its 8-byte length.
-        entry += b"MESSAGE\n" + len(message).to_bytes(8, "little") + message + b"\n"
+        return entry + b"MESSAGE\n" + len(line).to_bytes(8, "little") + line + b"\n"
+
+    def write(self, entry: bytes) -> None:
+        """Send one entry, and wait if the journal is busy."""
         try:
             self._socket.send(entry)
         except OSError:
-            sys.stderr.write(line)
-            sys.stderr.flush()
+            _, _, message = entry.partition(b"\nMESSAGE\n")
+            standard_queue("stderr").put(message[8:-1])
 
     def close(self) -> None:
         self._socket.close()

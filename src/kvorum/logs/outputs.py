@@ -9,27 +9,29 @@ the fields and stacktrace) and `console` (the same, tab-separated, with the fiel
 are UTC with microseconds. The outputs are `default`, `stderr`, `stdout`, `systemd/journal` and
 files, which are opened for appending. One file may be rotated (`rotation`).
 
-A line that cannot be written (full disk, closed pipe) is dropped, so logging never stops a member.
+Each output is written by its own thread (`line_queue`), so logging never stops a member.
 
 Source: docs/facts/flags.md, "Log lines"; error texts checked against 3.5.1.
 """
 
 from __future__ import annotations
 
-import contextlib
 import json
 import logging
+import os
 import sys
 from collections.abc import Callable, Iterable, Sequence
 from datetime import UTC, datetime
-from pathlib import Path
-from typing import Any, Protocol, TextIO
+from functools import partial
+from typing import Any, NamedTuple
 
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, describe_error
 from kvorum.logs.journal import Journal
+from kvorum.logs.line_queue import Destination, LineQueue, flush_logs
 from kvorum.logs.logger import Event, Level, Logger, short_path
 from kvorum.logs.options import LogOptions
 from kvorum.logs.rotation import RotatedFile, parse_rotation
+from kvorum.logs.streams import Stream, encode_line, standard_queue
 
 DEFAULT_OUTPUT = "default"
 JOURNAL_OUTPUT = "systemd/journal"
@@ -42,44 +44,15 @@ _PLAIN = (str, bool, int, float, type(None))
 Encode = Callable[[Event], str]
 
 
-class Output(Protocol):
-    """A destination for log lines."""
+class Output(NamedTuple):
+    """An output's queue, and what it is given for a line."""
 
-    def write(self, line: str, event: Event) -> None:
-        """Write a line that ends with a newline.
-
-        Raises:
-            OSError, ValueError: The write failed.
-        """
-        ...
-
-    def close(self) -> None: ...
-
-
-class _Stream:
-    """A text stream output. It is closed only if it was opened for the log."""
-
-    def __init__(self, stream: TextIO, *, opened: bool = False) -> None:
-        self._stream, self._opened = stream, opened
-
-    def write(self, line: str, _: Event) -> None:
-        self._stream.write(line)
-        self._stream.flush()
+    queue: LineQueue
+    frame: Callable[[bytes, Event], bytes] = lambda line, _: line
 
     def close(self) -> None:
-        if self._opened:
-            self._stream.close()
-
-
-class _Rotated:
-    def __init__(self, file: RotatedFile) -> None:
-        self._file = file
-
-    def write(self, line: str, _: Event) -> None:
-        self._file.write(line)
-
-    def close(self) -> None:
-        self._file.close()
+        if self.queue.name not in _STREAMS:
+            self.queue.close()
 
 
 class Log:
@@ -104,13 +77,13 @@ class Log:
             library.propagate = False
 
     def close(self) -> None:
-        """Undo `route_libraries` and close the files that were opened."""
+        """Undo `route_libraries`, close the files that were opened, and wait for the last lines."""
         for library, handler, propagate in self._routed:
             library.removeHandler(handler)
             library.propagate = propagate
         for output in self._outputs:
-            with contextlib.suppress(OSError):
-                output.close()
+            output.close()
+        flush_logs()
         self._routed.clear()
         self._outputs.clear()
 
@@ -136,7 +109,7 @@ def open_log(settings: LogOptions) -> Log:
 
 def early_logger() -> Logger:
     """Return the logger used before the configuration is loaded: JSON on stderr at `info`."""
-    return Logger(_sink(encode_json, [_Stream(sys.stderr)]))
+    return Logger(_sink(encode_json, [Output(standard_queue("stderr"))]))
 
 
 def stdlib_logger(name: str = "kvorum", level: Level = Level.INFO) -> Logger:
@@ -204,37 +177,38 @@ def _outputs(settings: LogOptions) -> Sequence[str]:
     return names
 
 
-def _open(output: str, settings: LogOptions) -> Output:
-    if output in {DEFAULT_OUTPUT, "stderr"}:
-        return _Stream(sys.stderr)
-    if output == "stdout":
-        return _Stream(sys.stdout)
-    if output == JOURNAL_OUTPUT:
-        return Journal()
+def _open(name: str, settings: LogOptions) -> Output:
+    if name in _STREAMS:
+        return Output(standard_queue("stderr" if name == DEFAULT_OUTPUT else name))
+    if name == JOURNAL_OUTPUT:
+        journal = Journal()
+        return Output(LineQueue(name, journal, batch_bytes=0), journal.frame)
     try:
-        if settings.enable_log_rotation:
-            rotation = parse_rotation(settings.log_rotation_config_json)
-            return _Rotated(RotatedFile(output, rotation))
-        return _Stream(open_append(output), opened=True)
+        return Output(LineQueue(name, _open_file(name, settings)))
     except OSError as error:
         reason = (error.strerror or str(error)).lower()
-        raise ConfigError(f'couldn\'t open sink "{output}": open {output}: {reason}') from None
+        raise ConfigError(f'couldn\'t open sink "{name}": open {name}: {reason}') from None
 
 
-def open_append(path: str) -> TextIO:
-    """Open a log file for appending. An empty path raises ENOENT, as open(2) would."""
-    if not path:
-        raise FileNotFoundError(2, "No such file or directory")
-    return Path(path).open("a", encoding="utf-8")
+def _open_file(path: str, settings: LogOptions) -> Destination:
+    if settings.enable_log_rotation:
+        return RotatedFile(path, parse_rotation(settings.log_rotation_config_json))
+    return Stream(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o666))
 
 
 def _sink(encode: Encode, outputs: Sequence[Output]) -> Callable[[Event], None]:
     def write(event: Event) -> None:
-        line = encode(event) + "\n"
+        line = encode_line(encode(event) + "\n")
         for output in outputs:
-            with contextlib.suppress(OSError, ValueError):  # ValueError: the stream was closed
-                output.write(line, event)
+            output.queue.put(output.frame(line, event))
 
+    def describe_drops(output: Output, count: int) -> bytes:
+        caller = f"{short_path(__file__)}:{sys._getframe().f_lineno}"
+        event = Event(Level.WARN, "", caller, "log lines were dropped", {"count": count}, "")
+        return output.frame(encode_line(encode(event) + "\n"), event)
+
+    for output in outputs:
+        output.queue.describe_drops = partial(describe_drops, output)
     return write
 
 
@@ -250,7 +224,7 @@ def _plain(value: Any) -> Any:
         return {str(key): _plain(item) for key, item in value.items()}
     if isinstance(value, list | tuple | set | frozenset):
         return [_plain(item) for item in value]
-    return str(value)
+    return describe_error(value) if isinstance(value, BaseException) else str(value)
 
 
 def _dumps(value: dict[str, Any]) -> str:

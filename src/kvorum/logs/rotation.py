@@ -22,9 +22,11 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final
 
+from kvorum.durable import discard
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
 from kvorum.golang.json_syntax import whole_fault
+from kvorum.threads import start_or_call
 
 LOG_ROTATION: Final = (
     '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
@@ -113,29 +115,27 @@ class RotatedFile:
             raise FileNotFoundError(2, "No such file or directory")
         self._path = Path(path)
         self._rotation = rotation
-        self._lock = threading.Lock()
         self._tidying: threading.Thread | None = None
         self._file = self._path.open("ab", buffering=0)
         self._size_bytes = self._file.tell()
         self._tidy()
 
-    def write(self, line: str) -> None:
-        """Write a line, rotating first if it would exceed the size limit."""
-        data = line.encode()
-        with self._lock:  # libraries log from their own threads
-            if self._size_bytes and self._size_bytes + len(data) > self._rotation.size_bytes_max:
-                with contextlib.suppress(OSError):  # if rotation fails, the file keeps growing
-                    self._rotate()
-            self._size_bytes += len(data)
-            self._file.write(data)
+    def write(self, data: bytes) -> None:
+        """Write whole lines, rotating first if they would exceed the size limit."""
+        if self._size_bytes and self._size_bytes + len(data) > self._rotation.size_bytes_max:
+            with contextlib.suppress(OSError):  # if rotation fails, the file keeps growing
+                self._rotate()
+        while data:
+            written = self._file.write(data)
+            self._size_bytes += written
+            data = data[written:]
 
     def close(self) -> None:
         """Close the file, and finish compressing and deleting old ones."""
         self._file.close()
         if self._tidying is not None:
             self._tidying.join()
-            with contextlib.suppress(OSError):
-                self._tidy_now()  # for files rotated while the thread was running
+            self._tidy_now()  # for files rotated while the thread was running
 
     def _rotate(self) -> None:
         now = datetime.now(UTC)
@@ -169,8 +169,7 @@ class RotatedFile:
             self._tidying.join(0)
             if self._tidying.is_alive():
                 return  # still running; the next run catches up
-        self._tidying = threading.Thread(target=self._tidy_now, name="kvorum-log", daemon=True)
-        self._tidying.start()
+        self._tidying = start_or_call(self._tidy_now, "kvorum-log-retention")
 
     def _tidy_now(self) -> None:
         rotation = self._rotation
@@ -183,7 +182,7 @@ class RotatedFile:
             oldest = datetime.now(UTC) - timedelta(days=rotation.age_days_max)
             doomed += [path for stamp, path in kept if self._time_of(stamp) < oldest]
         for path in doomed:
-            path.unlink(missing_ok=True)
+            discard(path)
         if rotation.compress:
             for _, path in kept:
                 if path not in doomed and path.suffix != _GZIP:
@@ -194,7 +193,7 @@ class RotatedFile:
         """Return the timestamp and path of each rotated file."""
         found = []
         head, tail = f"{self._path.stem}-", self._path.suffix
-        for path in self._path.parent.iterdir():
+        for path in self._path.parent.glob("*"):  # nothing, if it cannot be listed
             name = path.name.removesuffix(_GZIP)
             if name.startswith(head) and name.endswith(tail):
                 stamp = name[len(head) : len(name) - len(tail)]

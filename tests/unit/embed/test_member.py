@@ -17,7 +17,7 @@ from kvorum.errors import ConfigError, CorruptionError, DeadlineError, KvorumErr
 from kvorum.wal import lock_newest
 from tests.cancelling import cancel_repeatedly
 from tests.servers import free_port, start_server
-from tests.waiting import in_time
+from tests.waiting import in_time, wait_until
 
 ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 60.0
@@ -323,7 +323,7 @@ async def test_stop_ends_watches(watched: Member) -> None:
 )
 def test_removed_frontend_workers_flag_warns(flag: str) -> None:
     with start_server(extra_flags=[flag]) as server:
-        assert "--frontend-workers has no effect" in server.log_text()
+        wait_until(lambda: "--frontend-workers has no effect" in server.log_text())
         assert server.pids() == [server.pid]
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.errors import ConfigError
-from kvorum.logs import audit
+from kvorum.logs import line_queue
 from kvorum.logs.audit import AuditFile
 from kvorum.logs.logger import Event, Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
@@ -42,7 +42,7 @@ def test_audit_files_are_owner_only_after_rotation(tmp_path: Path) -> None:
     file = opened(tmp_path / "audit.log", size_bytes_max=10)
     for _ in range(3):
         file.write("123456789\n")
-        wait_until(lambda: not file._lines)
+        assert file._queue.flush(DEADLINE_S)
     file.close()
     files = list(tmp_path.iterdir())
     assert len(files) > 1
@@ -52,11 +52,11 @@ def test_audit_files_are_owner_only_after_rotation(tmp_path: Path) -> None:
 def test_stalled_disk_does_not_block_writes_and_drops_are_recorded(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(audit, "WAITING_CHARS_MAX", 100_000)
+    monkeypatch.setattr(line_queue, "MAX_QUEUED_BYTES", 100_000)
     disk_takes = threading.Event()
     write = RotatedFile.write
 
-    def slow(self: RotatedFile, text: str) -> None:
+    def slow(self: RotatedFile, text: bytes) -> None:
         disk_takes.wait(DEADLINE_S)
         write(self, text)
 

@@ -3,17 +3,17 @@ from __future__ import annotations
 import json
 import logging
 import re
-import sys
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from io import StringIO
 from pathlib import Path
 
 import pytest
 
 from kvorum.errors import ConfigError
+from kvorum.logs.line_queue import count_dropped_lines
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
-from kvorum.logs.outputs import early_logger, encode_console, encode_json, open_log, stdlib_logger
+from kvorum.logs.outputs import encode_console, encode_json, open_log, stdlib_logger
+from tests.waiting import wait_until
 
 
 @dataclass
@@ -147,18 +147,20 @@ def test_several_files_get_the_same_lines_and_are_appended_to(tmp_path: Path) ->
     assert paths[0].read_text() == paths[1].read_text()
 
 
-def test_default_output_is_stderr(capsys: pytest.CaptureFixture[str]) -> None:
+def test_default_output_is_stderr(capfd: pytest.CaptureFixture[str]) -> None:
     log = open_log(Settings(log_format="console"))
     log.logger.info("hello")
     log.close()
-    captured = capsys.readouterr()
+    captured = capfd.readouterr()
     assert captured.out == ""
     assert captured.err.endswith("\thello\n")
 
 
-def test_stdout_output_is_supported(capsys: pytest.CaptureFixture[str]) -> None:
-    open_log(Settings(log_outputs=("stdout",))).logger.info("hello")
-    assert json.loads(capsys.readouterr().out)["msg"] == "hello"
+def test_stdout_output_is_supported(capfd: pytest.CaptureFixture[str]) -> None:
+    log = open_log(Settings(log_outputs=("stdout",)))
+    log.logger.info("hello")
+    log.close()
+    assert json.loads(capfd.readouterr().out)["msg"] == "hello"
 
 
 def test_unopenable_file_has_stocks_error(tmp_path: Path) -> None:
@@ -171,15 +173,18 @@ def test_unopenable_file_has_stocks_error(tmp_path: Path) -> None:
         )
 
 
-def test_write_error_does_not_stop_member(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    closed = StringIO()
-    closed.close()
-    monkeypatch.setattr(sys, "stderr", closed)
-    logger = early_logger()
-    logger.info("into nothing")
-    assert logger.takes(Level.INFO, "still")
+def test_write_error_does_not_stop_member() -> None:
+    log = open_log(Settings(log_outputs=("/dev/full",)))
+    log.logger.info("into nothing")
+    log.logger.info("again")
+    wait_until(lambda: count_dropped_lines()["/dev/full"] == 2)
+    log.close()
+
+
+def test_error_without_text_is_described() -> None:
+    fields = {"error": MemoryError(), "cause": TimeoutError()}
+    line = json.loads(encode_json(Event(Level.WARN, "", "a.py:1", "failed", fields, "")))
+    assert (line["error"], line["cause"]) == ("out of memory", "TimeoutError")
 
 
 def test_library_logs_are_captured_until_close(tmp_path: Path) -> None:

@@ -32,7 +32,7 @@ class Settings:
 
 
 def test_one_of_several_outputs_may_be_rotated(
-    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "etcd.log"
     text = '{"maxsize": 1, "maxbackups": 2}'
@@ -44,7 +44,7 @@ def test_one_of_several_outputs_may_be_rotated(
     assert len(files) == 3
     assert all(file.stat().st_size <= 1 << 20 for file in files)
     lines = [json.loads(line) for file in files for line in file.read_text().splitlines()]
-    assert len(lines) == len(capsys.readouterr().err.splitlines()) == 2500
+    assert len(lines) == len(capfd.readouterr().err.splitlines()) == 2500
 
 
 SINGLE = "--log-outputs requires a single file path when --log-rotate-config-json is defined"
@@ -125,7 +125,7 @@ def test_journal_gets_the_line_with_its_priority(
 
 
 def test_journal_failure_falls_back_to_stderr(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journald:
@@ -134,7 +134,7 @@ def test_journal_failure_falls_back_to_stderr(
         log = open_log(Settings(("systemd/journal",)))
     log.logger.info("nobody is there")
     log.close()
-    assert json.loads(capsys.readouterr().err)["msg"] == "nobody is there"
+    assert json.loads(capfd.readouterr().err)["msg"] == "nobody is there"
 
 
 def test_level_change_applies_to_derived_loggers(tmp_path: Path) -> None:

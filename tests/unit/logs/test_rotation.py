@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from kvorum.errors import ConfigError
+from kvorum.logs.line_queue import LineQueue
 from kvorum.logs.rotation import LOG_ROTATION, MIB, RotatedFile, Rotation, parse_rotation
 
 LINE = "x" * 99 + "\n"
@@ -27,7 +28,7 @@ def write(path: Path, lines: int, **options: Any) -> None:
     """Lines of 100 bytes; files hold ten of them."""
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=1000, **options))
     for _ in range(lines):
-        rotated.write(LINE)
+        rotated.write(LINE.encode())
     rotated.close()
 
 
@@ -61,14 +62,17 @@ def test_rotation_loses_and_splits_no_line(path: Path) -> None:
 
 def test_rotation_is_thread_safe(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=1000))
+    queue = LineQueue("file", rotated, batch_bytes=0)
     threads = [
-        threading.Thread(target=lambda: [rotated.write(LINE) for _ in range(200)]) for _ in range(4)
+        threading.Thread(target=lambda: [queue.put(LINE.encode()) for _ in range(200)])
+        for _ in range(4)
     ]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
-    rotated.close()
+    queue.close()
+    assert queue.flush(60)
     files = [path, *(path.parent / name for name in old_files(path))]
     assert sum(file.read_text().count(LINE) for file in files) == 800
 
@@ -83,8 +87,8 @@ def test_existing_file_is_appended_to(path: Path) -> None:
 
 def test_oversized_line_gets_its_own_file(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=50))
-    rotated.write(LINE)
-    rotated.write(LINE)
+    rotated.write(LINE.encode())
+    rotated.write(LINE.encode())
     rotated.close()
     assert path.read_text() == LINE
     assert len(old_files(path)) == 1
@@ -166,7 +170,7 @@ def test_unwritable_directory_loses_no_line(path: Path) -> None:
     rotated = RotatedFile(str(path), Rotation(size_bytes_max=1000))
     path.unlink()  # then it cannot be renamed
     for _ in range(15):
-        rotated.write(LINE)
+        rotated.write(LINE.encode())
     size = os.fstat(rotated._file.fileno()).st_size
     rotated.close()
     assert size == 1500

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import signal
 import socket
 import sys
 from contextlib import suppress
@@ -11,6 +12,7 @@ from typing import Final
 
 import uvloop
 
+from kvorum.cli import die_of
 from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING, STRINGS
@@ -18,8 +20,9 @@ from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.cluster.urls import split_host_port
 from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
+from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Logger
-from kvorum.logs.outputs import early_logger
+from kvorum.logs.outputs import Log, early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.tcp_proxy import Gateway, Remote
@@ -55,6 +58,7 @@ def start(call: Context) -> None:
     """Run the gateway until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
+    Log(log).route_libraries()
     if call.get_int("retry-delay") <= 0:
         raise cannot_start("--retry-delay must be above 0")
     raise_file_limit()
@@ -140,7 +144,15 @@ def _own_address(addresses: list[str], listener: socket.socket) -> str | None:
 
 
 async def _serve(gateway: Gateway, log: Logger) -> None:
-    """Serve until a signal kills the process. Nothing needs a graceful shutdown."""
+    """Serve until a signal kills the process. Only the log needs a graceful shutdown."""
+
+    def on_signal(number: int) -> None:
+        flush_logs()
+        die_of(number)
+
+    for number in (signal.SIGTERM, signal.SIGINT):
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            asyncio.get_running_loop().add_signal_handler(number, on_signal, number)
     notify_init_daemon(log)
     gateway.start()
     await asyncio.Event().wait()

@@ -21,8 +21,13 @@ from kvorum.client.options import ClientOptions
 from kvorum.cluster.urls import parse_url, split_host_port
 from kvorum.config.config import Config
 from kvorum.config.tls import check_tls
-from kvorum.embed.open_files import client_connections_max, raise_file_limit
+from kvorum.embed.open_files import (
+    client_connections_max,
+    raise_file_limit,
+    reserved_connections_max,
+)
 from kvorum.errors import ConfigError
+from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Level, Logger
 from kvorum.logs.outputs import Log, early_logger
 from kvorum.logs.python_warnings import route_warnings
@@ -41,7 +46,7 @@ def start(call: Context) -> None:
     """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
-    Log(log).route_libraries(["kvorum.client"])
+    Log(log).route_libraries()
     if call.get_bool("debug"):
         log.set_level(Level.DEBUG)
     raise_file_limit()
@@ -56,6 +61,7 @@ def start(call: Context) -> None:
     except ConfigError as error:
         raise cannot_start(error) from None
     if not is_init():  # there it exits with 0, like a member
+        flush_logs()
         die_of(ends_by)
 
 

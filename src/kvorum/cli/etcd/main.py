@@ -12,11 +12,10 @@ import signal
 import sys
 from collections.abc import Sequence
 
-import uvloop
-
 from kvorum.cli import die_of, die_of_interrupts, is_init
+from kvorum.cli.etcd.event_loop import run_loop
 from kvorum.cli.etcd.prepare import EXIT_ERROR, EXIT_OK, log_start_failure, prepare
-from kvorum.cli.etcd.process import notify_init_daemon
+from kvorum.cli.etcd.process import notify_init_daemon, unblock_stderr
 from kvorum.embed.member import Member
 from kvorum.embed.open_files import raise_file_limit
 from kvorum.errors import KvorumError
@@ -24,6 +23,7 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.server.server import RemovedError
+from kvorum.threads import NO_THREAD
 
 _SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
@@ -54,8 +54,12 @@ async def serve(member: Member, log: Logger) -> int:
         starting.result()
     except RemovedError as error:
         return log_removed(log, error)
-    except (KvorumError, OSError) as error:
+    except (KvorumError, OSError, MemoryError) as error:
         return log_start_failure(log, error)
+    except RuntimeError as error:
+        if str(error) != "can't start new thread":
+            raise
+        return log_start_failure(log, OSError(NO_THREAD))
     notify_init_daemon(log)
     failed = asyncio.ensure_future(member.wait_failed())
     await asyncio.wait((failed, signalled), return_when=asyncio.FIRST_COMPLETED)
@@ -95,12 +99,13 @@ def main(argv: Sequence[str] | None = None) -> None:
         raise SystemExit("etcd: refusing to run under python -O: assertions protect data integrity")
     die_of_interrupts()
     arguments = list(sys.argv[1:] if argv is None else argv)
+    unblock_stderr()
     route_warnings(early_logger())
     config, log = prepare(sys.argv[0], arguments, os.environ)
     log.route_libraries()
     route_warnings(log.logger)
     raise_file_limit()
-    code = uvloop.run(serve(Member(config, log.logger), log.logger))
+    code = run_loop(serve(Member(config, log.logger), log.logger))
     gc.freeze()  # skips the final GC pass over the member's state
     die_of_interrupts()  # the loop has restored Python's handler
     log.close()

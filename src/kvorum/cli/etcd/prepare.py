@@ -17,7 +17,7 @@ from kvorum.cli.etcd.flags import (
     safe_args,
 )
 from kvorum.config.config import Config
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, describe_error
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import Log, early_logger, open_log
 
@@ -77,7 +77,7 @@ def _reason(error: BaseException) -> str:
     """Format an OS error as Go does."""
     if isinstance(error, OSError) and error.strerror and error.filename:
         return f"{error.filename}: {error.strerror.lower()}"
-    return str(error)
+    return describe_error(error)
 
 
 __all__ = ["EXIT_ERROR", "EXIT_OK", "log_start_failure", "prepare"]

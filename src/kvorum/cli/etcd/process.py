@@ -3,16 +3,26 @@
 from __future__ import annotations
 
 import socket
+import sys
 
 from kvorum.cli.shared.exits import CommandError, Exit
-from kvorum.cli.shared.stdio import write_error
 from kvorum.cluster.urls import split_host_port
 from kvorum.embed import sd_notify
 from kvorum.errors import ConfigError
 from kvorum.golang.text import read_digits
 from kvorum.logs.logger import Logger
+from kvorum.logs.streams import QueuedStderr
 from kvorum.resolving import resolve
 from kvorum.rpc.listener import bind
+from kvorum.threads import NO_THREAD
+
+
+def unblock_stderr() -> None:
+    """Send all that is written to `sys.stderr` through the queue of the server log."""
+    try:
+        sys.stderr = QueuedStderr()
+    except RuntimeError:
+        raise SystemExit(f"etcd: {NO_THREAD}") from None
 
 
 def notify_init_daemon(log: Logger) -> None:
@@ -30,7 +40,7 @@ def notify_init_daemon(log: Logger) -> None:
 
 def cannot_start(reason: object) -> CommandError:
     """Print why a gateway or proxy cannot start, as stock does, and return the error to raise."""
-    write_error(f"{reason}\n")
+    sys.stderr.write(f"{reason}\n")
     return CommandError(Exit.ERROR, None)
 
 

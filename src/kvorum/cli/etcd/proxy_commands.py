@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from kvorum.cli.etcd.process import unblock_stderr
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.program import run_main, run_program
 
@@ -39,4 +40,5 @@ def run(line: Sequence[str]) -> int:
 
 def main() -> None:
     """Run the process's command line."""
+    unblock_stderr()
     run_main(run)

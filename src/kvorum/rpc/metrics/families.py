@@ -38,6 +38,11 @@ PROCESS: tuple[Family, ...] = (
     gauge("process_start_time_seconds", "Unix time at which the process started."),
     gauge("process_virtual_memory_bytes", "Virtual memory size."),
     gauge("process_virtual_memory_max_bytes", "Virtual memory limit."),
+    counter(
+        "kvorum_log_lines_dropped_total",
+        "Lines that a blocked or failing log output has lost. The audit log is `audit`.",
+        "output",
+    ),
     gauge("os_fd_limit", "File descriptor limit."),
     gauge("os_fd_used", "Open file descriptors."),
 )

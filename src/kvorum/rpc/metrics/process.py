@@ -18,6 +18,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.clock import unix_ms
+from kvorum.logs.line_queue import count_dropped_lines
 from kvorum.server.metrics.family import Labelled, Summary, Value, Values
 
 _PROC: Final = Path("/proc/self")
@@ -77,6 +78,9 @@ def process_values(pauses: GcPauses) -> Values:
         "process_virtual_memory_max_bytes": (
             _UNLIMITED if space_max == resource.RLIM_INFINITY else space_max
         ),
+        "kvorum_log_lines_dropped_total": {
+            (output,): count for output, count in count_dropped_lines().items()
+        },
         "go_gc_duration_seconds": pauses.summary(),
         "go_goroutines": tasks_and_threads(),
         "go_info": {(f"python{sys.version.split()[0]}",): 1},

@@ -7,17 +7,23 @@ import json
 import pytest
 
 from kvorum.cli.etcd.prepare import log_start_failure, prepare
+from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Event, Level, Logger
+
+
+def read_output(capfd: pytest.CaptureFixture[str]):
+    flush_logs()  # as the exit does
+    return capfd.readouterr()
 
 
 def lines(text: str) -> list[tuple[str, str]]:
     return [(line["level"], line["msg"]) for line in map(json.loads, text.splitlines())]
 
 
-def test_start_is_logged_with_its_arguments(capsys: pytest.CaptureFixture[str]) -> None:
+def test_start_is_logged_with_its_arguments(capfd: pytest.CaptureFixture[str]) -> None:
     config, log = prepare("etcd", ["--name=a"], {"ETCD_DISCOVERY_PASSWORD": ""})
     log.close()
-    captured = capsys.readouterr()
+    captured = read_output(capfd)
     assert config.name == "a"
     assert captured.out == ""
     assert lines(captured.err) == [
@@ -27,9 +33,9 @@ def test_start_is_logged_with_its_arguments(capsys: pytest.CaptureFixture[str]) 
     assert json.loads(captured.err.splitlines()[0])["args"] == ["etcd", "--name=a"]
 
 
-def test_logger_follows_configuration(capsys: pytest.CaptureFixture[str]) -> None:
+def test_logger_follows_configuration(capfd: pytest.CaptureFixture[str]) -> None:
     prepare("etcd", ["--log-outputs=stdout", "--log-format=console", "--data-dir=x"], {})
-    captured = capsys.readouterr()
+    captured = read_output(capfd)
     assert captured.err == ""
     assert captured.out.endswith(
         '\tRunning: \t{"args":["etcd","--log-outputs=stdout",'
@@ -37,49 +43,49 @@ def test_logger_follows_configuration(capsys: pytest.CaptureFixture[str]) -> Non
     )
 
 
-def test_invalid_config_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_config_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--listen-client-urls=http://127.0.0.1:1"], {})
     assert caught.value.code == 1
-    assert lines(capsys.readouterr().err) == [
+    assert lines(read_output(capfd).err) == [
         ("info", "Running: "),
         ("warn", "failed to verify flags"),
         ("warn", "advertise client URLs are not set"),
     ]
 
 
-def test_unopenable_log_exits_1(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unopenable_log_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--log-outputs=/nonexistent/x.log"], {})
     assert caught.value.code == 1
-    last = json.loads(capsys.readouterr().err.splitlines()[-1])
+    last = json.loads(read_output(capfd).err.splitlines()[-1])
     assert last["error"] == (
         'couldn\'t open sink "/nonexistent/x.log": open /nonexistent/x.log: '
         "no such file or directory"
     )
 
 
-def test_invalid_flag_exits_2_without_log_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_flag_exits_2_without_log_line(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--nosuch"], {})
     assert caught.value.code == 2
-    assert capsys.readouterr().err.startswith("flag provided but not defined: -nosuch\nUsage:\n")
+    assert read_output(capfd).err.startswith("flag provided but not defined: -nosuch\nUsage:\n")
 
 
-def test_version_is_printed_on_stdout(capsys: pytest.CaptureFixture[str]) -> None:
+def test_version_is_printed_on_stdout(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--version"], {})
     assert caught.value.code == 0
-    captured = capsys.readouterr()
+    captured = read_output(capfd)
     assert captured.out.startswith("etcd Version: ")
     assert captured.err == ""
 
 
-def test_shadowed_variable_is_fatal(capsys: pytest.CaptureFixture[str]) -> None:
+def test_shadowed_variable_is_fatal(capfd: pytest.CaptureFixture[str]) -> None:
     with pytest.raises(SystemExit) as caught:
         prepare("etcd", ["--name=a"], {"ETCD_NAME": "b"})
     assert caught.value.code == 1
-    (line,) = map(json.loads, capsys.readouterr().err.splitlines())
+    (line,) = map(json.loads, read_output(capfd).err.splitlines())
     assert (line["level"], line["environment-variable"]) == ("fatal", "ETCD_NAME")
 
 
