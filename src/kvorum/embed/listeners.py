@@ -15,7 +15,7 @@ from typing import Final, Protocol
 from kvorum.cluster.urls import Url, parse_url, with_port
 from kvorum.config.config import Config
 from kvorum.embed.audit import open_auditing
-from kvorum.embed.open_files import client_connections_max
+from kvorum.embed.open_files import client_connections_max, reserved_connections_max
 from kvorum.embed.tls import Security
 from kvorum.embed.tracing import open_tracing
 from kvorum.logs.logger import Level, Logger
@@ -39,8 +39,6 @@ During a partition the peer abandons a connection after the same time (`--raft-r
 Without this, messages would wait on it for a TCP retransmission long after the partition has
 healed.
 """
-METRICS_CONNECTIONS_MAX: Final = 32
-"""A separate limit, so that probes succeed even when client connections are exhausted."""
 LOCALHOST: Final = "localhost"
 METRICS_EXTENSIVE: Final = "extensive"
 
@@ -60,6 +58,7 @@ class Sockets:
                 clients. No socket stays bound.
         """
         self.clients_max = client_connections_max()
+        self.reserved_max = reserved_connections_max()
         self._all: list[socket.socket] = []
         self._reuse_port = config.socket_reuse_port
         self.secured: dict[socket.socket, Secured] = {}
@@ -175,7 +174,7 @@ class ClientServices:
             self._endpoints.metrics,
             None,
             config=config,
-            acceptor=Acceptor(log, METRICS_CONNECTIONS_MAX),
+            acceptor=Acceptor(log, sockets.reserved_max, evicts_idle=True),
             secured=sockets.secured,
             log=log,
         )

@@ -28,6 +28,7 @@ from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import stdlib_logger
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.service import PeerService, not_started
+from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import Listener
 from kvorum.server.apply.quota import log_quota
 from kvorum.server.bootstrap import DIRECTORY_MODE, InitialState, open_member
@@ -138,7 +139,13 @@ class Member:
                 "cost more CPU than they took off the member's event loop"
             )
         peer = self._peer = Listener(
-            sockets.peer, not_started, None, config=config, secured=sockets.secured, log=log
+            sockets.peer,
+            not_started,
+            None,
+            config=config,
+            acceptor=Acceptor(log, sockets.reserved_max, evicts_idle=True),
+            secured=sockets.secured,
+            log=log,
         )
         await peer.start()
         initial_state = await resolve_initial_cluster(config, security, log)

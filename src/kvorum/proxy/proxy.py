@@ -36,6 +36,7 @@ class ProxyOptions:
     keeps_order: bool = False
     """See `proxy.kv.in_order`."""
     connections_max: int
+    metrics_connections_max: int
     rpc: RpcConfig
     """The settings of client connections."""
 
@@ -106,7 +107,13 @@ class Proxy:
         if metrics is not None:
             self._listeners.append(
                 Listener(
-                    [metrics], endpoints.handle, None, config=options.rpc, secured=secured, log=log
+                    [metrics],
+                    endpoints.handle,
+                    None,
+                    config=options.rpc,
+                    acceptor=Acceptor(log, options.metrics_connections_max, evicts_idle=True),
+                    secured=secured,
+                    log=log,
                 )
             )
 

@@ -4,6 +4,9 @@ A member needs file descriptors for itself: failing to open a WAL segment is fat
 listeners share one connection limit. At the limit, further clients wait in the listen backlog until
 others disconnect, as with stock etcd (which applies the whole limit to each port).
 
+The peer and metrics ports have limits of their own. There, the connections that have been idle
+longest are closed to make room, since they would otherwise lock out peers and probes.
+
 asyncio's and uvloop's own servers cannot pause accepting, hence this module.
 """
 
@@ -13,13 +16,16 @@ import asyncio
 import math
 import socket
 from collections import deque
-from collections.abc import Callable, Coroutine
-from typing import Any, Final
+from collections.abc import Callable, Coroutine, Iterable
+from functools import partial
+from operator import itemgetter
+from typing import Any, Final, Protocol
 
 from kvorum.clock import monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.tls.connection import TlsConnection, address_text, unmapped
 from kvorum.tls.handshakes import (
+    HANDSHAKE_S_MAX,
     HANDSHAKE_THREADS,
     Handshake,
     Handshakes,
@@ -40,6 +46,20 @@ RETRY_S: Final = 1.0
 """Pause after `accept` fails (out of file descriptors or memory)."""
 WARNING_S: Final = 60.0
 """Minimum interval between warnings: at the limit, every disconnect admits another client."""
+GRACE_S: Final = 0.1
+"""A connection is evicted only after this long, so that a new one can send its request."""
+HANDSHAKE_GRACE_S: Final = 1.0
+"""Added after a ClientHello: the rest takes round trips, CPU time and perhaps a DNS lookup."""
+
+
+class Evictable(Protocol):
+    """An open connection."""
+
+    def idle_s(self) -> float:
+        """Return how long it has waited for its client; 0 while a request is being served."""
+        ...
+
+    def abort(self) -> None: ...
 
 
 class Acceptor:
@@ -47,9 +67,16 @@ class Acceptor:
 
     Args:
         connections_max: limit on open connections, over all ports.
+        evicts_idle: at the limit, close idle connections in favor of waiting ones.
     """
 
-    def __init__(self, log: Logger, connections_max: float = math.inf) -> None:
+    def __init__(
+        self, log: Logger, connections_max: float = math.inf, *, evicts_idle: bool = False
+    ) -> None:
+        self.connections: Iterable[Evictable] = ()
+        """The candidates for eviction. Set by the listener."""
+        self._evicts_idle = evicts_idle
+        self._retry: asyncio.TimerHandle | None = None
         self._connections_max = connections_max
         self._log = log
         self._ports: dict[socket.socket, tuple[Callable[[], asyncio.Protocol], Secured | None]] = {}
@@ -109,6 +136,11 @@ class Acceptor:
         loop = asyncio.get_running_loop()
         used = self._open + len(self._opening) + len(self._handshakes)
         free_slots = self._connections_max - used
+        if free_slots <= 0 and self._evicts_idle:
+            self._pause("peer or metrics connection limit reached; idle connections are closed")
+            self._retry = loop.call_later(GRACE_S / 4, self._resume)
+            self._evict_idle()
+            return
         if free_slots <= 0 and self._handshakes:
             self._abort_oldest_handshake()
             free_slots = 1
@@ -122,7 +154,7 @@ class Acceptor:
                 return
             except OSError as error:
                 self._pause("failed to accept a connection; retrying", error)
-                loop.call_later(RETRY_S, self._resume)
+                self._retry = loop.call_later(RETRY_S, self._resume)
                 return
             accepted.setblocking(False)
             make_protocol, secured = self._ports[port]
@@ -132,6 +164,19 @@ class Acceptor:
                 self._begin_handshake(
                     Handshake(accepted, unmapped(address), secured, self._end_handshake), port
                 )
+
+    def _evict_idle(self) -> None:
+        """Close the longest idle connections: up to a quarter of all, to make the scan rare."""
+        candidates = [(connection.idle_s(), connection.abort) for connection in self.connections]
+        for handshake in self._handshakes:
+            age_s = monotonic_s() - (handshake.until_s - HANDSHAKE_S_MAX)
+            if handshake.tls is not None:
+                age_s -= HANDSHAKE_GRACE_S
+            candidates.append((age_s, partial(self._abort_handshake, handshake)))
+        candidates.sort(key=itemgetter(0), reverse=True)
+        for idle_s, abort in candidates[: len(candidates) // 4 + 1]:
+            if idle_s >= GRACE_S:
+                abort()
 
     def _open_with(self, work: Coroutine[Any, Any, None]) -> None:
         opening = asyncio.get_running_loop().create_task(work)
@@ -176,9 +221,11 @@ class Acceptor:
 
     def _abort_oldest_handshake(self) -> None:
         """Abort the oldest handshake, to free a slot for a legitimate client."""
-        oldest = next(iter(self._handshakes))
-        del self._handshakes[oldest]
-        oldest.give_up()
+        self._abort_handshake(next(iter(self._handshakes)))
+
+    def _abort_handshake(self, handshake: Handshake) -> None:
+        del self._handshakes[handshake]
+        handshake.give_up()
 
     def _on_opened(self, opening: asyncio.Task[None]) -> None:
         self._opening.discard(opening)
@@ -197,6 +244,8 @@ class Acceptor:
             self._log.warn(reason, connections=self._open, **fields)
 
     def _resume(self) -> None:
+        if self._retry is not None:
+            self._retry.cancel()
         self._is_paused = False
         loop = asyncio.get_running_loop()
         for port in self._ports:

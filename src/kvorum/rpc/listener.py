@@ -141,6 +141,7 @@ class Listener:
         self.connections: set[ClientConnection] = set()
         self._sockets = list(sockets)
         self._acceptor = acceptor or Acceptor(log)
+        self._acceptor.connections = self.connections
         self._secured = secured or {}
 
     async def start(self) -> None:
@@ -213,6 +214,7 @@ class Http1Protocol(Protocol):
     """Writing is paused: the transport's buffer is full."""
 
     def receive(self, data: bytes) -> None: ...
+    def is_serving(self) -> bool: ...
     def ended(self) -> bool: ...
     def lost(self) -> None: ...
     def writable(self) -> None: ...
@@ -257,7 +259,7 @@ class ClientConnection(asyncio.Protocol):
         """Closed: nothing more can be sent."""
         self._is_write_paused = False
         """Writing is paused: the transport's buffer is full."""
-        self._received_s = 0.0
+        self._received_s = self._loop.time()
         self._keep_alive: asyncio.TimerHandle | None = None
         self._start_timer: asyncio.TimerHandle | None = None
         self._ping_timer: asyncio.TimerHandle | None = None
@@ -274,11 +276,11 @@ class ClientConnection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         current_client.set(self._client)
+        self._received_s = self._loop.time()
         http2 = self._http2
         if http2 is None:
             self._first_data(data)
             return
-        self._received_s = self._loop.time()
         http2.receive(data)
         if http2.pending_ping_ack and self._ping_timer is None:
             self._ping_timer = self._loop.call_later(PING_ACK_DELAY_S, self._send_ping_ack, http2)
@@ -446,6 +448,14 @@ class ClientConnection(asyncio.Protocol):
             self._http1.close_when_done()
         else:
             self._transport.close()
+
+    def idle_s(self) -> float:
+        """Return how long the client has been silent, or 0 while a request is being served."""
+        if self._http2 is not None:
+            is_serving = any(stream.half_closed for stream in self._http2.streams.values())
+        else:
+            is_serving = self._http1 is not None and self._http1.is_serving()
+        return 0.0 if is_serving else self._loop.time() - self._received_s
 
     def abort(self) -> None:
         self._transport.abort()

@@ -6,13 +6,15 @@ import contextlib
 import os
 import shlex
 import socket
+import ssl
 from pathlib import Path
+from urllib.request import urlopen
 
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls
-from tests.servers import server_command, start_server
+from tests.servers import free_port, is_healthy, server_command, start_server
 
 FILES_MAX = 200
 
@@ -45,6 +47,23 @@ def test_idle_connections_leave_descriptors_for_member(tmp_path: Path) -> None:
         idle.close()
         later = Calls(server.target)
         later.put(b"k", b"later")
+
+
+@pytest.mark.parametrize("scheme", ["http", "https"])
+def test_idle_connections_lock_out_neither_peers_nor_probes(tmp_path: Path, scheme: str) -> None:
+    metrics_port, command = free_port(), limited(tmp_path, FILES_MAX, FILES_MAX)
+    flags = [f"--listen-metrics-urls=http://127.0.0.1:{metrics_port}", "--peer-auto-tls"]
+    with (
+        start_server(command, extra_flags=flags, peer_scheme=scheme) as server,
+        contextlib.ExitStack() as idle,
+    ):
+        for port in [server.peer_port, metrics_port] * FILES_MAX:
+            idle.enter_context(socket.create_connection(("127.0.0.1", port)))
+        assert is_healthy(metrics_port, timeout_s=30)
+        context = ssl._create_unverified_context()
+        with urlopen(f"{server.peer_url}/version", timeout=30, context=context) as response:
+            assert b"etcdserver" in response.read()
+        assert len(os.listdir(f"/proc/{server.pid}/fd")) < FILES_MAX - 50
 
 
 def test_soft_file_limit_is_raised_to_hard_limit(tmp_path: Path) -> None:

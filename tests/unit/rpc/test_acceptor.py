@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
-import resource
 import socket
 import time
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 
 import pytest
 
 from kvorum.config.config import Config
+from kvorum.http2.frames import PREFACE
+from kvorum.logs.logger import NO_LOG
 from kvorum.rpc import acceptor as module
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
+from tests.exhaustion import no_file_left
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
 
@@ -84,23 +85,6 @@ async def test_connections_over_limit_are_queued() -> None:
             client.socket.close()
 
 
-@contextlib.contextmanager
-def no_file_left() -> Iterator[None]:
-    """This process can open nothing."""
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    held = [os.dup(0)]
-    resource.setrlimit(resource.RLIMIT_NOFILE, (held[0] + 1, limits[1]))
-    try:
-        with contextlib.suppress(OSError):
-            while True:
-                held.append(os.dup(0))
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-        for file in held:
-            os.close(file)
-
-
 async def test_accept_retries_after_descriptor_exhaustion(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -115,3 +99,39 @@ async def test_accept_retries_after_descriptor_exhaustion(
         assert set(events.messages) == {"failed to accept a connection; retrying"}
         assert await client.is_answered()
         client.socket.close()
+
+
+@pytest.mark.parametrize(
+    "sent",
+    [
+        b"",
+        b"GET / HT",
+        b"POST / HTTP/1.1\r\nhost: a\r\ncontent-length: 9\r\n\r\n",
+        b"GET /done HTTP/1.1\r\nhost: a\r\n\r\n",
+        PREFACE,
+    ],
+    ids=["nothing", "partial head", "no body", "answered", "http2"],
+)
+async def test_idle_connections_are_evicted_but_not_requests_in_flight(sent: bytes) -> None:
+    both_arrived = asyncio.Barrier(2)
+
+    async def answer_together(request: HttpRequest) -> HttpResponse:
+        if request.target == "/":
+            await both_arrived.wait()
+        return await answer(request)
+
+    port, acceptor = bind("127.0.0.1", 0), Acceptor(NO_LOG, 3, evicts_idle=True)
+    listener = Listener(
+        [port], answer_together, None, config=Config(), acceptor=acceptor, log=NO_LOG
+    )
+    await listener.start()
+    first = Client(port)
+    await async_wait_until(lambda: both_arrived.n_waiting)
+    with first.socket, contextlib.ExitStack() as idle:
+        for _ in range(3):
+            idle.enter_context(socket.create_connection(port.getsockname())).sendall(sent)
+        last = Client(port)
+        with last.socket:
+            assert await last.is_answered()
+            assert await first.is_answered()
+    await listener.stop()

@@ -227,6 +227,7 @@ def _options(call: Context) -> ProxyOptions:
         logs_calls=call.get_bool("experimental-enable-grpc-logging"),
         keeps_order=call.get_bool("experimental-serializable-ordering"),
         connections_max=client_connections_max(),
+        metrics_connections_max=reserved_connections_max(),
         rpc=Config(
             max_request_bytes=call.get_int("max-send-bytes") or ClientOptions().send_bytes_max,
             max_concurrent_streams=call.get_int("max-concurrent-streams"),

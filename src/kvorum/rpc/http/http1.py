@@ -118,6 +118,10 @@ class Http1Connection:
         if not self._is_behind:
             self._advance()
 
+    def is_serving(self) -> bool:
+        """Return whether a stream or a complete request is being served."""
+        return self._deadline is None and (self._websocket or self._exchange) is not None
+
     def ended(self) -> bool:
         """Handle EOF from the client. Return True if a response is still pending."""
         self._client_ended = True
