@@ -12,6 +12,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.cli.etcd.proxy_commands import run
+from kvorum.logs.line_queue import flush_logs
 from tests.servers import STOP_DEADLINE_S, free_port, server_command, server_environment
 from tests.waiting import wait_until
 
@@ -88,6 +89,7 @@ def kvorum_startup_error(
 ) -> tuple[int, str]:
     """Like `stock_startup_error`, but in this process, which is ten times faster."""
     code = run([subcommand, "start", *flags])
+    flush_logs()
     return code, _last_line(capfd.readouterr().err)
 
 

@@ -22,7 +22,7 @@ from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Logger
-from kvorum.logs.outputs import Log, early_logger
+from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.tcp_proxy import Gateway, Remote
@@ -58,7 +58,6 @@ def start(call: Context) -> None:
     """Run the gateway until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
-    Log(log).route_libraries()
     if call.get_int("retry-delay") <= 0:
         raise cannot_start("--retry-delay must be above 0")
     raise_file_limit()

@@ -29,7 +29,7 @@ from kvorum.embed.open_files import (
 from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Level, Logger
-from kvorum.logs.outputs import Log, early_logger
+from kvorum.logs.outputs import early_logger
 from kvorum.logs.python_warnings import route_warnings
 from kvorum.proxy.discovery import discover
 from kvorum.proxy.proxy import Proxy, ProxyOptions
@@ -46,7 +46,6 @@ def start(call: Context) -> None:
     """Run the gRPC proxy until a signal terminates it."""
     log = early_logger()
     route_warnings(log)
-    Log(log).route_libraries()
     if call.get_bool("debug"):
         log.set_level(Level.DEBUG)
     raise_file_limit()
