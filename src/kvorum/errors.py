@@ -87,6 +87,18 @@ def malformed(reason: str) -> StatusError:
     return StatusError(Code.INTERNAL, f"grpc: error unmarshalling request: {reason}")
 
 
+def drop_tracebacks(error: BaseException | None) -> None:
+    """Drop the tracebacks and causes of an error that has been handled.
+
+    Their frames often refer to the future that holds the error, which makes a reference cycle.
+    """
+    if error is not None:
+        causes = error.__cause__, error.__context__
+        error.__traceback__ = error.__cause__ = error.__context__ = None
+        for cause in causes:
+            drop_tracebacks(cause)
+
+
 def status_of(error: WireError) -> Code:
     """Return the gRPC code to send for `error`."""
     return error.status if isinstance(error, StatusError) else error.code

@@ -151,6 +151,7 @@ class WatchStream:
             try:
                 await self._connect_and_serve()
             except WireError as error:
+                error.__traceback__ = None  # its frames refer to the call, which refers to it
                 if not self._may_resume(error):
                     self._fail_all(error)
                     return

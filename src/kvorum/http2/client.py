@@ -109,6 +109,7 @@ class ClientConnection(Endpoint):
         self.problem = self.problem or reason
         for stream in tuple(self.streams.values()):
             self._abort(stream, self.problem, False)
+        self._wake = self.flush_now = lambda: None  # they refer to the owner
 
     def _abort(self, stream: Stream, reason: str, was_refused: bool) -> None:
         self._forget(stream)

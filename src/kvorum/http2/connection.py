@@ -37,7 +37,7 @@ from kvorum.http2.frames import (
 from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.pings import PingPolicy
 from kvorum.http2.receiving import RENEWED_BYTES, Endpoint
-from kvorum.http2.streams import RequestHandler, Stream
+from kvorum.http2.streams import Receiver, RequestHandler, Stream
 
 WAITING_REQUEST_BYTES: Final = 1024
 """Overhead of a waiting request in `Limits.held_bytes`, on top of its headers and data."""
@@ -63,8 +63,7 @@ class Connection(Endpoint):
         self.waiting.clear()
         for stream in tuple(self.streams.values()):
             self._forget(stream)
-            if stream.receiver is not None:
-                stream.receiver.cancelled()
+            self._on_reset(stream, ErrorCode.CANCEL)
 
     def _on_data(self, flags: int, stream_id: int, payload: bytes) -> None:
         size = len(payload)
@@ -121,11 +120,13 @@ class Connection(Endpoint):
         if flags & END_STREAM:
             stream.half_closed = True
         if self.unsent_bytes > self.limits.unsent_bytes or self.waiting:
-            stream.receiver = _WaitingRequest(self._handler, stream, headers)
+            receiver: Receiver = _WaitingRequest(self._handler, stream, headers)
         else:
-            stream.receiver = self._handler.open(stream, headers)
-        if flags & END_STREAM:
-            stream.receiver.data(b"", True)
+            receiver = self._handler.open(stream, headers)
+        if stream_id in self.streams:  # else it has been answered already
+            stream.receiver = receiver
+            if flags & END_STREAM:
+                receiver.data(b"", True)
 
     def _on_trailers(self, flags: int, stream_id: int) -> None:
         """Handle a header block on a stream ID that was already used."""
@@ -161,13 +162,14 @@ class Connection(Endpoint):
             raise Http2Error(ErrorCode.ENHANCE_YOUR_CALM, "too_many_pings")
 
     def _on_reset(self, stream: Stream, code: int) -> None:
-        assert stream.receiver is not None
-        stream.receiver.cancelled()
+        if (receiver := stream.detach()) is not None:
+            receiver.cancelled()
 
     def _cancel(self, stream: Stream, code: ErrorCode) -> None:
+        receiver = stream.detach()
+        assert receiver is not None
         self.reset_stream(stream, code)
-        assert stream.receiver is not None
-        stream.receiver.cancelled()
+        receiver.cancelled()
 
 
 class _WaitingRequest:
@@ -200,7 +202,10 @@ class _WaitingRequest:
         connection, ended = stream.connection, stream.half_closed
         stream.hold(0)
         stream.is_paused = False
-        stream.receiver = self._handler.open(stream, self._headers)
+        receiver = self._handler.open(stream, self._headers)
+        if stream.id not in connection.streams:
+            return
+        stream.receiver = receiver
         for at in range(0, max(len(body), int(ended)), FRAME_BYTES_MAX):
             if stream.id in connection.streams:
                 end = at + FRAME_BYTES_MAX

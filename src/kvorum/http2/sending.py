@@ -10,6 +10,7 @@ Invariants
         `output`
     I2  `window` is never negative; a stream's window is only after a SETTINGS change
     I3  `unsent_bytes`, `held_bytes` are the sums of `pending.size`, `held` of the streams
+    I4  a closed stream has no `receiver` and no `on_writable`, so it is in no reference cycle
 
 Source: RFC 9113; the numbers in comments are its sections.
 """
@@ -106,7 +107,9 @@ class Sender:
             self.emit(frames)
             self.ended(stream)
             return
-        del self.streams[stream.id]  # all that `ended` would do here
+        # All that `ended` would do here.
+        del self.streams[stream.id]
+        stream.receiver = None
         self.output.append(frames)
         if not self._receiving and len(self.output) == 1:
             (self._wake if self.streams else self.flush_now)()
@@ -154,11 +157,13 @@ class Sender:
 
     def ended(self, stream: Stream) -> None:
         """Close our side of the stream."""
+        stream.detach()
         if self._forget(stream) and not stream.half_closed:
             # 8.1: the response is complete, though the client has not half-closed.
             self._reset(stream.id, ErrorCode.NO_ERROR)
 
     def reset_stream(self, stream: Stream, code: ErrorCode) -> None:
+        stream.detach()
         if self._forget(stream):
             self._reset(stream.id, code)
 
@@ -188,6 +193,7 @@ class Sender:
         """Drop a stream's state. Return False if it was already closed."""
         if self.streams.pop(stream.id, None) is None:
             return False
+        stream.on_writable = None
         if stream.held:
             self.waiting.pop(stream, None)
             self.held_bytes -= stream.held

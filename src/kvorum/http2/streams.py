@@ -209,6 +209,11 @@ class Stream:
         self.held = size
         return connection.held_bytes <= connection.limits.held_bytes
 
+    def detach(self) -> Receiver | None:
+        """Remove and return the receiver of a closed stream, which may still refer to it."""
+        receiver, self.receiver = self.receiver, None
+        return receiver
+
     def reset(self, code: ErrorCode) -> None:
         """Reset the stream."""
         self.connection.reset_stream(self, code)

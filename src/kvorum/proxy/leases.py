@@ -7,6 +7,7 @@ one upstream stream. One that fails there is retried separately, on any member.
 from __future__ import annotations
 
 import asyncio
+from collections import OrderedDict
 from collections.abc import Awaitable
 from functools import partial
 from typing import Final, NamedTuple
@@ -16,7 +17,7 @@ from kvorum.client.calls.stream import Stream
 from kvorum.client.calls.transport import Transport
 from kvorum.client.lease import Leases
 from kvorum.clock import monotonic_s
-from kvorum.errors import LeaseNotFoundError, WireError
+from kvorum.errors import LeaseNotFoundError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from kvorum.proxy.connections import Caller
 from kvorum.server.interfaces.coroutines import Deferred
@@ -42,7 +43,7 @@ class Renewals:
     def __init__(self, caller: Caller) -> None:
         self._leases = Leases(caller.transport)
         self._stream = _SharedStream(caller.transport)
-        self._known: dict[int, _Renewal] = {}
+        self._known: OrderedDict[int, _Renewal] = OrderedDict()
         """The latest renewal of each lease, oldest first."""
         self._header = b""
 
@@ -59,12 +60,19 @@ class Renewals:
         known = self._known.get(lease_id)
         if known is None or not _is_fresh(known, now_s):
             self._known.pop(lease_id, None)
-            while len(self._known) >= KNOWN_MAX:
-                del self._known[next(iter(self._known))]
+            self._forget_old(now_s)
             result = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
             known = self._known[lease_id] = _Renewal(result, now_s)
         # One cancelled waiter must not cancel the shared renewal.
         return asyncio.shield(known.ttl)
+
+    def _forget_old(self, now_s: float) -> None:
+        while self._known:
+            oldest = next(iter(self._known.values()))
+            is_recent = now_s - oldest.started_s < IDLE_S_MAX and _is_fresh(oldest, now_s)
+            if is_recent and len(self._known) < KNOWN_MAX:
+                return
+            self._known.popitem(last=False)
 
     def forget(self, lease_id: int) -> None:
         """Drop the cached renewal of a revoked lease."""
@@ -77,6 +85,10 @@ class Renewals:
                 response = await self._leases.keep_alive_once(lease_id)
             except LeaseNotFoundError:
                 return 0
+            except WireError as error:
+                drop_tracebacks(error)
+                self.forget(lease_id)
+                raise
         header = ResponseHeader()
         header.CopyFrom(response.header)
         self._header = LeaseKeepAliveResponse(header=header).SerializeToString()
@@ -125,11 +137,12 @@ class _SharedStream:
                     response = await stream.receive()
                 self._answer(response.ID, response)
         except WireError as error:
+            drop_tracebacks(error)
             self._transport.stream_failed(stream.endpoint, error)
         except TimeoutError:
             pass
         finally:
-            self._stream = None
+            self._stream = self._listening = None
             stream.cancel()
             for lease_id in self._results:
                 self._answer(lease_id, None)

@@ -29,7 +29,7 @@ from kvorum.client.calls.classify import Kind, kind_of
 from kvorum.client.options import WatchLimits
 from kvorum.client.watch_stream import PROGRESS_FOR_ALL, WatchStream
 from kvorum.client.watcher import Watcher
-from kvorum.errors import Code, StatusError, WireError
+from kvorum.errors import Code, StatusError, WireError, drop_tracebacks
 from kvorum.mvcc.watch.response import id_field
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 from kvorum.proxy.connections import Caller
@@ -155,7 +155,8 @@ class Feed:
         try:
             try:
                 await self.watcher.wait_created()
-            except WireError:
+            except WireError as error:
+                drop_tracebacks(error)
                 if self.watcher.first_response is None:
                     raise  # otherwise "created" and the buffered events precede the error
             if self.receivers:
@@ -181,6 +182,7 @@ class Feed:
                 receiver.client.send(receiver, created + id_field(receiver.watch_id))
 
     def _end(self, error: WireError) -> None:
+        error.__traceback__ = None  # its frames refer to the watcher, which refers to it
         receivers, self.receivers = self.receivers, set()
         if not receivers:
             return  # it was stopped before

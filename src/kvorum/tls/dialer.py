@@ -21,6 +21,7 @@ class _Handshake(asyncio.Protocol):
     def __init__(self, session: Session, inner: asyncio.Protocol) -> None:
         self._session = session
         self._inner = inner
+        self._socket: asyncio.Transport | None = None
         self.outcome: asyncio.Future[TlsConnection | OSError] = asyncio.Future()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
@@ -28,7 +29,7 @@ class _Handshake(asyncio.Protocol):
         self.data_received(b"")
 
     def data_received(self, data: bytes) -> None:
-        if self.outcome.done():
+        if self._socket is None or self.outcome.done():
             return
         try:
             is_over = self._session.handshake(data)
@@ -44,6 +45,7 @@ class _Handshake(asyncio.Protocol):
             self.outcome.set_result(connection)
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._socket = None  # it refers to this protocol
         if not self.outcome.done():
             self.outcome.set_result(exc if isinstance(exc, OSError) else OSError("EOF"))
 
@@ -60,7 +62,11 @@ async def open_stream(
     if session is None:
         return asyncio.StreamWriter((await connect(lambda: protocol))[0], protocol, reader, loop)
     handshake = _Handshake(session, protocol)
-    transport, _ = await connect(lambda: handshake)
+    try:
+        transport, _ = await connect(lambda: handshake)
+    except asyncio.CancelledError:
+        handshake.connection_lost(None)  # uvloop does not call it then
+        raise
     try:
         outcome = await handshake.outcome
     except BaseException:

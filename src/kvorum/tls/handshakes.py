@@ -21,6 +21,7 @@ from threading import Thread
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, cast
 
 from kvorum.clock import monotonic_s
+from kvorum.errors import drop_tracebacks
 from kvorum.tls.address_check import is_address_of
 from kvorum.tls.blocking import RECORD_BYTES_MAX
 from kvorum.tls.names import clipped, names_to_look_up
@@ -105,9 +106,7 @@ class Handshake:
             self.client.shutdown(socket.SHUT_RDWR)
 
     def set_error(self, error: Exception | None) -> None:
-        # The traceback would form a cycle with the handshake, and keep its 50 kB alive.
-        if error is not None:
-            error.__traceback__ = error.__context__ = error.__cause__ = None
+        drop_tracebacks(error)
         self.error = error
 
     def advance(self) -> bool:

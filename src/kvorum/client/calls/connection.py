@@ -11,6 +11,7 @@ from __future__ import annotations
 import asyncio
 import socket
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from math import inf
 from time import monotonic
 from typing import Final, cast
@@ -75,7 +76,7 @@ class Connection(asyncio.Protocol):
         self._waiters: dict[asyncio.Future[None], None] = {}
         self.http2 = ClientConnection(self._schedule_flush, LIMITS)
         self.task = self.loop.create_task(self._run(dial), name="kvorum-connection")
-        self.task.add_done_callback(lambda _: self._close(CLOSED))
+        self.task.add_done_callback(self._on_task_done)
 
     async def _run(self, dial: Dial) -> None:
         try:
@@ -162,6 +163,11 @@ class Connection(asyncio.Protocol):
         self.is_closed_by_client = True
         self._flush()
         self._close(CLOSED)
+
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
+        self._close(CLOSED)
+        with suppress(asyncio.CancelledError):
+            task.result()  # the task then drops that error, whose frames refer to this object
 
     def _close(self, reason: str) -> None:
         self._pings.on_close(self.http2.problem, self._ping_interval_s)

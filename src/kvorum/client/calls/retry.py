@@ -163,6 +163,7 @@ class Retry:
 
     async def after(self, endpoint: Endpoint, error: WireError) -> WireError | None:
         """Return the error to raise for a failed attempt, or back off and return None to retry."""
+        error.__traceback__ = None  # its frames refer to the call, which refers to the error
         if isinstance(error, UnavailableError):
             # Even if the deadline has passed, so that the next request avoids this endpoint.
             self._ring.failed(endpoint)

@@ -9,7 +9,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
 from kvorum.proto.rpc_pb2 import WatchCreateRequest, WatchRequest, WatchResponse
 from kvorum.rpc.audit.denials import denial_code
-from kvorum.rpc.grpc.calls import Call, CallHandler, StreamMethod
+from kvorum.rpc.grpc.calls import Call, CallHandler, ClosedHandler, StreamMethod
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import Audit, Client, EndedCall
 
@@ -39,7 +39,6 @@ class AuditedStream:
         self.has_room = call.has_room
         self.on_writable = call.on_writable
         self._handler: CallHandler = method(self)
-        self.half_closed = self._handler.half_closed
 
     def send(self, frames: bytes) -> bool:
         if self._creations:
@@ -62,11 +61,15 @@ class AuditedStream:
             self._status, self._error_text = status_of(error), error.message
             raise
 
+    def half_closed(self) -> None:
+        self._handler.half_closed()
+
     def closed(self) -> None:
         for request in self._creations if self._request is None else [self._request]:
             self._report(request, self._status, self._error_text)
         self._creations.clear()
-        self._handler.closed()
+        handler, self._handler = self._handler, ClosedHandler()
+        handler.closed()
 
     def _report_creations(self, frames: bytes) -> None:
         """Audit each watch at its first response, because its stream may last for days."""

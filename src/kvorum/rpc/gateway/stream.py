@@ -14,7 +14,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.clock import monotonic_s
-from kvorum.errors import Code, DeadlineError, StatusError, WireError
+from kvorum.errors import Code, DeadlineError, StatusError, WireError, drop_tracebacks
 from kvorum.rpc.gateway.body import Reservation, body_too_large
 from kvorum.rpc.gateway.decoder import BodyError, from_protobuf, is_cheap
 from kvorum.rpc.gateway.dialect import EMPTY_STREAM, GOOD_STREAM
@@ -267,6 +267,7 @@ class StreamRequest:
         self._on_writable = callback
 
     def finish(self, error: WireError | None = None) -> None:
+        drop_tracebacks(error)
         if self._is_done:
             return
         self._close()
@@ -341,8 +342,12 @@ class StreamRequest:
             self._timer.cancel()
         services = self._gateway.services
         services.open_calls.discard(self)
-        if self._handler is not None:
+        handler = self._handler
+        # These refer back to this call.
+        self._handler = self._on_writable = self._paused = self._encoder = None
+        self._exchange.on_writable = None
+        if handler is not None:
             try:
-                self._handler.closed()
+                handler.closed()
             except Exception as error:
                 services.failed(error)

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.errors import Code, DeadlineError, StatusError, WireError
+from kvorum.errors import Code, DeadlineError, StatusError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
@@ -127,6 +127,7 @@ class UnaryRequest:
         self._future = None
         error = None if future.cancelled() else future.exception()
         if self._is_done:
+            drop_tracebacks(error)
             return
         if future.cancelled():
             self._fail(StatusError(Code.CANCELLED, "etcdserver: request canceled"))

@@ -15,6 +15,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from typing import Any, Final, Generic, Protocol, TypeVar
 
+from kvorum.clock import monotonic_s
 from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
@@ -28,6 +29,8 @@ GATEWAY_HEADER: Final = b"grpcgateway-accept"
 
 METHODS_MAX: Final = 10_000
 """Cached methods, each bound to one token, at 3 KB each."""
+METHOD_AGE_S_MAX: Final = 10.0
+"""An older method is evicted at the next cache miss, because its token may have ended."""
 CACHED_TOKEN_BYTES_MAX: Final = 4096
 """A client can lengthen a simple token at will."""
 HELD_MAX: Final = 100
@@ -69,6 +72,8 @@ class Callers(Generic[ApiT]):
         self._unary = unary
         self._streams = streams
         self._methods: OrderedDict[tuple[str, bytes | None, bytes], UnaryMethod] = OrderedDict()
+        self._cached_s: deque[float] = deque()
+        """When each of `_methods` was cached."""
 
     def user(self, headers: Headers, common_name: bytes) -> bytes:
         """Return the name of the authenticated user, or empty if there is none."""
@@ -92,10 +97,16 @@ class Callers(Generic[ApiT]):
         if not self._port.caller(token, name).is_known:
             return partial(self._after_login, method) if self._port.is_to_come(token) else method
         if len(token or b"") <= CACHED_TOKEN_BYTES_MAX:
-            if len(self._methods) >= METHODS_MAX:
-                self._methods.popitem(last=False)
-            self._methods[path, token, name] = method
+            self._cache((path, token, name), method)
         return method
+
+    def _cache(self, key: tuple[str, bytes | None, bytes], method: UnaryMethod) -> None:
+        now_s = monotonic_s()
+        self._methods[key] = method
+        self._cached_s.append(now_s)
+        while len(self._methods) > METHODS_MAX or now_s - self._cached_s[0] > METHOD_AGE_S_MAX:
+            self._methods.popitem(last=False)
+            self._cached_s.popleft()
 
     async def _after_login(self, method: UnaryMethod, request: Any, raw: bytes) -> Any:
         await self._port.wait_linearizable()
@@ -204,6 +215,7 @@ class GuardedStream:
         self._held.clear()
         if self._task is not None:
             self._task.cancel()
+            self._task = None
         self._handler.closed()
 
 

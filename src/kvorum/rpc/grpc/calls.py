@@ -22,6 +22,7 @@ from kvorum.errors import (
     NoLeaderError,
     StatusError,
     WireError,
+    drop_tracebacks,
     malformed,
     status_of,
 )
@@ -68,8 +69,25 @@ class CallHandler(Protocol):
         ...
 
     def closed(self) -> None:
-        """Clean up after the call, however it ended. Called once; nothing more can be sent."""
+        """Clean up after the call, however it ended. Called once; nothing more can be sent.
+
+        The call drops the handler, which must leave no reference cycle of its own. A task that has
+        failed or was cancelled refers to its frames, and so to its owner.
+        """
         ...
+
+
+class ClosedHandler:
+    """Replaces the handler of an ended call, in a wrapper that the handler refers to."""
+
+    def message(self, request: Any) -> None:
+        return
+
+    def half_closed(self) -> None:
+        return
+
+    def closed(self) -> None:
+        return
 
 
 class _NoUsers:
@@ -146,11 +164,10 @@ class CallServer:
 
     def as_wire_error(self, error: BaseException) -> WireError:
         """Map an exception from a method to a gRPC status."""
-        if isinstance(error, WireError):
-            return error
-        if isinstance(error, ProtobufDecodeError):
-            return malformed(str(error))
-        return self.failed(error)
+        if not isinstance(error, (WireError, ProtobufDecodeError)):
+            return self.failed(error)
+        drop_tracebacks(error)
+        return error if isinstance(error, WireError) else malformed(str(error))
 
     def failed(self, error: BaseException) -> StatusError:
         """Log an internal error in full, and return a status that reveals no details."""
@@ -282,6 +299,7 @@ class StreamCall:
         self._on_writable = callback
 
     def finish(self, error: WireError | None = None) -> None:
+        drop_tracebacks(error)
         if self._is_done:
             return
         if error is None:
@@ -362,7 +380,7 @@ class StreamCall:
             return
         if self._on_writable is not None:
             self._on_writable()
-        if self._reader.size or self._ended:
+        if self._handler is not None and (self._reader.size or self._ended):
             self._read()
 
     def _expired(self) -> None:
@@ -380,9 +398,10 @@ class StreamCall:
         if self._timer is not None:
             self._timer.cancel()
         self._server.open_calls.discard(self)
-        if self._handler is not None:
+        handler, self._handler, self._on_writable = self._handler, None, None
+        if handler is not None:
             try:
-                self._handler.closed()
+                handler.closed()
             except Exception as error:
                 self._server.failed(error)  # the connection's other calls must still be closed
 

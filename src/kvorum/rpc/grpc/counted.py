@@ -12,7 +12,14 @@ from typing import Any
 
 from kvorum.clock import monotonic_s
 from kvorum.errors import Code, WireError, status_of
-from kvorum.rpc.grpc.calls import Call, CallHandler, SettledMethod, StreamMethod, UnaryMethod
+from kvorum.rpc.grpc.calls import (
+    Call,
+    CallHandler,
+    ClosedHandler,
+    SettledMethod,
+    StreamMethod,
+    UnaryMethod,
+)
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodMetrics
 from kvorum.server.scheduling.long_reads import await_response
@@ -77,7 +84,6 @@ class CountedStream:
         self.has_room = call.has_room
         self.on_writable = call.on_writable
         self._handler: CallHandler = method(self)
-        self.half_closed = self._handler.half_closed
 
     def send(self, frames: bytes) -> bool:
         self._metrics.sent += 1
@@ -102,9 +108,13 @@ class CountedStream:
             self._status = status_of(error)
             raise
 
+    def half_closed(self) -> None:
+        self._handler.half_closed()
+
     def closed(self) -> None:
         _ended(self._metrics, self._start_s, self._status)
-        self._handler.closed()
+        handler, self._handler = self._handler, ClosedHandler()
+        handler.closed()
 
 
 def _ended(metrics: MethodMetrics, start_s: float, status: int) -> None:

@@ -15,6 +15,7 @@ from kvorum.errors import (
     DeadlineError,
     StatusError,
     WireError,
+    drop_tracebacks,
     malformed,
     status_of,
 )
@@ -255,6 +256,7 @@ class UnaryCall:
         deadline_s = self._server.deadlines.discard(self, None)
         error = None if future.cancelled() else future.exception()
         if self._stream is None:  # cancelled or expired
+            drop_tracebacks(error)
             abandon(future)
         elif future.cancelled():
             self._reject(StatusError(Code.CANCELLED, "etcdserver: request canceled"))

@@ -121,6 +121,7 @@ class AppReceiver:
     def cancelled(self) -> None:
         if self._task is not None:
             self._task.cancel()
+            self._task = None
 
     async def _respond(self) -> None:
         try:

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 import h11
 
-from kvorum.errors import DecodeError
+from kvorum.errors import DecodeError, drop_tracebacks
 from kvorum.http2.streams import Receiver
 from kvorum.rpc.http.exchange import HeaderList
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse, phrase
@@ -138,6 +138,7 @@ class Http1Connection:
             receiver.cancelled()
         if self._websocket is not None:
             self._websocket.lost()
+            self._websocket = None
 
     def writable(self) -> None:
         """Resume after the transport's buffer has drained."""
@@ -278,6 +279,7 @@ class Http1Connection:
                 self._take(event, b"".join(body))
                 body.clear()
         except h11.RemoteProtocolError as error:
+            drop_tracebacks(error)
             self._reject(error)
 
     def _decode(self, decoder: BodyDecoder, data: bytes) -> None:

@@ -63,6 +63,7 @@ class Watching:
     def closed(self) -> None:
         if self._end is not None:
             self._end()
+            self._end = None
 
 
 def methods(server: ServingStatusSource) -> UnaryMethods:

@@ -56,6 +56,7 @@ class ServerStreamingCall:
     def closed(self) -> None:
         if self._task is not None:
             self._task.cancel()
+            self._task = None
 
     async def _run(self, request: Any) -> None:
         try:

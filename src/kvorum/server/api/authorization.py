@@ -57,9 +57,13 @@ class Access(AuthGate, Protocol):
 
     is_open: bool
     """Nothing is checked: authentication is disabled, or the caller is the member itself."""
-    propose: Propose
-    propose_canonical: ProposeCanonical
-    read: Read
+
+    @property
+    def propose(self) -> Propose: ...
+    @property
+    def propose_canonical(self) -> ProposeCanonical: ...
+    @property
+    def read(self) -> Read: ...
 
     def watch_refusal(self, request: WatchCreateRequest) -> str | None: ...
 
@@ -125,9 +129,6 @@ class CallerAccess:
 
     def __init__(self, parts: MemberParts, caller: Callable[[], Caller]) -> None:
         self.is_open = False
-        self.propose: Propose = self._propose
-        self.propose_canonical: ProposeCanonical = self._propose_canonical
-        self.read: Read = self._read
         self.auth = parts.state.auth
         self.authorizer = parts.state.authorizer
         self.options = parts.options
@@ -254,12 +255,12 @@ class CallerAccess:
 
     # Proposals and reads of admitted requests.
 
-    def _propose(
+    def propose(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any
     ) -> asyncio.Future[bytes]:
-        return self._propose_canonical(tag, canonical(request, raw), method, request).future()
+        return self.propose_canonical(tag, canonical(request, raw), method, request).future()
 
-    def _propose_canonical(
+    def propose_canonical(
         self, tag: bytes, raw: bytes, method: ApplyMethod, request: Any, *, original: bytes = b""
     ) -> Proposal:
         auth_info = self.authorizer.identity_for_entry(self.auth_info(), request)
@@ -269,7 +270,7 @@ class CallerAccess:
             tag, raw, authorize, request, auth_fields, original
         )
 
-    def _read(self, serializable: bool, respond: Respond, request: Any) -> ReadResponse:
+    def read(self, serializable: bool, respond: Respond, request: Any) -> ReadResponse:
         """Read, and check again after each wait: for the read index, and as a long read."""
         admitted_at = self.auth.revision if self.auth.enabled else 0
         is_waiting = False

@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.errors import SessionExpiredError, WireError
+from kvorum.errors import SessionExpiredError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -187,6 +187,7 @@ async def _see_through(response: Response, undo: Callable[[bytes], None]) -> byt
     except asyncio.CancelledError:
 
         def done(future: asyncio.Future[bytes]) -> None:
+            _heard(future)
             if not future.cancelled() and future.exception() is None:
                 undo(future.result())
 
@@ -206,4 +207,4 @@ def _forget(begin: Callable[[], Response]) -> None:
 
 def _heard(future: asyncio.Future[bytes]) -> None:
     if not future.cancelled():
-        future.exception()
+        drop_tracebacks(future.exception())

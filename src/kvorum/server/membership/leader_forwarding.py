@@ -124,7 +124,10 @@ class LeaderForwarder:
                     except PeerRefusedError as error:
                         final = refusal(error)
                         if final is not None:
-                            raise final from None
+                            try:
+                                raise final from None
+                            finally:
+                                del final  # its traceback refers to this frame
                     except (PeerError, TimeoutError):
                         pass  # the leader is down, or about to be replaced
                     await asyncio.sleep(RETRY_S)

@@ -202,6 +202,9 @@ class Reads:
         started_s = monotonic_s()
         try:
             response = read.respond(request)
+        except WireError as refusal:
+            future.set_exception(refusal.with_traceback(None))  # its frames refer to the future
+            return
         except Exception as error:
             future.set_exception(error)
             return

@@ -58,7 +58,7 @@ class SnapshotSource:
         self,
         process: subprocess.Popen[bytes],
         reader: WorkerOutput,
-        end: Callable[[], None],
+        end: Callable[[SnapshotSource], None],
         form: Format,
     ) -> None:
         self._form = form
@@ -159,7 +159,7 @@ class SnapshotSource:
             for pipe in (self._process.stdin, self._process.stderr):
                 assert pipe is not None
                 pipe.close()
-            self._end()
+            self._end(self)
 
     async def _wait_exit(self) -> int:
         return await self._loop.run_in_executor(None, self._process.wait)
@@ -268,7 +268,7 @@ class SnapshotSources:
         )
         started_s = monotonic_s()
 
-        def end() -> None:
+        def end(source: SnapshotSource) -> None:
             transport.close()
             if source.is_complete and self._times_s is not None:
                 self._times_s.observe(monotonic_s() - started_s)

@@ -16,20 +16,22 @@ class WorkerOutput(asyncio.Protocol):
         self._wanted = 0
         """The size of the pending read, or 0."""
         self._has_ended = False
+        self._transport: asyncio.ReadTransport | None = None
         self._is_ready = asyncio.Event()
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self._transport: asyncio.ReadTransport = transport  # type: ignore[assignment]
+        self._transport = transport  # type: ignore[assignment]
 
     def data_received(self, data: bytes) -> None:
         self._parts.append(data)
         self._size += len(data)
         if self._size >= self._wanted:
             self._is_ready.set()
-            if self._size >= self._buffer_bytes:
+            if self._size >= self._buffer_bytes and self._transport is not None:
                 self._transport.pause_reading()
 
     def connection_lost(self, exc: Exception | None) -> None:
+        self._transport = None  # it refers to this protocol
         self._has_ended = True
         self._is_ready.set()
 
@@ -56,5 +58,5 @@ class WorkerOutput(asyncio.Protocol):
         return b"".join(taken)
 
     def _resume(self) -> None:
-        if not self._transport.is_closing():
+        if self._transport is not None and not self._transport.is_closing():
             self._transport.resume_reading()

@@ -95,6 +95,7 @@ async def start_worker(
             lambda: output, ours
         )
     except BaseException:
+        output.connection_lost(None)  # uvloop does not call it after a cancellation
         process.kill()
         process.communicate()
         raise

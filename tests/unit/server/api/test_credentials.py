@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import inspect
+import itertools
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
@@ -415,3 +416,11 @@ async def test_method_cache_is_bounded_and_holds_only_valid_tokens(tmp_path, mon
         for _ in range(5):
             assert await member.error_of(await member.log_in(b"bob"), "range") is None
         assert len(cached) == 3
+
+
+async def test_method_cache_forgets_old_tokens(tmp_path, monkeypatch):
+    monkeypatch.setattr(grpc_auth, "monotonic_s", itertools.count(step=3600).__next__)
+    async with member_with(tmp_path, monkeypatch) as member:
+        for _ in range(3):
+            assert await member.error_of(await member.log_in(b"bob"), "range") is None
+        assert len(member.app._callers._methods) == 1
