@@ -37,6 +37,7 @@ class Verifier:
         self._usage = usage
         self._verified: dict[bytes, _Verified] = {}
         """By the digest of the leaf, which is all that a resumed session has. Oldest first."""
+        self._uses_until_sweep = 0
         self._lock = Lock()
 
     def verify(
@@ -80,7 +81,16 @@ class Verifier:
             self._verified[leaf_digest] = known
             if len(self._verified) > MAX_REMEMBERED_CHAINS:
                 del self._verified[next(iter(self._verified))]
+            self._forget_expired()
         return known.holder, known.serials
+
+    def _forget_expired(self) -> None:
+        """Sweep the cache once in as many uses as it has entries, at a constant cost per use."""
+        self._uses_until_sweep -= 1
+        if self._uses_until_sweep <= 0:
+            now, entries = datetime.now(UTC), self._verified.items()
+            self._verified = {leaf: known for leaf, known in entries if known.valid_until >= now}
+            self._uses_until_sweep = len(self._verified)
 
     def _verify(self, chain: Sequence[bytes], digest: bytes) -> _Verified:
         try:
