@@ -9,8 +9,10 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Final
 
+from kvorum.garbage import collecting_garbage
+
 GC_THRESHOLDS: Final = (50_000, 20, 50)
-"""Collect rarely: per-request objects are freed by reference counting."""
+"""Rarely collect by object count: requests leave no cycles, and `garbage` watches the memory."""
 
 SWITCH_INTERVAL_S: Final = 0.001
 """The WAL and commit threads need the GIL often and briefly.
@@ -66,6 +68,7 @@ class Tuning:
         self._undo.callback(gc.unfreeze)
         sys.setswitchinterval(SWITCH_INTERVAL_S)
         gc.set_threshold(*GC_THRESHOLDS)
+        self._undo.enter_context(collecting_garbage())
         bytes(REUSED_BYTES)  # see REUSED_BYTES
 
 

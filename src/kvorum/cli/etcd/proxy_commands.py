@@ -12,6 +12,7 @@ from collections.abc import Sequence
 from kvorum.cli.etcd.process import unblock_stderr
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.program import run_main, run_program
+from kvorum.garbage import collecting_garbage
 from kvorum.logs.outputs import Log, early_logger
 
 _HERE = "kvorum.cli.etcd.proxy_commands"
@@ -43,4 +44,5 @@ def main() -> None:
     """Run the process's command line."""
     unblock_stderr()
     Log(early_logger()).route_libraries()
-    run_main(run)
+    with collecting_garbage():
+        run_main(run)

@@ -25,6 +25,7 @@ from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, Failure, describe
 from kvorum.errors import WireError
+from kvorum.garbage import collecting_garbage
 
 Body = Callable[["Session"], Awaitable[None]]
 """The part of a command that runs with a client."""
@@ -88,7 +89,8 @@ def run_with(settings: Settings, body: Body) -> None:
     display = display_of(settings)
     settings = resolve_password(settings)
     try:
-        asyncio.run(_run(settings, display, body))
+        with collecting_garbage():
+            asyncio.run(_run(settings, display, body))
     except UnicodeEncodeError:
         # Keys may be arbitrary bytes, but names and passwords must be text.
         raise CommandError(Exit.ERROR, "a name or password is not valid UTF-8") from None

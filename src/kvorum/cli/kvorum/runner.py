@@ -44,6 +44,7 @@ from kvorum.errors import (
     UserNotFoundError,
     WireError,
 )
+from kvorum.garbage import collecting_garbage
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.checks import Checks
 from kvorum.ops.connection_errors import explain
@@ -183,7 +184,8 @@ def run_operation(call: Context, work: Work) -> None:
     """
     settings = resolve_password(with_discovered(_settings(call)))
     try:
-        asyncio.run(_run(call, settings, work))
+        with collecting_garbage():
+            asyncio.run(_run(call, settings, work))
     except RefusedError as error:
         instead = f"\nInstead: {error.instead}" if error.instead else ""
         raise CommandError(Outcome.REFUSED, f"refused: {error.reason}{instead}") from None

@@ -1,0 +1,71 @@
+"""Runs Python's cyclic garbage collector by memory and by time.
+
+Python starts a collection by the number of new objects, so a few unreachable ones can hold any
+number of bytes for ever. Requests leave no reference cycles; this limits the harm of one that does.
+"""
+
+from __future__ import annotations
+
+import gc
+import mmap
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from threading import Event, Thread
+from time import monotonic, thread_time
+from typing import Final
+
+POLL_INTERVAL_S: Final = 0.25
+GROWTH_FACTOR: Final = 1.5
+"""A collection is due when anonymous memory has grown by this factor since the last one."""
+MIN_INTERVAL_S: Final = 10.0
+INTERVAL_PER_PAUSE: Final = 1000
+"""Without growth, collections take at most 0.1% of the time, which does not show in a p99."""
+
+
+@contextmanager
+def collecting_garbage() -> Iterator[None]:
+    """Run full collections from a thread during the block, while the collector is enabled."""
+    with ExitStack() as stack:
+        statm = None
+        with suppress(OSError):  # without /proc, only time counts
+            statm = os.open("/proc/self/statm", os.O_RDONLY)
+            stack.callback(os.close, statm)
+        stopped = Event()
+        arguments = stopped, statm, _anonymous_bytes(statm)
+        thread = Thread(target=_run, args=arguments, name="garbage-collector", daemon=True)
+        with suppress(RuntimeError):  # a command must work where no thread can be started
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(stopped.set)
+        yield
+
+
+def _run(stopped: Event, statm: int | None, live_bytes: int) -> None:
+    due_s = monotonic() + MIN_INTERVAL_S
+    while not stopped.wait(POLL_INTERVAL_S):
+        has_grown = _anonymous_bytes(statm) > GROWTH_FACTOR * live_bytes
+        if not gc.isenabled() or not (has_grown or monotonic() >= due_s):
+            continue
+        start_s = thread_time()
+        gc.collect()
+        _trim_heap()
+        due_s = monotonic() + max(MIN_INTERVAL_S, INTERVAL_PER_PAUSE * (thread_time() - start_s))
+        live_bytes = _anonymous_bytes(statm)
+
+
+def _anonymous_bytes(statm: int | None) -> int:
+    """Return the resident memory that no file backs. Source: proc_pid_statm(5)."""
+    if statm is None:
+        return 0
+    os.lseek(statm, 0, os.SEEK_SET)
+    _, resident, shared, *_ = os.read(statm, 256).split()
+    return (int(resident) - int(shared)) * mmap.PAGESIZE
+
+
+def _trim_heap() -> None:
+    """Return freed memory to the kernel. Else it would count as live, and raise each next limit."""
+    with suppress(ImportError, OSError, AttributeError):  # it needs libffi and glibc
+        import ctypes  # noqa: PLC0415 - a short command never needs it
+
+        ctypes.pythonapi.malloc_trim(ctypes.c_size_t(0))

@@ -1,0 +1,83 @@
+"""A reference cycle of few objects and many bytes is freed, in every long-running program."""
+
+from __future__ import annotations
+
+import gc
+import subprocess
+import sys
+import weakref
+from pathlib import Path
+
+import pytest
+
+from kvorum import garbage
+from tests.cycles import collector_off
+from tests.servers import free_port, server_environment
+from tests.waiting import TIMEOUT_S, wait_until
+
+LEAKING = """
+import gc, os, runpy, socket, sys, threading, time, weakref
+
+class Cycle:
+    pass
+
+def leak(port):
+    while socket.socket().connect_ex(("127.0.0.1", port)):
+        time.sleep(0.05)
+    while True:
+        cycle = Cycle()
+        cycle.me, frozen = cycle, gc.get_freeze_count()
+        weakref.finalize(cycle, os._exit, 42).atexit = False
+        gc.collect()  # into the oldest generation
+        cycle.data = b"x" * (100 << 20)
+        del cycle
+        while gc.get_freeze_count() <= frozen:  # else the start was not over yet
+            time.sleep(0.1)
+
+threading.Thread(target=leak, args=(int(sys.argv.pop(1)),), daemon=True).start()
+runpy.run_module(sys.argv.pop(1), run_name="__main__")
+"""
+
+
+class Cycle:
+    def __init__(self) -> None:
+        self.me, self.data = self, b""
+
+
+def old_garbage() -> weakref.ref[Cycle]:
+    cycle = Cycle()
+    gc.collect()
+    return weakref.ref(cycle)
+
+
+@pytest.mark.parametrize("trigger", ["growth", "time"])
+def test_old_cycle_is_collected(trigger: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(garbage, "MIN_INTERVAL_S", 0 if trigger == "time" else 2 * TIMEOUT_S)
+    monkeypatch.setattr(garbage, "GROWTH_FACTOR", 1.01 if trigger == "growth" else 1000)
+    with collector_off(), garbage.collecting_garbage():
+        reference = old_garbage()
+        reference().data = b"x" * (64 << 20)
+        gc.enable()
+        wait_until(lambda: reference() is None)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "line",
+    [
+        "etcd --listen-client-urls=http://{own} --advertise-client-urls=http://{own}"
+        " --listen-peer-urls=http://{other}",
+        "etcd grpc-proxy start --listen-addr={own} --endpoints={other}",
+        "etcd gateway start --listen-addr={own} --endpoints={other}",
+        "kvorum backup --listen-status-url=http://{own} --endpoints={other} --store=.",
+    ],
+    ids=["member", "grpc-proxy", "gateway", "backup"],
+)
+def test_program_collects_old_cycle(line: str, tmp_path: Path) -> None:
+    port = free_port()
+    words = f"kvorum.cli.{line}".format(own=f"127.0.0.1:{port}", other=f"127.0.0.1:{free_port()}")
+    command = [sys.executable, "-c", LEAKING, str(port), *words.split()]
+    process = subprocess.run(
+        command, cwd=tmp_path, env=server_environment(), timeout=TIMEOUT_S, check=False
+    )
+    assert process.returncode == 42
