@@ -68,7 +68,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
-.PHONY: test-node images
+.PHONY: soak-aging test-node images
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes
 
@@ -172,6 +172,10 @@ soak: $(EXTENDED_TOOLS) $(BUILD)  ## long tests, and the randomized ones on a ra
 	KVORUM_TEST_FORKS=0 $(SEEDED) --tier=soak
 	KVORUM_ADOPTION_KILLS=40 $(SEEDED) tests/robustness/test_adoption_kill.py
 	KVORUM_ROTATIONS=50 $(SEEDED) tests/robustness/test_certificates.py
+	$(MAKE) soak-aging
+
+soak-aging: $(VENV)/.dev $(BUILD)  ## age a cluster, and fail if its use of resources grows (ETCD=PATH for the archive's etcd)
+	$(BIN)/python -m tests.aging $(ETCD)
 
 stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock: an old neighbor in mixed clusters
 

@@ -1,0 +1,1 @@
+"""A soak that ages a cluster by events, not by hours: docs/internals/performance.md, "Aging"."""

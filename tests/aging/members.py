@@ -1,0 +1,100 @@
+"""The member processes of the aging soak, and what is measured of them."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+from tests.bare_clients import Http1
+from tests.certificates import Certificates
+from tests.servers import Server, free_port, server_command
+
+TOKEN_TTL_S = 10
+RAFT_LOG_ENTRIES = 100
+FLAGS = (
+    f"--auth-token-ttl={TOKEN_TTL_S}",
+    "--bcrypt-cost=4",
+    f"--snapshot-count={RAFT_LOG_ENTRIES}",
+    f"--snapshot-catchup-entries={RAFT_LOG_ENTRIES}",
+    "--max-wals=2",
+    "--max-snapshots=2",
+    "--unsafe-no-fsync",  # most of the WAL is deleted before it reaches the disk
+    "--heartbeat-interval=200",
+    "--election-timeout=5000",
+    "--strict-reconfig-check=false",
+    "--metrics=extensive",
+    "--corrupt-check-time=30s",
+    "--watch-progress-notify-interval=5s",
+    '--log-rotation-config-json={"maxsize":1,"maxbackups":1}',
+)
+
+
+@contextmanager
+def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterator[list[Server]]:
+    """Run three members with mTLS and an audit log. Their client ports also serve plaintext."""
+    members = [
+        Server(
+            command=server_command(kind),
+            name=name,
+            data_dir=folder / name,
+            log_path=folder / f"{name}.log",
+            client_port=free_port(),
+            peer_port=free_port(),
+            client_schemes=("http", "https"),
+            peer_scheme="https",
+        )
+        for name in ("m1", "m2", "m3")
+    ]
+    initial_cluster = ",".join(f"{member.name}={member.peer_url}" for member in members)
+    with ExitStack() as stack:
+        for member in members:
+            cert, key = certificates.pair(member.name)
+            tls = f"cert-file={cert}", f"key-file={key}", f"trusted-ca-file={certificates.ca}"
+            member.extra_flags = [
+                *FLAGS,
+                *(side + flag for side in ("--", "--peer-") for flag in (*tls, "client-cert-auth")),
+                f"--initial-cluster={initial_cluster}",
+                f"--audit-log={folder / member.name}.audit",
+            ]
+            member.start()
+            stack.callback(member.stop)
+        for member in members:
+            member.wait_ready()
+        yield members
+
+
+def measure(member: Server) -> dict[str, float]:
+    """Return the figures that must not grow."""
+    lines = _scrape(member).splitlines()
+    # The label `by` names the modules that have stalled the event loop, which depends on chance.
+    series = {re.sub(rb'by="[^"]*"| \S+$', b"", line) for line in lines if line[:1] != b"#"}
+    status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{member.pid}/status").read_text()))
+    return {
+        "anonymous MiB": (int(status["RssAnon"]) + int(status["VmSwap"])) / 1024,
+        "descriptors": len(os.listdir(f"/proc/{member.pid}/fd")),
+        "threads": int(status["Threads"]),
+        "files": sum(len(files) for _, _, files in os.walk(member.data_dir)),
+        "metric series": len(series),
+    }
+
+
+def _scrape(member: Server) -> bytes:
+    with Http1(member.client_port, None) as client:
+        client.request("GET /metrics")
+        return client.response()[1]
+
+
+def count_collections(member: Server) -> int:
+    return int(re.findall(rb"go_gc_duration_seconds_count (\d+)", _scrape(member))[0])
+
+
+def count_wal_segments(member: Server) -> int:
+    """Return how many segments the member has filled."""
+    return max(int(path.name[:16], 16) for path in member.data_dir.glob("member/wal/*.wal"))
+
+
+def count_index_saves(member: Server) -> int:
+    return member.log_text().count("saved the key index")
