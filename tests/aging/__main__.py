@@ -28,8 +28,8 @@ ROUNDS = 24
 """The members take turns to lead, so each has the same role at the end of both halves."""
 CONNECTIONS = 50_000
 WAL_SEGMENTS = 100
-GROWTH_LIMITS = {"anonymous MiB": 2, "descriptors": 3, "threads": 3, "files": 2, "metric series": 1}
-"""The growth that fails. Pools of threads and of peer connections vary by one or two."""
+GROWTH_LIMITS = {"anonymous MiB": 2, "descriptors": 3, "threads": 3, "files": 2, "metric series": 4}
+"""The growth that fails. Pools vary by one or two, and a rare error adds a series once."""
 
 Figures = dict[tuple[str, str], float]
 """By figure and member."""

@@ -45,6 +45,8 @@ def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterat
             peer_port=free_port(),
             client_schemes=("http", "https"),
             peer_scheme="https",
+            # A thread's own arena keeps up to 8 MiB of free memory, which would hide 2 MiB.
+            env={"MALLOC_ARENA_MAX": "1"},
         )
         for name in ("m1", "m2", "m3")
     ]
@@ -67,10 +69,10 @@ def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterat
 
 
 def measure(member: Server) -> dict[str, float]:
-    """Return the figures that must not grow."""
+    """Return the figures that must not grow. A histogram counts as one series."""
     lines = _scrape(member).splitlines()
     # The label `by` names the modules that have stalled the event loop, which depends on chance.
-    series = {re.sub(rb'by="[^"]*"| \S+$', b"", line) for line in lines if line[:1] != b"#"}
+    series = [line for line in lines if not re.search(rb'^#|\bby="|_bucket\{|_sum\b', line)]
     status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{member.pid}/status").read_text()))
     return {
         "anonymous MiB": (int(status["RssAnon"]) + int(status["VmSwap"])) / 1024,

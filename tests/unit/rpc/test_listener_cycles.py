@@ -151,7 +151,7 @@ class Servers:
         tls = TlsOptions(ca_file=self.certificates.ca, cert_file=cert, key_file=key)
         listener = bind("127.0.0.1", 0)
         secured = {listener: Secured(TlsServer(TlsInfo(**self._files), LOG))}
-        options = ProxyOptions(connections_max=1000, rpc=Config())
+        options = ProxyOptions(connections_max=1000, metrics_connections_max=1, rpc=Config())
         client = Client(self.follower.client_urls, tls=tls)
         self.proxy = Proxy(options, client, tls, listener, None, secured, LOG)
         self.proxy_port = listener.getsockname()[1]
