@@ -21,7 +21,7 @@ from tests.bare_clients import CallError, Http1, Http2, WebSocket, json_of, requ
 from tests.certificates import Certificates
 from tests.servers import Server, free_port
 
-CERTIFICATE_TTL_S = 15
+CERTIFICATE_TTL_S = 30
 PASSWORD = "secret"
 ENTRY_BYTES = 1_000_000
 LASTING = {"key": b"/app/lasting/", "range_end": b"/app/lasting0"}
@@ -38,6 +38,7 @@ class Churn:
         self._ports = itertools.cycle(member.client_port for member in members)
         self._numbers = itertools.count(1)
         self._root_tls = tls_context(certificates.ca, certificates.pair("root"))
+        self._lasting_tls = tls_context(certificates.ca, certificates.pair("web", common_name=""))
         self._credentials: deque[tuple[float, ssl.SSLContext, str]] = deque()
         """Certificates and tokens, each with a time at which both have expired."""
 
@@ -98,10 +99,10 @@ class Churn:
             assert client.wait(client.start("KV.Range", request, token), for_end=False).body
             self.counts["abandoned lists"] += 1
         # A handshake costs more than all else, so only one connection in five has one.
-        for context in (tls, None, None, None, None) * 4:
+        for context in (self._lasting_tls, None, None, None, None) * 4:
             self._abandon_grpc_calls(port, context, token)
             self._abandon_http_requests(port, context, token)
-        expired_s = monotonic() + max(CERTIFICATE_TTL_S, 2 * TOKEN_TTL_S)
+        expired_s = monotonic() + max(CERTIFICATE_TTL_S, TOKEN_TTL_S) + 1
         self._credentials.append((expired_s, tls, token))
         while self._credentials[0][0] < monotonic():
             self._try_expired(port, *self._credentials.popleft()[1:])
@@ -109,7 +110,7 @@ class Churn:
     def _write(self, client: Http2, token: str) -> None:
         client.call("KV.DeleteRange", token, **PASSING)
         client.call("KV.Txn", token, success=self._puts(PASSING["key"], 50))
-        holder, waiter = (client.call("Lease.LeaseGrant", token, TTL=8).ID for _ in range(2))
+        holder, waiter = (client.call("Lease.LeaseGrant", token, TTL=20).ID for _ in range(2))
         name = self._key(b"/app/locks/")
         client.call("Election.Campaign", token, name=name, lease=holder)
         client.start("Election.Observe", request_of("Election.Observe", name=name), token)

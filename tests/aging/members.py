@@ -12,7 +12,7 @@ from tests.bare_clients import Http1
 from tests.certificates import Certificates
 from tests.servers import Server, free_port, server_command
 
-TOKEN_TTL_S = 10
+TOKEN_TTL_S = 30
 RAFT_LOG_ENTRIES = 100
 FLAGS = (
     f"--auth-token-ttl={TOKEN_TTL_S}",
