@@ -20,7 +20,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import LeaseNotFoundError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from kvorum.proxy.connections import Caller
-from kvorum.server.interfaces.coroutines import Deferred
+from kvorum.server.interfaces.coroutines import Deferred, shared_result
 
 FRESH_PART: Final = 20
 """A response is reused for TTL divided by this. Clients renew every TTL / 3."""
@@ -55,7 +55,7 @@ class Renewals:
         """Renew a lease when the result is awaited. That is its TTL, or 0 if it does not exist."""
         return Deferred(partial(self._shared_renewal, lease_id))
 
-    def _shared_renewal(self, lease_id: int) -> asyncio.Future[int]:
+    def _shared_renewal(self, lease_id: int) -> Awaitable[int]:
         now_s = monotonic_s()
         known = self._known.get(lease_id)
         if known is None or not _is_fresh(known, now_s):
@@ -64,7 +64,7 @@ class Renewals:
             result = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
             known = self._known[lease_id] = _Renewal(result, now_s)
         # One cancelled waiter must not cancel the shared renewal.
-        return asyncio.shield(known.ttl)
+        return shared_result(known.ttl)
 
     def _forget_old(self, now_s: float) -> None:
         while self._known:

@@ -92,10 +92,10 @@ class Servers:
         self.pair = certificates.pair("any", common_name="")
         self.tls = tls_context(certificates.ca, self.pair)
         self.token = ""
-        self._loop = uvloop.new_event_loop()
+        runner = stack.enter_context(asyncio.Runner(loop_factory=uvloop.new_event_loop))
+        self._loop = runner.get_loop()
         thread = threading.Thread(target=self._loop.run_forever)
         thread.start()
-        stack.callback(self._loop.close)
         stack.callback(thread.join)
         stack.callback(self._loop.call_soon_threadsafe, self._loop.stop)
         self.run(self._start_members(folder))
@@ -355,7 +355,9 @@ def test_broken_peer_connections_leave_no_cycle(servers: Servers) -> None:
 
 
 @pytest.mark.integration
-def test_calls_without_quorum_leave_no_cycle(tmp_path: Path) -> None:
+def test_calls_without_quorum_leave_no_cycle(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
     calls = ANSWERED + UNANSWERED + [(name, request_of(name)) for name in sorted(SWITCHES)]
     with ExitStack() as stack:
         servers = Servers(tmp_path, stack)
@@ -370,3 +372,4 @@ def test_calls_without_quorum_leave_no_cycle(tmp_path: Path) -> None:
                 patient.wait(stream, for_end=False)
             servers.run(servers.follower.stop())
             interrupt_calls(servers, "proxy", calls)
+        assert "never retrieved" not in caplog.text

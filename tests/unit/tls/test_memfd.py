@@ -51,7 +51,7 @@ def test_source_uses_no_build_dependent_name() -> None:
 def test_memfd_is_created_through_libc(monkeypatch: pytest.MonkeyPatch, has_wrapper: bool) -> None:
     if not has_wrapper:
         old_libc = SimpleNamespace(syscall=ctypes.CDLL(None, use_errno=True).syscall)
-        monkeypatch.setattr(ctypes, "CDLL", lambda *_, **__: old_libc)
+        monkeypatch.setattr(memfd, "_load_libc", lambda: old_libc)
     with open(memfd.create_memfd("name", b"content"), "rb") as file:
         path = Path(f"/proc/self/fd/{file.fileno()}")
         assert (os.readlink(path), path.read_bytes()) == ("/memfd:name (deleted)", b"content")

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 
-from kvorum.errors import Code, DeadlineError, StatusError, WireError, drop_tracebacks
+from kvorum.errors import Code, DeadlineError, StatusError, WireError
 from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
@@ -17,6 +17,7 @@ from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
 from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
+from kvorum.server.interfaces.coroutines import discard_error
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 
 if TYPE_CHECKING:
@@ -127,7 +128,7 @@ class UnaryRequest:
         self._future = None
         error = None if future.cancelled() else future.exception()
         if self._is_done:
-            drop_tracebacks(error)
+            discard_error(future)
             return
         if future.cancelled():
             self._fail(StatusError(Code.CANCELLED, "etcdserver: request canceled"))

@@ -20,6 +20,7 @@ from kvorum.errors import Code, StatusError, TooManyRequestsError, WireError
 from kvorum.http2.headers import Headers
 from kvorum.rpc.grpc.calls import Call, StreamMethod, UnaryMethod
 from kvorum.server.interfaces.clients import AuthGate, AuthState, CallerResolver, GatedApi
+from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 TOKEN: Final = b"token"
 AUTHORIZATION: Final = b"authorization"
@@ -214,7 +215,7 @@ class GuardedStream:
     def closed(self) -> None:
         self._held.clear()
         if self._task is not None:
-            self._task.cancel()
+            cancel_and_forget(self._task)
             self._task = None
         self._handler.closed()
 

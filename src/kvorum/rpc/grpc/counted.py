@@ -22,6 +22,7 @@ from kvorum.rpc.grpc.calls import (
 )
 from kvorum.rpc.grpc.frames import HEAD_BYTES
 from kvorum.rpc.metrics.calls import MethodMetrics
+from kvorum.server.interfaces.coroutines import cancel_and_forget
 from kvorum.server.scheduling.long_reads import await_response
 from kvorum.server.scheduling.long_response import LongResponse
 
@@ -51,6 +52,8 @@ def counted_unary(
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()
             if done.cancelled():
+                if isinstance(response, asyncio.Future):  # it may not have been awaited yet
+                    cancel_and_forget(response)
                 _ended(metrics, start_s, Code.CANCELLED)
             elif error is not None:
                 _ended(metrics, start_s, status_of(as_wire_error(error)))

@@ -15,7 +15,6 @@ from kvorum.errors import (
     DeadlineError,
     StatusError,
     WireError,
-    drop_tracebacks,
     malformed,
     status_of,
 )
@@ -29,6 +28,7 @@ from kvorum.rpc.grpc.large_responses import send_long
 from kvorum.rpc.grpc.metadata import CallHead, Metadata
 from kvorum.rpc.grpc.responses import ok_block, send_ok, start_block, trailers_only_block
 from kvorum.rpc.metrics.calls import Client, EndedCall, MethodMetrics
+from kvorum.server.interfaces.coroutines import discard_error
 from kvorum.server.interfaces.proposal import Proposal
 from kvorum.server.scheduling.long_reads import LongRead
 from kvorum.server.scheduling.long_response import LongResponse, abandon
@@ -185,6 +185,7 @@ class UnaryCall:
             self._future = None
             error = None if task.cancelled() else task.exception()
             if self._stream is None or task.cancelled():
+                discard_error(task)
                 return
             stream.hold(0)
             if isinstance(error, Exception):
@@ -256,7 +257,7 @@ class UnaryCall:
         deadline_s = self._server.deadlines.discard(self, None)
         error = None if future.cancelled() else future.exception()
         if self._stream is None:  # cancelled or expired
-            drop_tracebacks(error)
+            discard_error(future)
             abandon(future)
         elif future.cancelled():
             self._reject(StatusError(Code.CANCELLED, "etcdserver: request canceled"))

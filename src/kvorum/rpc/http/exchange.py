@@ -15,6 +15,7 @@ from typing import Final, Protocol
 from kvorum.http2.streams import Receiver
 from kvorum.logs.logger import Logger
 from kvorum.rpc.http.messages import HttpApp, HttpRequest, HttpResponse
+from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 BODY_BYTES_MAX: Final = 1024 * 1024
 """Limit for a request body that is discarded."""
@@ -120,7 +121,7 @@ class AppReceiver:
 
     def cancelled(self) -> None:
         if self._task is not None:
-            self._task.cancel()
+            cancel_and_forget(self._task)
             self._task = None
 
     async def _respond(self) -> None:

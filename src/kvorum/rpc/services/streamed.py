@@ -9,6 +9,7 @@ from typing import Any
 from kvorum.errors import Code, StatusError, WireError
 from kvorum.logs.logger import Logger
 from kvorum.rpc.grpc.routing import Call
+from kvorum.server.interfaces.coroutines import cancel_and_forget
 
 
 class ServerStreamingCall:
@@ -55,7 +56,7 @@ class ServerStreamingCall:
 
     def closed(self) -> None:
         if self._task is not None:
-            self._task.cancel()
+            cancel_and_forget(self._task)
             self._task = None
 
     async def _run(self, request: Any) -> None:

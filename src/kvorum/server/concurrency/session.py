@@ -11,7 +11,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.errors import SessionExpiredError, WireError, drop_tracebacks
+from kvorum.errors import SessionExpiredError, WireError
 from kvorum.proto.rpc_pb2 import (
     Compare,
     DeleteRangeRequest,
@@ -28,7 +28,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.concurrency.interface import ConcurrencyClient, key_of, prefix_end, send_txn
 from kvorum.server.concurrency.queue import Queues
 from kvorum.server.interfaces.clients import Response
-from kvorum.server.interfaces.coroutines import shared_result
+from kvorum.server.interfaces.coroutines import discard_error, shared_result
 
 SESSION_TTL_S: Final = 60
 """The TTL of the lease granted to a caller that names none. Only the caller renews it."""
@@ -187,7 +187,7 @@ async def _see_through(response: Response, undo: Callable[[bytes], None]) -> byt
     except asyncio.CancelledError:
 
         def done(future: asyncio.Future[bytes]) -> None:
-            _heard(future)
+            discard_error(future)
             if not future.cancelled() and future.exception() is None:
                 undo(future.result())
 
@@ -202,9 +202,4 @@ def _forget(begin: Callable[[], Response]) -> None:
     except WireError:
         return
     if isinstance(response, asyncio.Future):
-        response.add_done_callback(_heard)
-
-
-def _heard(future: asyncio.Future[bytes]) -> None:
-    if not future.cancelled():
-        drop_tracebacks(future.exception())
+        response.add_done_callback(discard_error)

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Generator
 from contextlib import suppress
 from typing import Any, Generic, NoReturn, TypeVar
 
-from kvorum.errors import WireError
+from kvorum.errors import WireError, drop_tracebacks
 
 T = TypeVar("T")
 
@@ -22,6 +22,21 @@ class Deferred(Generic[T]):
 
     def __await__(self) -> Generator[Any, None, T]:
         return self._start().__await__()
+
+
+def discard_error(future: asyncio.Future[Any]) -> None:
+    """Retrieve the error of a done future that nobody awaits, so that it is in no reference cycle.
+
+    A task also keeps its CancelledError until then, whose frames may refer to the task.
+    """
+    with suppress(asyncio.CancelledError):
+        drop_tracebacks(future.exception())
+
+
+def cancel_and_forget(future: asyncio.Future[Any]) -> None:
+    """Cancel a future that nobody will await."""
+    if future.cancel():
+        future.add_done_callback(discard_error)
 
 
 async def shared_result(future: asyncio.Future[T]) -> T:
