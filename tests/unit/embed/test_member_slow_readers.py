@@ -1,17 +1,19 @@
 """Clients that are slow to take large responses cost no one else, and get theirs in the end."""
 
 import asyncio
-from contextlib import AsyncExitStack
+from contextlib import AsyncExitStack, suppress
 from urllib.parse import urlsplit
 
 import pytest
+from google.protobuf.json_format import MessageToJson
 from h2.connection import H2Connection
 from h2.events import DataReceived, StreamEnded, StreamReset
 
 from kvorum.client import Client
 from kvorum.embed import Member
 from kvorum.mvcc import long_reads
-from kvorum.proto.rpc_pb2 import RangeRequest, TxnRequest
+from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+from kvorum.rpc.gateway.encode import to_json
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling import unsent
 from tests.unit.embed.test_member_range_stream import config_of
@@ -30,7 +32,10 @@ REQUESTS = {
     "keys only": RangeRequest(**SPAN, keys_only=True),
     "sorted": RangeRequest(**SPAN, sort_target="MOD", sort_order="DESCEND", min_mod_revision=9),
     "txn": TxnRequest(
-        success=[{"request_range": SPAN | more} for more in ({"revision": 99}, {}, {"limit": 1})]
+        success=[
+            {"request_range": SPAN | more}
+            for more in ({"revision": 99}, {}, {"limit": 1}, {"key": b"kz"})
+        ]
     ),
 }
 
@@ -56,21 +61,27 @@ async def client(member):
 class SlowCall:
     """A call on its own connection, which grants no window until `finish`."""
 
-    def __init__(self, reader, writer, request):
+    def __init__(self, reader, writer, request, as_json):
         self._reader, self._writer, self._h2 = reader, writer, H2Connection()
         self.body, self.has_ended = b"", False
-        path = "/etcdserverpb.KV/" + type(request).__name__.removesuffix("Request")
-        headers = {":method": "POST", ":scheme": "http", ":authority": "member", ":path": path}
+        method = type(request).__name__.removesuffix("Request")
+        path, kind = f"/etcdserverpb.KV/{method}", "application/grpc"
+        body = grpc_frame(request.SerializeToString())
+        if as_json:
+            path, kind = f"/v3/kv/{method.lower()}", "application/json"
+            body = MessageToJson(request).encode()
+        headers = {":method": "POST", ":scheme": "http", ":authority": "localhost", ":path": path}
         self._h2.initiate_connection()
-        self._h2.send_headers(1, [*headers.items(), ("content-type", "application/grpc")])
-        self._h2.send_data(1, grpc_frame(request.SerializeToString()), end_stream=True)
+        self._h2.send_headers(1, [*headers.items(), ("content-type", kind)])
+        self._h2.send_data(1, body, end_stream=True)
 
     async def receive(self):
         self._writer.write(self._h2.data_to_send())
         data = await in_time(self._reader.read(1 << 20), DEADLINE_S)
         assert data
         for event in self._h2.receive_data(data):
-            assert not isinstance(event, StreamReset)
+            if isinstance(event, StreamReset):
+                raise ConnectionResetError
             self.has_ended |= isinstance(event, StreamEnded)
             if isinstance(event, DataReceived):
                 self.body += event.data
@@ -88,10 +99,10 @@ async def begin(member):
     """Return a function that starts a `SlowCall`, and waits for the start of its response."""
     url = urlsplit(member.client_urls[0])
 
-    async def begin(request):
+    async def begin(request, *, as_json=False):
         reader, writer = await asyncio.open_connection(url.hostname, url.port)
         stack.callback(writer.close)
-        call = SlowCall(reader, writer, request)
+        call = SlowCall(reader, writer, request, as_json)
         while not call.body:
             await call.receive()
         return call
@@ -117,6 +128,27 @@ async def test_slow_readers_beyond_the_budget_all_get_their_response(member, cli
     for call in calls:
         assert await call.finish() == expected
     await async_wait_until(lambda: not (reads.held_bytes or store.pins or store.compactions))
+
+
+@pytest.mark.parametrize("kind", ["list", "txn"])
+async def test_slow_gateway_readers_stay_within_the_budget(member, client, begin, kind):
+    reads, store = member.server.reads.long, member.server.state.store
+    message = (await (await begin(REQUESTS[kind])).finish())[5:]
+    expected = to_json((TxnResponse if kind == "txn" else RangeResponse).FromString(message))
+    calls = [await begin(REQUESTS[kind], as_json=True) for _ in range(5)]
+    assert 0 < reads.held_bytes < BUDGET_BYTES / 2
+    await delete_all_and_compact(client, physical=False)
+    for call in calls:
+        assert await call.finish() == expected
+    await async_wait_until(lambda: not (reads.held_bytes or store.pins))
+
+
+async def test_silent_gateway_reader_is_cancelled(member, begin, monkeypatch):
+    monkeypatch.setattr(large_responses, "POLL_INTERVAL_S", 0.01)
+    reads = member.server.reads.long
+    with suppress(ConnectionResetError):
+        await begin(LIST, as_json=True)
+    await async_wait_until(lambda: reads.refused_total and not reads.held_bytes)
 
 
 async def test_whole_response_delays_no_compaction_and_then_keeps_its_bytes(member, client, begin):

@@ -112,6 +112,45 @@ def json_chunks(kind: Any, parts: Iterable[bytes | memoryview]) -> Iterator[byte
     yield b"}"
 
 
+def json_of_parts(kind: Any, parts: Iterable[bytes], size: int) -> Iterator[bytes]:
+    """Do what `json_chunks` does, but take each part only when it is needed.
+
+    The fields must be in order. A part may also end after the length of a nested message.
+    """
+    return _PartReader(parts).message(kind, size)
+
+
+class _PartReader:
+    def __init__(self, parts: Iterable[bytes]) -> None:
+        self._parts = filter(None, parts)
+        self._rest = memoryview(b"")
+
+    def message(self, kind: Any, size: int) -> Iterator[bytes]:
+        """Yield the JSON of the next `size` bytes."""
+        writers = {field[0]: field[1:] for field in _fields(kind.DESCRIPTOR)}
+        last_number, list_end = 0, b""
+        yield b"{"
+        while size:
+            self._rest = self._rest or memoryview(next(self._parts))
+            number, start, end = _field_at(self._rest, 0)
+            field = kind.DESCRIPTOR.fields_by_number[number]
+            is_list, _, key, write = writers[field.name]
+            if number == last_number:
+                yield b","
+            else:
+                yield list_end + (b"," if last_number else b"") + key + (b"[" if is_list else b"")
+                last_number, list_end = number, b"]" if is_list else b""
+            if end > len(self._rest):
+                self._rest, size = self._rest[start:], size - end
+                yield from self.message(GetMessageClass(field.message_type), end - start)
+            else:
+                _, run = next(_runs(self._rest[:size]))
+                self._rest, size = self._rest[len(run) :], size - len(run)
+                value = getattr(kind.FromString(bytes(run)), field.name)
+                yield b",".join(map(write, value)) if is_list else write(value)
+        yield list_end + b"}"
+
+
 def _runs(data: memoryview) -> Iterator[tuple[int, memoryview]]:
     """Split a message into runs of one field number: up to `STEP_BYTES`, or a single field."""
     start = offset = current = 0

@@ -7,11 +7,11 @@ from collections.abc import Awaitable
 from typing import TYPE_CHECKING, Any, Final
 
 from kvorum.errors import Code, DeadlineError, StatusError, WireError
-from kvorum.proto.rpc_pb2 import RangeResponse
 from kvorum.rpc.audit.unary import audited_unary
 from kvorum.rpc.gateway.body import Body
 from kvorum.rpc.gateway.decoder import from_protobuf, is_cheap
 from kvorum.rpc.gateway.encode import to_json, to_json_in_steps
+from kvorum.rpc.gateway.large_responses import JsonSender
 from kvorum.rpc.gateway.metadata import timeout_s, to_metadata
 from kvorum.rpc.grpc.metadata import Metadata
 from kvorum.rpc.http.exchange import Exchange
@@ -19,6 +19,7 @@ from kvorum.rpc.http.messages import HttpRequest
 from kvorum.rpc.metrics.calls import Client
 from kvorum.server.interfaces.coroutines import discard_error
 from kvorum.server.scheduling.long_response import LongResponse, abandon
+from kvorum.server.scheduling.time_budget import next_turn
 
 if TYPE_CHECKING:
     from kvorum.rpc.gateway.gateway import Gateway
@@ -40,6 +41,7 @@ class UnaryRequest:
         "_request",
         "_response",
         "_route",
+        "_sender",
         "_timer",
     )
 
@@ -55,7 +57,8 @@ class UnaryRequest:
         self._future: asyncio.Future[Any] | None = None
         """The pending response. Cancelled with the request, because some methods block for long."""
         self._response: asyncio.Future[Any] | None = None
-        """The method's result. A long one counts in the memory budget until it is JSON."""
+        """The method's result. A long one has to be released."""
+        self._sender: JsonSender | None = None
         self._is_done = False
         """The request has been answered or cancelled."""
 
@@ -71,6 +74,8 @@ class UnaryRequest:
 
     def cancelled(self) -> None:
         self._end()
+        if self._sender is not None:
+            self._sender.close()
 
     def _decode(self, body: bytes) -> None:
         kind, decoder = self._route.request, self._gateway.decoder
@@ -124,7 +129,7 @@ class UnaryRequest:
         if wait_s is not None:
             self._timer = future.get_loop().call_later(wait_s, self._expired)
 
-    def _resolved(self, future: asyncio.Future[bytes]) -> None:
+    def _resolved(self, future: asyncio.Future[bytes | LongResponse]) -> None:
         self._future = None
         error = None if future.cancelled() else future.exception()
         if self._is_done:
@@ -134,25 +139,26 @@ class UnaryRequest:
             self._fail(StatusError(Code.CANCELLED, "etcdserver: request canceled"))
         elif error is not None:
             self._fail(self._gateway.services.as_wire_error(error))
+        elif isinstance(result := future.result(), LongResponse):
+            self._send_long(result)
         else:
-            self._respond(future.result())
+            self._respond(result)
 
     def _expired(self) -> None:
         self._fail(DeadlineError())
 
-    async def _later(self, response: bytes | Awaitable[bytes | LongResponse]) -> bytes:
-        """Await the response and encode it as JSON."""
+    async def _later(
+        self, response: bytes | Awaitable[bytes | LongResponse]
+    ) -> bytes | LongResponse:
+        """Await the response and encode it as JSON, unless it is a large one of a long read."""
         encoded = response if isinstance(response, bytes) else await response
-        if isinstance(encoded, bytes) and len(encoded) <= INLINE_JSON_BYTES_MAX:
-            return self._json(encoded)
-        kind = self._route.response
-        if isinstance(encoded, bytes):
-            parts = [encoded]
-        elif kind is RangeResponse:
-            parts = encoded.parts
-        else:  # a transaction's parts end within fields
-            parts = [await asyncio.to_thread(bytes, encoded)]
-        chunks = await to_json_in_steps(kind, parts)
+        if len(encoded) <= INLINE_JSON_BYTES_MAX:
+            if isinstance(encoded, LongResponse):
+                await next_turn()
+            return self._json(bytes(encoded))
+        if isinstance(encoded, LongResponse):
+            return encoded
+        chunks = await to_json_in_steps(self._route.response, [encoded])
         return await asyncio.to_thread(b"".join, chunks)  # a large join releases the GIL
 
     def _json(self, response: bytes) -> bytes:
@@ -161,6 +167,14 @@ class UnaryRequest:
     def _respond(self, body: bytes) -> None:
         self._end()
         self._exchange.respond(self._gateway.dialect.good(body))
+
+    def _send_long(self, response: LongResponse) -> None:
+        self._response = None  # the sender releases it
+        self._end()
+        good = self._gateway.dialect.good(b"")
+        headers = tuple(header for header in good.headers if header[0] != "content-length")
+        self._exchange.start(good.status, headers)
+        self._sender = JsonSender(self._route.response, response, self._exchange)
 
     def _fail(self, error: WireError) -> None:
         if not self._is_done:

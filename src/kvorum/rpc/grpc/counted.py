@@ -47,7 +47,7 @@ def counted_unary(
             metrics.sent_bytes += len(response)
             _ended(metrics, start_s, Code.OK)
             return response
-        future = asyncio.ensure_future(await_response(response))
+        future = asyncio.ensure_future(await_response(response, streamed=True))
 
         def resolved(done: asyncio.Future[bytes | LongResponse]) -> None:
             error = None if done.cancelled() else done.exception()

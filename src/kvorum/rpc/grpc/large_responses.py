@@ -35,6 +35,35 @@ def send_long(response: LongResponse, stream: Stream, deadlines: Deadlines) -> N
     sender.resume()
 
 
+class Progress:
+    """How much of a response its client takes."""
+
+    def __init__(self) -> None:
+        self.given_bytes = 0
+        """Bytes passed to the stream."""
+        self._sent_bytes = 0
+        """Bytes sent to the client, as of the last check."""
+        self._was_silent = False
+
+    def check(self, unsent_bytes: int, response: LongResponse) -> str | None:
+        """Return why the response is to be cancelled, if so. Call it every `POLL_INTERVAL_S`."""
+        sent_bytes = max(0, self.given_bytes - unsent_bytes)
+        taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
+        was_silent, self._was_silent = self._was_silent, taken_bytes == 0
+        if was_silent and taken_bytes == 0:
+            return "the client stopped reading"
+        if taken_bytes < PROGRESS_BYTES_MIN and response.delays_others():
+            return "the client reads slowly while other reads wait for memory"
+        return None
+
+
+def lost_rows_reason(error: Exception) -> str:
+    """Explain an error that a response has raised for its next part."""
+    if isinstance(error, CompactedError):
+        return "it has delayed a compaction for too long"
+    return "the database was replaced or closed"
+
+
 class _Sender:
     """Sends one response, and replaces the call as the stream's receiver."""
 
@@ -46,11 +75,7 @@ class _Sender:
         self._client = current_client.get()
         self._awaits_turn = False
         """The next part has to be read from the store."""
-        self._given_bytes = 0
-        """Bytes passed to the stream."""
-        self._sent_bytes = 0
-        """Bytes sent to the client, as of the last check."""
-        self._was_silent = False
+        self._progress = Progress()
         deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
 
     def resume(self) -> None:
@@ -67,13 +92,13 @@ class _Sender:
                     call_in_turn(self._take_turn, self._client)
                     return
                 stream.send(part)
-                self._given_bytes += len(part)
-        except CompactedError:
-            self._reset(ErrorCode.ENHANCE_YOUR_CALM, "it has delayed a compaction for too long")
+                self._progress.given_bytes += len(part)
+        except CompactedError as error:
+            self._reset(ErrorCode.ENHANCE_YOUR_CALM, lost_rows_reason(error))
             return
-        except (KvorumError, OSError):
+        except (KvorumError, OSError) as error:
             # gRPC maps the code to UNAVAILABLE.
-            self._reset(ErrorCode.REFUSED_STREAM, "the database was replaced or closed")
+            self._reset(ErrorCode.REFUSED_STREAM, lost_rows_reason(error))
             return
         if stream.pending is not None:
             # `resume` is called as the buffer drains. Until then the response stays in the budget.
@@ -90,19 +115,12 @@ class _Sender:
         """Check the client's progress. Implements `deadlines.Expiring`."""
         response, pending = self._response, self._stream.pending
         assert response is not None
-        sent_bytes = max(0, self._given_bytes - (0 if pending is None else pending.size))
-        taken_bytes, self._sent_bytes = sent_bytes - self._sent_bytes, sent_bytes
-        is_silent, self._was_silent = self._was_silent, taken_bytes == 0
-        code = ErrorCode.ENHANCE_YOUR_CALM  # gRPC maps it to RESOURCE_EXHAUSTED
+        reason = self._progress.check(0 if pending is None else pending.size, response)
         awaits_member = self._awaits_turn or self._stream.connection.awaits_turn
-        if awaits_member and self._stream.window > 0:
+        if reason is None or (awaits_member and self._stream.window > 0):
             self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
-        elif is_silent and taken_bytes == 0:
-            self._reset(code, "the client stopped reading")
-        elif taken_bytes < PROGRESS_BYTES_MIN and response.delays_others():
-            self._reset(code, "the client reads slowly while other reads wait for memory")
         else:
-            self._deadlines.add(self, monotonic_s() + POLL_INTERVAL_S)
+            self._reset(ErrorCode.ENHANCE_YOUR_CALM, reason)  # gRPC maps it to RESOURCE_EXHAUSTED
 
     def _reset(self, code: ErrorCode, reason: str) -> None:
         """Give up. A status cannot follow half a message, so only the log has the reason."""

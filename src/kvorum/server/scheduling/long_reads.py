@@ -110,14 +110,14 @@ class LongRead:
         return self.reads.start(self)
 
 
-async def await_response(response: Any) -> bytes | LongResponse:
+async def await_response(response: Any, *, streamed: bool = False) -> bytes | LongResponse:
     """Resolve a `ReadResponse`, or another awaitable of one. The caller releases the result."""
     future = None
     try:
         result = response if isinstance(response, bytes | LongRead) else await response
         if not isinstance(result, LongRead):
             return result
-        future = result.start()
+        future = result.start(streamed=streamed)
         return await future
     except asyncio.CancelledError:
         if future is not None:
