@@ -14,6 +14,7 @@ from tests.servers import free_port
 
 from kvorum import garbage
 from kvorum.embed import Config, Member
+from kvorum.logs.logger import Logger
 from kvorum.mvcc.gc_untrack import untrack
 from kvorum.proto.rpc_pb2 import PutRequest, WatchRequest
 from kvorum.rpc.grpc.frames import frame
@@ -60,7 +61,7 @@ async def main(data_dir: str) -> None:
         snapshot_count=2 * COUNT,
         unsafe_no_fsync=True,
     )
-    async with Member(config) as member:
+    async with Member(config, Logger(lambda _: None)) as member:
         state = member.server.state
         report("empty")
         for start in range(0, KEYS, BATCH):

@@ -11,6 +11,7 @@ import mmap
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from math import inf
 from threading import Event, Thread
 from time import monotonic, thread_time
 from typing import Final
@@ -21,6 +22,8 @@ GROWTH_FACTOR: Final = 1.5
 MIN_INTERVAL_S: Final = 10.0
 INTERVAL_PER_PAUSE: Final = 1000
 """Without growth, collections take at most 0.1% of the time, which does not show in a p99."""
+MAX_TIMED_PAUSE_S: Final = 0.05
+"""After a longer collection, only growth starts the next: it is not worth a recurring stall."""
 
 
 @contextmanager
@@ -49,8 +52,10 @@ def _run(stopped: Event, statm: int | None, live_bytes: int) -> None:
             continue
         start_s = thread_time()
         gc.collect()
+        is_long = statm is not None and thread_time() - start_s > MAX_TIMED_PAUSE_S
         _trim_heap()
-        due_s = monotonic() + max(MIN_INTERVAL_S, INTERVAL_PER_PAUSE * (thread_time() - start_s))
+        interval_s = max(MIN_INTERVAL_S, INTERVAL_PER_PAUSE * (thread_time() - start_s))
+        due_s = inf if is_long else monotonic() + interval_s
         live_bytes = _anonymous_bytes(statm)
 
 

@@ -7,6 +7,7 @@ import subprocess
 import sys
 import weakref
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -59,6 +60,22 @@ def test_old_cycle_is_collected(trigger: str, monkeypatch: pytest.MonkeyPatch) -
         reference().data = b"x" * (64 << 20)
         gc.enable()
         wait_until(lambda: reference() is None)
+
+
+@pytest.mark.parametrize(("pause_s", "count"), [(0.001, 10), (0.02, 5), (0.3, 1)])
+def test_longer_collections_are_rarer(
+    pause_s: float, count: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    polls, pauses = [], []
+    collector = SimpleNamespace(isenabled=lambda: True, collect=lambda: pauses.append(pause_s))
+    monkeypatch.setattr(garbage, "gc", collector)
+    monkeypatch.setattr(garbage, "monotonic", lambda: 11 * len(polls))
+    monkeypatch.setattr(garbage, "thread_time", lambda: sum(pauses))
+    polls_count = 10 if count > 1 else 1000
+    stopped = SimpleNamespace(wait=lambda wait_s: polls.append(wait_s) or len(polls) > polls_count)
+    with open("/proc/self/statm", "rb") as statm:
+        garbage._run(stopped, statm.fileno(), 1 << 40)
+    assert len(pauses) == count
 
 
 @pytest.mark.integration
