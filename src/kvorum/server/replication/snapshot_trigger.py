@@ -181,7 +181,7 @@ class SnapshotTrigger:
         storage = self._storage
         # Stay below the applied index: an on-disk snapshot may be taken there, and must be newer.
         # The storage has only the durable entries, and applied ones may not be among them.
-        snapshot_index = min(self._applied_index, node.raw.raft.log.unstable.offset) - 1
+        snapshot_index = min(self._applied_index - 1, node.stable_index())
         index = min(snapshot_index, self._applied_index - self._options.snapshot_catchup_entries)
         if node.is_leader():  # else a slow follower would be sent one snapshot after another
             oldest = max(index - LAG_ENTRIES_MAX, storage.first_index() - 1)

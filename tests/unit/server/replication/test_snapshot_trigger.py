@@ -30,6 +30,8 @@ from tests.unit.server.members import (
     running,
 )
 from tests.unit.server.memory_cluster import fail_transactions
+from tests.unit.server.memory_cluster import memory_cluster
+from tests.unit.server.replication.test_replication_leader_changes import stalled_disk
 from tests.waiting import async_wait_until
 
 SMALL: dict[str, Any] = {"snapshot_count": 50, "snapshot_catchup_entries": 10, "max_snapshots": 2}
@@ -245,3 +247,23 @@ async def test_snapshot_of_entries_that_a_stopped_node_has_not_stored(tmp_path: 
         last = follower.node._storage.last_index()
         await async_wait_until(lambda: snapshotter._index > last and not snapshotter._writing)
     assert not errors
+
+
+@pytest.mark.pure
+async def test_trim_beside_a_leaders_snapshot_stays_within_the_stored_entries(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with memory_cluster(tmp_path, snapshot_catchup_entries=1) as (cluster, servers):
+        leader, follower, _ = servers
+        await put_many(leader, 10)
+        await async_wait_until(lambda: follower.node.stable_index() >= leader.state.applied.index)
+        with stalled_disk(follower), monkeypatch.context() as patch:
+            await put_many(leader, 10)
+            await cluster.wait_applied()
+            patch.setattr(snapshot_trigger, "TRIM_ENTRIES", 2)
+            patch.setattr(
+                follower.node.raw.raft.log.unstable, "offset", 1_000
+            )  # as a snapshot does
+            follower._snapshotter._trim(follower.node)
+            storage = follower.node._storage
+            assert 10 < storage.first_index() <= storage.last_index() + 1
