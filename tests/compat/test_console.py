@@ -77,6 +77,7 @@ def requests(revision: int) -> Iterator[Request]:
         yield name, {"key": POD, "value": '{"kind": "Pod"}'}
     yield "undo", {"prefix": "/a/", "revision": revision}
     yield "quorum", {}
+    yield "access", {"key": POD}
 
 
 def differences(old: Any, new: Any, path: str) -> Iterator[str]:

@@ -35,11 +35,13 @@ EXAMPLES = {
     "backup.py": (["{folder}", "{endpoint}"], r".*/etcd-.*\.db"),
     "election.py": (["one", "{endpoint}"], "one leads"),
     "embedded.py": (["{folder}/data"], "start 1 at http://.*"),
-    "list_and_watch.py": (["pods/", "{endpoint}"], "listed 0 keys"),
+    "list_and_watch.py": (["pods/", "{endpoint}"], "listed 0 keys|watching"),
     "lock.py": (["2", "{endpoint}"], "done"),
     "watch.py": (["jobs/", "{endpoint}"], "watching"),
+    "web.py": (["0", "{endpoint}"], "INFO: +Application startup complete."),
 }
-"""The arguments of each program, and the first line that it prints."""
+"""The arguments of each program, and the first line that it prints after `STARTING`."""
+STARTING = re.compile("INFO: +(Started server process|Waiting for application startup)")
 
 
 @pytest.fixture
@@ -60,7 +62,7 @@ def run_block(code: str, server: Server, folder: Path) -> None:
     )
     code = re.sub(r"\b10\.0\.0\.\d+", server.target, code)
     arguments = ["test_block.py"]
-    if "@pytest.fixture" in code:
+    if "@pytest.fixture\nasync def etcd(" in code:
         code += USE_FIXTURE
     if "def test_" in code:
         arguments = ["-m", "pytest", "--asyncio-mode=auto", "--basetemp=tmp", *arguments]
@@ -106,4 +108,5 @@ def test_example_programs_run(release: Release, server: Server, tmp_path: Path) 
         templates, first_line = EXAMPLES[path.name]
         arguments = [one.format(folder=tmp_path, endpoint=server.target) for one in templates]
         with started(str(path), *arguments) as program:
-            assert re.fullmatch(first_line, program.line()), path.name
+            line = next(one for one in iter(program.line, None) if not STARTING.match(one))
+            assert re.fullmatch(first_line, line), path.name
