@@ -34,7 +34,7 @@ def collect_cycles() -> str:
     for start in names:
         cycle = _shortest_cycle(start, edges)
         # Each closed transport of asyncio's own loop, which the heartbeat thread uses, is one.
-        if not all(names[node].startswith("_SelectorSocketTransport") for node in cycle):
+        if cycle and not any("SocketTransport._read_ready" in names[node] for node in cycle):
             counts[" -> ".join(names[node] for node in cycle)] += 1
         for node in (start, *cycle):
             edges[node] = set()
