@@ -8,7 +8,7 @@ from kvorum.errors import TooManyRequestsError, WireError
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.settings import Settings
 from tests.simulation.test_scenarios import leader_and_terms, send, send_puts, suffer
-from tests.simulation.test_slow_disks import write_steadily
+from tests.simulation.test_slow_disks import new_put, took_s, write_steadily
 
 ALONE = Settings(voters=1)
 ONE_AND_THREE = pytest.mark.parametrize("sim", [ALONE, Settings()], indirect=True, ids=["1", "3"])
@@ -132,17 +132,35 @@ def test_stalled_member_does_not_campaign(sim):
 
 
 @with_settings(options={"backend_batch_limit": 2})
-def test_full_database_backlog_does_not_keep_the_event_loop_blocked(sim):
-    follower = sim.followers[0]
-    (fault,) = stall(sim, [follower])
+def test_full_backlog_on_a_stalled_leader_delays_no_write(sim):
+    before, leader = leader_and_terms(sim), sim.leader
+    stall(sim, [leader])
+    sim.run(1.2)
+    for _ in range(20):
+        assert took_s(sim, "KV/Put", new_put(sim), sim.followers[0]) < 0.1
+    assert leader.server.state.backend.is_stalled
+    suffer(sim, leader, "blocked_loop", 2.3)
+    sim.run(2.5)
+    assert leader_and_terms(sim) == before
+
+
+@with_settings(options={"backend_batch_limit": 2})
+def test_stopped_database_beside_a_working_wal_is_a_stall_with_a_bounded_backlog(sim):
+    follower, end_s = sim.followers[0], sim.kernel.now + 4
+
+    def hold_database(action, name):
+        if (action, name) == ("fsync", "db"):
+            sim.kernel.thread.sleep(max(0, end_s - sim.kernel.now))
+
+    follower.disk.watchers.append(hold_database)
     writer = write_steadily(sim, sim.leader, 0.05)
     sim.run(2)
     assert passes(sim, follower, linearizable=False)
+    assert not passes(sim, follower, linearizable=True)
     applied_index = follower.server.state.applied.index
     sim.run(1)
     assert follower.server.state.applied.index == applied_index, "the backlog grows"
     writer.cancel()
-    fault.close()
     sim.settle()
 
 

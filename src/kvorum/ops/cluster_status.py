@@ -457,6 +457,10 @@ async def _with_reads(client: Client, view: ClusterView, source: str) -> Cluster
             # A read proves only that the entries have arrived, not that they are on disk.
             await wait_applied(client, member.endpoint, commit_index if member.is_learner else 0)
         except WireError as error:
+            with suppress(WireError):  # the alarms' entry may have revealed a stalled disk
+                status = await client.maintenance.status(member.endpoint, timeout_s=REFUSED_S)
+                if DISK_STALLED in status.errors:
+                    return replace(member, read_error=DISK_STALLED)
             return replace(member, read_error=reason_of(error))
         except TimeoutError:
             return replace(member, read_error="it has not caught up")

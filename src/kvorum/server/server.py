@@ -216,7 +216,7 @@ class EtcdServer:
             options.heartbeat_interval_s,
             build_heartbeats=node.raw.heartbeat_messages,
             send=self.transport.send_from_thread,
-            is_disk_stalled=lambda: self._disk.waited_s() >= options.election_timeout_s,
+            is_disk_stalled=self._disk_monitor.is_overdue,
             stopping=self.stopping,
             on_stall=self._on_stall,
         )

@@ -54,7 +54,7 @@ class Stalls:
         self._send(messages)
 
     def _is_disk_stuck(self) -> bool:
-        return self._server._disk.waited_s() >= self._server.options.election_timeout_s
+        return self._server._disk.waited_s() >= 5 * self._server.options.election_timeout_s
 
     def note_wake_up(self) -> None:
         self._wake_ups += 1

@@ -59,9 +59,14 @@ class DiskMonitor:
         """Not seconds: a write that spans a pause of the whole process must cause no election."""
 
     def tick(self) -> None:
-        node, options = self._node, self._options
-        node.is_backlogged = self._backend.is_stalled
-        if not node.is_backlogged and node.disk.waited_s() < options.election_timeout_s:
+        node, options, backend = self._node, self._options, self._backend
+        left_s = options.election_timeout_s - node.disk.waited_s()
+        # The backlog's limit slows a member down to the pace of its database. While the WAL is
+        # stalled too, that would only hold up the faster majority: the withdrawal ends the growth.
+        node.is_backlogged = backend.is_stalled and left_s > 0
+        if backend.backlog_wait_s is not None:
+            backend.backlog_wait_s = max(0.0, left_s)
+        if left_s > 0 and not backend.is_stalled:
             if node.is_stalled:
                 self._resume()
             return
@@ -78,6 +83,10 @@ class DiskMonitor:
             node.withdraw()
         elif timeouts >= TRANSFER_TIMEOUTS and node.is_leader():
             self._transfer_leadership(self._stalled_s())
+
+    def is_overdue(self) -> bool:
+        """Return whether it is time to withdraw, even if no tick has noticed. Thread-safe."""
+        return self._node.disk.waited_s() >= WITHDRAW_TIMEOUTS * self._options.election_timeout_s
 
     def _stalled_s(self) -> float:
         return self._stalled_ticks * self._options.heartbeat_interval_s

@@ -16,9 +16,10 @@ which Raft tolerates:
 - They confirm no ReadIndex request.
 - A leader that was replaced or removed meanwhile cannot keep others from following the new one.
 
-The thread stops sending when the member cannot make progress: after `STALL_S_MAX`, or at once if
-its disk is stalled too. The others then elect a new leader. It counts its own wake-ups, not
-clock time: if the whole process was paused, the loop was not busy and nothing is sent.
+The thread stops sending when the member cannot make progress: after `STALL_S_MAX`, or when a
+stalled disk would make it withdraw. The others then elect a new leader. It counts its own
+wake-ups, not clock time: if the whole process was paused, the loop was not busy and nothing is
+sent.
 
 The thread also samples the loop's stack to attribute the stall, at no cost to requests.
 """

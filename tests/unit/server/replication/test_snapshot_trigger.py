@@ -29,8 +29,7 @@ from tests.unit.server.members import (
     rows,
     running,
 )
-from tests.unit.server.memory_cluster import fail_transactions
-from tests.unit.server.memory_cluster import memory_cluster
+from tests.unit.server.memory_cluster import fail_transactions, memory_cluster
 from tests.unit.server.replication.test_replication_leader_changes import stalled_disk
 from tests.waiting import async_wait_until
 
