@@ -170,7 +170,7 @@ class Acceptor:
         candidates = [(connection.idle_s(), connection.abort) for connection in self.connections]
         for handshake in self._handshakes:
             age_s = monotonic_s() - (handshake.until_s - HANDSHAKE_S_MAX)
-            if handshake.tls is not None:
+            if handshake.has_hello():
                 age_s -= HANDSHAKE_GRACE_S
             candidates.append((age_s, partial(self._abort_handshake, handshake)))
         candidates.sort(key=itemgetter(0), reverse=True)

@@ -105,6 +105,13 @@ class Handshake:
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
 
+    def has_hello(self) -> bool:
+        """Return whether the ClientHello has arrived, even if a busy thread has not read it."""
+        with suppress(OSError):
+            if self.tls is None and self.client.recv(1, socket.MSG_PEEK):
+                return True
+        return self.tls is not None
+
     def set_error(self, error: Exception | None) -> None:
         drop_tracebacks(error)
         self.error = error

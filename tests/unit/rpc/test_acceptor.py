@@ -17,6 +17,7 @@ from kvorum.rpc import acceptor as module
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
+from kvorum.tls.handshakes import Handshake
 from tests.exhaustion import no_file_left
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
@@ -135,3 +136,19 @@ async def test_idle_connections_are_evicted_but_not_requests_in_flight(sent: byt
             assert await last.is_answered()
             assert await first.is_answered()
     await listener.stop()
+
+
+def test_eviction_spares_a_hello_that_a_busy_thread_has_not_read(monkeypatch) -> None:
+    monkeypatch.setattr("kvorum.rpc.acceptor.HANDSHAKE_GRACE_S", 3600)
+    acceptor, (ours, theirs) = Acceptor(NO_LOG, 1, evicts_idle=True), socket.socketpair()
+    with ours, theirs:
+        ours.setblocking(False)
+        handshake = Handshake(ours, "", None, lambda _: None)
+        handshake.until_s -= 1
+        acceptor._handshakes[handshake] = ours
+        theirs.send(b"\x16")
+        acceptor._evict_idle()
+        assert handshake in acceptor._handshakes
+        ours.recv(1)
+        acceptor._evict_idle()
+        assert not acceptor._handshakes
