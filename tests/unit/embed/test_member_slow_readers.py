@@ -1,7 +1,7 @@
 """Clients that are slow to take large responses cost no one else, and get theirs in the end."""
 
 import asyncio
-from contextlib import AsyncExitStack, suppress
+from contextlib import AsyncExitStack, closing, suppress
 from urllib.parse import urlsplit
 
 import pytest
@@ -11,6 +11,7 @@ from h2.events import DataReceived, StreamEnded, StreamReset
 
 from kvorum.client import Client
 from kvorum.embed import Member
+from kvorum.errors import CompactedError
 from kvorum.mvcc import long_reads
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
 from kvorum.rpc.gateway.encode import to_json
@@ -168,3 +169,26 @@ async def test_response_of_row_keys_survives_a_snapshot_that_has_its_rows(member
     assert len(state.store.pins) == 1
     state.store.reload(state.backend)
     assert len({await call.finish() for call in calls}) == 1
+
+
+async def test_equal_reads_of_one_connection_stay_within_its_share(member, client, monkeypatch):
+    monkeypatch.setattr(long_reads, "HELD_BYTES_MAX", 0)
+    monkeypatch.setattr(unsent, "STEP_BYTES", BUDGET_BYTES // 8)
+    reads = member.server.reads.long
+    futures = [member.server.api.range(LIST).start("slow", streamed=True) for _ in range(10)]
+    for future in futures:
+        with await in_time(future, DEADLINE_S):
+            assert reads.held_bytes < BUDGET_BYTES
+
+
+async def test_cancelled_http_1_0_response_ends_with_a_reset(member, client, monkeypatch):
+    def lose_rows(_):
+        raise CompactedError
+
+    monkeypatch.setattr("kvorum.rpc.gateway.large_responses._next_data", lose_rows)
+    url, body = urlsplit(member.client_urls[0]), MessageToJson(LIST).encode()
+    reader, writer = await asyncio.open_connection(url.hostname, url.port)
+    head = b"POST /v3/kv/range HTTP/1.0\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+    writer.write(head % len(body) + body)
+    with closing(writer), pytest.raises(ConnectionResetError):
+        await in_time(reader.read(), DEADLINE_S)

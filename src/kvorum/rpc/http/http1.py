@@ -11,7 +11,10 @@ Source: RFC 9112, by h11.
 from __future__ import annotations
 
 import asyncio
+import socket
+import struct
 from collections.abc import Callable
+from contextlib import suppress
 from functools import lru_cache
 from typing import TYPE_CHECKING, Final, Protocol
 
@@ -213,6 +216,11 @@ class Http1Connection:
             self._transport.resume_reading()
 
     def abort(self) -> None:
+        sock = self._transport.get_extra_info("socket")
+        if sock is not None and self._machine.their_http_version == b"1.0":
+            # Such a client takes a FIN for the end of the body, so send a reset.
+            with suppress(OSError):
+                sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         self._transport.abort()
 
     @property

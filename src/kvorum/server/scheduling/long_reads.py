@@ -31,7 +31,7 @@ When there are too many, the connection with the most is rejected.
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Hashable
 from enum import Enum, auto
 from functools import partial
@@ -135,6 +135,7 @@ class _Stage(Enum):
 
 _Lane = tuple[Hashable, _Stage]
 """The reads of one client in one stage."""
+_Waiters = list[tuple[asyncio.Future[LongResponse], LongRead]]
 
 
 class _Job:
@@ -170,7 +171,7 @@ class _Job:
         self.held_bytes = 0
         self.reloads = 0
 
-    def waiting(self) -> list[tuple[asyncio.Future[LongResponse], LongRead]]:
+    def waiting(self) -> _Waiters:
         return [(future, read) for future, read in self.waiters.items() if not future.done()]
 
 
@@ -285,7 +286,7 @@ class LongReads:
         for client in job.clients:
             self._enter_lane(job, client)
 
-    def _remove(self, job: _Job) -> list[tuple[asyncio.Future[LongResponse], LongRead]]:
+    def _remove(self, job: _Job) -> _Waiters:
         """Release everything that a job holds. Returns its waiters."""
         self._discard_progress(job)
         self._leave_lanes(job)
@@ -386,11 +387,14 @@ class LongReads:
         self._grant_places()
         if job.stage is _Stage.QUEUED:
             for future, read in self._remove(job):
-                again = self._join(job.name, future, read)  # equal reads queue as one
-                again.requested_s = min(again.requested_s, job.requested_s)
-                if again.stage is _Stage.STARTING:
-                    self._move(again, _Stage.QUEUED)
+                self._queue_again(job, future, read)
         self._wake()
+
+    def _queue_again(self, job: _Job, future: asyncio.Future[LongResponse], read: LongRead) -> None:
+        again = self._join(job.name, future, read)  # equal reads queue as one
+        again.requested_s = min(again.requested_s, job.requested_s)
+        if again.stage is _Stage.STARTING:
+            self._move(again, _Stage.QUEUED)
 
     def _wake(self) -> None:
         """Continue whatever has waited for memory or a place."""
@@ -475,6 +479,7 @@ class LongReads:
             return
         if waiting := self._remove(job):
             body = ResponseBody(self._store, job.head, chunks)
+            waiting = self._admit(job, body, waiting)
             self._unsent.add(body, [(read.client, job.stage) for _, read in waiting])
             dropped = partial(self._count_dropped, job.read.request)
             for future, read in waiting:
@@ -483,6 +488,17 @@ class LongReads:
                 future.set_result(response)
             self._ended(monotonic_s() - job.requested_s, job.read.request, response)
         self._wake()
+
+    def _admit(self, job: _Job, body: ResponseBody, waiting: _Waiters) -> _Waiters:
+        """Return the waiters whose send buffers fit their connection's share. The others queue."""
+        admitted, counts = [], Counter[Hashable]()
+        for future, read in waiting:
+            counts[read.client] += 1
+            if counts[read.client] <= self._unsent.receivers_max(body, (read.client, job.stage)):
+                admitted.append((future, read))
+            else:
+                self._queue_again(job, future, read)
+        return admitted
 
     def _release(self, body: ResponseBody, lane: _Lane) -> None:
         self._unsent.release(body, lane)

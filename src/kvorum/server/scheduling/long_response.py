@@ -13,7 +13,7 @@ class LongResponse:
     """An encoded response in parts. It holds memory of the budget, and maybe a pin, until released.
 
     No finalizer does that: a reference cycle would keep it until the next garbage collection, which
-    a member in a steady state may never run.
+    may be minutes away.
 
     Args:
         body: the content. Its `parts` are complete unless the read was `streamed`.

@@ -8,9 +8,15 @@ from __future__ import annotations
 
 from collections import Counter, OrderedDict
 from collections.abc import Hashable, Sequence
+from math import inf
 
 from kvorum.mvcc.long_reads import STEP_BYTES
 from kvorum.mvcc.response_body import ResponseBody
+
+
+def _buffer_bytes(body: ResponseBody) -> int:
+    """Estimate what each receiver's stream holds of the parts that are read again for it."""
+    return STEP_BYTES + body.part_bytes_max
 
 
 class _Shared:
@@ -23,13 +29,8 @@ class _Shared:
         self.payers = Counter(payers)
         self.receivers = self.shares = len(payers)
 
-    @property
-    def buffer_bytes(self) -> int:
-        """Estimate what each receiver's stream holds of the parts that are read again for it."""
-        return STEP_BYTES + self.body.part_bytes_max
-
     def is_worth_dropping(self) -> bool:
-        added_bytes = self.receivers * self.buffer_bytes if self.body.is_whole else 0
+        added_bytes = self.receivers * _buffer_bytes(self.body) if self.body.is_whole else 0
         return self.body.droppable_bytes > added_bytes
 
 
@@ -48,6 +49,12 @@ class UnsentResponses:
         """Oldest first."""
         self.held_bytes = 0
         self.bytes_by_payer: Counter[Hashable] = Counter()
+
+    def receivers_max(self, body: ResponseBody, payer: Hashable) -> float:
+        """Return how many receivers of a body have room in `bytes_max` of one payer; at least 1."""
+        if body.is_whole:
+            return inf  # they share its bytes
+        return 1 + max(0, self._bytes_max - self.bytes_by_payer[payer]) // _buffer_bytes(body)
 
     def add(self, body: ResponseBody, payers: Sequence[Hashable]) -> None:
         """Take over a body, with a payer for each of its receivers."""
@@ -86,7 +93,7 @@ class UnsentResponses:
 
     def _charge(self, shared: _Shared, payer: Hashable, receivers: int) -> None:
         """Charge for some receivers of one payer; a negative number refunds."""
-        buffer_bytes = 0 if shared.body.is_whole else shared.buffer_bytes
+        buffer_bytes = 0 if shared.body.is_whole else _buffer_bytes(shared.body)
         share_bytes = shared.body.held_bytes // shared.shares
         self.held_bytes += receivers * buffer_bytes
         self.bytes_by_payer[payer] += receivers * (share_bytes + buffer_bytes)
