@@ -10,12 +10,13 @@ import tempfile
 from concurrent.futures import ThreadPoolExecutor
 from operator import gt
 from pathlib import Path
-from time import monotonic
+from time import monotonic, sleep
 
 from tests.aging.churn import Churn
 from tests.aging.members import (
     count_collections,
     count_index_saves,
+    count_series,
     count_wal_segments,
     measure,
     start_members,
@@ -28,8 +29,17 @@ ROUNDS = 24
 """The members take turns to lead, so each has the same role at the end of both halves."""
 CONNECTIONS = 50_000
 WAL_SEGMENTS = 100
-GROWTH_LIMITS = {"anonymous MiB": 2, "descriptors": 3, "threads": 3, "files": 2, "metric series": 4}
-"""The growth that fails. Pools vary by one or two, and a rare error adds a series once."""
+SAMPLE_INTERVAL_S = 0.03
+SAMPLES_PER_SCRAPE = 100
+GROWTH_LIMITS = {
+    "anonymous MiB": 2,
+    "sockets": 6,
+    "other fds": 2,
+    "threads": 3,
+    "files": 2,
+    "metric series": 4,
+}
+"""The growth that fails. Pools vary with the load, and a rare error adds a series once."""
 
 Figures = dict[tuple[str, str], float]
 """By figure and member."""
@@ -50,18 +60,20 @@ def measure_at_rest(churn: Churn, members: list[Server]) -> Figures:
     """Return each figure's minimum, up to the next collection, which releases freed memory."""
     churn.flush_raft_log()
     before = [count_collections(member) for member in members]
-    figures: Figures = {}
+    figures: Figures = {("metric series", member.name): count_series(member) for member in members}
 
     def sample() -> bool:
         is_last = all(map(gt, map(count_collections, members), before))
-        for member in members:
-            for figure, value in measure(member).items():
-                key = figure, member.name
-                figures[key] = min(value, figures.get(key, value))
+        # Any work, also a scrape, takes some of the released pages back, so look in between.
+        for _ in range(SAMPLES_PER_SCRAPE):
+            sleep(SAMPLE_INTERVAL_S)
+            for member in members:
+                for figure, value in measure(member).items():
+                    key = figure, member.name
+                    figures[key] = min(value, figures.get(key, value))
         return is_last
 
-    wait_until(sample, "a member does not collect garbage", timeout_s=300, interval_s=2)
-    sample()  # a collection is counted before its memory is returned
+    wait_until(sample, "a member does not collect garbage", timeout_s=300)
     return dict(sorted(figures.items()))
 
 

@@ -14,6 +14,13 @@ from tests.servers import Server, free_port, server_command
 
 TOKEN_TTL_S = 30
 RAFT_LOG_ENTRIES = 100
+MALLOC_SETTINGS = {
+    # A thread's own arena keeps up to 8 MiB of free memory.
+    "MALLOC_ARENA_MAX": "1",
+    # Touches every block. Else 2 MiB of LMDB's are resident or not, by chance at each reopening.
+    "MALLOC_PERTURB_": "1",
+}
+"""Make resident memory follow allocated memory. Source: mallopt(3)."""
 FLAGS = (
     f"--auth-token-ttl={TOKEN_TTL_S}",
     "--bcrypt-cost=4",
@@ -45,8 +52,7 @@ def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterat
             peer_port=free_port(),
             client_schemes=("http", "https"),
             peer_scheme="https",
-            # A thread's own arena keeps up to 8 MiB of free memory, which would hide 2 MiB.
-            env={"MALLOC_ARENA_MAX": "1"},
+            env=MALLOC_SETTINGS,
         )
         for name in ("m1", "m2", "m3")
     ]
@@ -69,18 +75,25 @@ def start_members(kind: str, folder: Path, certificates: Certificates) -> Iterat
 
 
 def measure(member: Server) -> dict[str, float]:
-    """Return the figures that must not grow. A histogram counts as one series."""
-    lines = _scrape(member).splitlines()
-    # The label `by` names the modules that have stalled the event loop, which depends on chance.
-    series = [line for line in lines if not re.search(rb'^#|\bby="|_bucket\{|_sum\b', line)]
-    status = dict(re.findall(r"(\w+):\s+(\d+)", Path(f"/proc/{member.pid}/status").read_text()))
+    """Return the figures that can be read without the member's help."""
+    process = Path(f"/proc/{member.pid}")
+    status = dict(re.findall(r"(\w+):\s+(\d+)", (process / "status").read_text()))
+    descriptors = list((process / "fd").iterdir())
+    sockets_count = sum(map(Path.is_socket, descriptors))
     return {
         "anonymous MiB": (int(status["RssAnon"]) + int(status["VmSwap"])) / 1024,
-        "descriptors": len(os.listdir(f"/proc/{member.pid}/fd")),
+        "sockets": sockets_count,
+        "other fds": len(descriptors) - sockets_count,
         "threads": int(status["Threads"]),
         "files": sum(len(files) for _, _, files in os.walk(member.data_dir)),
-        "metric series": len(series),
     }
+
+
+def count_series(member: Server) -> int:
+    """Return the number of metric series. A histogram counts as one."""
+    # The label `by` names the modules that have stalled the event loop, which depends on chance.
+    skipped = re.compile(rb'^#|\bby="|_bucket\{|_sum\b')
+    return sum(not skipped.search(line) for line in _scrape(member).splitlines())
 
 
 def _scrape(member: Server) -> bytes:
