@@ -20,7 +20,7 @@ from kvorum.mvcc.watch.cohorts import CohortQueue, Sweep
 if TYPE_CHECKING:
     from kvorum.mvcc.watch.stream import Watcher
 
-LANE_ROUNDS: Final = (0.25, 2.0, 16.0, float("inf"))
+LANE_ROUNDS: Final[tuple[float, ...]] = (0.25, 2.0, 16.0, float("inf"))
 """What one connection's responses to a window may take in each lane. The first is about a read."""
 ROUND_S_MIN: Final = 0.0001
 ROUND_S_MAX: Final = 0.1
