@@ -114,7 +114,7 @@ def test_defrag_refuses_while_member_is_down() -> None:
         assert refused.returncode == REFUSED
         assert "m3 is unreachable" in refused.stderr
         after = cluster.status(0)
-        assert after.raftIndex == before.raftIndex
+        assert after.raftIndex == before.raftIndex + 1, "only the listing of the alarms"
         assert after.dbSize >= before.dbSize, "the last writes may reach the file in between"
         dead = kvorum("defrag", f"--endpoints={cluster.endpoints[0]},{cluster.endpoints[2]}")
         assert f"{cluster.endpoints[2]} is unreachable: connection refused" in dead.stderr
