@@ -87,7 +87,7 @@ def test_gateway_leaves_tls_verification_to_client(tmp_path: Path) -> None:
             "gateway", f"--endpoints={server.secure_url}", f"--trusted-ca-file={ca}"
         ) as gateway,
     ):
-        assert "--endpoints are not verified" in gateway.log_text()
+        wait_until(lambda: "--endpoints are not verified" in gateway.log_text())
         assert curl(f"https://{gateway.target}/health", ca)[0]
         for foreign, own in zip(certificates.other.server, certificates.server, strict=True):
             foreign.replace(own)
