@@ -37,8 +37,13 @@ BUILD := $(if $(COMPILED),$(COMPILED_DIR))
 ifneq ($(COMPILED),)
 export PYTHONPATH := $(CURDIR)/$(BUILD)
 endif
-SEEDED = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED) $(BIN)/python -m pytest \
-	$(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
+# For `make stress`: the repetitions, and the processes that compete with the tests for the cores.
+ROUNDS ?= 10
+BUSY ?= $(shell echo $$((2 * $$(nproc))))
+SEEDS = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED)
+UNSEEDED = $(BIN)/python -m pytest $(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
+SEEDED = $(SEEDS) $(UNSEEDED)
+MARKED = -m "($(1))$(if $(COMPILED), and not pure)"
 PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
 COMPILED_TIERS ?= fast integration
 # The packages that mypyc compiles, and clusters with stock members.
@@ -68,7 +73,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
-.PHONY: soak-aging test-node images
+.PHONY: soak-aging stress test-node images
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes
 
@@ -81,13 +86,17 @@ up: $(VENV)/.run  ## start three members, data in .kvorum/ (other ports: make up
 check: lint test  ## lint and the fast tier
 
 test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=PATH for any other tests)
-	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast)
+	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast $(call MARKED,not slow))
 
-test-integration: $(INTEGRATION_TOOLS) $(BUILD)  ## the integration tier: processes, stock 3.5 and 3.6, Kubernetes
-	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration
+stress: $(VENV)/.dev $(BUILD)  ## repeat TESTS=PATH on successive seeds beside busy processes (ROUNDS=10, BUSY=two per core)
+	$(if $(TESTS),,$(error name the tests: make stress TESTS=PATH))
+	@$(SEEDS) $(BIN)/python tools/stress.py $(ROUNDS) $(BUSY) $(UNSEEDED) --quiet --deadline=300 $(TESTS)
+
+test-integration: $(INTEGRATION_TOOLS) $(BUILD)  ## the slow tests, and the integration tier: processes, stock 3.5 and 3.6, Kubernetes
+	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=fast --tier=integration $(call MARKED,slow or integration)
 
 test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock versions, third-party clients, the archive and the image
-	$(PYTEST) -n $(PROCESS_JOBS) --tier=extended
+	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=extended
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
 	$(MAKE) test COMPILED=1 TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"

@@ -13,7 +13,7 @@ from tests import forking
 from tests.runbook.ops_cli import forget_journals
 from tests.seeds import SEED
 
-pytest_plugins = ["tests.deadline", "tests.tiers"]
+pytest_plugins = ["tests.costs", "tests.deadline", "tests.tiers"]
 
 # A background job ignores SIGINT, and `nohup` ignores SIGHUP. The programs under test would inherit
 # that, and tests that press Ctrl-C would hang.

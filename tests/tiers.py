@@ -11,6 +11,9 @@
 A test is in the highest tier that its directory, its marks or its parameters call for. Whoever
 selects a tier has installed what it needs, so a skip is a failure then, unless `ALLOWED_SKIPS`
 covers it. Without `--tier`, the first three tiers run, and may be skipped.
+
+A tier says what a test needs. The mark `slow` says what it costs: such a test of the fast tier is
+left out of `make test`, and runs beside the integration tier.
 """
 
 from __future__ import annotations
@@ -18,6 +21,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Generator
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -66,9 +70,14 @@ ALLOWED_SKIPS: dict[str, str] = {
 _running: list[pytest.Item] = []
 
 
+@cache
+def _is_in_integration_directory(path: Path) -> bool:
+    return any(map(path.is_relative_to, INTEGRATION_DIRECTORIES))
+
+
 def tier_of(item: pytest.Item) -> str:
     tiers = ["fast", *(mark.name for mark in item.iter_markers() if mark.name in TIERS)]
-    if any(map(item.path.is_relative_to, INTEGRATION_DIRECTORIES)):
+    if _is_in_integration_directory(item.path):
         tiers.append("integration")
     for value in item.callspec.params.values() if hasattr(item, "callspec") else ():
         for kind in value if isinstance(value, tuple | list) else [value]:
@@ -89,7 +98,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    for tier in TIERS[1:]:
+    for tier in TIERS:
         config.addinivalue_line("markers", f"{tier}: at least in this tier (tests/tiers.py)")
 
 
@@ -97,6 +106,11 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
     if config.getoption("tier") == ["fast"] and collection_path in INTEGRATION_DIRECTORIES:
         return True
     return None
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Let `-m` select by tier too."""
+    item.add_marker(tier_of(item))
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
