@@ -13,7 +13,7 @@ from tests import forking
 from tests.runbook.ops_cli import forget_journals
 from tests.seeds import SEED
 
-pytest_plugins = ["tests.costs", "tests.deadline", "tests.tiers"]
+pytest_plugins = ["tests.costs", "tests.deadline", "tests.leaks", "tests.tiers"]
 
 # A background job ignores SIGINT, and `nohup` ignores SIGHUP. The programs under test would inherit
 # that, and tests that press Ctrl-C would hang.
@@ -32,6 +32,8 @@ hypothesis.settings.register_profile(
     suppress_health_check=[hypothesis.HealthCheck.too_slow],
 )
 hypothesis.settings.load_profile("kvorum")
+# For `make test`. It does not affect a test that sets its own number, as those of models do.
+hypothesis.settings.register_profile("quick", max_examples=25)
 assert hasattr(providers, "_get_local_constants")
 providers._get_local_constants = lambda: providers._local_constants
 

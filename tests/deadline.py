@@ -34,6 +34,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def _print_tasks() -> None:
     """Print the await chain of every pending task, of any event loop."""
+    gc.unfreeze()
     for task in gc.get_objects():
         if issubclass(type(task), asyncio.Task) and not task.done():
             print(f"Task {task.get_name()}, cancelled {task.cancelling()} times:", file=sys.stderr)

@@ -1,4 +1,4 @@
-"""Exhausts the threads or descriptors of this process. It needs no cgroup, and works for root."""
+"""Exhausts this process's threads, descriptors or disk. It needs no cgroup, and works for root."""
 
 import os
 import resource
@@ -32,3 +32,14 @@ def no_file_left() -> Iterator[None]:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
         for file in held:
             os.close(file)
+
+
+@contextmanager
+def no_file_above(size: int) -> Iterator[None]:
+    """As a full disk would, the kernel refuses to let a file grow."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
+    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
+    try:
+        yield
+    finally:
+        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))

@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import ast
 import gc
-from functools import cache
 from pathlib import Path
 
 
-@cache
 def tree_of(path: Path) -> ast.Module:
     """Parse a file while the garbage collector is off.
 
@@ -19,4 +17,5 @@ def tree_of(path: Path) -> ast.Module:
     try:
         return ast.parse(path.read_text(encoding="utf-8"))
     finally:
+        gc.freeze()  # a tree has many objects, and no cycle
         gc.enable()

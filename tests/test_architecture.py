@@ -1,4 +1,4 @@
-"""Data flows one way: the import contracts of pyproject.toml hold, and they do catch a breach."""
+"""The import contracts that `make lint` checks do catch a breach."""
 
 from __future__ import annotations
 
@@ -6,6 +6,8 @@ import shutil
 import subprocess
 import sys
 from pathlib import Path
+
+import pytest
 
 ROOT = Path(__file__).parents[1]
 _COMMAND = "from importlinter.cli import lint_imports_command; lint_imports_command()"
@@ -23,11 +25,7 @@ def lint_imports(folder: Path) -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_imports_go_downwards_only() -> None:
-    done = lint_imports(ROOT)
-    assert done.returncode == 0, done.stdout + done.stderr
-
-
+@pytest.mark.slow
 def test_a_breach_is_caught(tmp_path: Path) -> None:
     """A check that cannot fail would be none: `raft` reads a clock, `proto` looks upwards."""
     shutil.copy(ROOT / "pyproject.toml", tmp_path)

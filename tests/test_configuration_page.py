@@ -2,24 +2,18 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 from kvorum.config.flags import FLAGS
 from kvorum.config.gates import GATES
+from tests.programs import run_python
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs" / "configuration.md"
 
 
 def test_the_page_is_what_the_table_of_flags_says() -> None:
-    done = subprocess.run(
-        [sys.executable, str(ROOT / "tools" / "gen_config.py"), "--check"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_python(str(ROOT / "tools" / "gen_config.py"), "--check")
     assert done.returncode == 0, done.stderr
 
 

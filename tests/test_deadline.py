@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 PRELUDE = """
 import asyncio, signal, threading, pytest, tests.deadline

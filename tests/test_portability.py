@@ -10,7 +10,8 @@ from pathlib import Path
 import pytest
 from packaging.requirements import Requirement
 
-from tests.servers import server_environment, start_server
+from tests.programs import run_python
+from tests.servers import start_server
 
 PYPROJECT = Path(__file__).parents[1] / "pyproject.toml"
 SERVER_PACKAGES = {
@@ -47,19 +48,8 @@ sys.modules.update(dict.fromkeys({[*SERVER_PACKAGES.values(), "fcntl", "pwd", "r
 """
 
 
-def run_python(program: str, *args: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-c", program, *args],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
-
-
 def run_elsewhere(name: str, *args: str) -> subprocess.CompletedProcess[str]:
-    return run_python(f"{ELSEWHERE}from kvorum.cli.{name} import main; main()", *args)
+    return run_python("-c", f"{ELSEWHERE}from kvorum.cli.{name} import main; main()", *args)
 
 
 @pytest.mark.parametrize("platform", ["linux", "darwin", "win32"])
@@ -75,9 +65,10 @@ def test_markers_leave_out_only_the_packages_of_the_server(platform: str) -> Non
 
 def test_importing_the_clients_loads_nothing_of_the_server() -> None:
     done = run_python(
+        "-c",
         "import sys; before = set(sys.modules)\n"
         "from kvorum import AsyncEtcd, Etcd; from kvorum.client import *\n"
-        "print(*sys.modules.keys() - before)"
+        "print(*sys.modules.keys() - before)",
     )
     modules = [name.split(".") for name in done.stdout.split()]
     packages = {path[0] for path in modules} - sys.stdlib_module_names
@@ -97,8 +88,9 @@ def test_server_commands_elsewhere_say_that_they_need_linux(line: str) -> None:
 
 def test_embed_elsewhere_raises_import_error() -> None:
     done = run_python(
+        "-c",
         f"{ELSEWHERE}try: from kvorum.embed import Member\n"
-        "except ImportError as error: print(error)"
+        "except ImportError as error: print(error)",
     )
     assert done.stdout == "kvorum.embed needs Linux, and cannot run on darwin\n", done.stderr
 
@@ -111,7 +103,7 @@ with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.cache("") as cache, etcd.lock
     print(cache["key"])
 """
     with start_server() as server:
-        done = run_python(program, server.target)
+        done = run_python("-c", program, server.target)
         assert done.stdout == "value\n", done.stderr
         done = run_elsewhere("etcdctl", f"--endpoints={server.target}", "get", "key")
         assert done.stdout == "key\nvalue\n", done.stderr
@@ -135,5 +127,7 @@ def test_help_elsewhere_marks_the_commands_that_need_linux() -> None:
 def test_fixtures_elsewhere_fail_without_a_traceback(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(etcd): pass")
     program = f"import pytest{ELSEWHERE}pytest.main(sys.argv[1:])"
-    output = run_python(program, str(tmp_path)).stdout
+    output = run_python(
+        "-c", program, "--assert=plain", "-pno:hypothesispytest", "-pno:randomly", str(tmp_path)
+    ).stdout
     assert "_\nthe etcd fixtures need Linux, and cannot run on darwin\n=" in output

@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-from tests.servers import server_environment, start_server
+from tests.programs import run_python
+from tests.servers import start_server
 
 ROOT = Path(__file__).parents[1]
 PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
@@ -25,15 +24,7 @@ def test_the_programs_of_the_readme_run(tmp_path: Path) -> None:
 
 
 def output_of(program: str, tmp_path: Path, **variables: str) -> str:
-    done = subprocess.run(
-        [sys.executable, "-W", "error", "-c", program],
-        cwd=tmp_path,
-        env=server_environment(variables),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_python("-W", "error", "-c", program, cwd=tmp_path, env=variables)
     assert done.returncode == 0, done.stderr
     return done.stdout
 

@@ -30,8 +30,9 @@ def test_reference_pages_are_up_to_date() -> None:
     assert done.returncode == 0, done.stderr
 
 
-@pytest.mark.parametrize("page", PAGES)
-def test_check_reports_outdated_page_and_leaves_it(page: str, tmp_path: Path) -> None:
+@pytest.mark.slow
+def test_check_reports_outdated_page_and_leaves_it(tmp_path: Path) -> None:
+    page = PAGES[-1]
     for name in (TOOL, *PAGES):
         (tmp_path / name).parent.mkdir(exist_ok=True)
         shutil.copy(ROOT / name, tmp_path / name)

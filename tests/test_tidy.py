@@ -6,13 +6,12 @@ import ast
 import re
 import tomllib
 from collections.abc import Callable, Iterator
+from functools import cache
 from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import TypeVar
 
-import pytest
-
-from tests.source import tree_of
+from tests import source
 
 ROOT = Path(__file__).parents[1]
 SOURCE = ROOT / "src" / "kvorum"
@@ -52,6 +51,13 @@ _PROSE = re.compile(r'""".*?"""|# [^\n]*', re.DOTALL)
 _CODE_SPAN = re.compile(r"`[^`]*`|^ +\w+: ", re.MULTILINE)
 
 
+tree_of = cache(source.tree_of)
+
+
+def teardown_module() -> None:
+    tree_of.cache_clear()  # a million objects would slow down every later full collection
+
+
 def generated(path: Path) -> bool:
     return path.name.endswith("_pb2.py")
 
@@ -79,7 +85,7 @@ def functions(
             yield from functions(node, f"{prefix}{node.name}.")
         elif isinstance(node, ast.ClassDef):
             yield from functions(node, f"{prefix}{node.name}.")
-        else:
+        elif not isinstance(node, ast.expr):
             yield from functions(node, prefix)
 
 
@@ -125,7 +131,6 @@ def test_compiled_modules_define_no_coroutine() -> None:
     assert not coroutines
 
 
-@pytest.mark.integration
 def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
     modules = {"kvorum." + name_of(path)[:-3].replace("/", ".") for path in compiled()}
 
@@ -166,6 +171,9 @@ def test_only_the_resolver_and_the_dialer_resolve_and_dial() -> None:
     """The event loop and `socket` try addresses in turn, and look names up in a shared pool."""
 
     def own_calls(path: Path) -> set[str]:
+        text = path.read_text()
+        if not any(name in text for name in NETWORK_CALLS):
+            return set()
         return {
             name
             for node in ast.walk(tree_of(path))
@@ -207,10 +215,10 @@ def imported(tree: ast.AST) -> Iterator[str]:
             continue
         if isinstance(node, ast.ImportFrom) and node.module:
             yield from (f"{node.module}.{one.name}" for one in node.names)
-        yield from imported(node)
+        if not isinstance(node, ast.expr):
+            yield from imported(node)
 
 
-@pytest.mark.integration
 def test_sibling_packages_have_no_import_cycle() -> None:
     needs: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
     for path in FILES:

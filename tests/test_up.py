@@ -15,6 +15,7 @@ from pathlib import Path
 import grpc
 import pytest
 
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.servers import free_port, is_healthy, server_environment
 from tests.waiting import wait_until
@@ -73,14 +74,7 @@ def act_refused(folder: Path, *words: str) -> str:
 
 
 def _run_action(folder: Path, words: Sequence[str]) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [*KVORUM, f"--dir={folder}", *words],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=END_S_MAX,
-        check=False,
-    )
+    return run_program(*KVORUM, f"--dir={folder}", *words)
 
 
 def read_welcome(up: subprocess.Popen[str]) -> str:
@@ -318,11 +312,6 @@ def test_local_cluster_with_tls_requires_client_certificate(tmp_path: Path) -> N
 def run_told(lines: Sequence[str]) -> str:
     """Run what the cluster said that one can do."""
     programs = Path(sys.executable).parent
-    return subprocess.run(
-        ["/bin/sh", "-ec", "\n".join(lines)],
-        env=server_environment({"PATH": f"{programs}:/usr/bin:/bin"}),
-        capture_output=True,
-        text=True,
-        timeout=END_S_MAX,
-        check=True,
+    return run_program(
+        "/bin/sh", "-ec", "\n".join(lines), check=True, env={"PATH": f"{programs}:/usr/bin:/bin"}
     ).stdout

@@ -1,4 +1,4 @@
-"""Splits the repetitions of a costly test between the fast and the integration tier."""
+"""Splits the repetitions of a costly test between `make test` and the slow tests."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ import pytest
 
 
 def rounds(fast: int, full: int) -> pytest.MarkDecorator:
-    """Run the test with `count=fast`, and in the integration tier with `count=full`."""
-    return pytest.mark.parametrize("count", [fast, *integration(full)])
+    """Run the test with `count=fast`, and as a slow test with `count=full`."""
+    return pytest.mark.parametrize("count", [fast, *slow(full)])
 
 
-def integration(*values: object) -> list[Any]:
-    """Return parameters that run in the integration tier."""
-    return [pytest.param(value, marks=pytest.mark.integration) for value in values]
+def slow(*values: object) -> list[Any]:
+    """Return parameters that are marked `slow`."""
+    return [pytest.param(value, marks=pytest.mark.slow) for value in values]

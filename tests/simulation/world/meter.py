@@ -64,7 +64,9 @@ def modules() -> list[ModuleType]:
 def counting_code() -> list[tuple[FunctionType, CodeType]]:
     """Return each function of the product, and its code with counters."""
     codes = {_place(code): code for module in modules() for code in _nested(_compile(module))}
+    gc.unfreeze()  # frozen objects are not listed
     functions = [one for one in gc.get_objects() if type(one) is FunctionType]
+    gc.freeze()
     places = ((one, _place(one.__code__)) for one in functions if "<" not in one.__qualname__)
     return [(one, codes[place]) for one, place in places if place in codes]
 

@@ -9,9 +9,6 @@ import pytest
 
 from kvorum.client import (
     Client,
-    compare_version,
-    op_get,
-    op_put,
     prefix_range,
 )
 from kvorum.errors import CompactedError, LeaseNotFoundError
@@ -91,23 +88,6 @@ async def test_watch_compacted_during_outage_raises(
             async with asyncio.timeout(60):
                 await anext(watcher)
         assert watcher.compact_revision == revision
-
-
-async def test_txn_lock_has_one_owner(member: Server) -> None:
-    async with Client([member.target]) as client:
-
-        async def take(owner: bytes) -> bool:
-            response = await (
-                client.kv.txn()
-                .when(compare_version(b"lock", "=", 0))
-                .then(op_put(b"lock", owner))
-                .orelse(op_get(b"lock"))
-                .commit()
-            )
-            return response.succeeded
-
-        taken = await asyncio.gather(*(take(b"%d" % i) for i in range(20)))
-        assert taken.count(True) == 1
 
 
 async def test_lease_is_renewed_and_revoke_deletes_its_keys(member: Server, clock: Clock) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import AsyncIterator
 
 import pytest
 
@@ -26,27 +27,34 @@ from tests.unit.client.watch_member import WatchMember, revisions
 from tests.waiting import async_wait_until
 
 
-async def test_watches_share_one_stream_and_get_own_events() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watchers = [client.watch(b"k%d" % i) for i in range(20)]
-        for watcher in watchers:
-            await watcher.wait_created()
-        for i, watcher in enumerate(watchers):
-            member.send(watcher.watch_id, 100 + i)
-        for i, watcher in enumerate(watchers):
-            assert revisions(await anext(watcher)) == [100 + i]
-        assert member.calls == [WATCH.path]
-        assert [created.key for created in member.created] == [b"k%d" % i for i in range(20)]
+@pytest.fixture
+async def member() -> AsyncIterator[WatchMember]:
+    async with serving(WatchMember()) as member:
+        yield member
 
 
-async def test_watch_resumes_after_last_event() -> None:
-    member = WatchMember()
-    async with (
-        serving(member),
-        Proxy(member.endpoint) as proxy,
-        Client([proxy.endpoint]) as client,
-    ):
+@pytest.fixture
+async def client(member: WatchMember) -> AsyncIterator[Client]:
+    async with Client([member.endpoint]) as client:
+        yield client
+
+
+async def test_watches_share_one_stream_and_get_own_events(
+    member: WatchMember, client: Client
+) -> None:
+    watchers = [client.watch(b"k%d" % i) for i in range(20)]
+    for watcher in watchers:
+        await watcher.wait_created()
+    for i, watcher in enumerate(watchers):
+        member.send(watcher.watch_id, 100 + i)
+    for i, watcher in enumerate(watchers):
+        assert revisions(await anext(watcher)) == [100 + i]
+    assert member.calls == [WATCH.path]
+    assert [created.key for created in member.created] == [b"k%d" % i for i in range(20)]
+
+
+async def test_watch_resumes_after_last_event(member: WatchMember) -> None:
+    async with Proxy(member.endpoint) as proxy, Client([proxy.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5)
         await watcher.wait_created()
         member.send(watcher.watch_id, 5, 9)
@@ -84,15 +92,13 @@ async def test_watch_resumes_on_another_endpoint() -> None:
         assert other.created[0].start_revision == 3
 
 
-async def test_watch_progress_advances_resume_revision() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=5, progress_notify=True)
-        await watcher.wait_created()
-        header = ResponseHeader(revision=70)
-        member.outgoing.put_nowait(WatchResponse(header=header, watch_id=watcher.watch_id))
-        response = await anext(watcher)
-        assert (len(response.events), watcher.next_revision) == (0, 71)
+async def test_watch_progress_advances_resume_revision(member: WatchMember, client: Client) -> None:
+    watcher = client.watch(b"k", start_revision=5, progress_notify=True)
+    await watcher.wait_created()
+    header = ResponseHeader(revision=70)
+    member.outgoing.put_nowait(WatchResponse(header=header, watch_id=watcher.watch_id))
+    response = await anext(watcher)
+    assert (len(response.events), watcher.next_revision) == (0, 71)
 
 
 async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -> None:
@@ -110,37 +116,28 @@ async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -
             assert watcher.next_revision == 5
 
 
-async def test_duplicate_events_are_delivered_once() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=5)
-        await watcher.wait_created()
-        for sent in ((5, 6), (5, 6), (7,)):
-            member.send(watcher.watch_id, *sent)
-        assert revisions(await anext(watcher)) == [5, 6]
-        assert revisions(await anext(watcher)) == [7]
+async def test_duplicate_events_are_delivered_once(member: WatchMember, client: Client) -> None:
+    watcher = client.watch(b"k", start_revision=5)
+    await watcher.wait_created()
+    for sent in ((5, 6), (5, 6), (7,)):
+        member.send(watcher.watch_id, *sent)
+    assert revisions(await anext(watcher)) == [5, 6]
+    assert revisions(await anext(watcher)) == [7]
 
 
-async def test_fragments_are_merged() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=1, fragment=True)
-        await watcher.wait_created()
-        member.send(watcher.watch_id, 5, fragment=True)
-        member.send(watcher.watch_id, 6, fragment=True)
-        member.send(watcher.watch_id, 7)
-        response = await anext(watcher)
-        assert revisions(response) == [5, 6, 7]
-        assert not response.fragment
+async def test_fragments_are_merged(member: WatchMember, client: Client) -> None:
+    watcher = client.watch(b"k", start_revision=1, fragment=True)
+    await watcher.wait_created()
+    member.send(watcher.watch_id, 5, fragment=True)
+    member.send(watcher.watch_id, 6, fragment=True)
+    member.send(watcher.watch_id, 7)
+    response = await anext(watcher)
+    assert revisions(response) == [5, 6, 7]
+    assert not response.fragment
 
 
-async def test_interrupted_fragments_are_requested_again() -> None:
-    member = WatchMember()
-    async with (
-        serving(member),
-        Proxy(member.endpoint) as proxy,
-        Client([proxy.endpoint]) as client,
-    ):
+async def test_interrupted_fragments_are_requested_again(member: WatchMember) -> None:
+    async with Proxy(member.endpoint) as proxy, Client([proxy.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5, fragment=True)
         other = client.watch(b"k")
         await other.wait_created()
@@ -207,32 +204,28 @@ async def test_cancel_reason_is_raised(
             await anext(watcher)
 
 
-async def test_buffered_events_precede_the_error() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=5)
-        await watcher.wait_created()
-        member.send(watcher.watch_id, 5)
-        member.outgoing.put_nowait(
-            WatchResponse(watch_id=watcher.watch_id, canceled=True, compact_revision=9)
-        )
-        assert revisions(await anext(watcher)) == [5]
-        with pytest.raises(CompactedError):
-            await anext(watcher)
+async def test_buffered_events_precede_the_error(member: WatchMember, client: Client) -> None:
+    watcher = client.watch(b"k", start_revision=5)
+    await watcher.wait_created()
+    member.send(watcher.watch_id, 5)
+    member.outgoing.put_nowait(
+        WatchResponse(watch_id=watcher.watch_id, canceled=True, compact_revision=9)
+    )
+    assert revisions(await anext(watcher)) == [5]
+    with pytest.raises(CompactedError):
+        await anext(watcher)
 
 
-async def test_cancelled_watch_spares_others() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        one, other = client.watch(b"k", start_revision=5), client.watch(b"k", start_revision=5)
-        await other.wait_created()
-        member.outgoing.put_nowait(
-            WatchResponse(watch_id=one.watch_id, canceled=True, compact_revision=9)
-        )
-        member.send(other.watch_id, 6)
-        with pytest.raises(CompactedError):
-            await anext(one)
-        assert revisions(await anext(other)) == [6]
+async def test_cancelled_watch_spares_others(member: WatchMember, client: Client) -> None:
+    one, other = client.watch(b"k", start_revision=5), client.watch(b"k", start_revision=5)
+    await other.wait_created()
+    member.outgoing.put_nowait(
+        WatchResponse(watch_id=one.watch_id, canceled=True, compact_revision=9)
+    )
+    member.send(other.watch_id, 6)
+    with pytest.raises(CompactedError):
+        await anext(one)
+    assert revisions(await anext(other)) == [6]
 
 
 async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
@@ -268,61 +261,55 @@ async def test_slow_consumer_is_bounded_in_bytes() -> None:
         assert watcher.backlog[0] == 2
 
 
-async def test_cancel_reaches_member_and_ends_watch() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        async with client.watch(b"k", start_revision=5) as watcher:
-            await watcher.wait_created()
-            member.send(watcher.watch_id, 5)
-            assert revisions(await anext(watcher)) == [5]
-        with pytest.raises(StopAsyncIteration):
-            await anext(watcher)
-        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
-
-
-async def test_watch_cancelled_before_creation_is_cancelled_on_member() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        client.watch(b"k").cancel()
-        await async_wait_until(lambda: len(member.created) == 1 and member.open_count == 0)
-        running = client.watch(b"k")
-        await running.wait_created()
-        client.watch(b"k").cancel()
-        await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
-        assert member.open_count == 1
-
-
-async def test_watch_starts_after_all_others_ended() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        for turn in range(5):
-            watcher = client.watch(b"k", start_revision=5)
-            await watcher.wait_created()
-            watcher.cancel()
-            for _ in range(turn):
-                await asyncio.sleep(0)  # meet the stream at different stages of its end
-
-
-async def test_require_leader_raises_no_leader() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        strict = client.watch(b"k", require_leader=True)
-        await strict.wait_created()
-        member.outgoing.put_nowait(NoLeaderError())
-        with pytest.raises(NoLeaderError):
-            await anext(strict)
-        await client.watch(b"k").wait_created()
-        assert [m.get("hasleader") for m in member.metadata] == ["true", "true"]
-
-
-async def test_watch_without_require_leader_waits_for_leader() -> None:
-    member = WatchMember()
-    async with serving(member), Client([member.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=7)
+async def test_cancel_reaches_member_and_ends_watch(member: WatchMember, client: Client) -> None:
+    async with client.watch(b"k", start_revision=5) as watcher:
         await watcher.wait_created()
-        member.outgoing.put_nowait(NoLeaderError())
-        await async_wait_until(lambda: len(member.created) == 2)
-        assert member.created[1].start_revision == 7
+        member.send(watcher.watch_id, 5)
+        assert revisions(await anext(watcher)) == [5]
+    with pytest.raises(StopAsyncIteration):
+        await anext(watcher)
+    await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+
+
+async def test_watch_cancelled_before_creation_is_cancelled_on_member(
+    member: WatchMember, client: Client
+) -> None:
+    client.watch(b"k").cancel()
+    await async_wait_until(lambda: len(member.created) == 1 and member.open_count == 0)
+    running = client.watch(b"k")
+    await running.wait_created()
+    client.watch(b"k").cancel()
+    await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
+    assert member.open_count == 1
+
+
+async def test_watch_starts_after_all_others_ended(client: Client) -> None:
+    for turn in range(5):
+        watcher = client.watch(b"k", start_revision=5)
+        await watcher.wait_created()
+        watcher.cancel()
+        for _ in range(turn):
+            await asyncio.sleep(0)  # meet the stream at different stages of its end
+
+
+async def test_require_leader_raises_no_leader(member: WatchMember, client: Client) -> None:
+    strict = client.watch(b"k", require_leader=True)
+    await strict.wait_created()
+    member.outgoing.put_nowait(NoLeaderError())
+    with pytest.raises(NoLeaderError):
+        await anext(strict)
+    await client.watch(b"k").wait_created()
+    assert [m.get("hasleader") for m in member.metadata] == ["true", "true"]
+
+
+async def test_watch_without_require_leader_waits_for_leader(
+    member: WatchMember, client: Client
+) -> None:
+    watcher = client.watch(b"k", start_revision=7)
+    await watcher.wait_created()
+    member.outgoing.put_nowait(NoLeaderError())
+    await async_wait_until(lambda: len(member.created) == 2)
+    assert member.created[1].start_revision == 7
 
 
 async def test_unimplemented_watch_service_ends_watches() -> None:
@@ -333,14 +320,12 @@ async def test_unimplemented_watch_service_ends_watches() -> None:
         assert caught.value.status is Code.UNIMPLEMENTED
 
 
-async def test_closing_the_client_ends_its_watches() -> None:
-    member = WatchMember()
-    async with serving(member):
-        client = Client([member.endpoint])
-        watcher = client.watch(b"k")
-        await watcher.wait_created()
-        waiting = asyncio.create_task(anext(watcher))
-        await asyncio.sleep(0)
-        await client.close()
-        with pytest.raises(ClientClosedError):
-            await waiting
+async def test_closing_the_client_ends_its_watches(member: WatchMember) -> None:
+    client = Client([member.endpoint])
+    watcher = client.watch(b"k")
+    await watcher.wait_created()
+    waiting = asyncio.create_task(anext(watcher))
+    await asyncio.sleep(0)
+    await client.close()
+    with pytest.raises(ClientClosedError):
+        await waiting

@@ -52,14 +52,9 @@ def _free(text: str) -> Case:
 
 
 _URL = "http://127.0.0.1:7"
-_MULTIPLE = (
-    "multiple discovery or bootstrap flags are set. Choose one of "
-    '"initial-cluster", "discovery", "discovery-endpoints" or "discovery-srv"'
-)
 _BOTH = "both --discovery-token and --discovery-endpoints must be set"
 _NAMES = Case("a,b", ("a", "b"), None, "", "")
 _ROTATION = '{"maxsize": 7}'
-_RATE = "distributed tracing configurition is not valid: (tracing sampling rate must be positive)"
 
 SPECIAL: dict[str, Case] = {
     "auth-token": _whole(

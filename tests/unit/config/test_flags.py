@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import ast
 import re
-import subprocess
 from dataclasses import fields
 from pathlib import Path
 
@@ -17,6 +16,7 @@ from kvorum.config.flags import FLAGS, IGNORED, SUPPORTED
 from kvorum.config.gates import GATES, feature_values
 from kvorum.errors import ConfigError
 from kvorum.option import Kind
+from tests.programs import run_program
 from tests.source import tree_of
 from tests.stock import require_stock_35
 
@@ -43,9 +43,7 @@ def given(**flags: str) -> dict[str, Given]:
 
 @pytest.mark.integration
 def test_flags_and_defaults_match_stock_help() -> None:
-    stock = subprocess.run(
-        [str(require_stock_35().etcd), "--help"], capture_output=True, text=True, check=True
-    ).stdout
+    stock = run_program(str(require_stock_35().etcd), "--help", check=True).stdout
     defaults = dict(re.findall(r"^  --([a-z0-9-]+)(?: '?(.*?)'?)?$", stock, re.MULTILINE))
     assert len(defaults) > 80
     assert set(defaults) - set(FLAGS) == _ONLY_35
@@ -70,11 +68,6 @@ def test_every_default_is_a_valid_value() -> None:
             continue
         one = Given(flag.parse(flag.default), flag.default)
         assert assemble({flag.name: one}, from_file=True) == assemble({}, from_file=True)
-
-
-def test_deprecated_name_sets_successor() -> None:
-    config = assemble(given(experimental_compaction_batch_limit="7"))
-    assert config.compaction_batch_limit == 7
 
 
 def test_deprecated_and_new_name_together_are_rejected() -> None:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import json
 import re
 import subprocess
+from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
@@ -22,6 +23,7 @@ from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.option import Kind
+from tests.programs import run_program
 from tests.stock import require_stock_35
 from tests.unit.config.flag_values import SPECIAL, WRONG_IN_FILE, Case, case_of
 
@@ -191,10 +193,11 @@ def in_stock(flag: Flag) -> bool:
     return f"--{flag.name} " in usage and plain_name(flag) not in NOT_IN_35
 
 
+@cache
 def _usage() -> str:
-    return subprocess.run(
-        [str(require_stock_35().etcd), "--help"], capture_output=True, text=True, check=True
-    ).stdout.replace("\n", " \n")
+    return run_program(str(require_stock_35().etcd), "--help", check=True).stdout.replace(
+        "\n", " \n"
+    )
 
 
 @pytest.mark.integration

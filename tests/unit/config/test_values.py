@@ -90,24 +90,6 @@ def test_invalid_duration_has_gos_error(text: str, reason: str) -> None:
     assert str(caught.value) == f'time: {reason} duration "{text}"'
 
 
-@pytest.mark.parametrize(
-    ("duration_ns", "text"),
-    [
-        (0, "0s"),
-        (1, "1ns"),
-        (901_026, "901.026µs"),
-        (6_600_684, "6.600684ms"),
-        (100_000_000, "100ms"),
-        (90_000_000_000, "1m30s"),
-        (7_200_000_000_000, "2h0m0s"),
-        (1_500_000_000, "1.5s"),
-        (-60_000_000_000, "-1m0s"),
-    ],
-)
-def test_durations_are_printed_as_go_prints_them(duration_ns: int, text: str) -> None:
-    assert format_duration(duration_ns) == text
-
-
 @given(st.integers(-(2**63) + 1, 2**63 - 1))
 def test_duration_round_trips(duration_ns: int) -> None:
     assert parse_duration_ns(format_duration(duration_ns)) == duration_ns

@@ -111,7 +111,7 @@ def test_failed_write_leaves_the_old_file(
     assert [one.name for one in database.parent.iterdir()] == ["db"]
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
 def test_kill9_leaves_old_or_new_file(kind: str, tmp_path: Path) -> None:
     database = make_member(tmp_path, kind)

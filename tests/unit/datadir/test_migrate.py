@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -35,8 +34,6 @@ from kvorum.storage.files import open_database
 from kvorum.wal import SnapshotFiles, Wal, WalSnapshot, read_wal, valid_snapshot_entries
 from tests.unit.datadir.stock_directory import OTHER, OWN, StockDirectory
 from tests.unit.server.members import founding, options_of, put_many, running
-
-V3_7 = Version(3, 7)
 
 
 def rows(data_dir: Path, bucket: Bucket) -> dict[bytes, bytes]:
@@ -280,8 +277,6 @@ def test_migrate_reports_progress_to_completion(tmp_path: Path) -> None:
 
 
 # The storage version alone, as stock's `etcdutl migrate`.
-
-Make = Callable[[], Path]
 
 
 @pytest.fixture(params=["bbolt", "lmdb"])

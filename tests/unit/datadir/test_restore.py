@@ -345,7 +345,7 @@ def test_restore_rejects_corrupt_lmdb_file(page: int, database: Path, tmp_path: 
         assert verify_data_dir(tmp_path / "data") == []
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_kill9_leaves_complete_or_marked_unfinished_directory(
     tmp_path: Path,
 ) -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import fcntl
 import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -15,8 +13,8 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.mvcc.revision import row_key
 from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_USERS, KEY
+from tests.programs import run_python
 from tests.rows import hash_all
-from tests.servers import server_environment
 from tests.unit.datadir.files import LONG_NAME, make_snapshot
 
 
@@ -45,14 +43,7 @@ def test_status_of_database_in_use_reflects_last_commit(database: Path) -> None:
             "from kvorum.datadir.status import snapshot_status\n"
             "print(snapshot_status(Path(sys.argv[1])))"
         )
-        reported = subprocess.run(
-            [sys.executable, "-c", code, str(database)],
-            env=server_environment(),
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=True,
-        ).stdout
+        reported = run_python("-c", code, str(database), check=True).stdout
     assert reported.strip() == str(snapshot_status(database))
 
 

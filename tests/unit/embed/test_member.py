@@ -319,7 +319,7 @@ async def test_stop_ends_watches(watched: Member) -> None:
 
 @pytest.mark.parametrize(
     "flag",
-    ["--frontend-workers=2", pytest.param("--front-processes=-1", marks=pytest.mark.integration)],
+    ["--frontend-workers=2", pytest.param("--front-processes=-1", marks=pytest.mark.slow)],
 )
 def test_removed_frontend_workers_flag_warns(flag: str) -> None:
     with start_server(extra_flags=[flag]) as server:

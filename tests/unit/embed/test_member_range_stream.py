@@ -85,7 +85,7 @@ def own_memory_bytes(server: Server) -> int:
     return int(line.split()[1]) * 1024
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_range_stream_memory_stays_bounded() -> None:
     with start_server(extra_flags=["--emulated-version=3.7", "--unsafe-no-fsync"]) as server:
         async with Client([server.target]) as client:

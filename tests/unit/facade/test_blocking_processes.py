@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
 from kvorum import Etcd
 from kvorum.testing import EtcdCluster
-from tests.servers import server_environment
-from tests.unit.rounds import integration
+from tests.programs import run_python
+from tests.unit.rounds import slow
 
 START = """
 import asyncio, os, signal, sys, threading, time
@@ -123,16 +121,9 @@ PROGRAMS = {
 
 
 @pytest.mark.usefixtures("etcd")
-@pytest.mark.parametrize("name", [*list(PROGRAMS)[:3], *integration(*list(PROGRAMS)[3:])])
+@pytest.mark.parametrize("name", [*list(PROGRAMS)[:3], *slow(*list(PROGRAMS)[3:])])
 def test_module_level_client_survives_interrupt_fork_and_gevent(name: str, endpoint: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", PROGRAMS[name]],
-        env=server_environment({"ETCDCTL_ENDPOINTS": endpoint}),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_python("-W", "ignore", "-c", PROGRAMS[name], env={"ETCDCTL_ENDPOINTS": endpoint})
     assert (done.returncode, done.stderr) == (0, "")
 
 
@@ -161,16 +152,8 @@ assert os.wait()[1] == 0
 """
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_forked_child_inherits_the_loaded_tls_files(tmp_path: Path) -> None:
     with EtcdCluster(tmp_path, tls=True) as cluster:
-        done = subprocess.run(
-            [sys.executable, "-W", "ignore", "-c", START + TLS_FORK],
-            cwd=tmp_path,
-            env=server_environment(cluster.env),
-            capture_output=True,
-            text=True,
-            timeout=60,
-            check=False,
-        )
+        done = run_python("-W", "ignore", "-c", START + TLS_FORK, cwd=tmp_path, env=cluster.env)
     assert (done.returncode, done.stderr) == (0, "")

@@ -12,6 +12,7 @@ from kvorum import AsyncEtcd, ClientClosedError, ClientOptions, Etcd, Unavailabl
 from kvorum.client import Client, PrefixCache
 from tests.cancelling import is_cancelled_at
 from tests.servers import free_port
+from tests.unit.rounds import slow
 from tests.waiting import async_wait_until, in_time
 
 OPTIONS = ClientOptions(timeout_s=30, read_attempt_s=30, auto_sync_interval_s=600)
@@ -52,7 +53,7 @@ async def use_sessions(client: Client) -> None:
             await client.kv.put(b"a", lease=session.lease_id)
 
 
-@pytest.mark.parametrize("how", ["once", "repeatedly", "late"])
+@pytest.mark.parametrize("how", ["repeatedly", *slow("once", "late")])
 @pytest.mark.parametrize("use", [use_facade, leave_to_close, wait_for_a_lock, use_sessions])
 async def test_cancelled_block_of_a_client_leaves_nothing(etcd, endpoint, use, how, caplog) -> None:
     async def program() -> None:

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import pickle
-import subprocess
-import sys
 from typing import Any
 
 import pytest
@@ -13,10 +11,10 @@ import pytest
 from kvorum import AsyncEtcd, Etcd, Event
 from kvorum.client import ClientClosedError, ClientOptions, ConnectDeadlineError
 from kvorum.client.calls.dial import Dialer
-from tests.servers import server_environment
+from tests.programs import run_python
 from tests.unit.client.calls.test_token import GuardedMember
 from tests.unit.client.fakes import serving
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 from tests.waiting import async_wait_until, in_time
 
 START = """
@@ -134,15 +132,10 @@ PROGRAMS = {
 
 
 @pytest.mark.usefixtures("etcd")
-@pytest.mark.parametrize("name", [*list(PROGRAMS)[:1], *integration(*list(PROGRAMS)[1:])])
+@pytest.mark.parametrize("name", [*list(PROGRAMS)[:1], *slow(*list(PROGRAMS)[1:])])
 def test_call_works_or_raises(name: str, endpoint: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-W", "ignore", "-c", START + PROGRAMS[name]],
-        env=server_environment({"ETCDCTL_ENDPOINTS": endpoint}),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
+    done = run_python(
+        "-W", "ignore", "-c", START + PROGRAMS[name], env={"ETCDCTL_ENDPOINTS": endpoint}
     )
     assert (done.returncode, done.stdout, done.stderr) == (0, "ok", "")
 

@@ -228,7 +228,7 @@ def test_watch_callback_may_block_fail_and_cancel(
     assert "ValueError: mine" in caplog.text
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_shared_watch_delivers_each_event_once_to_lagging_threads(etcd: Etcd) -> None:
     def consume(watch: Watch, counts: queue.SimpleQueue[int], seen: list[int]) -> None:
         while count := counts.get():

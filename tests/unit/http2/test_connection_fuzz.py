@@ -123,7 +123,7 @@ def traffic(draw: st.DrawFn) -> tuple[RawClient, bytes]:
     return client, data
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @settings(max_examples=300)
 @given(traffic(), st.integers(1, 300))
 def test_mutated_traffic_raises_nothing(made: tuple[RawClient, bytes], cut: int) -> None:

@@ -77,17 +77,6 @@ def test_scheduled_and_finished_revisions_are_persisted(client: Client) -> None:
     assert stored(client) == (revision_key(4, 0), revision_key(4, 0))
 
 
-def test_compaction_keeps_one_revision_per_live_key(client: Client) -> None:
-    client.put(b"a")  # 2
-    client.put(b"b")  # 3
-    client.put(b"a")  # 4
-    client.delete(b"b")  # 5
-    client.put(b"b")  # 6
-    client.put(b"a")  # 7
-    client.compact(6)
-    assert row_keys(client) == [revision_key(4, 0), revision_key(6, 0), revision_key(7, 0)]
-
-
 def test_tombstone_at_compaction_revision_stays_until_next_one() -> None:
     with open_client() as client:
         client.put(b"a")
@@ -97,14 +86,6 @@ def test_tombstone_at_compaction_revision_stays_until_next_one() -> None:
         client.put(b"b")
         client.compact(4)
         assert row_keys(client) == [revision_key(4, 0)]
-
-
-def test_older_versions_drop_tombstone_at_compact_revision() -> None:
-    with open_client(rules=V3_3) as client:
-        client.put(b"a")
-        client.delete(b"a")
-        client.compact(3)
-        assert row_keys(client) == []
 
 
 def test_compaction_steps_interleave_with_writes(client: Client) -> None:

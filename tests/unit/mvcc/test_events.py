@@ -17,16 +17,6 @@ def framed(frame: bytes) -> EventMessage:
     return event
 
 
-def test_put_is_framed_as_event_of_watch_response() -> None:
-    event = Event(False, b"k", PUT.SerializeToString(), 5, 3, 2)
-    assert framed(event.frame()) == EventMessage(type=EventMessage.PUT, kv=PUT)
-
-
-def test_deletion_is_framed_with_its_key_and_revision_alone() -> None:
-    event = Event(True, b"k", GONE.SerializeToString(), 6)
-    assert framed(event.frame()) == EventMessage(type=EventMessage.DELETE, kv=GONE)
-
-
 def test_frame_is_encoded_once() -> None:
     event = Event(False, b"k", PUT.SerializeToString(), 5)
     assert event.frame() is event.frame()

@@ -18,6 +18,7 @@ from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from tests.rows import apply_range
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
+from tests.unit.rounds import slow
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -61,9 +62,7 @@ def filled() -> Any:
         yield client
 
 
-@pytest.mark.parametrize(
-    "limit", [0, 700, *(pytest.param(n, marks=pytest.mark.integration) for n in (1, 5000))]
-)
+@pytest.mark.parametrize("limit", [700, *slow(0, 1, 5000)])
 @pytest.mark.parametrize("filters", FILTERS, ids=str)
 @pytest.mark.parametrize("sort", SORTS, ids=str)
 def test_long_range_equals_inline_range(
@@ -79,6 +78,7 @@ def test_long_range_equals_inline_range(
         assert answer(long_range(filled.store, request)) == apply_range(filled.store, request)
 
 
+@pytest.mark.slow
 @settings(max_examples=60, suppress_health_check=[HealthCheck.too_slow], deadline=None)
 @given(data=st.data())
 def test_long_range_is_isolated_from_concurrent_changes(data: st.DataObject) -> None:

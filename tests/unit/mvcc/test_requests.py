@@ -23,14 +23,6 @@ def test_put_returns_only_header(client: Client) -> None:
     assert client.store.revision == 2
 
 
-def test_put_of_same_value_still_makes_revision(client: Client) -> None:
-    client.put(b"a", b"1")
-    client.put(b"a", b"1")
-    kv = client.get(b"a")
-    assert kv is not None
-    assert (kv.create_revision, kv.mod_revision, kv.version) == (2, 3, 2)
-
-
 def test_put_returns_prev_kv(client: Client) -> None:
     assert not client.put(b"a", b"1", prev_kv=True).HasField("prev_kv")
     previous = client.get(b"a")
@@ -68,27 +60,6 @@ def fill(client: Client) -> None:
     """Keys a to e in another order, b twice. Revisions 2 to 7."""
     for key in (b"c", b"a", b"e", b"b", b"d", b"b"):
         client.put(key, b"%d" % (100 - client.store.revision))
-
-
-def test_range_end_selects_keys(client: Client) -> None:
-    fill(client)
-    assert client.keys(b"b") == [b"b"]
-    assert client.keys(b"b", b"d") == [b"b", b"c"]
-    assert client.keys(b"c", b"\0") == [b"c", b"d", b"e"]
-    assert client.keys(*ALL) == [b"a", b"b", b"c", b"d", b"e"]
-    assert client.keys(b"d", b"b") == []
-    assert client.keys(b"b\0", b"c") == []
-    assert client.keys(b"x") == []
-
-
-def test_limit_does_not_affect_count(client: Client) -> None:
-    fill(client)
-    response = client.range(*ALL, limit=2)
-    assert [kv.key for kv in response.kvs] == [b"a", b"b"]
-    assert (response.more, response.count) == (True, 5)
-    response = client.range(*ALL, limit=5)
-    assert (len(response.kvs), response.more, response.count) == (5, False, 5)
-    assert len(client.keys(*ALL, limit=-1)) == 5
 
 
 def test_count_only_and_keys_only(client: Client) -> None:

@@ -120,7 +120,7 @@ def test_saved_index_equals_rebuilt_index_after_random_actions(
         compare_all(client, model)
 
 
-@pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.integration)])
+@pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.slow)])
 @pytest.mark.parametrize("rules", [V3_6, V3_3])
 def test_any_saved_index_with_any_database_copy_equals_rebuild(
     count: int, rules: Rules, monkeypatch: pytest.MonkeyPatch

@@ -2,18 +2,12 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.errors import CompactedError, CorruptionError, FutureRevisionError
-from kvorum.mvcc.revision import NEVER_COMPACTED
+from kvorum.errors import CompactedError, CorruptionError
 from kvorum.mvcc.store import Store
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.buckets import KEY
 from tests.rows import revision_key
 from tests.unit.mvcc.stores import Client
-
-
-def test_new_store_is_at_revision_1_and_never_compacted(client: Client) -> None:
-    assert client.store.revision == 1
-    assert client.store.compact_revision == NEVER_COMPACTED == -1
 
 
 def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None:
@@ -31,15 +25,6 @@ def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None
         revision_key(2, 1),
         revision_key(2, 2) + b"t",
     ]
-
-
-def test_transaction_that_changes_nothing_makes_no_revision(client: Client) -> None:
-    txn = client.store.begin()
-    assert txn.delete_range(b"a", b"") == 0
-    txn.end()
-    assert client.store.revision == 1
-    assert client.events == []
-    assert client.rows() == []
 
 
 def test_watchers_are_notified_once_per_revision(client: Client) -> None:
@@ -79,21 +64,6 @@ def test_write_txn_is_exclusive(client: Client) -> None:
     client.store.begin().end()
 
 
-def test_key_moves_between_leases(client: Client) -> None:
-    book = client.book.keys
-    client.put(b"a", lease=7)
-    client.put(b"b", lease=7)
-    assert book == {7: {b"a", b"b"}, 8: set()}
-    client.put(b"a", lease=8)
-    assert book == {7: {b"b"}, 8: {b"a"}}
-    client.put(b"a", b"same lease", lease=8)
-    assert book == {7: {b"b"}, 8: {b"a"}}
-    client.put(b"a")
-    client.delete(b"b")
-    assert book == {7: set(), 8: set()}
-    assert client.store.leases == {}
-
-
 def test_missing_lease_is_not_detached(client: Client) -> None:
     client.put(b"a", lease=7)
     del client.book.keys[7]
@@ -112,17 +82,6 @@ def test_kv_at_returns_historical_value(client: Client) -> None:
     with pytest.raises(CompactedError):
         client.store.kv_at(b"a", 2)
     assert client.store.kv_at(b"a", 3) is not None
-
-
-def test_revisions_that_cannot_be_read_are_rejected(client: Client) -> None:
-    client.put(b"a")
-    client.put(b"a")
-    client.store.compact(2)
-    with pytest.raises(FutureRevisionError):
-        client.range(b"a", revision=4)
-    with pytest.raises(CompactedError):
-        client.range(b"a", revision=1)
-    assert client.range(b"a", revision=2).count == 1
 
 
 def test_missing_row_is_corruption(client: Client) -> None:

@@ -98,7 +98,7 @@ def test_count_at_an_old_revision_is_not_done_inline(queue: Client, meter: Meter
     assert meter.step(range_inline, queue.store, request, b"") is None
 
 
-@pytest.mark.parametrize("count", [2, pytest.param(10, marks=pytest.mark.integration)])
+@pytest.mark.parametrize("count", [2, pytest.param(10, marks=pytest.mark.slow)])
 def test_random_read_only_txn_takes_bounded_steps_and_answers_alike(
     count: int, queue: Client, meter: Meter
 ) -> None:

@@ -65,7 +65,7 @@ async def write_history(client: Client, rng: random.Random, root: bytes) -> tupl
     return oldest, newest
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_random_restore_leaves_no_reason_to_delete_and_can_be_undone(client: Client) -> None:
     outcomes: Counter[str] = Counter()
     for seed in seeds(60):

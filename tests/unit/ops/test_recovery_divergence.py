@@ -18,7 +18,7 @@ from tests.interop.params import extended
 from tests.runbook.ops_cli import kvorum
 from tests.unit.ops.test_recovery import append_to_wal, put, read, stopped_member
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.slow
 
 KEYS = (b"a", b"b", b"c", b"d")
 

@@ -44,6 +44,7 @@ def test_name_is_checked_without_crictl(
     assert re.match(expected, findings(name, to))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("name", "to", "described", "expected"),
     [
@@ -65,6 +66,7 @@ def test_pulled_image_must_fit(
     assert re.match(expected, findings(name, to))
 
 
+@pytest.mark.slow
 def test_image_passes_only_if_the_kubelet_would_get_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -14,7 +14,7 @@ from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, T
 from kvorum.server.metrics.request_text import compact
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import delete_op, put_op, range_op
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 
 
 @pytest.mark.parametrize("key_bytes", [1, 16, 127])
@@ -141,7 +141,7 @@ def test_fast_entry_parse_matches_protobuf() -> None:
                 assert entry.put == PutRequest(key=fast.key, value=fast.value)
 
 
-@pytest.mark.parametrize("key", [b"key", *integration(b"k" * 130)])
+@pytest.mark.parametrize("key", [b"key", *slow(b"k" * 130)])
 def test_corrupt_txn_is_never_misparsed(key: bytes) -> None:
     """What is read by hand goes into the log as it is, where stock members read it too."""
     raw = kube_txn(key, 300, b"value", 5).SerializeToString()

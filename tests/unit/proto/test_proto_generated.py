@@ -2,25 +2,19 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 from google.protobuf import descriptor_pool
 
 from kvorum.proto.rpc_pb2 import PutRequest
+from tests.programs import run_python
 
 ROOT = Path(__file__).parents[3]
 
 
 def test_generated_modules_are_fresh() -> None:
-    result = subprocess.run(
-        [sys.executable, ROOT / "tools" / "gen_proto.py", "--check"],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    result = run_python(ROOT / "tools" / "gen_proto.py", "--check")
     assert result.returncode == 0, result.stderr
 
 

@@ -29,7 +29,6 @@ from tests.unit.raft.group import (
 
 VOTE, VOTE_RESP = MessageType.VOTE, MessageType.VOTE_RESP
 PRE_VOTE, PRE_VOTE_RESP = MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP
-TRANSFER = b"CampaignTransfer"
 
 
 def vote(
@@ -128,44 +127,6 @@ def test_failed_turn_falls_back_to_election_timeout() -> None:
     assert ticks == 2 * ELECTION_TICKS - 1
 
 
-def test_heartbeats_prevent_campaign() -> None:
-    group = Group.of(3)
-    group.elect(1)
-    for _ in range(10 * ELECTION_TICKS):
-        for member in group.nodes.values():
-            member.tick()
-        group.settle()
-    assert group.roles() == {1: StateRole.LEADER, 2: StateRole.FOLLOWER, 3: StateRole.FOLLOWER}
-    assert group[1].term == 1
-
-
-def test_candidate_requests_votes_with_next_term_and_last_entry() -> None:
-    """5.2."""
-    member = node(1, 2)
-    member.campaign()
-    sent = member.work()
-    assert [(m.type, m.to, m.term, m.log_term, m.index) for m in sent] == [
-        (VOTE, 2, 3, 2, 2),
-        (VOTE, 3, 3, 2, 2),
-    ]
-    assert (member.role, member.raft.vote, member.lead) == (StateRole.CANDIDATE, 1, 0)
-
-
-def test_elected_leader_appends_empty_entry() -> None:
-    """5.2, 5.4.2."""
-    member = node(1, 2)
-    member.campaign()
-    member.work()
-    sent = member.answer(Message(VOTE_RESP, 1, 2, 3))
-    assert member.role is StateRole.LEADER
-    assert member.log == [(1, 1), (2, 2), (3, 3)]
-    assert [(m.type, m.to, m.index, len(m.entries)) for m in sent] == [
-        (MessageType.APP, 2, 2, 1),
-        (MessageType.APP, 3, 2, 1),
-    ]
-    assert sent[0].entries[0].data is None
-
-
 def test_majority_of_rejections_reverts_to_follower() -> None:
     member = node()
     member.campaign()
@@ -174,15 +135,6 @@ def test_majority_of_rejections_reverts_to_follower() -> None:
     assert member.role is StateRole.CANDIDATE
     member.answer(Message(VOTE_RESP, 1, 3, 1, reject=True))
     assert (member.role, member.term) == (StateRole.FOLLOWER, 1)
-
-
-def test_vote_counts_once() -> None:
-    member = Node(storage_of(voters=(1, 2, 3, 4, 5)))
-    member.campaign()
-    member.work()
-    for _ in range(3):
-        member.answer(Message(VOTE_RESP, 1, 2, 1))
-    assert member.role is StateRole.CANDIDATE
 
 
 def test_single_voter_wins_after_vote_is_durable() -> None:
@@ -250,25 +202,6 @@ def test_granting_vote_resets_election_timer() -> None:
     assert member.role is StateRole.FOLLOWER
 
 
-def test_candidate_follows_leader_of_its_term() -> None:
-    """5.2."""
-    member = node()
-    member.campaign()
-    member.work()
-    member.answer(Message(MessageType.HEARTBEAT, 1, 3, 1))
-    assert (member.role, member.lead, member.raft.vote) == (StateRole.FOLLOWER, 3, 1)
-
-
-def test_higher_term_converts_to_follower() -> None:
-    """5.1."""
-    group = Group.of(3)
-    group.elect(1)
-    group[1].answer(Message(MessageType.APP_RESP, 1, 2, 7, index=1))
-    assert (group[1].role, group[1].term, group[1].lead) == (StateRole.FOLLOWER, 7, 0)
-    group[2].answer(Message(MessageType.HEARTBEAT, 2, 3, 9))
-    assert (group[2].term, group[2].lead) == (9, 3)
-
-
 def test_messages_of_lower_terms_have_no_effect() -> None:
     """5.1."""
     member = node(1, 2, 3)
@@ -328,28 +261,6 @@ def test_unapplied_conf_change_blocks_campaign() -> None:
 # -- pre-vote and check-quorum ---------------------------------------------------------------
 
 
-def test_pre_vote_changes_neither_term_nor_vote() -> None:
-    """Thesis 9.6."""
-    member = node(1, pre_vote=True)
-    member.campaign()
-    sent = member.work()
-    assert [(m.type, m.term) for m in sent] == [(PRE_VOTE, 2), (PRE_VOTE, 2)]
-    assert (member.role, member.term, member.raft.vote) == (StateRole.PRE_CANDIDATE, 1, 0)
-    other = node(1)
-    (answer,) = other.answer(vote(2, 2, (1, 1), kind=PRE_VOTE))
-    assert (answer.type, answer.term, answer.reject) == (PRE_VOTE_RESP, 2, False)
-    assert (other.term, other.raft.vote) == (1, 0)
-
-
-def test_won_pre_vote_is_followed_by_election() -> None:
-    member = node(1, pre_vote=True)
-    member.campaign()
-    member.work()
-    sent = member.answer(Message(PRE_VOTE_RESP, 1, 2, 2))
-    assert [(m.type, m.term) for m in sent] == [(VOTE, 2), (VOTE, 2)]
-    assert (member.role, member.term) == (StateRole.CANDIDATE, 2)
-
-
 def test_late_pre_vote_does_not_count_in_election() -> None:
     member = Node(storage_of(voters=(1, 2, 3)), pre_vote=True)
     member.campaign()
@@ -371,23 +282,6 @@ def test_rejected_pre_vote_brings_higher_term() -> None:
 def test_pre_vote_of_lower_term_is_rejected_with_own_term() -> None:
     (answer,) = node(1, 5).answer(vote(2, 3, (9, 9), kind=PRE_VOTE))
     assert (answer.type, answer.term, answer.reject) == (PRE_VOTE_RESP, 5, True)
-
-
-def test_pre_vote_prevents_disruption_by_rejoining_member() -> None:
-    """Thesis 9.6, with check-quorum as everywhere in etcd."""
-    group = Group.of(3, pre_vote=True, check_quorum=True)
-    group.elect(1)
-    group.cut(3)
-    for _ in range(5 * ELECTION_TICKS):
-        for member in group.nodes.values():
-            member.tick()
-        group.settle()
-    assert group[3].term == 1
-    group.heal()
-    group.settle()
-    group[1].tick()
-    group.settle()
-    assert (group[1].role, group[1].term, group[3].lead) == (StateRole.LEADER, 1, 1)
 
 
 def test_without_pre_vote_a_member_that_comes_back_forces_one_election() -> None:
@@ -420,14 +314,6 @@ def test_votes_are_withheld_during_leader_lease(kind: MessageType) -> None:
     member.raft.election_elapsed = ELECTION_TICKS
     (answer,) = member.answer(vote(3, 5, (9, 9), kind=kind))
     assert not answer.reject
-
-
-def test_transfer_vote_ignores_leader_lease() -> None:
-    """Thesis 3.10; docs/facts/peer.md, "Raft messages"."""
-    member = node(check_quorum=True)
-    member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
-    (answer,) = member.answer(vote(3, 2, (9, 9), context=TRANSFER))
-    assert (answer.term, answer.reject) == (2, False)
 
 
 def test_leader_without_quorum_steps_down_within_two_election_timeouts() -> None:

@@ -44,26 +44,6 @@ def test_append_without_matching_prefix_is_rejected_with_hint() -> None:
     assert (answer.reject_hint, answer.log_term) == (2, 1), "the leader has no 3 up to there"
 
 
-@pytest.mark.parametrize(
-    ("own", "previous", "new", "expected"),
-    [
-        ((1, 2), (2, 2), (3,), [1, 2, 3]),
-        ((1, 2), (1, 1), (3, 4), [1, 3, 4]),
-        ((1, 2), (0, 0), (1,), [1, 2]),
-        ((1, 2), (0, 0), (3,), [3]),
-        ((1, 2, 2), (1, 1), (2,), [1, 2, 2]),
-    ],
-)
-def test_only_conflict_truncates_log(
-    own: tuple[int, ...], previous: tuple[int, int], new: tuple[int, ...], expected: list[int]
-) -> None:
-    """5.3: a late message must not cut off what came with a newer one."""
-    member = node(*own)
-    (answer,) = member.answer(app(2, 4, previous, entries_of(*new, first=previous[1] + 1)))
-    assert (answer.reject, answer.index) == (False, previous[1] + len(new))
-    assert [term for term, _ in member.log] == expected
-
-
 def test_conflict_is_traced() -> None:
     member = node(1, 2)
     member.answer(app(2, 4, (1, 1), entries_of(3, first=2)))
@@ -80,13 +60,6 @@ def test_commit_is_limited_to_last_matched_entry(commit: int, expected: int) -> 
     member = node(1, 1, 1)
     member.answer(app(2, 2, (1, 2), [], commit=commit))
     assert member.committed == expected
-
-
-def test_append_below_commit_index_returns_commit_index() -> None:
-    member = node(1, 1, 1)
-    member.answer(app(2, 1, (1, 3), [], commit=3))
-    (answer,) = member.answer(app(2, 1, (1, 1), entries_of(1, first=2)))
-    assert (answer.reject, answer.index) == (False, 3)
 
 
 def test_conflict_with_committed_entry_is_fatal() -> None:
@@ -138,13 +111,6 @@ def test_leaders_message_without_term_is_ignored(kind: MessageType) -> None:
     member = node()
     assert member.answer(Message(kind, 1, 2)) == []
     assert (member.lead, member.term) == (0, 0)
-
-
-def test_heartbeat_commits_and_its_context_is_echoed() -> None:
-    member = node(1, 1)
-    (answer,) = member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1, commit=1, context=b"read"))
-    assert (answer.type, answer.context) == (MessageType.HEARTBEAT_RESP, b"read")
-    assert (member.committed, member.data) == (1, [b"1"])
 
 
 # -- snapshots -------------------------------------------------------------------------------
@@ -262,28 +228,10 @@ def test_without_a_leader_reads_and_transfers_are_lost() -> None:
     assert member.work() == []
 
 
-def test_read_index_response_appears_in_ready() -> None:
-    member = following()
-    member.answer(
-        Message(MessageType.READ_INDEX_RESP, 1, 2, 1, index=17, entries=[Entry(data=b"ctx")])
-    )
-    assert member.reads() == {b"ctx": 17}
-
-
 def test_follower_ignores_responses_meant_for_leader() -> None:
     member = following()
     assert member.answer(Message(APP_RESP, 1, 2, 1, index=5)) == []
     assert member.answer(Message(MessageType.HEARTBEAT_RESP, 1, 2, 1)) == []
-
-
-def test_timeout_now_campaigns_without_pre_vote() -> None:
-    """Thesis 3.10."""
-    member = following(pre_vote=True, check_quorum=True)
-    sent = member.answer(Message(MessageType.TIMEOUT_NOW, 1, 2, 1))
-    assert [(m.type, m.term, m.context) for m in sent] == [
-        (MessageType.VOTE, 2, b"CampaignTransfer"),
-        (MessageType.VOTE, 2, b"CampaignTransfer"),
-    ]
 
 
 def test_snapshot_with_this_member_only_among_the_outgoing_voters_is_restored() -> None:

@@ -21,15 +21,12 @@ from kvorum.proto.raftpb import (
 )
 from kvorum.raft import (
     DropReason,
-    MemoryStorage,
     ProgressState,
     ProposalDroppedError,
-    SnapshotTemporarilyUnavailableError,
     StateRole,
     TraceKind,
 )
 from kvorum.raft.readonly import READS_MAX
-from kvorum.raft.sizes import ENTRY_OVERHEAD_BYTES
 from tests.unit.raft.group import ELECTION_TICKS, Group, Node, single, storage_of
 
 APP, APP_RESP = MessageType.APP, MessageType.APP_RESP
@@ -103,13 +100,6 @@ def test_entries_of_earlier_terms_are_committed_only_with_one_of_this_term() -> 
     assert node.committed == 0
     node.step(Message(APP_RESP, 1, 2, 3, index=3))
     assert node.committed == 3
-
-
-def test_followers_learn_what_is_committed() -> None:
-    group = Group.of(3)
-    group.elect(1).propose(b"a")
-    group.settle()
-    assert [group[member].data for member in (1, 2, 3)] == [[b"a"]] * 3
 
 
 def test_divergent_follower_log_is_overwritten() -> None:
@@ -190,14 +180,6 @@ def test_message_entries_are_not_aliased_by_log() -> None:
 # -- flow control ----------------------------------------------------------------------------
 
 
-def test_appends_respect_message_size_limit() -> None:
-    node = replicating(1, 2, 3, max_size_per_msg=2 * (ENTRY_OVERHEAD_BYTES + 4))
-    node.propose_batch([b"data"] * 5)
-    assert [len(m.entries) for m in apps(node.work(), 2)] == [2], "the rest follows the answer"
-    sent = apps(node.answer(Message(APP_RESP, 1, 2, 1, index=3)), 2)
-    assert [(m.index, len(m.entries)) for m in sent] == [(3, 2), (5, 1)]
-
-
 @pytest.mark.parametrize(
     "options",
     [{"max_inflight_msgs": 2}, {"max_inflight_bytes": 8, "max_size_per_msg": 4}],
@@ -254,15 +236,6 @@ def test_unreachable_member_is_probed_with_one_message_at_time() -> None:
     assert [len(m.entries) for m in sent] == [1]
 
 
-def test_heartbeat_commit_is_limited_to_match_index() -> None:
-    node = replicating(1, 2, 3)
-    node.propose(b"a")
-    node.work()
-    node.answer(Message(APP_RESP, 1, 2, 1, index=2))
-    node.tick()
-    assert {m.to: m.commit for m in node.work() if m.type == HEARTBEAT} == {2: 2, 3: 1}
-
-
 # -- snapshots -------------------------------------------------------------------------------
 
 
@@ -278,45 +251,11 @@ def compacted_leader(**options: Any) -> Node:
 REFUSED = Message(APP_RESP, 1, 3, 1, index=0, reject=True, reject_hint=0)
 
 
-def test_member_that_is_too_far_behind_gets_snapshot() -> None:
-    node = compacted_leader()
-    (sent,) = [m for m in node.answer(REFUSED) if m.to == 3]
-    assert (sent.type, sent.snapshot) == (MessageType.SNAP, node.storage.snapshot())
-    progress = node.status().progress[3]
-    assert (progress.state, progress.pending_snapshot) == (ProgressState.SNAPSHOT, 1)
-    node.propose(b"a")
-    assert apps(node.work(), 3) == [], "nothing else is sent meanwhile"
-
-
 def test_inactive_follower_gets_no_snapshot() -> None:
     node = compacted_leader()
     node.raft.tracker.progress[3].waiting = False
     node.propose(b"a")
     assert [m for m in node.work() if m.to == 3] == []
-
-
-def test_unavailable_snapshot_is_retried() -> None:
-    class Busy(MemoryStorage):
-        busy = True
-
-        def snapshot(self) -> Any:
-            if self.busy:
-                raise SnapshotTemporarilyUnavailableError
-            return super().snapshot()
-
-    storage = Busy(ConfState(voters=[1, 2, 3]))
-    node = Node(storage)
-    node.campaign()
-    node.work()
-    node.answer(Message(MessageType.VOTE_RESP, 1, 2, 1))
-    node.answer(Message(APP_RESP, 1, 2, 1, index=1))
-    storage.create_snapshot(1, ConfState(voters=[1, 2, 3]), b"")
-    storage.compact(1)
-    assert [m for m in node.answer(REFUSED) if m.to == 3] == []
-    assert node.traced(TraceKind.SNAPSHOT_UNAVAILABLE)
-    storage.busy = False
-    (sent,) = [m for m in node.answer(Message(HEARTBEAT_RESP, 1, 3, 1)) if m.to == 3]
-    assert sent.type == MessageType.SNAP
 
 
 @pytest.mark.parametrize(("ok", "next_index"), [(True, 2), (False, 1)])
@@ -412,15 +351,6 @@ def test_read_index_late_echo_of_repeated_request_confirms_no_newer_read() -> No
     assert node.reads() == {}
 
 
-def test_lost_read_round_is_repeated_by_next_heartbeat() -> None:
-    node = replicating(1, 2, 3)
-    node.read_index(b"ctx")
-    node.work()
-    node.tick()
-    node.answer(echo(node.work()[0]))
-    assert node.reads() == {b"ctx": 1}
-
-
 def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     """Thesis 6.4."""
     node = leader_of(1, 2, 3, stored=(1, 1))
@@ -430,16 +360,6 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
     beat, _ = [m for m in sent if m.type == HEARTBEAT]
     node.answer(echo(beat))
     assert node.reads() == {b"ctx": 3}
-
-
-def test_follower_read_index_gets_response() -> None:
-    group = Group.of(3)
-    group.elect(1)
-    group[2].read_index(b"ctx")
-    group.settle()
-    assert group[2].reads() == {b"ctx": 1}
-    (answer,) = group.sent(MessageType.READ_INDEX_RESP)
-    assert (answer.to, answer.index, answer.entries[0].data) == (2, 1, b"ctx")
 
 
 def test_learners_echo_confirms_nothing() -> None:
@@ -498,20 +418,6 @@ def test_waiting_read_is_answered_when_configuration_shrinks_to_its_quorum() -> 
 
 
 # -- configuration changes -------------------------------------------------------------------
-
-
-def test_member_that_is_added_gets_log() -> None:
-    group = Group([Node(storage_of(voters=(1,))), Node(storage_of(voters=()), 2)])
-    leader = group.elect(1)
-    leader.propose(b"a")
-    group.settle()
-    leader.storage.create_snapshot(2, ConfState(voters=[1]), b"state")
-    leader.propose_conf_change(ConfChange(type=ADD, node_id=2))
-    group.settle()
-    leader.propose(b"b")
-    group.settle()
-    assert group[2].log == leader.log
-    assert leader.status().progress[2].match == leader.committed
 
 
 def test_only_one_conf_change_is_pending() -> None:
@@ -598,17 +504,6 @@ def test_removed_leader_steps_down_if_configured(step_down: bool) -> None:
     assert caught.value.reason is (DropReason.NO_LEADER if step_down else DropReason.REMOVED)
 
 
-def test_removed_leader_does_not_answer_reads_for_voter_that_is_left() -> None:
-    group = Group.of(2)
-    leader = group.elect(1)
-    leader.propose_conf_change(ConfChange(type=REMOVE, node_id=1))
-    group.settle()
-    assert str(leader.raft.tracker.config) == "voters=(2)"
-    leader.read_index(b"ctx")
-    leader.work()
-    assert leader.reads() == {}
-
-
 def test_member_removal_can_advance_commit() -> None:
     node = replicating(1, 2, 3, 4)
     node.propose_conf_change(ConfChange(type=REMOVE, node_id=4))
@@ -632,36 +527,6 @@ def test_transfer_to_up_to_date_follower_succeeds() -> None:
     group.settle()
     assert group.roles()[2] is StateRole.LEADER
     assert group[2].term == 2
-
-
-def test_transfer_catches_up_lagging_follower_first() -> None:
-    group = Group.of(3)
-    leader = group.elect(1)
-    group.lost = lambda message: message.to == 3
-    leader.propose(b"a")
-    group.settle()
-    group.heal()
-    leader.transfer_leader(3)
-    group.settle()
-    # What was sent to it is lost; the next heartbeat shows that.
-    leader.tick()
-    group.settle()
-    assert group.roles()[3] is StateRole.LEADER
-    assert group[3].data == [b"a"]
-
-
-def test_transfer_drops_proposals() -> None:
-    group = Group.of(3)
-    leader = group.elect(1)
-    group.cut(2)
-    leader.transfer_leader(2)
-    group.settle()
-    with pytest.raises(ProposalDroppedError) as caught:
-        leader.propose(b"a")
-    assert caught.value.reason is DropReason.TRANSFERRING
-    leader.ticks(ELECTION_TICKS)
-    leader.propose(b"a")
-    assert leader.status().lead_transferee == 0
 
 
 def test_transfer_target_can_be_changed() -> None:

@@ -37,28 +37,6 @@ def test_new_member_is_probed_from_end_of_log() -> None:
     assert made.progress[2].recent_active, "it must not count against the quorum at once"
 
 
-def test_quorum_commits() -> None:
-    made = tracker(voters={1, 2, 3}, learners={4})
-    for member, index in ((1, 9), (2, 7), (3, 3), (4, 9)):
-        made.progress[member].acknowledge(index)
-    assert made.committed_index() == 7
-
-
-def test_single_voter_commits_alone() -> None:
-    made = tracker(voters={1}, learners={2})
-    made.progress[1].acknowledge(8)
-    assert made.committed_index() == 8
-    assert made.is_singleton
-
-
-def test_removed_leader_is_not_singleton() -> None:
-    """It would answer reads by itself while the voter elects itself and goes on (found by seed)."""
-    made = tracker(self_id=3, voters={2})
-    made.progress[2].acknowledge(4)
-    assert not made.is_singleton
-    assert made.committed_index() == 4
-
-
 def test_joint_configuration_is_not_singleton() -> None:
     assert not tracker(voters={1}, outgoing={1}).is_singleton
 

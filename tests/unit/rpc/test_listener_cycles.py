@@ -41,6 +41,8 @@ from tests.cycles import collect_cycles, collector_off
 from tests.servers import free_port
 from tests.waiting import TIMEOUT_S, wait_until
 
+pytestmark = pytest.mark.slow
+
 LOG = Logger(lambda _: None)  # pytest's log capture would keep the errors alive
 LEASE, HOLDER = 1, 2
 LARGE = {"key": b"large/", "range_end": b"large0"}
@@ -246,13 +248,7 @@ def interrupt_calls(servers: Servers, route: str, calls: Calls) -> None:
 
 
 each_route = pytest.mark.parametrize("route", ["grpc", "gateway", "proxy"])
-each_user = pytest.mark.parametrize(
-    "user",
-    [
-        "root",
-        *(pytest.param(user, marks=pytest.mark.integration) for user in ("", "guest", "unknown")),
-    ],
-)
+each_user = pytest.mark.parametrize("user", ["root", "", "guest", "unknown"])
 
 
 @each_route
@@ -265,7 +261,6 @@ def test_calls_over_http2_leave_no_cycle(servers: Servers, route: str, user: str
 
 
 @each_route
-@pytest.mark.integration
 def test_calls_with_workers_leave_no_cycle(servers: Servers, route: str) -> None:
     calls = [(name, request_of(name)) for name in sorted(WORKERS)]
     puts = [{"request_put": {"key": b"%d" % key, "value": bytes(5000)}} for key in range(200)]
@@ -277,7 +272,6 @@ def test_calls_with_workers_leave_no_cycle(servers: Servers, route: str) -> None
 
 
 @each_user
-@pytest.mark.integration
 def test_calls_over_http1_and_websocket_leave_no_cycle(servers: Servers, user: str) -> None:
     with no_cycles(servers, user):
         for number, (name, request) in enumerate(ANSWERED + UNANSWERED):
@@ -336,7 +330,6 @@ def test_endpoints_and_broken_connections_leave_no_cycle(servers: Servers, liste
             broken.wait(stream)
 
 
-@pytest.mark.integration
 def test_broken_peer_connections_leave_no_cycle(servers: Servers) -> None:
     async def disconnect() -> None:
         for member in (servers.leader, servers.follower):
@@ -354,7 +347,6 @@ def test_broken_peer_connections_leave_no_cycle(servers: Servers) -> None:
             wait_until(lambda: len(servers.leader._peer.connections) >= 2 and can_write())
 
 
-@pytest.mark.integration
 def test_calls_without_quorum_leave_no_cycle(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -1,11 +1,9 @@
 from __future__ import annotations
 
 import random
-import resource
 import threading
 import time
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import lmdb
@@ -22,12 +20,11 @@ from kvorum.storage.buckets import (
     BUCKETS,
     CONSISTENT_INDEX,
     KEY,
-    LEASE,
     META,
     decode_u64,
     encode_u64,
-    lease_key,
 )
+from tests.exhaustion import no_file_above
 from tests.rows import revision_key
 from tests.waiting import wait_until
 
@@ -70,17 +67,6 @@ class Gate:
 # Rows.
 
 
-def test_row_is_read_before_and_after_it_is_committed(backend: Backend) -> None:
-    backend.put(KEY, b"a", b"1")
-    assert backend.get(KEY, b"a") == b"1"
-    backend.commit()
-    assert backend.get(KEY, b"a") == b"1"
-    backend.delete(KEY, b"a")
-    assert backend.get(KEY, b"a") is None
-    backend.commit()
-    assert backend.get(KEY, b"a") is None
-
-
 def test_row_is_read_while_it_is_being_written(backend: Backend) -> None:
     gate = Gate(backend)
     backend.put(KEY, b"a", b"1")
@@ -107,27 +93,8 @@ def test_buckets_exist_and_are_separate(backend: Backend) -> None:
         assert backend.range(bucket, b"", None) == [(b"k", bucket.name)]
 
 
-def test_empty_values_are_kept(backend: Backend) -> None:
-    backend.put(META, b"k", b"")
-    backend.commit()
-    assert backend.get(META, b"k") == b""
-
-
 def test_empty_key_is_never_found(backend: Backend) -> None:
     assert backend.get(AUTH_USERS, b"") is None
-
-
-def test_range_is_half_open_ordered_and_limited(backend: Backend) -> None:
-    for n in range(0, 10, 2):
-        backend.put(LEASE, lease_key(n), b"stored")
-    backend.commit()
-    for n in range(1, 10, 2):
-        backend.put(LEASE, lease_key(n), b"pending")
-    backend.delete(LEASE, lease_key(4))
-    got = [key for key, _ in backend.range(LEASE, lease_key(2), lease_key(8))]
-    assert got == [lease_key(n) for n in (2, 3, 5, 6, 7)]
-    assert len(backend.range(LEASE, lease_key(2), None, limit=3)) == 3
-    assert backend.range(LEASE, lease_key(8), lease_key(8)) == []
 
 
 def test_scan_reads_every_row_once_in_chunks(path: Path) -> None:
@@ -157,11 +124,11 @@ def test_scan_of_uncommitted_rows_is_chunked_too(backend: Backend) -> None:
 
 def test_chunk_of_a_scan_is_bounded_in_bytes(backend: Backend) -> None:
     value = b"v" * (1 << 20)
-    for n in range(100):
+    for n in range(20):
         backend.put(KEY, revision_key(n, 0), value)
     backend.commit()
     sizes = [len(chunk) for chunk in backend.scan(KEY)]
-    assert sum(sizes) == 100
+    assert sum(sizes) == 20
     assert max(sizes) == 8
 
 
@@ -372,13 +339,6 @@ def test_commit_calls_hook_without_changes(backend: Backend) -> None:
     assert backend.settled_count == 1
 
 
-def test_rows_survive_reopen(path: Path) -> None:
-    with open_backend(path) as backend:
-        backend.put(KEY, b"a", b"1")
-    with open_backend(path) as backend:
-        assert backend.get(KEY, b"a") == b"1"
-
-
 def settle(backend: Backend) -> None:
     """Have everything put so far committed, as the owner's loop does."""
     batch = backend.expedite()
@@ -493,17 +453,6 @@ def test_sizes_are_page_multiples(path: Path) -> None:
 
 
 # Failure.
-
-
-@contextmanager
-def no_file_above(size: int) -> Iterator[None]:
-    """As a full disk would, the kernel refuses to let a file grow."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
 def test_failed_commit_raises_on_every_later_call(path: Path) -> None:

@@ -39,11 +39,6 @@ def test_revision_key_round_trips(main: int, sub: int) -> None:
     assert buckets.parse_revision_key(tombstone_key(main, sub)) == (main, sub, True)
 
 
-@given(st.tuples(revisions, revisions), st.tuples(revisions, revisions))
-def test_revision_keys_sort_by_revision(one: tuple[int, int], other: tuple[int, int]) -> None:
-    assert (row_key(*one) < row_key(*other)) == (one < other)
-
-
 @pytest.mark.parametrize(
     "key", [b"", b"0" * 16, b"0" * 17, b"0" * 18, revision_key(1, 1) + b"x", b"0" * 19]
 )

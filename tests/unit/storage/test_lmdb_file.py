@@ -254,7 +254,7 @@ def test_truncated_file_is_rejected_at_every_length(small: Path, damaged: Path) 
     assert refused_count > len(data) // 1024 // 2
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @settings(max_examples=400)
 @given(
     changes=st.lists(

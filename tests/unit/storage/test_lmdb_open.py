@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
 import lmdb
@@ -14,8 +12,8 @@ from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_ROLES, KEY, MARKS
 from kvorum.storage.environment import LONG_KEYS_TABLE, long_row
 from kvorum.storage.files import open_database
+from tests.programs import run_python
 from tests.rows import revision_key
-from tests.servers import server_environment
 
 PRELUDE = """
 import mmap, os, pathlib, resource, sys
@@ -46,13 +44,8 @@ def path(tmp_path: Path) -> Path:
 
 def run(path: Path, program: str, **variables: str) -> str:
     """Run `program` in a process of its own. Returns its error, or nothing if it succeeds."""
-    done = subprocess.run(
-        [sys.executable, "-c", PRELUDE + program, str(path)],
-        env=server_environment({"MALLOC_ARENA_MAX": "1", **variables}),
-        capture_output=True,
-        text=True,
-        timeout=120,
-        check=False,
+    done = run_python(
+        "-c", PRELUDE + program, str(path), env={"MALLOC_ARENA_MAX": "1", **variables}
     )
     assert done.returncode in {0, 1}, done.stderr
     return done.stderr.splitlines()[-1] if done.returncode else ""

@@ -95,7 +95,7 @@ class Changes:
         monkeypatch.setattr(name, counted)
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_interrupted_step_can_be_repeated(
     directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

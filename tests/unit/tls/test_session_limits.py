@@ -32,7 +32,7 @@ from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 from tests.chains import Case, authority, key_of, member, name
 from tests.seeds import SEED, seeds
-from tests.unit.rounds import integration, rounds
+from tests.unit.rounds import rounds
 from tests.unit.tls import hostile
 from tests.unit.tls.test_verifier import CA, files, issued, named
 
@@ -179,7 +179,8 @@ def test_endless_ignored_messages_end_the_handshake(tmp_path: Path) -> None:
     assert isinstance(client.error, RejectedError)
 
 
-@pytest.mark.parametrize("version", ["TLS1.3", *integration("TLS1.2")])
+@pytest.mark.slow
+@pytest.mark.parametrize("version", ["TLS1.3", "TLS1.2"])
 def test_large_valid_chains_are_accepted(tmp_path: Path, version: str) -> None:
     deep = issued(member(), *(replace(CA, subject=name(f"ca {n}")) for n in range(100)))
     namesakes = tuple(replace(CA, key=key_of("p384", n)) for n in range(40))

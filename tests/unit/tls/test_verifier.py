@@ -41,8 +41,9 @@ from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 from tests import chains
 from tests.chains import Case, Template, authority, encode, member, sequence
+from tests.programs import run_program
 from tests.seeds import seeds
-from tests.unit.rounds import integration, rounds
+from tests.unit.rounds import rounds, slow
 from tests.unit.tls.test_connection import BIG, WAIT_S, Echo
 from tests.waiting import async_wait_until
 
@@ -229,7 +230,7 @@ async def test_rejected_side_gets_an_alert(
 @pytest.mark.parametrize(
     "suite", ["AES_128_GCM_SHA256", "AES_256_GCM_SHA384", "CHACHA20_POLY1305_SHA256"]
 )
-@pytest.mark.integration
+@pytest.mark.slow
 async def test_alert_is_readable_with_each_cipher_suite(tmp_path: Path, suite: str) -> None:
     server = TlsServer(files(tmp_path, issued(member()), allowed_cns=("other",)), NO_LOG)
     acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)
@@ -363,7 +364,7 @@ def test_preflight_reports_tls_errors(tmp_path: Path) -> None:
     assert "lacks digitalSignature" in refusal(ENCIPHERS_ONLY(member()), tls_max_version="TLS1.2")
 
 
-@pytest.mark.parametrize("command", ["", *integration("grpc-proxy start", "gateway start")])
+@pytest.mark.parametrize("command", ["", *slow("grpc-proxy start", "gateway start")])
 def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
     """Each program is warned when it binds its port, which is taken, so that it ends."""
     program = (
@@ -377,8 +378,6 @@ def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
         words = [*command.split(), *flags] if command else [f"--listen-peer-urls=http://{address}"]
         # A server that ran inside this process has set PYTHONWARNINGS; -W comes before it.
         line = [sys.executable, "-W", "default::UserWarning", "-c", program, *words]
-        done = subprocess.run(
-            line, cwd=tmp_path, capture_output=True, text=True, timeout=60, check=False
-        )
+        done = run_program(*line, cwd=tmp_path)
     (warning,) = (line for line in done.stderr.splitlines() if "UserWarning" in line)
     assert json.loads(warning)["warning"] == "odd"

@@ -15,7 +15,7 @@ from kvorum.wal.batch_decoder import RUN_BYTES, Run
 from kvorum.wal.reader import ContentsCollector, read_segments
 from kvorum.wal.segments import list_segments
 from tests.seeds import SEED
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 
 
 def write_log(directory: Path, random: Random, batches: int) -> list[WalSnapshot]:
@@ -57,7 +57,7 @@ def read(directory: Path, start: WalSnapshot, runs: list[bool] | None) -> tuple[
     return (reported, dataclasses.replace(end, flushed=0)), end.flushed
 
 
-@pytest.mark.parametrize("offset", [0, *integration(1, 2, 3, 4)])
+@pytest.mark.parametrize("offset", [0, *slow(1, 2, 3, 4)])
 def test_batch_decoding_matches_record_decoding(tmp_path: Path, offset: int) -> None:
     for start in write_log(tmp_path / "wal", Random(SEED + offset), 400):
         runs: list[bool] = []
@@ -69,7 +69,7 @@ def test_batch_decoding_matches_record_decoding(tmp_path: Path, offset: int) -> 
         assert sum(runs) > 8
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_batch_corruption_error_matches_record_error(tmp_path: Path) -> None:
     directory, random = tmp_path / "wal", Random(SEED)
     write_log(directory, random, 60)

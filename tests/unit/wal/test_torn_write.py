@@ -16,7 +16,7 @@ from kvorum.wal import Wal, read_wal
 from kvorum.wal.segments import list_segments
 from kvorum.wal.torn_write import SECTOR_BYTES
 from tests.seeds import SEED
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 from tests.unit.wal.logs import (
     SEGMENT_BYTES,
     START,
@@ -37,7 +37,7 @@ BATCHES: list[Batch] = [
 ]
 
 
-@pytest.mark.parametrize("step", [7, *integration(1)])
+@pytest.mark.parametrize("step", [7, *slow(1)])
 def test_wal_truncated_at_any_byte_opens_without_torn_records(tmp_path: Path, step: int) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     whole, offsets = path.read_bytes(), frame_offsets(path)
@@ -210,7 +210,7 @@ def test_no_flipped_bit_loses_an_entry_in_the_middle(tmp_path: Path) -> None:
             assert error.advice
 
 
-@pytest.mark.parametrize("bit", [*range(0, 64, 9), *integration(*(n for n in range(64) if n % 9))])
+@pytest.mark.parametrize("bit", [*range(0, 64, 9), *slow(*(n for n in range(64) if n % 9))])
 def test_no_flipped_bit_of_a_length_field_passes_for_a_torn_write(tmp_path: Path, bit: int) -> None:
     path = make_log(tmp_path / "wal", BATCHES)
     for offset in frame_offsets(path)[:-1]:

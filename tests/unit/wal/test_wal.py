@@ -2,12 +2,9 @@ from __future__ import annotations
 
 import errno
 import os
-import resource
 import stat
 import subprocess
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -30,7 +27,7 @@ from kvorum.wal.pipeline import SegmentPipeline
 from kvorum.wal.records import METADATA as METADATA_KIND
 from kvorum.wal.segments import list_segments
 from kvorum.wal.snapfiles import SnapshotFiles
-from tests.exhaustion import no_file_left, no_thread_left
+from tests.exhaustion import no_file_above, no_file_left, no_thread_left
 from tests.unit.wal.logs import (
     METADATA,
     SEGMENT_BYTES,
@@ -439,17 +436,6 @@ def test_newest_segments_are_not_purged(directory: Path) -> None:
 
 
 # Failure.
-
-
-@contextmanager
-def no_file_above(size: int) -> Iterator[None]:
-    """As a full disk would, the kernel refuses to let a file grow."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_FSIZE)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (size, hard))
-    try:
-        yield
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, (soft, hard))
 
 
 def test_failed_write_poisons_wal(directory: Path) -> None:

@@ -2,11 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
 from pathlib import Path
 
-from tests.servers import server_environment
+from tests.programs import run_python
 
 NOT_NEEDED = {
     "bcrypt",
@@ -38,13 +36,6 @@ asyncio.run(start())
 
 
 def test_default_start_imports_no_optional_module(tmp_path: Path) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", PROGRAM, str(tmp_path / "data")],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_python("-c", PROGRAM, str(tmp_path / "data"))
     assert done.returncode == 0, done.stderr
     assert done.stdout.split() == []

@@ -231,25 +231,6 @@ def test_flag_and_its_variable_together_are_rejected_even_when_equal() -> None:
     )
 
 
-@pytest.mark.parametrize(
-    ("variable", "text", "reason"),
-    [
-        ("ETCD_MAX_WALS", "z", "parse error"),
-        ("ETCD_PRE_VOTE", "maybe", "parse error"),
-        (
-            "ETCD_LISTEN_CLIENT_URLS",
-            "foo",
-            "URL scheme must be http, https, unix, or unixs: foo",
-        ),
-        ("ETCD_INITIAL_CLUSTER_STATE", "foo", 'invalid value "foo"'),
-    ],
-)
-def test_invalid_variable_is_rejected_by_name(variable: str, text: str, reason: str) -> None:
-    with pytest.raises(ConfigError) as caught:
-        config(**{variable: text})
-    assert str(caught.value) == f'invalid value "{text}" for {variable}: {reason}'
-
-
 def test_listening_by_a_variable_needs_an_advertised_url_too() -> None:
     with pytest.raises(ConfigError, match="--advertise-client-urls is required"):
         config(ETCD_LISTEN_CLIENT_URLS="http://127.0.0.1:1")

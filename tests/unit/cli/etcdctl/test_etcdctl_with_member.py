@@ -50,7 +50,7 @@ def revisions(server: Server) -> dict[bytes, int]:
         (("--rev=5", "--max-txn-ops=0"), 3, 1),
     ],
 )
-@pytest.mark.integration
+@pytest.mark.slow
 def test_make_mirror_starts_at_given_revision(
     server: Server, other: Server, flags: tuple[str, ...], keys: int, transactions: int
 ) -> None:
@@ -96,7 +96,7 @@ class Terminal:
         self.process.communicate()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_del_range_on_a_terminal_can_be_cancelled(other: Server) -> None:
     at = f"--endpoints={other.target}"
     output_of(at, "put", "k1", "v")

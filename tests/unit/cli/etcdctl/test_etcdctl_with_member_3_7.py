@@ -10,6 +10,7 @@ from urllib.request import urlopen
 
 import pytest
 
+from tests.programs import run_python
 from tests.servers import Server, server_environment, start_server
 
 DEADLINE_S = 60.0
@@ -25,15 +26,7 @@ def server() -> Iterator[Server]:
 def run(
     program: str, *words: str, stdin: str = "", **variables: str
 ) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", f"kvorum.cli.{program}", *words],
-        env=server_environment(variables),
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    return run_python("-m", f"kvorum.cli.{program}", *words, input=stdin, env=variables)
 
 
 def etcdctl(server: Server, line: str, stdin: str = "") -> subprocess.CompletedProcess[str]:

@@ -8,19 +8,12 @@ import sys
 
 import pytest
 
+from tests.programs import run_program, run_python
 from tests.servers import server_environment
 
 
 def etcdctl(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "kvorum.cli.etcdctl", *words],
-        capture_output=True,
-        text=True,
-        check=False,
-        env=server_environment(env),
-        stdin=subprocess.DEVNULL,
-        timeout=30,
-    )
+    return run_python("-m", "kvorum.cli.etcdctl", *words, stdin=subprocess.DEVNULL, env=env)
 
 
 def test_version_prints_emulated_version() -> None:
@@ -110,13 +103,7 @@ def test_unwritable_output_is_an_error() -> None:
 def test_closed_standard_streams_are_tolerated() -> None:
     command = f"{sys.executable} -m kvorum.cli.etcdctl"
     for line, code in (("version >&-", 0), ("put k <&-", 128), ("txn --nosuch 2>&-", 1)):
-        result = subprocess.run(
-            ["sh", "-c", f"{command} {line}"],
-            capture_output=True,
-            check=False,
-            env=server_environment(),
-            timeout=30,
-        )
+        result = run_program("sh", "-c", f"{command} {line}", text=False)
         assert (result.returncode, b"Traceback" in result.stderr) == (code, False), line
 
 
@@ -128,13 +115,7 @@ def test_help_and_version_do_not_import_grpc() -> None:
         "sys.exit('grpc' in sys.modules)"
     )
     for words in (["version"], ["--help"], ["nosuch"]):
-        result = subprocess.run(
-            [sys.executable, "-c", program, *words],
-            check=False,
-            capture_output=True,
-            env=server_environment(),
-            timeout=30,
-        )
+        result = run_python("-c", program, *words, text=False)
         assert result.returncode == 0
 
 
@@ -148,11 +129,7 @@ def test_debug_prints_settings() -> None:
 
 
 def test_unusual_locale_preserves_arguments() -> None:
-    result = subprocess.run(
-        [sys.executable, "-m", "kvorum.cli.etcdctl", os.fsdecode(b"caf\xc3\xa9\xff")],
-        capture_output=True,
-        check=False,
-        env=server_environment({"LC_ALL": "C"}),
-        timeout=30,
+    result = run_python(
+        "-m", "kvorum.cli.etcdctl", os.fsdecode(b"caf\xc3\xa9\xff"), env={"LC_ALL": "C"}, text=False
     )
     assert b'unknown command "caf\xc3\xa9\xff" for "etcdctl"' in result.stderr

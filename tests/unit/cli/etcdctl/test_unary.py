@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import random
 import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Callable, Iterator
@@ -17,8 +16,9 @@ from kvorum.cli.etcdctl import wire
 from kvorum.cli.etcdctl.wire import BY_HAND_BYTES_MAX
 from kvorum.client.calls import methods
 from kvorum.errors import StatusError
+from tests.programs import run_program
 from tests.runbook.commands import etcdctl, output_of
-from tests.servers import Server, server_environment, start_server
+from tests.servers import Server, start_server
 from tests.unit.cli.shared.test_program_imports import imported_by
 from tests.waiting import wait_until
 
@@ -130,13 +130,7 @@ def test_write_with_unknown_outcome_is_not_retried(server: Server) -> None:
     program = f"{NO_FALLBACK}; from kvorum.cli.etcdctl import main; main()"
     command = [sys.executable, "-c", program, *LONG_TIMEOUTS]
     with spoiled(server, answering(HALF, requests)) as (address, seen):
-        done = subprocess.run(
-            [*command, f"--endpoints={address}", "put", "z", "2"],
-            env=server_environment(),
-            capture_output=True,
-            text=True,
-            check=False,
-        )
+        done = run_program(*command, f"--endpoints={address}", "put", "z", "2")
     assert requests
     assert (done.returncode, len(seen)) == (1, 1)
     assert done.stderr.endswith("Error: connection closed\n")

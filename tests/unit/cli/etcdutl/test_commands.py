@@ -15,7 +15,7 @@ from kvorum.datadir.status import snapshot_status
 from tests.servers import server_environment
 from tests.unit.cli.etcdutl.runs import COMMAND, DEADLINE_S, etcdutl, output_of
 from tests.unit.datadir.files import make_database, make_snapshot, names_below
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 
 
 def test_snapshot_status_matches_datadir_in_every_format(snapshot: Path) -> None:
@@ -131,7 +131,7 @@ def test_directory_in_use_is_rejected(command: str, data_dir: Path) -> None:
 
 
 @pytest.mark.parametrize("limit", ["0", "1h"])
-@pytest.mark.integration
+@pytest.mark.slow
 def test_defrag_timeout_waits_for_lock(limit: str, data_dir: Path) -> None:
     with (data_dir / "member" / "snap" / "db").open("r+b") as database:
         fcntl.flock(database, fcntl.LOCK_EX)
@@ -244,7 +244,7 @@ def test_invalid_file_prints_no_traceback(
     assert not (tmp_path / "r").exists()
 
 
-@pytest.mark.parametrize("number", [signal.SIGINT, *integration(signal.SIGTERM, signal.SIGHUP)])
+@pytest.mark.parametrize("number", [signal.SIGINT, *slow(signal.SIGTERM, signal.SIGHUP)])
 def test_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
     number: signal.Signals, tmp_path: Path
 ) -> None:

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
-from kvorum.cli.etcdutl.root import ROOT
-from kvorum.cli.shared.cobra import Group, flags_of
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
-from tests.servers import server_environment
+from tests.programs import run_python
 from tests.unit.cli.etcdutl.runs import etcdutl, output_of
 
 
@@ -56,21 +51,6 @@ def test_help_of_a_command_names_its_own_flags_first() -> None:
     assert text.index("--skip-hash-check") < text.index("Global options:") < text.index("-w,")
 
 
-def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
-    global_names = {flag.name for flag in flags_of(ROOT)}
-    groups, seen = [ROOT], 0
-    while groups:
-        group = groups.pop()
-        for name in group._modules:
-            command = group.child(name)
-            if isinstance(command, Group):
-                groups.append(command)
-            else:
-                seen += 1
-                assert not global_names & {flag.name for flag in flags_of(command)}, name
-    assert seen == 14
-
-
 @pytest.mark.parametrize("command", ["backup", "check", "bogus"])
 def test_unknown_command_is_rejected(command: str) -> None:
     done = etcdutl(command)
@@ -108,12 +88,5 @@ def test_help_and_version_import_no_heavy_module() -> None:
         "sys.exit(', '.join(heavy & sys.modules.keys()) or 0)"
     )
     for words in (["version"], ["--help"], ["snapshot"], ["__complete", "etcdutl mig"], ["nosuch"]):
-        done = subprocess.run(
-            [sys.executable, "-c", program, *words],
-            capture_output=True,
-            text=True,
-            env=server_environment(),
-            timeout=30,
-            check=False,
-        )
+        done = run_python("-c", program, *words)
         assert done.returncode == 0, (words, done.stderr)

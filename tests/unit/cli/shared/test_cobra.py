@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from kvorum.cli.etcdctl.root import ROOT
+from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.shared.cobra import Group, distance, find, flags_of
 
 
@@ -63,10 +64,13 @@ def test_suggestions_include_near_and_prefix_matches() -> None:
     assert ROOT.suggestions("entirely-else") == []
 
 
-def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
-    global_names = {flag.name for flag in flags_of(ROOT)}
+@pytest.mark.parametrize(("root", "count"), [(ROOT, 24), (ETCDUTL, 16)], ids=["ctl", "utl"])
+def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one(
+    root: Group, count: int
+) -> None:
+    global_names = {flag.name for flag in flags_of(root)}
     seen = 0
-    groups = [ROOT]
+    groups = [root]
     while groups:
         group = groups.pop()
         for name in group._modules:
@@ -76,7 +80,7 @@ def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one() -> None:
                 groups.append(command)
             else:
                 assert not global_names & {flag.name for flag in flags_of(command)}, name
-    assert seen >= 24
+    assert seen >= count
 
 
 @pytest.mark.parametrize(

@@ -17,10 +17,9 @@ from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.kvorum.root import ROOT as KVORUM
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.completion import candidates
+from tests.programs import run_program, run_python
 from tests.servers import server_environment
 from tests.waiting import wait_until
-
-DEADLINE_S = 60
 
 
 def words(root: Group, line: str) -> list[str]:
@@ -100,14 +99,7 @@ def test_hidden_commands_are_not_offered() -> None:
 
 
 def run(program: str, *line: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", f"kvorum.cli.{program}", *line],
-        capture_output=True,
-        text=True,
-        env=server_environment(),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    return run_python("-m", f"kvorum.cli.{program}", *line)
 
 
 def test_complete_command_prints_candidates() -> None:
@@ -132,14 +124,7 @@ def test_script_names_its_program(program: str, shell: str) -> None:
 def test_script_has_valid_syntax(shell: str) -> None:
     if shutil.which(shell) is None:
         pytest.skip(f"no {shell} here")
-    done = subprocess.run(
-        [shell, "-n"],
-        input=run("etcdutl", "completion", shell).stdout,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    done = run_program(shell, "-n", input=run("etcdutl", "completion", shell).stdout)
     assert (done.returncode, done.stderr) == (0, "")
 
 

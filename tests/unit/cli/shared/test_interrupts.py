@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import run_python
 from tests.servers import free_port, server_environment
 
 COMMANDS = {
@@ -52,13 +53,7 @@ def test_sigint_handler_is_reset_only_in_our_commands(name: str, is_lost: str) -
         f"import signal, sys; sys.argv[0] = {name!r}; import kvorum.cli;"
         " print(signal.getsignal(signal.SIGINT) is signal.SIG_DFL)"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", code],
-        capture_output=True,
-        text=True,
-        check=True,
-        env=server_environment(),
-    )
+    done = run_python("-c", code, check=True)
     assert done.stdout == f"{is_lost}\n"
 
 
@@ -81,13 +76,7 @@ with cleanup_on_signal():
 
 def test_interrupt_in_loop_callback_cancels_the_work() -> None:
     """Of most errors in a callback asyncio only tells its log, and goes on."""
-    done = subprocess.run(
-        [sys.executable, "-c", IN_A_CALLBACK],
-        capture_output=True,
-        text=True,
-        check=False,
-        env=server_environment(),
-    )
+    done = run_python("-c", IN_A_CALLBACK)
     assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "cleaned up\n", "")
 
 

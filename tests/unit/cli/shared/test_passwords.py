@@ -14,6 +14,7 @@ from contextlib import closing
 
 import pytest
 
+from tests.programs import run_python
 from tests.servers import server_environment
 
 DEADLINE_S = 60.0
@@ -98,12 +99,15 @@ def test_sigint_that_does_not_interrupt_the_read_ends_the_prompt() -> None:
 
 def test_empty_stdin_password_is_rejected() -> None:
     for command in ("add", "passwd"):
-        done = subprocess.run(
-            [sys.executable, "-m", "kvorum.cli.etcdctl", "user", command, "a", "--interactive=0"],
+        done = run_python(
+            "-m",
+            "kvorum.cli.etcdctl",
+            "user",
+            command,
+            "a",
+            "--interactive=0",
             stdin=subprocess.DEVNULL,
-            capture_output=True,
-            check=False,
-            env=server_environment(),
+            text=False,
         )
         hint = b"; for a user without one, use --no-password" if command == "add" else b""
         assert (done.returncode, done.stderr) == (128, b"Error: empty password%s\n" % hint)

@@ -2,12 +2,9 @@
 
 from __future__ import annotations
 
-import subprocess
-import sys
-
 import pytest
 
-from tests.servers import server_environment
+from tests.programs import run_python
 
 # What Python itself has imported before the first line of ours is not counted.
 CODE = """
@@ -24,19 +21,7 @@ finally:
 
 def imported_by(program: str, *words: str, prelude: str = "") -> set[str]:
     """The modules that a command which succeeds has imported when it ends."""
-    done = subprocess.run(
-        [
-            sys.executable,
-            "-c",
-            CODE.replace("PROGRAM", program).replace("PRELUDE", prelude),
-            *words,
-        ],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=60,
-        check=False,
-    )
+    done = run_python("-c", CODE.replace("PROGRAM", program).replace("PRELUDE", prelude), *words)
     assert done.returncode == 0, done.stderr
     return set(done.stderr.split())
 

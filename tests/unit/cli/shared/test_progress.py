@@ -10,6 +10,7 @@ import sys
 import pytest
 
 from kvorum.cli.shared.progress import DELAY_S
+from tests.programs import run_program
 from tests.servers import server_environment
 
 WORK = """
@@ -76,14 +77,16 @@ def test_progress_bar_is_omitted_for_short_work() -> None:
 @pytest.mark.parametrize("closed", [False, True])
 def test_progress_bar_is_omitted_in_a_pipe(closed: bool) -> None:
     redirect = "2>&-" if closed else ""
-    done = subprocess.run(
-        ["sh", "-c", f'exec "$@" {redirect}', "sh", sys.executable, "-c",
-         WORK.format(pause_s=LONG_S)],
-        capture_output=True,
-        env=server_environment(),
-        timeout=30,
-        check=False,
-    )  # fmt: skip
+    done = run_program(
+        "sh",
+        "-c",
+        f'exec "$@" {redirect}',
+        "sh",
+        sys.executable,
+        "-c",
+        WORK.format(pause_s=LONG_S),
+        text=False,
+    )
     assert (done.returncode, done.stdout) == (0, b"False\n")
     assert b"Copying" not in done.stderr
     assert (b"\thalf\t" in done.stderr) is not closed

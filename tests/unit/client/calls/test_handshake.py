@@ -29,7 +29,7 @@ from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session, use_chain
 from tests.chains import SERVER, Case, authority, member, name
 from tests.runbook.ops_cli import kvorum
-from tests.unit.rounds import integration
+from tests.unit.rounds import slow
 from tests.unit.tls.test_verifier import ACCEPTED, CA, files, issued, named, usage
 
 WAIT_S = 60.0
@@ -153,7 +153,7 @@ def by_member(port: int, tls: TlsOptions) -> None:
 
 Connect = Callable[[int, TlsOptions], None]
 CLIENTS = pytest.mark.parametrize("connect", [by_asyncio, by_uvloop, by_http, by_member])
-BOTH_VERSIONS = pytest.mark.parametrize("version", ["TLS1.3", *integration("TLS1.2")])
+BOTH_VERSIONS = pytest.mark.parametrize("version", ["TLS1.3", *slow("TLS1.2")])
 
 
 @CLIENTS
@@ -214,7 +214,7 @@ def test_blocking_connection_and_probes_send_no_certificate_to_a_rejected_server
     assert not server.certificates
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_pki_show_sends_no_certificate_to_a_rejected_server(tmp_path: Path) -> None:
     case = issued(named(*(f"host-{number}.test" for number in range(400))))
     tls = options_for(tmp_path, case)

@@ -88,7 +88,7 @@ def test_invalid_files_are_logged_once_and_deleted_ones_never(tmp_path, caplog):
     ]
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_client_reconnects_with_its_renewed_certificate(tmp_path: Path):
     pki = Certificates(tmp_path / "pki")
     own = Pair(*(Path(shutil.copy(path, tmp_path)) for path in pki.client))

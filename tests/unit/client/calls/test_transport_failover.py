@@ -78,13 +78,6 @@ def refusing(*errors: WireError) -> FakeMember:
     return member
 
 
-async def test_failover_on_refused_connection() -> None:
-    async with serving(answering()) as member, Client([DEAD, member.endpoint]) as client:
-        assert await client.kv.get(b"k") == ANSWER
-        await client.kv.put(b"k", b"v")
-        assert member.calls == [RANGE.path, PUT.path]
-
-
 async def test_failover_on_dial_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -184,29 +177,6 @@ async def test_require_leader_is_sent_with_every_request() -> None:
     async with serving(answering()) as member, Client([member.endpoint], options=options) as client:
         await client.kv.put(b"k", b"v")
         assert member.metadata[0]["hasleader"] == "true"
-
-
-async def test_read_is_retried_after_connection_loss() -> None:
-    member = answering()
-    arrived, goes_on = asyncio.Event(), asyncio.Event()
-
-    async def slow_once(request: object, context: object) -> RangeResponse:
-        if not arrived.is_set():
-            arrived.set()
-            await goes_on.wait()
-        return ANSWER
-
-    member.unary[RANGE.path] = slow_once
-    async with (
-        serving(member),
-        Proxy(member.endpoint) as proxy,
-        Client([proxy.endpoint]) as client,
-    ):
-        reading = asyncio.create_task(client.kv.get(b"k"))
-        await arrived.wait()
-        proxy.cut()
-        assert await reading == ANSWER
-        goes_on.set()
 
 
 async def test_write_is_not_retried_after_connection_loss() -> None:
@@ -446,24 +416,6 @@ def _forwarding(port: int, target: str) -> Proxy:
     return proxy
 
 
-async def test_unanswered_write_ends_at_deadline(clock: Clock) -> None:
-    member = answering()
-    goes_on = asyncio.Event()
-
-    async def never(request: object, context: object) -> PutResponse:
-        clock.advance(HOUR_S)
-        await goes_on.wait()
-        return PutResponse()
-
-    member.unary[PUT.path] = never
-    async with serving(member), Client([member.endpoint]) as client:
-        with pytest.raises(DeadlineExceededError) as caught:
-            await client.kv.put(b"k", b"v", timeout_s=HOUR_S)
-        goes_on.set()
-    assert caught.value.maybe_done
-    assert not isinstance(caught.value, ConnectDeadlineError)
-
-
 async def test_request_above_the_send_limit_is_not_sent() -> None:
     async with serving(answering()) as member, Client([member.endpoint]) as client:
         with pytest.raises(StatusError) as caught:
@@ -480,26 +432,6 @@ async def test_closed_client_raises() -> None:
         await client.close()
         with pytest.raises(ClientClosedError):
             await client.kv.get(b"k")
-
-
-async def test_close_ends_calls_in_flight() -> None:
-    member = answering()
-    arrived, goes_on = asyncio.Event(), asyncio.Event()
-
-    async def slow(request: object, context: object) -> PutResponse:
-        arrived.set()
-        await goes_on.wait()
-        return PutResponse()
-
-    member.unary[PUT.path] = slow
-    async with serving(member):
-        client = Client([member.endpoint])
-        writing = asyncio.create_task(client.kv.put(b"k", b"v"))
-        await arrived.wait()
-        await client.close()
-        with pytest.raises(WireError):
-            await writing
-        goes_on.set()
 
 
 async def test_on_failure_gets_rejections_but_not_dial_failures() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Iterator
 from contextlib import aclosing
 
 import pytest
@@ -12,21 +11,14 @@ from kvorum.client import (
     Client,
     Election,
     Mirror,
-    Mutex,
     prefix_range,
 )
 from kvorum.errors import NotElectionLeaderError, SessionExpiredError
-from tests.servers import Server, start_server
+from tests.servers import Server
 from tests.unit.client.conftest import Clock
 from tests.waiting import async_wait_until
 
 DEADLINE_S = 60
-
-
-@pytest.fixture(scope="module")
-def member() -> Iterator[Server]:
-    with start_server() as server:
-        yield server
 
 
 async def keys_of(client: Client, prefix: bytes) -> list[bytes]:
@@ -61,14 +53,8 @@ async def test_lock_is_held_by_one_session_at_a_time(member: Server) -> None:
     assert sorted(held) == [-5, -4, -3, -2, -1, 1, 2, 3, 4, 5]
 
 
-async def test_cancelled_lock_waiter_leaves_queue(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as first,
-        client.session() as second,
-        client.session() as third,
-        asyncio.timeout(DEADLINE_S),
-    ):
+async def test_cancelled_lock_waiter_leaves_queue(client: Client) -> None:
+    async with client.session() as first, client.session() as second, client.session() as third:
         await first.lock(b"queue").acquire()
         waiting = asyncio.ensure_future(second.lock(b"queue").acquire())
         await wait_for_keys(client, b"queue/", 2)
@@ -81,43 +67,23 @@ async def test_cancelled_lock_waiter_leaves_queue(member: Server) -> None:
         await after
 
 
-async def test_lock_is_lost_with_its_session(member: Server, clock: Clock) -> None:
-    async with Client([member.target]) as client:
-        async with client.session() as holder, client.session(ttl_s=3000) as waiter:
-            await holder.lock(b"lost").acquire()
-            mutex = waiter.lock(b"lost")
-            waiting = asyncio.ensure_future(mutex.acquire())
-            await wait_for_keys(client, b"lost/", 2)
-            await client.leases.revoke(waiter.lease_id)
-            await holder.close()
-            with pytest.raises(SessionExpiredError):
-                await waiting
-            clock.advance(1000)  # the next renewal finds no lease
-            await waiter.wait_done()
-        assert await keys_of(client, b"lost/") == []
+async def test_lock_is_lost_with_its_session(client: Client, clock: Clock) -> None:
+    async with client.session() as holder, client.session(ttl_s=3000) as waiter:
+        await holder.lock(b"lost").acquire()
+        mutex = waiter.lock(b"lost")
+        waiting = asyncio.ensure_future(mutex.acquire())
+        await wait_for_keys(client, b"lost/", 2)
+        await client.leases.revoke(waiter.lease_id)
+        await holder.close()
+        with pytest.raises(SessionExpiredError):
+            await waiting
+        clock.advance(1000)  # the next renewal finds no lease
+        await waiter.wait_done()
+    assert await keys_of(client, b"lost/") == []
 
 
-async def test_held_lock_is_reacquired_immediately(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as session,
-        asyncio.timeout(DEADLINE_S),
-    ):
-        first, again = session.lock(b"again"), session.lock(b"again")
-        await first.acquire()
-        await again.acquire()
-        assert isinstance(again, Mutex)
-        assert again.created == first.created
-        await again.release()
-
-
-async def test_election_has_one_leader_and_observe_sees_every_change(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as one,
-        client.session() as other,
-        asyncio.timeout(DEADLINE_S),
-    ):
+async def test_election_has_one_leader_and_observe_sees_every_change(client: Client) -> None:
+    async with client.session() as one, client.session() as other:
         first, second = one.election(b"e"), other.election(b"e")
         assert await first.leader() is None
         async with aclosing(second.observe()) as leaders:
@@ -143,32 +109,17 @@ async def test_election_has_one_leader_and_observe_sees_every_change(member: Ser
         assert await second.leader() is None
 
 
-async def test_cancelled_campaign_removes_candidate(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as one,
-        client.session() as other,
-        asyncio.timeout(DEADLINE_S),
-    ):
-        await one.election(b"stop").campaign(b"1")
-        standing = asyncio.ensure_future(other.election(b"stop").campaign(b"2"))
-        await wait_for_keys(client, b"stop/", 2)
-        standing.cancel()
-        await wait_for_keys(client, b"stop/", 1)
-
-
-async def test_mirror_has_every_key_and_every_change(member: Server) -> None:
-    async with Client([member.target]) as client, asyncio.timeout(DEADLINE_S):
-        wanted = [b"mirror/%04d" % number for number in range(1500)]
-        for start in range(0, 1500, 100):
-            await asyncio.gather(*(client.kv.put(key, b"v") for key in wanted[start : start + 100]))
-        mirror = Mirror(client, b"mirror/")
-        found = [kv.key async for kvs in mirror.pages() for kv in kvs]
-        assert found == wanted
-        await client.kv.delete(wanted[0])
-        async with mirror.changes() as watcher:
-            response = await anext(watcher)
-        assert response.events[0].kv.key == wanted[0]
+async def test_mirror_has_every_key_and_every_change(client: Client) -> None:
+    wanted = [b"mirror/%04d" % number for number in range(1500)]
+    for start in range(0, 1500, 100):
+        await asyncio.gather(*(client.kv.put(key, b"v") for key in wanted[start : start + 100]))
+    mirror = Mirror(client, b"mirror/")
+    found = [kv.key async for kvs in mirror.pages() for kv in kvs]
+    assert found == wanted
+    await client.kv.delete(wanted[0])
+    async with mirror.changes() as watcher:
+        response = await anext(watcher)
+    assert response.events[0].kv.key == wanted[0]
 
 
 async def test_disarm_clears_all_alarms(member: Server) -> None:

@@ -2,24 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Iterator
-
 import pytest
 
 from kvorum.client import Client, DeadlineExceededError, LockLostError
-from tests.servers import Server, start_server
-
-
-@pytest.fixture(scope="module")
-def member() -> Iterator[Server]:
-    with start_server() as server:
-        yield server
-
-
-@pytest.fixture
-async def client(member: Server) -> AsyncIterator[Client]:
-    async with Client([member.target]) as connected:
-        yield connected
 
 
 async def test_release_raises_once_if_the_key_is_gone(client: Client) -> None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from contextlib import AsyncExitStack, suppress
 from typing import Any
 
@@ -16,16 +16,9 @@ from kvorum.client.calls.methods import TXN
 from kvorum.client.calls.transport import Transport
 from kvorum.errors import LeaseNotFoundError, SessionExpiredError, WireError
 from tests.seeds import seeds
-from tests.servers import Server, start_server
+from tests.servers import Server
 from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of, wait_for_keys
 from tests.unit.rounds import rounds
-from tests.waiting import in_time
-
-
-@pytest.fixture(scope="module")
-def member() -> Iterator[Server]:
-    with start_server() as server:
-        yield server
 
 
 class Network:
@@ -162,47 +155,26 @@ async def test_locks_stay_exclusive_under_cancellation_loss_and_expiry(
             await wait_for_keys(client, contest.name + b"/", 0)
 
 
-@pytest.mark.parametrize("shares_mutex", [False, True])
-async def test_tasks_that_share_a_session_take_turns(member: Server, shares_mutex: bool) -> None:
-    inside = 0
-
-    async def work() -> None:
-        nonlocal inside
-        async with shared if shares_mutex else session.lock(b"turns"):
-            inside += 1
-            assert len(await keys_of(client, b"turns/")) == inside == 1
-            inside -= 1
-
-    async with Client([member.target]) as client, client.session() as session:
-        shared = session.lock(b"turns")
-        await in_time(asyncio.gather(*(work() for _ in range(5))), DEADLINE_S)
-
-
-async def test_leaving_a_nested_block_keeps_the_lock(member: Server) -> None:
-    async with Client([member.target]) as client, client.session() as session:
-        async with asyncio.timeout(DEADLINE_S), session.lock(b"nested") as outer:
-            async with session.lock(b"nested"), outer:
-                pass
-            assert await keys_of(client, b"nested/") == [outer.key]
-        assert await keys_of(client, b"nested/") == []
-
-
-async def test_repeated_release_does_not_end_the_hold_of_another_task(member: Server) -> None:
-    async with Client([member.target]) as client, client.session() as session:
-        async with session.lock(b"twice") as first:
+async def test_leaving_a_nested_block_keeps_the_lock(client: Client, session: Session) -> None:
+    async with asyncio.timeout(DEADLINE_S), session.lock(b"nested") as outer:
+        async with session.lock(b"nested"), outer:
             pass
-        await asyncio.create_task(session.lock(b"twice").acquire())
-        await first.release()
-        assert await keys_of(client, b"twice/") == [first.key]
+        assert await keys_of(client, b"nested/") == [outer.key]
+    assert await keys_of(client, b"nested/") == []
 
 
-async def test_candidate_whose_lease_ended_does_not_win(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as leader,
-        client.session() as candidate,
-        asyncio.timeout(DEADLINE_S),
-    ):
+async def test_repeated_release_does_not_end_the_hold_of_another_task(
+    client: Client, session: Session
+) -> None:
+    async with session.lock(b"twice") as first:
+        pass
+    await asyncio.create_task(session.lock(b"twice").acquire())
+    await first.release()
+    assert await keys_of(client, b"twice/") == [first.key]
+
+
+async def test_candidate_whose_lease_ended_does_not_win(client: Client) -> None:
+    async with client.session() as leader, client.session() as candidate:
         await leader.election(b"ended").campaign(b"1")
         waiting = asyncio.create_task(candidate.election(b"ended").campaign(b"2"))
         await wait_for_keys(client, b"ended/", 2)
@@ -213,9 +185,9 @@ async def test_candidate_whose_lease_ended_does_not_win(member: Server) -> None:
 
 
 async def test_session_paused_past_its_ttl_gets_no_lock(
-    member: Server, monkeypatch: pytest.MonkeyPatch
+    client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async with Client([member.target]) as client, client.session(ttl_s=60) as session:
+    async with client.session(ttl_s=60) as session:
         acquiring = asyncio.create_task(session.lock(b"paused").acquire())
         await asyncio.sleep(0)
         monkeypatch.setattr(keepalive, "monotonic", lambda: time.monotonic() + 60)
@@ -225,13 +197,8 @@ async def test_session_paused_past_its_ttl_gets_no_lock(
             await session.lock(b"paused").acquire()
 
 
-async def test_waiter_fails_as_soon_as_its_session_ends(member: Server) -> None:
-    async with (
-        Client([member.target]) as client,
-        client.session() as holder,
-        client.session() as waiter,
-        asyncio.timeout(DEADLINE_S),
-    ):
+async def test_waiter_fails_as_soon_as_its_session_ends(client: Client) -> None:
+    async with client.session() as holder, client.session() as waiter:
         await holder.lock(b"soon").acquire()
         waiting = [asyncio.create_task(waiter.lock(b"soon").acquire()) for _ in range(2)]
         await wait_for_keys(client, b"soon/", 2)
@@ -243,33 +210,33 @@ async def test_waiter_fails_as_soon_as_its_session_ends(member: Server) -> None:
 
 @pytest.mark.parametrize("fate", ["response lost", "delayed"])
 async def test_put_with_an_unknown_outcome_leaves_no_key(
-    member: Server, network: Network, fate: str
+    client: Client, session: Session, network: Network, fate: str
 ) -> None:
-    async with Client([member.target]) as client, client.session() as session:
-        network.next_fate = once(fate)
-        async with session.lock(b"unknown") as mutex:  # the put is repeated
-            assert await keys_of(client, b"unknown/") == [mutex.key]
+    network.next_fate = once(fate)
+    async with session.lock(b"unknown") as mutex:  # the put is repeated
+        assert await keys_of(client, b"unknown/") == [mutex.key]
+    await network.deliver()
+    await wait_for_keys(client, b"unknown/", 0)
+
+    def lose_and_cancel() -> str:
+        network.next_fate = lambda: "ok"
+        acquiring.cancel()
+        return fate
+
+    network.next_fate = lose_and_cancel
+    acquiring = asyncio.create_task(session.lock(b"cancelled").acquire())
+    with pytest.raises(asyncio.CancelledError):
+        await acquiring
+    await network.deliver()
+    await wait_for_keys(client, b"cancelled/", 0)
+
+
+async def test_late_delete_spares_next_holder(
+    client: Client, session: Session, network: Network
+) -> None:
+    async with session.lock(b"late"):
+        network.next_fate = once("delayed")
+    assert network.delayed
+    async with session.lock(b"late") as mutex:
         await network.deliver()
-        await wait_for_keys(client, b"unknown/", 0)
-
-        def lose_and_cancel() -> str:
-            network.next_fate = lambda: "ok"
-            acquiring.cancel()
-            return fate
-
-        network.next_fate = lose_and_cancel
-        acquiring = asyncio.create_task(session.lock(b"cancelled").acquire())
-        with pytest.raises(asyncio.CancelledError):
-            await acquiring
-        await network.deliver()
-        await wait_for_keys(client, b"cancelled/", 0)
-
-
-async def test_late_delete_spares_next_holder(member: Server, network: Network) -> None:
-    async with Client([member.target]) as client, client.session() as session:
-        async with session.lock(b"late"):
-            network.next_fate = once("delayed")
-        assert network.delayed
-        async with session.lock(b"late") as mutex:
-            await network.deliver()
-            assert await keys_of(client, b"late/") == [mutex.key]
+        assert await keys_of(client, b"late/") == [mutex.key]

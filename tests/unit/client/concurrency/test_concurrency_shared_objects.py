@@ -3,34 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Iterator
 from typing import Any
 
 import pytest
 
 from kvorum.client import Client, Session
-from tests.servers import Server, start_server
 from tests.unit.client.concurrency.test_concurrency import DEADLINE_S, keys_of
 
 both_kinds = pytest.mark.parametrize("kind", ["lock", "election"])
-
-
-@pytest.fixture(scope="module")
-def member() -> Iterator[Server]:
-    with start_server() as server:
-        yield server
-
-
-@pytest.fixture
-async def client(member: Server) -> AsyncIterator[Client]:
-    async with Client([member.target]) as client:
-        yield client
-
-
-@pytest.fixture
-async def session(client: Client) -> AsyncIterator[Session]:
-    async with client.session() as session:
-        yield session
 
 
 def methods(session: Session, kind: str) -> tuple[Any, Any]:

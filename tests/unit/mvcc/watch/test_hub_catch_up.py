@@ -15,6 +15,7 @@ from kvorum.proto.ranges import prefix_range
 from kvorum.proto.rpc_pb2 import WatchRequest
 from tests.seeds import SEED
 from tests.unit.mvcc.watch.hubs import Client, Member, member
+from tests.unit.rounds import slow
 
 pytestmark = pytest.mark.pure
 
@@ -105,10 +106,10 @@ def has_caught_up(client: Client) -> Callable[[], bool]:
     return lambda: any(response.watch_id == -1 for response in client.responses)
 
 
-@pytest.fixture(params=SHAPES.values(), ids=SHAPES)
+@pytest.fixture(params=["large values", *slow("small values")])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
     with member(LIMITS) as m:
-        run = Run(m, request.param)
+        run = Run(m, SHAPES[request.param])
         monkeypatch.setattr(type(m.store.backend), "scan", run.counting_scan)
         yield run
 

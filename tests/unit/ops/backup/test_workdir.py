@@ -17,5 +17,5 @@ def test_work_directory_takes_all_temporary_files(tmp_path):
         index.execute("PRAGMA cache_size = 1")
         index.execute("CREATE TABLE spilled AS SELECT zeroblob(1000000)")
         opened = map(os.path.realpath, Path("/proc/self/fd").iterdir())
-        assert any(path.startswith(f"{directory}/etilqs_") for path in opened)
+        assert any(Path(path).match(f"{directory}/* (deleted)") for path in opened)
     assert tempfile.gettempdir() == default

@@ -56,6 +56,7 @@ async def in_short_turns(work: Awaitable[T]) -> T:
     return task.result()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("version", "path", "body", "status"),
     [
@@ -83,6 +84,7 @@ async def test_one_byte_chunks_are_read_in_bounded_steps() -> None:
         assert (await in_short_turns(client.answer()))[0] == 400
 
 
+@pytest.mark.slow
 async def test_websocket_is_read_in_bounded_steps() -> None:
     async with serve(V3_6) as server:
         socket = await opened(server, WATCH)
@@ -91,6 +93,7 @@ async def test_websocket_is_read_in_bounded_steps() -> None:
         assert "invalid value for enum" in str(await in_short_turns(socket.line()))
 
 
+@pytest.mark.slow
 async def test_small_and_large_messages_of_a_stream_keep_their_order() -> None:
     padding = '"' + "x" * decoder.MAX_INLINE_BYTES + '"'
     ids = range(1, 3001)

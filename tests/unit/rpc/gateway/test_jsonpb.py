@@ -204,7 +204,7 @@ def test_invalid_json_fails_with_go_error_text(text: str, reason: str) -> None:
     assert refusal(rpc.RangeRequest, text) == reason
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_long_invalid_json_is_rejected() -> None:
     assert refusal(rpc.RangeRequest, "[" + "1," * 1_000_000) == "invalid JSON"
 

@@ -21,7 +21,6 @@ from tests.waiting import async_wait_until
 PART_BYTES = 100_000
 PARTS = [bytes([number]) * PART_BYTES for number in range(60)]
 SIZE = PART_BYTES * len(PARTS)
-DEADLINE_S = 60.0
 
 
 class Asked:

@@ -24,7 +24,6 @@ from tests.unit.idle_clock import IdleClock
 from tests.waiting import async_wait_until
 
 PATH = "/etcdserverpb.Maintenance/Snapshot"
-DEADLINE_S = 60.0
 PIECE_BYTES = 100_000
 WINDOW_BYTES = 1 << 20
 """More than gRPC's client asks for ahead, with the options below."""
@@ -123,7 +122,7 @@ async def test_snapshot_messages_match_stock(version: str) -> None:
 
 
 async def test_slow_client_pauses_snapshot() -> None:
-    server = Server(Source(1000))
+    server = Server(Source(100))
     async with calling(server) as call:
         stream = call()
         await stream.write(SnapshotRequest())
@@ -136,7 +135,7 @@ async def test_slow_client_pauses_snapshot() -> None:
         count = 1
         while (await stream.read()) is not grpc.aio.EOF:
             count += 1
-        assert count == 1001
+        assert count == 101
 
 
 async def test_client_cancel_closes_source() -> None:

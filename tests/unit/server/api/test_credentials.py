@@ -251,6 +251,7 @@ async def happen(member, event, user):
 EVENTS = ("password change", "deleted and added", "disabled and enabled", "expiry", "nothing")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
     tmp_path, monkeypatch, tokens

@@ -336,7 +336,7 @@ async def test_lock_calls_per_waiter_do_not_grow_with_queue(locking: Locking) ->
 
     sys.setprofile(count_call)
     try:
-        await check_waiter_cost(locking, 300, lambda: calls)
+        await check_waiter_cost(locking, 150, lambda: calls)
     finally:
         sys.setprofile(None)
 

@@ -151,10 +151,11 @@ class Log:
         await self.confirmations[-1]
 
 
+Kept = tuple[LeaseManager, Lessor, Log]
+
+
 @pytest.fixture
-def kept(
-    tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch
-) -> Iterator[tuple[LeaseManager, Lessor, Log]]:
+def kept(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Iterator[Kept]:
     """The keeper of a leader that its peers have just confirmed, with lease 1."""
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.monotonic_s", clock)
     monkeypatch.setattr("kvorum.server.maintenance.lease_expiry.since_boot_s", clock)
@@ -185,9 +186,7 @@ async def turns() -> None:
         await asyncio.sleep(0)
 
 
-async def test_stalled_leader_confirms_leadership_before_revoking(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
-) -> None:
+async def test_stalled_leader_confirms_leadership_before_revoking(kept: Kept, clock: Clock) -> None:
     """Etcd issue 15247: its clients have gone on with another leader."""
     keeper, lessor, log = kept
     clock.now_s += TTL_S + 1
@@ -203,9 +202,7 @@ async def test_stalled_leader_confirms_leadership_before_revoking(
     assert log.proposed == []
 
 
-async def test_confirmed_leader_revokes(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
-) -> None:
+async def test_confirmed_leader_revokes(kept: Kept, clock: Clock) -> None:
     keeper, _, log = kept
     clock.now_s += TTL_S + 1
     keeper.round()
@@ -220,15 +217,11 @@ async def test_confirmed_leader_revokes(
     assert len(log.proposed) == 1
 
 
-async def test_stalled_leader_confirms_leadership_before_renewing(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
-) -> None:
+async def test_stalled_leader_confirms_leadership_before_renewing(kept: Kept, clock: Clock) -> None:
     keeper, lessor, log = kept
     assert keeper.renew(1) == TTL_S
     clock.now_s += 100
-    renewal = keeper.renew(1)
-    assert not isinstance(renewal, int)
-    task = asyncio.ensure_future(renewal)
+    task = asyncio.ensure_future(keeper.renew(1))
     await turns()
     lessor.demote()
     log.confirmations[0].set_result(None)
@@ -237,7 +230,7 @@ async def test_stalled_leader_confirms_leadership_before_renewing(
 
 
 async def test_renewal_that_waits_for_a_confirmation_does_not_lose_to_expiry(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
+    kept: Kept, clock: Clock
 ) -> None:
     keeper, lessor, log = kept
     clock.now_s += TTL_S - 1
@@ -251,17 +244,13 @@ async def test_renewal_that_waits_for_a_confirmation_does_not_lose_to_expiry(
     assert lessor.statistics().renewed_total == 1
 
 
-async def test_stalled_leader_retries_until_confirmed(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
-) -> None:
+async def test_stalled_leader_retries_until_confirmed(kept: Kept, clock: Clock) -> None:
     """The round runs first when the member goes on, and must not hide that it was held up."""
     keeper, _, log = kept
     clock.now_s += 100
     keeper.round()
     for answer in (RequestTimeoutError(), None):
-        renewal = keeper.renew(1)
-        assert not isinstance(renewal, int)
-        task = asyncio.ensure_future(renewal)
+        task = asyncio.ensure_future(keeper.renew(1))
         await turns()
         if answer is None:
             log.confirmations[-1].set_result(None)
@@ -275,13 +264,11 @@ async def test_stalled_leader_retries_until_confirmed(
 
 @pytest.mark.parametrize("is_granted", [True, False])
 async def test_unknown_lease_is_looked_up_again_after_catching_up(
-    kept: tuple[LeaseManager, Lessor, Log], is_granted: bool
+    kept: Kept, is_granted: bool
 ) -> None:
     """A quorum without the leader may have granted it: the leader's disk can be the slowest."""
     keeper, lessor, log = kept
-    renewal = keeper.renew(2)
-    assert not isinstance(renewal, int)
-    task = asyncio.ensure_future(renewal)
+    task = asyncio.ensure_future(keeper.renew(2))
     await turns()
     assert not task.done()
     if is_granted:
@@ -296,15 +283,13 @@ async def test_unknown_lease_is_looked_up_again_after_catching_up(
 
 @pytest.mark.parametrize("is_revoked", [True, False])
 async def test_expired_lease_is_not_reported_gone_before_revoke(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock, is_revoked: bool
+    kept: Kept, clock: Clock, is_revoked: bool
 ) -> None:
     """Another leader may keep it: the client would give up what is still its own."""
     keeper, lessor, log = kept
     clock.now_s += TTL_S + 1
     keeper.round()
-    renewal = keeper.renew(1)
-    assert not isinstance(renewal, int)
-    task = asyncio.ensure_future(renewal)
+    task = asyncio.ensure_future(keeper.renew(1))
     await turns()
     log.confirmations[-1].set_result(None)  # it leads
     await turns()
@@ -317,16 +302,12 @@ async def test_expired_lease_is_not_reported_gone_before_revoke(
         await task
 
 
-async def test_renewal_returns_after_checkpoint_reset_is_applied(
-    kept: tuple[LeaseManager, Lessor, Log], clock: Clock
-) -> None:
+async def test_renewal_returns_after_checkpoint_reset_is_applied(kept: Kept, clock: Clock) -> None:
     """Else a leader that comes now goes by the checkpoint, and ends the lease too early."""
     keeper, lessor, log = kept
     lessor.checkpoint(1, 10)
     keeper.round()
-    renewal = keeper.renew(1)
-    assert not isinstance(renewal, int)
-    task = asyncio.ensure_future(renewal)
+    task = asyncio.ensure_future(keeper.renew(1))
     await turns()
     assert not task.done()
     log.proposed[-1].set_result(b"")

@@ -18,7 +18,8 @@ from kvorum.server.replication import snapshot_trigger
 from kvorum.server.replication.wal_thread import WalJob, noop
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
-from kvorum.wal import SnapshotFiles, Wal
+from kvorum.wal import SnapshotFiles
+from tests.unit.conftest import use_wal_segments_of
 from tests.unit.embed.clusters import cluster_of_three
 from tests.unit.server.members import (
     crashed_copy,
@@ -169,9 +170,7 @@ async def test_restart_works_after_crash_at_any_snapshot(tmp_path: Path) -> None
 async def test_snapshot_releases_covered_wal_segments(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    for method in (Wal.create, Wal.open):
-        defaults = method.__func__.__kwdefaults__  # type: ignore[attr-defined]
-        monkeypatch.setitem(defaults, "segment_bytes", 1 << 14)
+    use_wal_segments_of(1 << 14, monkeypatch)
     wals = tmp_path / "member" / "wal"
     async with running(tmp_path, **SMALL, max_wals=2) as server:
         first = min(wals.glob("*.wal")).name

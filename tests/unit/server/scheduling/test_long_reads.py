@@ -406,6 +406,7 @@ async def test_equal_large_reads_that_began_apart_queue_as_one(
     assert len({id(response.parts) for response in responses}) < len(futures)
 
 
+@pytest.mark.slow
 async def test_random_reads_end_and_release_everything(monkeypatch: pytest.MonkeyPatch) -> None:
     for seed in seeds(200):
         rng = random.Random(seed)

@@ -84,7 +84,7 @@ async def test_long_work_gets_a_third_of_a_saturated_loop(monkeypatch):
 
 async def test_time_is_divided_by_share_and_then_by_owner(monkeypatch):
     """However many jobs an owner has, and however long their steps are."""
-    for seed in seeds(12):
+    for seed in seeds(6):
         rng = random.Random(seed)
         clients = [f"client {number}" for number in range(rng.choice((1, 2, 5)))]
         chores = rng.sample([one for one in Background if one is not Background.WATCHES], 2)

@@ -35,7 +35,6 @@ from tests.servers import workers_of
 from tests.unit.server.members import running
 from tests.waiting import async_wait_until
 
-DEADLINE_S = 60.0
 ROWS_COUNT = 3_000
 
 
@@ -121,8 +120,9 @@ async def test_snapshot_excludes_concurrent_writes(
         backend.commit()
     data = begun + await read_all(first)
     await first.close()
+    at = 0
     for _, value in expected:
-        assert value in data
+        at = data.index(value, at)
     assert b"4" * 300 not in data
 
 

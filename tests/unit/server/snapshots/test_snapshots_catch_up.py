@@ -166,7 +166,7 @@ async def check_random_outages(rng: Random, directory: Path) -> int:
         return len(cluster.snapshots)
 
 
-@pytest.mark.parametrize("count", [3, pytest.param(8, marks=pytest.mark.integration)])
+@pytest.mark.parametrize("count", [3, pytest.param(8, marks=pytest.mark.slow)])
 async def test_any_majority_commits_after_random_outages(count: int, tmp_path: Path) -> None:
     counts = [
         await check_random_outages(Random(seed), tmp_path / str(seed)) for seed in seeds(count)

@@ -21,7 +21,7 @@ NUMBERS = 60
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-@pytest.mark.integration
+@pytest.mark.slow
 def test_cancelled_worker_closes_no_foreign_descriptor(
     tmp_path: Path, run: Callable[[Any], Any]
 ) -> None:

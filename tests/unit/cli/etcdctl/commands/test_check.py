@@ -13,7 +13,8 @@ import pytest
 
 from kvorum.cli.etcdctl.commands import check
 from kvorum.cli.etcdctl.commands.check_load import Bar, Results
-from tests.servers import server_environment, start_server
+from tests.programs import run_program
+from tests.servers import start_server
 
 LOAD = check.Load(100, 5)
 
@@ -69,20 +70,13 @@ def test_progress_bar_matches_stock(capfd: pytest.CaptureFixture[str]) -> None:
     assert drawn.endswith("s\n")
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_datascale_reports_memory_and_deletes_its_keys() -> None:
     with start_server() as server:
         ctl = [sys.executable, "-m", "kvorum.cli.etcdctl", f"--endpoints={server.target}"]
 
         def run(*words: str) -> subprocess.CompletedProcess[str]:
-            return subprocess.run(
-                [*ctl, *words],
-                capture_output=True,
-                text=True,
-                env=server_environment(),
-                timeout=120,
-                check=False,
-            )
+            return run_program(*ctl, *words)
 
         done = run("check", "datascale", "--auto-compact", "--auto-defrag")
         assert done.returncode == 0, done.stderr

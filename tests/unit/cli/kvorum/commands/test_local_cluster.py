@@ -133,7 +133,7 @@ def test_reused_pid_is_not_taken_for_a_member(tmp_path: Path) -> None:
     cluster.stop()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_hung_member_is_killed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_member, "STOP_S_MAX", 0.5)
     client, peer = ports(2)

@@ -10,6 +10,7 @@ import pytest
 
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.ops.backup.catalog.codec import Packer, Unpacker
+from tests.programs import run_program
 
 CONTENT = b"some rows, " * 100_000
 
@@ -41,9 +42,7 @@ def test_pack_round_trips(key: tuple[str, Path]) -> None:
 @pytest.mark.integration
 def test_zstd_tool_reads_packed_file() -> None:
     words = ["zstd", "--decompress", "--stdout"]
-    done = subprocess.run(
-        words, input=Packer().pack_bytes(CONTENT), capture_output=True, check=True, timeout=30
-    )
+    done = run_program(*words, input=Packer().pack_bytes(CONTENT), check=True, text=False)
     assert done.stdout == CONTENT
 
 
