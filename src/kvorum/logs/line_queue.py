@@ -147,6 +147,7 @@ def count_dropped_lines() -> Counter[str]:
 def flush_logs() -> None:
     """Wait up to `EXIT_WAIT_S` for all outputs. Call it before the process kills itself."""
     deadline_s = time.monotonic() + EXIT_WAIT_S
-    for queue in tuple(_queues):
-        if not queue.flush(deadline_s - time.monotonic()):
-            _queues.discard(queue)  # the exit must not wait for it a second time
+    for _ in range(2):  # the journal's thread passes the lines that it cannot send on to stderr
+        for queue in tuple(_queues):
+            if not queue.flush(deadline_s - time.monotonic()):
+                _queues.discard(queue)  # the exit must not wait for it a second time

@@ -8,11 +8,13 @@ import signal
 import socket
 import subprocess
 import sys
+import time
 import urllib.request
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -57,6 +59,25 @@ def test_blocked_output_drops_and_counts_only_its_own_lines(full_pipe, tmp_path,
     assert [line["count"] for line in lines if "count" in line] == [dropped]
 
 
+def test_flush_waits_for_a_line_that_one_output_passes_to_another(monkeypatch):
+    """As the journal's does to stderr, when the journal is gone."""
+    monkeypatch.setattr(line_queue, "EXIT_WAIT_S", DEADLINE_S)
+
+    def send(line, write):
+        def write_late(data):
+            time.sleep(0.05)
+            write(data)
+
+        queue = line_queue.LineQueue("slow", SimpleNamespace(write=write_late, close=lambda: None))
+        queue.put(line)
+        queue.close()
+
+    written = []
+    send(b"last", lambda line: send(line, written.append))
+    line_queue.flush_logs()
+    assert written == [b"last"]
+
+
 def test_busy_journal_gets_every_line_later(tmp_path, monkeypatch):
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journald:
@@ -90,7 +111,7 @@ def test_member_with_blocked_outputs_serves_audits_and_exits(full_pipe, tmp_path
     assert "closed etcd server" in file.read_text()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 @pytest.mark.parametrize("proxy", ["gateway", "grpc-proxy"])
 def test_proxy_with_blocked_stderr_serves_and_exits(full_pipe, tmp_path, proxy):
     port = free_port()
@@ -106,7 +127,7 @@ def test_proxy_with_blocked_stderr_serves_and_exits(full_pipe, tmp_path, proxy):
                 process.kill()
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_interpreter_output_is_queued_and_never_blocks_the_exit(full_pipe):
     program = """
 import logging
