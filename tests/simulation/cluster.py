@@ -40,7 +40,7 @@ from tests.simulation.checks.space import Space
 from tests.simulation.clients.client import Call, Client
 from tests.simulation.model.oracle import Oracle
 from tests.simulation.settings import Settings
-from tests.simulation.world import early_cuts, machine, meter, seams
+from tests.simulation.world import early_cuts, machine, meter, seams, timeline
 from tests.simulation.world.kernel import Kernel, Process, Violation
 from tests.simulation.world.loop import Loop
 from tests.simulation.world.machine import Machine
@@ -307,8 +307,16 @@ class Simulation:
         end_s = self.kernel.now + seconds
         while not condition():
             if self.kernel.now >= end_s:
-                self.kernel.fail(Violation("liveness", f"not within {seconds:g} s: {goal}"))
+                self.fail_liveness(f"not within {seconds:g} s: {goal}")
             self.run(0.05)
+
+    def fail_liveness(self, detail: str) -> None:
+        lines = [
+            detail,
+            *timeline.unfinished_tasks(self.kernel),
+            *timeline.last_errors(self.kernel),
+        ]
+        self.kernel.fail(Violation("liveness", "\n    ".join(lines)))
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         """Run a client's coroutine in the background."""
@@ -328,7 +336,7 @@ class Simulation:
         """Run a client's coroutine to its result."""
         task = self._loop.create_task(work)
         if not self.kernel.run(RECOVERY_S, task.done):
-            self.kernel.fail(Violation("liveness", f"not within {RECOVERY_S:g} s: {goal}"))
+            self.fail_liveness(f"not within {RECOVERY_S:g} s: {goal}")
         return task.result()
 
     def settle(self) -> None:

@@ -1,6 +1,6 @@
 """Measures the simulator: adds faults to the source, one at a time, and runs random seeds.
 
-python -m tests.simulation.mutations [--minutes 10] [--seed=N] [--held-out | NAME...]
+python -m tests.simulation.mutations [--minutes 10] [--seed=N] [--check | --held-out | NAME...]
 """
 
 from __future__ import annotations
@@ -26,8 +26,28 @@ MUTATIONS: dict[str, list[Edit]] = PAST_FAULTS | HELD_OUT_FAULTS
 def mutate(package: Path, edits: list[Edit]) -> None:
     for name, old, new in edits:
         text = (package / name).read_text()
-        assert text.count(old) == 1, f"{name} has changed: {old!r}"
+        if text.count(old) != 1:
+            raise LookupError(f"{name} has changed")
         (package / name).write_text(text.replace(old, new))
+
+
+def check() -> bool:
+    """Print the mutations that no longer apply or compile, and return whether all do."""
+    all_apply = True
+    for mutation, edits in MUTATIONS.items():
+        with tempfile.TemporaryDirectory() as directory:
+            copies = {name: Path(directory, name) for name, _, _ in edits}
+            try:
+                for name, copy in copies.items():
+                    copy.parent.mkdir(parents=True, exist_ok=True)
+                    shutil.copy(ROOT / "src/kvorum" / name, copy)
+                mutate(Path(directory), edits)
+                for name, copy in copies.items():
+                    compile(copy.read_text(), name, "exec")
+            except (FileNotFoundError, LookupError, SyntaxError) as error:
+                print(f"update the mutation {mutation} in tests/simulation/*_faults.py: {error}")
+                all_apply = False
+    return all_apply
 
 
 def simulate(source: Path, *arguments: str) -> subprocess.CompletedProcess[str]:
@@ -72,9 +92,12 @@ def search(name: str, *arguments: str) -> tuple[bool, float, str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--minutes", default="10")
+    parser.add_argument("--check", action="store_true", help="only check that all still apply")
     parser.add_argument("--held-out", action="store_true", help="run the held-out faults")
     parser.add_argument("names", nargs="*", metavar="NAME", help="default: the past faults")
     arguments, passed_on = parser.parse_known_args()
+    if arguments.check:
+        return not check()
     if unknown := set(arguments.names) - set(MUTATIONS):
         parser.error(f"unknown: {', '.join(unknown)}; choose from {', '.join(MUTATIONS)}")
     if arguments.held_out and arguments.names:

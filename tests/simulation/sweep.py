@@ -189,7 +189,7 @@ class _Trial:
                 return
             self._call("KV/Put", self._request(VALUE_BYTES), at)
             self._sim.run(0.05)
-        self._sim.kernel.fail(Violation("liveness", "200 writes do not lead to the operation"))
+        self._sim.fail_liveness("200 writes do not lead to the operation")
 
     def _add(self) -> Machine:
         sim = self._sim

@@ -1,6 +1,7 @@
 """Fixed seeds of the random runs, and the simulator's own guarantees."""
 
 import os
+import re
 import shutil
 import subprocess
 import sys
@@ -37,7 +38,7 @@ SHORT_SEEDS = [
     [
         SHORT_SEEDS[0],
         *(
-            pytest.param(seed, marks=pytest.mark.integration)
+            pytest.param(seed, marks=pytest.mark.slow)
             for seed in (*SHORT_SEEDS[1:4], *filter(random_run.is_steady, SEEDS[:16]))
         ),
         *(pytest.param(seed, marks=pytest.mark.extended) for seed in SHORT_SEEDS[4:12]),
@@ -50,7 +51,7 @@ def test_random_run_passes_every_check(seed):
         assert sim.oracle.index > sim.settings.voters
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_same_seed_gives_same_timeline_in_another_process():
     program = f"from {__name__} import digest_of; print(digest_of({SHORT_SEEDS[0]}))"
     other = subprocess.run(
@@ -83,6 +84,18 @@ def test_member_without_fsync_fails_a_check_before_any_power_loss():
         sim.put(b"k")
 
 
+def test_liveness_failure_names_the_stuck_task_and_its_last_error(sim):
+    async def insist(member):
+        while not await sim.client.attempt("KV/Range", rpc.RangeRequest(key=b"k"), member):
+            pass
+
+    sim.crash(victim := sim.followers[0])
+    with pytest.raises(Violation, match="liveness") as failure:
+        sim.run_until(sim.spawn(insist(victim)).done, "a read", seconds=0.1)
+    failure.match(r"clients waits in \S+insist:\d+ > Client.attempt")
+    failure.match("script last failed at .* connection refused")
+
+
 def add_slow_voter(sim):
     """Give a single member a lease, and a second voter that needs longer than its TTL."""
     for _ in range(400):
@@ -106,12 +119,14 @@ ONE_ENTRY_PER_ROUND_TRIP = Settings(
 )
 
 
+@pytest.mark.slow
 def test_lease_may_outlive_its_ttl_while_the_quorum_catches_up():
     with Simulation(SEED, ONE_ENTRY_PER_ROUND_TRIP) as sim:
         add_slow_voter(sim)
         sim.run_until(lambda: not sim.oracle.model.now.leases, "the lease expires")
 
 
+@pytest.mark.slow
 def test_lease_behind_a_stuck_catch_up_fails_the_check():
     with Simulation(SEED, ONE_ENTRY_PER_ROUND_TRIP) as sim:
         add_slow_voter(sim)
@@ -144,10 +159,11 @@ def test_shrinking_keeps_only_the_faults_that_the_failure_needs(monkeypatch):
     assert numbers - command.shrink(seed, "stale read") == needed
 
 
-@pytest.mark.integration
+@pytest.mark.slow
 def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
     package = shutil.copytree(mutations.ROOT / "src/kvorum", tmp_path / "kvorum")
-    mutations.mutate(package, [("server/server.py", "set_term(self._header_term)", "set_term(0)")])
+    server = package / "server/server.py"
+    server.write_text(re.sub(r"set_term\([\w.]+\)", "set_term(0)", server.read_text()))
 
     def simulate(*arguments):
         done = mutations.simulate(tmp_path, "--seed=1", *arguments)
@@ -160,17 +176,3 @@ def test_command_reports_a_failing_seed_and_replays_it(tmp_path):
     text = (tmp_path / "1-shrunk.txt").read_text()
     assert "became leader" in text
     assert " fault " not in text
-
-
-@pytest.mark.parametrize("mutation", mutations.MUTATIONS)
-def test_mutation_still_applies_to_the_source_and_compiles(mutation, tmp_path):
-    edits = mutations.MUTATIONS[mutation]
-    originals = {name: (mutations.ROOT / "src/kvorum" / name).read_text() for name, _, _ in edits}
-    for name, original in originals.items():
-        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
-        (tmp_path / name).write_text(original)
-    mutations.mutate(tmp_path, edits)
-    for name, original in originals.items():
-        mutated = (tmp_path / name).read_text()
-        assert mutated != original
-        compile(mutated, name, "exec")

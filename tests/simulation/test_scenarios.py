@@ -169,7 +169,7 @@ FEW_FILES = {"snapshot_count": 5, "snapshot_catchup_entries": 1, "max_snapshots"
 @pytest.mark.parametrize(
     "sim", [Settings(options=FEW_FILES, segment_bytes=2_000)], indirect=True, ids=["few files"]
 )
-@pytest.mark.integration
+@pytest.mark.slow
 def test_member_that_only_receives_snapshots_purges_old_files(sim):
     lagging = sim.followers[0]
     for _ in range(3):
@@ -195,7 +195,7 @@ SHRINKING = Settings(
 
 
 @pytest.mark.parametrize("sim", [SHRINKING], indirect=True, ids=["shrinking"])
-@pytest.mark.integration
+@pytest.mark.slow
 def test_power_loss_while_a_purged_segment_shrinks(sim):
     member, wal = sim.leader, sim.leader.server.options.wal_path
     for _ in range(15):

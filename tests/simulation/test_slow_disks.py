@@ -33,7 +33,7 @@ def took_s(sim, method, request, member):
 
 @pytest.mark.parametrize("slow", ["leader", "all"])
 @pytest.mark.parametrize("fsync_s", [pytest.param(0.01, marks=pytest.mark.extended), 0.05, 0.1])
-@pytest.mark.integration
+@pytest.mark.slow
 def test_every_member_serves_while_a_follower_writes(sim, fsync_s, slow):
     leader, members = sim.leader, sim.members()
     renewal = rpc.LeaseKeepAliveRequest(ID=sim.grant(TTL_S, [b"renewed"]))
@@ -59,6 +59,7 @@ DISTANT = Settings(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [DISTANT], indirect=True, ids=[""])
 def test_returning_member_gets_one_snapshot_although_connecting_is_slow(sim):
     leader, late, transfers = sim.leader, sim.followers[0], []

@@ -68,6 +68,7 @@ def test_lock_of_a_paused_program_passes_to_another(sim):
     assert sim.kernel.reached[holders.LOST_LOCK]
 
 
+@pytest.mark.slow
 def test_library_that_repeats_a_lost_write_fails_the_check(sim, monkeypatch):
     monkeypatch.setattr(retry, "may_be_applied", lambda _: False)
     Applications(sim, count=3)

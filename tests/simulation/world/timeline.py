@@ -4,7 +4,9 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections import Counter
 from collections.abc import Iterator
+from typing import Any
 
 from google.protobuf.message import Message
 
@@ -43,3 +45,30 @@ def _is_milestone(line: str) -> bool:
     source, _, text = line[10:].partition(" ")
     is_step = text.lstrip().startswith("fatal error") or "became leader" in text
     return is_step or source in {"settings", "workload", "fault", "phase"}
+
+
+def unfinished_tasks(kernel: Kernel) -> list[str]:
+    """Return where the tasks of each running process wait."""
+    waits = Counter(
+        f"{process.name} waits in {' > '.join(_awaits(task.get_coro()))}"
+        for process in kernel.processes
+        if process.is_alive
+        for task in process.tasks
+    )
+    return [wait if count == 1 else f"{wait} ({count} tasks)" for wait, count in waits.items()]
+
+
+def _awaits(coroutine: Any) -> Iterator[str]:
+    while frame := getattr(coroutine, "cr_frame", None):
+        yield f"{frame.f_code.co_qualname}:{frame.f_lineno}"
+        coroutine = coroutine.cr_await
+
+
+def last_errors(kernel: Kernel) -> list[str]:
+    """Return the last failed call of each client."""
+    errors = {
+        source: f"{source} last failed at {at_s:.3f} s: {parts[-1]}"
+        for at_s, source, parts in kernel.timeline
+        if "failed:" in parts
+    }
+    return list(errors.values())
