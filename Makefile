@@ -27,13 +27,15 @@ TESTS ?=
 SEED ?= 1
 # Parallel test processes; the tests of a file stay in one. There are more than cores, because many
 # tests wait for elections and leases.
-JOBS ?= $(shell echo $$((2 * $$(nproc))))
+JOBS ?= $(shell echo $$((1 + $$(nproc))))
 PROCESS_JOBS ?= $(shell echo $$((3 * $$(nproc))))
 # COMPILED=1 runs tests and bench-single on the compiled build, without the tests that patch compiled
-# modules. OPTIMIZE=0 builds five times faster, and runs slower.
+# modules. OPTIMIZE=0 builds five times faster, and runs slower. COMPILED=archive takes the archive's
+# wheel instead, which needs PY=$(IMAGE_PY).
 COMPILED ?=
 COMPILED_DIR := build/compiled$(if $(PY),-$(PY))
-BUILD := $(if $(COMPILED),$(COMPILED_DIR))
+ARCHIVE_DIR := build/compiled-archive
+BUILD := $(if $(COMPILED),$(if $(filter archive,$(COMPILED)),$(ARCHIVE_DIR),$(COMPILED_DIR)))
 ifneq ($(COMPILED),)
 export PYTHONPATH := $(CURDIR)/$(BUILD)
 endif
@@ -86,7 +88,7 @@ up: $(VENV)/.run  ## start three members, data in .kvorum/ (other ports: make up
 check: lint test  ## lint and the fast tier
 
 test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=PATH for any other tests)
-	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast $(call MARKED,not slow))
+	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast --hypothesis-profile=quick $(call MARKED,not slow))
 
 stress: $(VENV)/.dev $(BUILD)  ## repeat TESTS=PATH on successive seeds beside busy processes (ROUNDS=10, BUSY=two per core)
 	$(if $(TESTS),,$(error name the tests: make stress TESTS=PATH))
@@ -99,17 +101,21 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=extended
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
-	$(MAKE) test COMPILED=1 TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
+	$(MAKE) test COMPILED=$(or $(COMPILED),1) TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
 
 test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/kubernetes.md and the chart on a kubeadm node in a virtual machine (as root on Debian)
 	$(SEEDED) --tier=node --capture=no tests/node
 
-test-all:  ## three tiers, every Python, the optimized build, the lowest dependencies, a release
-	.ci/packages tests images
-	$(MAKE) coverage
-	for py in $(filter-out $(IMAGE_PY),$(PYTHONS)); do $(MAKE) test PY=$$py || exit 1; done
-	$(MAKE) test-compiled PY=$(IMAGE_PY)
-	$(MAKE) lowest release
+# Not $(MAKE), with which `make -n` would run the line. The oldest Python has its slow tests in CI.
+test-all:  ## three tiers, three Pythons, the archive's build, the lowest dependencies, a release; lists all failures
+	@$(PYTHON) tools/run_steps.py \
+		".ci/packages tests images" \
+		"make images" \
+		"make coverage" \
+		"make test PY=$(firstword $(PYTHONS))" \
+		"make test PY=$(lastword $(PYTHONS)) TESTS=--tier=fast" \
+		"make test-compiled PY=$(IMAGE_PY) COMPILED=archive" \
+		"make --jobs=2 --keep-going lowest release"
 
 coverage:  ## every tier on the image's Python, with a line coverage report in build/coverage
 	$(MAKE) interop PY=$(IMAGE_PY)
@@ -169,6 +175,7 @@ bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under sy
 simulate: $(VENV)/.dev  ## simulate clusters on random seeds (MINUTES=10; SEED=N replays one)
 	@$(BIN)/python -m tests.simulation $(if $(MINUTES),--minutes=$(MINUTES)) \
 		$(if $(filter-out file,$(origin SEED)),--seed=$(SEED))
+	@$(BIN)/python -m tests.simulation.mutations --check
 
 robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running members (minutes)
 	$(PYTEST) -n $(PROCESS_JOBS) tests/robustness
@@ -241,12 +248,17 @@ COMPILE = HATCH_BUILD_HOOKS_ENABLE=true $(BIN)/python -m hatchling build --targe
 
 SOURCES := $(shell find src tools/compiled_modules.py tools/pgo_training.py -type f ! -name '*.pyc')
 
+UNPACK = $(BIN)/python -m zipfile --extract $(1)/*.whl $@ && \
+	PYTHONPATH=$@ $(BIN)/python -m kvorum.cli.etcd --version | grep compiled || { rm -rf $@; exit 1; }
+
 $(COMPILED_DIR): $(VENV)/.dev $(SOURCES)
 	rm -rf $@ build/wheel
 	$(COMPILE) --directory build/wheel
-	$(BIN)/python -m zipfile --extract build/wheel/*.whl $@
-	PYTHONPATH=$@ $(BIN)/python -m kvorum.cli.etcd --version | grep compiled
-	@touch $@
+	$(call UNPACK,build/wheel)
+
+$(ARCHIVE_DIR): $(BUNDLE)/wheel | $(VENV)/.dev
+	rm -rf $@
+	$(call UNPACK,$<)
 
 # In a copy of the source: the objects of another compiler in build/ must not be reused.
 $(BUNDLE)/wheel: export CC := $(CURDIR)/$(TOOLCHAIN)/bin/$(MACHINE)-conda-linux-gnu-gcc

@@ -1,6 +1,6 @@
 """Line coverage of `src/` over all processes: `python tools/line_coverage.py DIRECTORY COMMAND...`
 
-Runs the shell commands in turn, prints the coverage so far after each, and writes an HTML report.
+Runs all shell commands in turn, prints the coverage so far after each, and writes an HTML report.
 Needs Python 3.13 or newer, and measures the processes of its own environment.
 
 coverage.py writes the report, but does not measure: it saves its data at exit, and the tests end
@@ -12,6 +12,7 @@ from __future__ import annotations
 import mmap
 import os
 import sys
+import time
 
 LINES_MAX = 4096
 
@@ -78,20 +79,21 @@ def main(directory: str, *commands: str) -> None:
     Path(directory, "hits").write_bytes(bytes(len(files) * LINES_MAX))
     module = Path(sysconfig.get_path("purelib"), "line_coverage.py")
     hook = module.with_suffix(".pth")
-    summary = []
+    summary, has_failed = [], False
     try:
         module.write_text(Path(__file__).read_text())
         hook.write_text(f"import line_coverage; line_coverage.record({directory!r})\n")
         for command in commands:
-            status = subprocess.call(command, shell=True)
-            is_last = command == commands[-1]
-            summary.append(f"line coverage after `{command}`: {report(directory, html=is_last)}")
+            start_s = time.monotonic()
+            has_failed |= subprocess.call(command, shell=True) != 0
+            minutes = (time.monotonic() - start_s) / 60
+            covered = report(directory, html=command == commands[-1])
+            summary.append(f"line coverage after `{command}` ({minutes:.1f} min): {covered}")
             print(*summary, sep="\n", flush=True)
-            if status:
-                sys.exit(status)
     finally:
         hook.unlink(missing_ok=True)
         module.unlink(missing_ok=True)
+    sys.exit(has_failed)
 
 
 if __name__ == "__main__":
