@@ -239,8 +239,6 @@ async def test_proposal_that_nobody_awaits_does_not_leave_the_queue(
 ) -> None:
     async with memory_cluster(tmp_path) as (cluster, (leader, follower, _)):
         hold_proposals(leader)
-        if ending == "forwarded":
-            leader.node._request_timeout_s = 0.0
         proposer = leader if ending in {"cancelled", "timed out"} else follower
         proposal = put_nowait(proposer, b"k", b"stale")
         await async_wait_until(lambda: leader.node._queue.batch)
@@ -248,6 +246,9 @@ async def test_proposal_that_nobody_awaits_does_not_leave_the_queue(
             proposal.cancel()
         elif ending == "timed out":
             leader.proposals.pending.expire(proposal.deadline_s)
+        elif ending == "forwarded":
+            deadlines = leader.node._queue._forwarded
+            deadlines.update({data: (term, 0.0) for data, (term, _) in deadlines.items()})
         elif ending == "deposed":
             await cluster.elect(follower)
             await async_wait_until(lambda: proposal.error)
