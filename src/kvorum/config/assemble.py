@@ -93,7 +93,7 @@ def _check_one_bootstrap(given: Mapping[str, Given]) -> None:
 def _fields(given: Mapping[str, Given]) -> dict[str, Any]:
     fields = {flag.field: one.value for flag in SUPPORTED if (one := _value(flag, given))}
     fields.pop(GATES_FLAG.field, None)
-    renamed_member = fields.get("name", Config.name) != Config.name
+    renamed_member = fields.get("name", Config.name) not in {Config.name, ""}
     if renamed_member and fields["initial_cluster"] == FLAGS[_INITIAL_CLUSTER].default:
         fields["initial_cluster"] = ""  # follows the name and the advertised URLs
     elif not fields["initial_cluster"]:

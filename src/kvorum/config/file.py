@@ -5,7 +5,8 @@ list is one string, a quoted number is an error, keys are case-insensitive, and 
 ignored.
 
 People and templates also write `"100"` and `5s`. A value that can mean only one thing is rewritten
-to stock's form before it is decoded, and the rewrite is kept for a migration to stock etcd.
+to stock's form before it is decoded, and the rewrite is kept for a migration to stock etcd. One
+with two readings is refused, unless stock reads it.
 
 Source: docs/facts/flags.md, "Variables and the file"; texts checked against 3.5.1.
 """
@@ -25,7 +26,12 @@ from kvorum.config.flag import Flag, Given
 from kvorum.config.flags import FLAGS
 from kvorum.config.go_yaml import load_yaml
 from kvorum.config.retired import flags_of
-from kvorum.config.values import NS_PER_S, parse_bool, parse_duration_ns
+from kvorum.config.values import (
+    NS_PER_S,
+    check_no_space_beside_comma,
+    parse_bool,
+    parse_duration_ns,
+)
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
 from kvorum.option import Kind, Section, listed
@@ -138,6 +144,8 @@ _UNITS_NS = {"heartbeat-interval": 10**6, "election-timeout": 10**6, "auth-token
 """The times that are plain numbers in etcd, with their units."""
 _JOINED = frozenset({Kind.URLS, Kind.OPTIONAL_URLS, Kind.ORIGINS, Kind.HOSTS})
 """Lists that are one comma-separated string in the file."""
+_NO_EMPTY_ITEMS = frozenset({"cipher-suites", "audit-log-prefixes"})
+"""Lists that would silently lose an empty item: the default ciphers, or a prefix not audited."""
 
 
 class UrlsError(ConfigError):
@@ -175,7 +183,10 @@ class FileSettings(NamedTuple):
         """Set a flag to the value of `key`, a path in the file. A null leaves it unset."""
         if value is None:
             return
-        wanted = _in_stock_form(flag, value)
+        try:
+            wanted = _in_stock_form(flag, value)
+        except ConfigError as error:
+            raise ConfigError(f"{key} in the configuration file: {error}") from None
         if wanted is not value:
             self.rewrites.append(Rewrite(flag, key, value, wanted))
         name = flag.name if struct == _STRUCT else key.lower()
@@ -256,27 +267,43 @@ def _as_wanted(name: str, value: Any, version: Version) -> Any:
 
 
 def _in_stock_form(flag: Flag, value: Any) -> Any:
-    """Return what stock needs in place of `value`, or `value` itself, to be decoded or rejected."""
+    """Return what stock needs in place of `value`, or `value` itself, to be decoded or rejected.
+
+    Raises:
+        ConfigError: `value` has more than one reading.
+    """
     if flag.name == "auto-compaction-retention" and type(value) is int:
         return str(value)
     if flag.kind in _JOINED and type(value) is list and all(type(one) is str for one in value):
-        return ",".join(value)
+        if not value:  # joined, it would mean the default, such as every origin
+            raise ConfigError("an empty list is ambiguous; list the items, or omit the key")
+        return ",".join(_split(",".join(value)))
     if not isinstance(value, str) or not value:  # an empty one is a template's missing variable
         return value
     if flag.kind in {Kind.STRINGS, Kind.ENDPOINTS}:
-        return value.split(",")
+        return _split(value)
     if flag.kind is Kind.BOOL:
         with suppress(ConfigError):
             return parse_bool(value)
     if flag.kind in _BOUNDS:
         # In quotes, a leading zero may or may not mean octal.
         if re.fullmatch(r"0|-?[1-9][0-9]{0,19}", value):
+            if flag.kind is Kind.FLAG_DURATION and value != "0":
+                raise ConfigError(f'missing unit in duration "{value}"; write it as in 5s')
             return int(value)
         unit_ns = 1 if flag.kind is Kind.FLAG_DURATION else _UNITS_NS.get(flag.name)
         with suppress(ConfigError):
             if unit_ns and (duration_ns := parse_duration_ns(value)) % unit_ns == 0:
                 return duration_ns // unit_ns
     return value
+
+
+def _split(text: str) -> list[str]:
+    check_no_space_beside_comma(text)
+    items = text.split(",")
+    if not all(item.strip() for item in items):
+        raise ConfigError("an item is empty")
+    return items
 
 
 def _section(value: Any, key: str, go_type: str) -> list[tuple[str, Any]]:
@@ -356,6 +383,8 @@ def _decode_strings(flag: Flag, value: Any, field: str) -> tuple[str, ...]:
         if not isinstance(item, str):
             raise _decode_error(item, field.replace("[]string", "string"))
         _check_text(flag, item)
+    if "" in value and flag.name in _NO_EMPTY_ITEMS:
+        raise ConfigError(f"{flag.name} in the configuration file: an item is empty")
     return tuple(value) or listed(flag.default)
 
 

@@ -16,6 +16,7 @@ from kvorum.config.values import (
     NS_PER_S,
     PARSE_ERROR,
     RANGE_ERROR,
+    check_no_space_beside_comma,
     parse_bool,
     parse_duration_ns,
     parse_int,
@@ -97,6 +98,8 @@ class Flag(Option):
                 ours = self.section is Section.KVORUM  # etcd's own texts must not change
                 raise ConfigError(f"invalid value {quote(text)}{known if ours else ''}")
             return text
+        if self.kind is Kind.STRINGS and self.section is Section.KVORUM:
+            check_no_space_beside_comma(text)
         return _PARSERS[self.kind](text)
 
 

@@ -5,6 +5,8 @@ Source: Go's package flag, which reduces strconv's errors to two texts; checked 
 
 from __future__ import annotations
 
+import re
+
 from kvorum.errors import ConfigError
 from kvorum.golang import values
 from kvorum.golang.values import GoParseError, GoRangeError
@@ -61,6 +63,12 @@ def parse_duration_ns(text: str) -> int:
         return values.parse_duration_ns(text)
     except GoParseError as error:
         raise ConfigError(str(error)) from None
+
+
+def check_no_space_beside_comma(text: str) -> None:
+    """Raise ConfigError for a list such as `a, b`, whose space may or may not belong to `b`."""
+    if re.search(r"\s,|,\s", text):
+        raise ConfigError("a space beside a comma is ambiguous; remove it")
 
 
 def _short(error: GoParseError) -> ConfigError:

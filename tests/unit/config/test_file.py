@@ -63,7 +63,7 @@ def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
     [
         ('snapshot-count: "5000"', "5000"),
         ("grpc-keepalive-interval: 1m30s", "90000000000"),
-        ('grpc-keepalive-interval: "7000000000"', "7000000000"),
+        ('grpc-keepalive-interval: "0"', "0"),
         ("election-timeout: 2.5s", "2500"),
         ("auth-token-ttl: 10m", "600"),
         ('pre-vote: "False"', "false"),
@@ -82,6 +82,31 @@ def test_value_as_people_write_it_is_read_and_named(
     (named,) = read_config_file(str(tmp_path / "etcd.yml")).rejected_by_stock(config.version)
     assert named.startswith(f"{key}: ")
     assert named.endswith(f" (write {wanted})")
+
+
+@pytest.mark.parametrize(
+    ("written", "reason"),
+    [
+        ("cors: []", "an empty list"),
+        ("listen-client-urls: ['']", "an item is empty"),
+        ("cipher-suites: [~]", "an item is empty"),
+        ("audit-log-prefixes: /a/, /b/", "a space beside a comma"),
+        ('corrupt-check-time: "300"', "missing unit"),
+    ],
+)
+def test_value_with_two_readings_is_refused_with_its_key(written, reason, tmp_path):
+    with pytest.raises(ConfigError, match=f"^{written.partition(':')[0]} in .*: {reason}"):
+        load(tmp_path, written)
+
+
+def test_space_beside_a_comma_is_refused_only_in_kvorums_own_flags():
+    assert FLAGS["peer-cert-allowed-cn"].parse("a, b") == (" b", "a")
+    with pytest.raises(ConfigError, match="a space beside a comma"):
+        FLAGS["audit-log-prefixes"].parse("/a/, /b/")
+
+
+def test_empty_name_is_not_in_the_default_initial_cluster(tmp_path):
+    assert load(tmp_path, "name: ''").initial_cluster.startswith("default=")
 
 
 def test_empty_file_gives_defaults(tmp_path: Path) -> None:
