@@ -150,6 +150,8 @@ def test_emulated_version_flag_overrides_the_images_variable() -> None:
         ("kvorum-backup.service --endpoints=http://a:1 -- --user root:sesame", True),
         ("kvorum-backup.yaml --store=sftp://me:sesame@host/dir", True),
         ("kvorum-defrag.yaml -- --user=root --password=sesame", True),
+        ("kvorum-defrag.yaml -- --user=root --password -sesame", True),
+        ("kvorum-backup.yaml --store=ftp://me:open/sesame@host/dir", True),
         ("etcd.service m1=10.0.0.1 -- --discovery-password=sesame", True),
         ("kvorum-defrag.yaml --endpoints=http://a:1,http://b:2 -- --user=root", False),
     ],

@@ -64,7 +64,7 @@ async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]
         await anext(parts)  # fails if the user is not permitted to take a snapshot
     if not await current_members(job.client, view, choose_members(view)):
         job.report_progress("warning: there is no quorum, so a backup may lack acknowledged writes")
-    expired = {}
+    expired: dict[str, list[str]] = {}
     for store in job.stores:
         expired[store.url] = await to_daemon_thread(_would_remove, store, view, job.retention)
         job.report_progress(f"not checked: locking, writing, reading and deleting in {store.url}")

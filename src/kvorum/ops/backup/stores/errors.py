@@ -8,6 +8,7 @@ from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 from kvorum.errors import KvorumError
+from kvorum.ops.backup.stores.url import StoreUrl
 
 PART: Final = ".part"
 """The suffix of a file that is still being written."""
@@ -32,7 +33,7 @@ class StoreError(KvorumError):
 
 
 @contextmanager
-def translate_store_errors(url: str, request: str) -> Iterator[None]:
+def translate_store_errors(url: StoreUrl, request: str) -> Iterator[None]:
     """Translate the errors of a store's library into StoreError. `request` is like `read NAME`."""
     try:
         yield
@@ -40,7 +41,7 @@ def translate_store_errors(url: str, request: str) -> Iterator[None]:
         raise  # the last three are bugs, which retrying would hide forever
     except Exception as error:  # each library has errors of its own
         reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-        reason = reason or type(error).__name__
+        reason = url.mask(reason) or type(error).__name__
         raise StoreError(f"the store {url}: cannot {request}: {reason}") from error
 
 

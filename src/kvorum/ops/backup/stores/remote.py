@@ -19,6 +19,7 @@ from kvorum.ops.backup.stores.errors import (
     temp_name,
     translate_store_errors,
 )
+from kvorum.ops.backup.stores.url import StoreUrl
 
 S3: Final = ("s3", "s3a")
 GCS: Final = ("gs", "gcs")
@@ -101,7 +102,7 @@ class RemoteStore:
     """
 
     def __init__(self, url: str, *, may_be_down: bool = False) -> None:
-        self.url = url
+        self.url = url = StoreUrl(url)
         self._protocol = url.partition("://")[0]
         try:
             import fsspec  # noqa: PLC0415 - an extra
@@ -122,7 +123,7 @@ class RemoteStore:
                 try:
                     self._client = self._connect()
                 except ValueError as error:
-                    raise ConfigError(f"{url}: {error}") from None
+                    raise ConfigError(f"{url}: {url.mask(str(error))}") from None
 
     def names(self, directory: str = "") -> list[str]:
         with self._session(f"list {directory}/") as (files, root):
@@ -213,7 +214,8 @@ class RemoteStore:
             raise
 
     def _connect(self) -> tuple[Any, str]:
-        files, root = self._library.core.url_to_fs(self.url, **library_options(self.url))
+        url = self.url.unmasked
+        files, root = self._library.core.url_to_fs(url, **library_options(url))
         if self._protocol in S3:
             files.retries = S3FS_ATTEMPTS
         return files, str(root).rstrip("/")

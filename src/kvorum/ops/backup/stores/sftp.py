@@ -24,6 +24,7 @@ from kvorum.ops.backup.stores.errors import (
     translate_store_errors,
 )
 from kvorum.ops.backup.stores.ssh import SshChannel, ssh_command
+from kvorum.ops.backup.stores.url import StoreUrl
 
 REQUEST_BYTES: Final = 32 * 1024
 """The request size that every server supports."""
@@ -41,12 +42,12 @@ class SftpStore:
     """
 
     def __init__(self, url: str) -> None:
+        self.url = url = StoreUrl(url)
         try:
-            parts = urlsplit(url)
+            parts = urlsplit(url.unmasked)
             if parts.password is not None:
                 raise ConfigError(
-                    f"sftp://{parts.hostname}: a password in a URL is visible to other users; use "
-                    "a key"
+                    f"{url}: a password in a URL is visible to other users; use a key"
                 )
             if not parts.hostname or not parts.path.strip("/"):
                 raise ValueError(url)
@@ -59,7 +60,6 @@ class SftpStore:
             raise ConfigError(f"{url}: {install_hint('backup-sftp')}") from None
         if not shutil.which("ssh"):
             raise ConfigError(f"{url}: ssh not found; install the OpenSSH client")
-        self.url = url
         self._library: Any = paramiko
         self._root, self._server = unquote(parts.path).rstrip("/"), parts
         self._idle: deque[Any] = deque()

@@ -29,6 +29,7 @@ from kvorum.ops.backup.stores.errors import (
 )
 from kvorum.ops.backup.stores.remote import RemoteStore
 from kvorum.ops.backup.stores.sftp import SftpStore
+from kvorum.ops.backup.stores.url import StoreUrl
 
 READ_BYTES: Final = 1 << 20
 
@@ -36,7 +37,7 @@ READ_BYTES: Final = 1 << 20
 class Store(Protocol):
     """A file store; names may contain directories. Every method may raise StoreError."""
 
-    url: str
+    url: StoreUrl
 
     def names(self, directory: str = "") -> list[str]:
         """Return the names of all complete files, or of those in one directory.
@@ -88,7 +89,7 @@ def place_of(store: Store) -> bytes:
     """Return what identifies a store, however its URL or path is spelled."""
     if isinstance(store, DirectoryStore):
         return os.fsencode(f"{socket.gethostname()}:{store.directory.resolve()}")
-    return os.fsencode(store.url.rstrip("/"))
+    return os.fsencode(store.url.unmasked.rstrip("/"))
 
 
 def digest_of(store: Store, name: str, target: BinaryIO | None = None) -> str:
@@ -146,7 +147,7 @@ class DirectoryStore:
     """A local directory. It is never created: a missing one may be an unmounted disk."""
 
     def __init__(self, directory: Path) -> None:
-        self.url = str(directory)
+        self.url = StoreUrl(str(directory))
         self.directory = directory
 
     def check_present(self) -> None:

@@ -8,7 +8,8 @@ import pytest
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.stores.remote import library_options
-from kvorum.ops.backup.stores.store import open_store
+from kvorum.ops.backup.stores.store import open_store, place_of
+from tests.servers import free_port
 
 
 def test_azure_cli_variables_count_unless_adlfs_has_an_account(
@@ -58,3 +59,21 @@ def test_rejected_settings_are_usage_error_unless_store_may_be_down(
 def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
     with pytest.raises(AttributeError), translate_store_errors("store", "list"):
         raise AttributeError
+
+
+@pytest.mark.parametrize("scheme", ["ftp", "sftp", "simplecache::ftp", "unknown"])
+@pytest.mark.parametrize("password", ["sesame", "sesame/x", "x@sesame", "sesame%2Fx", "sesame#:"])
+def test_password_in_a_url_is_in_no_error(scheme, password):
+    url = f"{scheme}://127.0.0.1:{password}@127.0.0.1:{free_port()}/dir"
+    with pytest.raises((ConfigError, StoreError)) as caught:
+        open_store(url).names()
+    assert "sesame" not in str(caught.value)
+
+
+def test_store_with_a_password_is_shown_masked_and_opened_unmasked(tmp_path):
+    url = f"memory://me:sesame@host{tmp_path}"
+    fsspec.filesystem("memory").pipe(f"{url}/file", b"")
+    store = open_store(url)
+    assert store.url == url.replace("sesame", "***")
+    assert (store.names(), place_of(store)) == (["file"], url.encode())
+    assert open_store("memory://me@host:21/a@b").url == "memory://me@host:21/a@b"

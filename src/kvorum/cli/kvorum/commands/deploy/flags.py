@@ -6,6 +6,7 @@ import re
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from functools import reduce
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
@@ -17,15 +18,15 @@ from kvorum.cli.shared.pflag import BOOL, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
-from kvorum.ops.command_line import flags_of
+from kvorum.ops.backup.stores.url import StoreUrl
 from kvorum.ops.deploy.containerfile import image_name
 from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
 IMAGE = image_name(DEFAULT_SERVER_VERSION)
-_PASSWORD = re.compile(r"^[\w-]*(password=.|user=[^:]*:.)|://[^/]*:[^/]*@", re.DOTALL)
-"""Matches `NAME=VALUE` of a password flag, of `--user=NAME:PASSWORD`, and of a URL with one."""
+_PASSWORD = re.compile(r"^[\w-]*(password=.|user=[^:]*:.)", re.DOTALL)
+"""Matches `NAME=VALUE` of a password flag, and of `--user=NAME:PASSWORD`."""
 _PASSWORD_WARNING = """\
 Warning: this file contains a password (--{}), and every user of the machine can see it in the
 process list. Pass it in a variable instead: see "Passwords" in docs/deploying.md.
@@ -67,6 +68,18 @@ def check_absolute_paths(words: Sequence[str]) -> None:
             raise CommandError(Outcome.WRONG_USE, text)
 
 
+def _flags_with_password(call: Context) -> list[str]:
+    given = [f"{name}={value}" for name, value in call.flag_set.values.items()]
+    for word, following in pairwise([*call.passthrough_args, ""]):
+        if word.startswith("-"):  # its value may start with a hyphen too
+            given.append((word if "=" in word else f"{word}={following}").lstrip("-"))
+    return [
+        flag.partition("=")[0]
+        for flag in given
+        if _PASSWORD.search(flag) or StoreUrl(flag).password
+    ]
+
+
 def emit_file(call: Context, name: str, text: str, *, following: str, example_of: str = "") -> None:
     """Print a generated file, or write it to --file.
 
@@ -82,8 +95,7 @@ def emit_file(call: Context, name: str, text: str, *, following: str, example_of
     """
     if call.get_str("output") not in FORMS:
         raise CommandError(Outcome.WRONG_USE, f"--output must be one of {', '.join(FORMS)}")
-    given = [*call.flag_set.values.items(), *flags_of(call.passthrough_args).items()]
-    if secrets := [name for name, value in given if _PASSWORD.search(f"{name}={value}")]:
+    if secrets := _flags_with_password(call):
         write_error(_PASSWORD_WARNING.format(", --".join(secrets)))
     if not call.get_str("file"):
         show_result(call, {"name": name, "text": text}, text)
