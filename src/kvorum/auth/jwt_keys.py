@@ -12,7 +12,7 @@ from typing import Any, Final, final
 
 from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives import hashes
-from cryptography.hazmat.primitives.asymmetric import ec, padding
+from cryptography.hazmat.primitives.asymmetric import ec, padding, rsa
 from cryptography.hazmat.primitives.asymmetric.utils import (
     decode_dss_signature,
     encode_dss_signature,
@@ -22,6 +22,7 @@ from kvorum.auth.options import METHODS, SECRET, JwtOptions
 from kvorum.errors import ConfigError
 from kvorum.tls.blocks import read_file
 from kvorum.tls.pem import read_key, read_public_key
+from kvorum.tls.signatures import RSA_BITS_MIN, RSA_EXPONENT_BITS_MAX
 
 _HASHES: Final = {"256": hashes.SHA256(), "384": hashes.SHA384(), "512": hashes.SHA512()}
 
@@ -55,6 +56,8 @@ class KeyPair:
         self._verifying = _parameters(method, padding.PSS.AUTO)  # issuers differ in their salts
         # A JWT's ECDSA signature is two numbers of this size, where OpenSSL's is DER.
         self._number_bytes = (public.key_size + 7) // 8 if method.startswith("ES") else 0
+        # OpenSSL pads a short PSS signature with zeros, which RFC 8017, 8.1.2 forbids.
+        self._rsa_bytes = (public.key_size + 7) // 8 if isinstance(public, rsa.RSAPublicKey) else 0
 
     def sign(self, message: bytes) -> bytes:
         """Raise ValueError if the key is too short for the hash."""
@@ -64,6 +67,8 @@ class KeyPair:
         return signature
 
     def is_signed(self, message: bytes, signature: bytes) -> bool:
+        if self._rsa_bytes and len(signature) != self._rsa_bytes:
+            return False
         if size := self._number_bytes:
             if len(signature) != 2 * size:
                 return False
@@ -110,7 +115,26 @@ def load_keys(options: JwtOptions) -> Secret | KeyPair:
         raise ConfigError(f"{method} requires a pub-key, a priv-key or both")
     if private is not None and private.public_key() != public:
         raise ConfigError(f"{options.pub_key} is not the public key of {options.priv_key}")
+    if isinstance(public, rsa.RSAPublicKey):
+        _check_rsa(public, options.pub_key if has_public else options.priv_key)
     return KeyPair(method, private, public)
+
+
+def _check_rsa(key: rsa.RSAPublicKey, path: str) -> None:
+    """Reject a key under which Go verifies no signature. Source: Go's crypto/rsa."""
+    numbers = key.public_numbers()
+    if key.key_size < RSA_BITS_MIN:
+        raise ConfigError(
+            f"{path} is a {key.key_size}-bit RSA key, which is insecure: the minimum is"
+            f" {RSA_BITS_MIN}"
+        )
+    if numbers.n % 2 == 0:
+        raise ConfigError(f"{path} is not a valid RSA key: its modulus is even")
+    if numbers.e % 2 == 0 or not 1 < numbers.e < 2**RSA_EXPONENT_BITS_MAX:
+        raise ConfigError(
+            f"{path} is not a valid RSA key: its exponent must be odd, above 1 and below"
+            f" 2^{RSA_EXPONENT_BITS_MAX}"
+        )
 
 
 def _read_private_key(path: Path) -> Any:

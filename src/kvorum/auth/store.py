@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar, final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
+from kvorum.auth.logouts import Logouts
 from kvorum.auth.passwords import COST, hash_password
 from kvorum.auth.permissions import UserPermissions
 from kvorum.errors import (
@@ -114,12 +115,12 @@ class AuthStore:
         self._bcrypt_cost = bcrypt_cost
         self._logged_out = logged_out
         self._rights: dict[bytes, UserPermissions | None] = {}
-        self._good_since: dict[bytes, int] = {}
-        """The oldest valid token revision, by user. `_all_good_since` covers the others."""
+        self._logouts = Logouts()
+        self._complete_since = 0
+        """The revision since which this process has seen every change."""
         self.revision = 0
         """The auth revision: 1 for a new store, incremented by each change."""
         self.reload(backend)
-        self._all_good_since = self.revision
 
     def reload(self, backend: Backend) -> None:
         """Reload from `backend`, after a leader's snapshot."""
@@ -131,8 +132,11 @@ class AuthStore:
         self.revision = 0 if stored is None else decode_u64(stored)
         if stored is None:
             self._changed()
-        if known and self.revision != known:
-            self._log_out(None)  # any password may have changed
+        self._logouts.merge(backend)
+        if self.revision != known:  # any password may have changed
+            self._complete_since = self.revision
+            if known:
+                self._logged_out(None)
 
     # Reads.
 
@@ -172,8 +176,18 @@ class AuthStore:
         return self._rights[user_name]
 
     def is_logged_out(self, user_name: bytes, revision: int) -> bool:
-        """Return whether a password change or deletion has invalidated tokens of `revision`."""
-        return revision < self._good_since.get(user_name, self._all_good_since)
+        """Return whether a password change or deletion has invalidated JWTs of `revision`.
+
+        If that is unknown, a user with a password logs in again. One without cannot: its tokens
+        come from another issuer, which needs a stale one to read the current revision.
+        """
+        if revision >= self.revision:
+            return False
+        if revision < self._complete_since:
+            row = self._backend.get(AUTH_USERS, user_name) if user_name else None
+            if row is None or not _parsed(User, row).options.no_password:
+                return True
+        return self._logouts.covers(user_name, revision)
 
     def has_role(self, user_name: bytes, role_name: bytes) -> bool:
         row = self._backend.get(AUTH_USERS, user_name) if user_name else None
@@ -320,11 +334,8 @@ class AuthStore:
 
     def _log_out(self, user_name: bytes | None) -> None:
         """Invalidate a user's tokens, or with None everyone's."""
-        if user_name is None or len(self._good_since) >= RIGHTS_MAX:
-            self._good_since.clear()
-            self._all_good_since = self.revision
-        else:
-            self._good_since[user_name] = self.revision
+        is_full = len(self._logouts) >= RIGHTS_MAX
+        self._logouts.add(self._backend, None if is_full else user_name, self.revision)
         self._logged_out(user_name)
 
     # Rows.

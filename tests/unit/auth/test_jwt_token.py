@@ -17,6 +17,7 @@ from cryptography.hazmat.primitives.serialization import (
 )
 
 from kvorum.auth import AuthInfo
+from kvorum.auth.jwt_keys import KeyPair
 from kvorum.auth.jwt_token import JwtTokens, load_jwt_tokens
 from kvorum.auth.options import METHODS, parse_auth_token
 from kvorum.errors import ConfigError, StatusError
@@ -147,3 +148,24 @@ def test_jwt_invalid_keys_and_options_are_reported(reason: str, directory: Path)
     with pytest.raises(ConfigError, match=reason) as reported:
         load(REFUSED[reason](directory), Clock())
     assert str(reported.value).startswith("--auth-token: ")
+
+
+@pytest.mark.parametrize(
+    ("e", "n", "reason"),
+    [(3, 2**1022 + 1, "1023-bit"), (3, 2**1023, "modulus"), (2**31 + 1, 2**1023 + 1, "exponent")],
+    ids=["short", "even", "large exponent"],
+)
+def test_rsa_key_that_go_rejects_stops_the_start(e, n, reason, tmp_path):
+    key = rsa.RSAPublicNumbers(e, n).public_key()
+    (tmp_path / "pub").write_bytes(key.public_bytes(Encoding.PEM, PublicFormat.PKCS1))
+    with pytest.raises(ConfigError, match=f"RSA key.*{reason}|{reason} RSA key"):
+        load(f"sign-method=RS256,pub-key={tmp_path}/pub", Clock())
+
+
+def test_pss_signature_without_its_leading_zero_is_rejected():
+    key = rsa.generate_private_key(65537, 1024)
+    keys = KeyPair("PS256", key, key.public_key())
+    while (signature := keys.sign(b"message"))[0]:
+        pass
+    assert keys.is_signed(b"message", signature)
+    assert not keys.is_signed(b"message", signature[1:])

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from random import Random
 from typing import Any
 
 import bcrypt
@@ -30,7 +31,8 @@ from kvorum.errors import (
 from kvorum.proto import raft_auth_pb2 as requests
 from kvorum.proto.auth_pb2 import Permission, User
 from kvorum.storage import Backend
-from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, encode_u64
+from kvorum.storage.buckets import AUTH, AUTH_REVISION, AUTH_ROLES, AUTH_USERS, MARKS, encode_u64
+from tests.seeds import seeds
 
 UMLAUT = b"b\xfcrger"
 """As a terminal writes it that is not set to UTF-8. Stock members take such names."""
@@ -217,6 +219,34 @@ def test_snapshot_restore_invalidates_all_tokens(backend: Backend, tmp_path: Pat
         assert store.is_logged_out(b"ann", before)
         store.reload(newer)  # nothing has changed
         assert logged_out == [None]
+
+
+def test_restart_or_snapshot_neither_revives_a_jwt_nor_ends_one_without_password(backend):
+    store, ended, no_password = AuthStore(backend, has_newer_rules=True), {}, {}
+    for seed in seeds(100):
+        random = Random(seed)
+        name, step = random.choice((b"ann", b"b" * 600)), random.randrange(4)
+        if name not in no_password:
+            no_password[name] = random.random() < 0.7
+            options = {"no_password": no_password[name]}
+            store.user_add(requests.AuthUserAddRequest(name=name, options=options))
+        elif step == 0:
+            store.user_change_password(requests.AuthUserChangePasswordRequest(name=name))
+            ended[name] = store.revision
+        elif step == 1:
+            store.user_delete(requests.AuthUserDeleteRequest(name=name))
+            ended[name] = store.revision
+            del no_password[name]
+        elif step == 2:
+            store = AuthStore(backend, has_newer_rules=True)
+        else:  # as a later snapshot from stock
+            for key, _ in backend.range(MARKS, b"", None):
+                backend.delete(MARKS, key)
+            backend.put(AUTH, AUTH_REVISION, encode_u64(store.revision + 1))
+            store.reload(backend)
+        assert all(store.is_logged_out(one, revision - 1) for one, revision in ended.items())
+        for one in filter(no_password.get, no_password):
+            assert not store.is_logged_out(one, ended.get(one, 1))
 
 
 def enable(store: AuthStore) -> None:

@@ -32,7 +32,7 @@ from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.storage import CommitFailedError
-from kvorum.storage.buckets import KEY, MARKS
+from kvorum.storage.buckets import KEY, LOGOUT_PREFIX, MARKS
 
 ROWS_MIN: Final = 20_000
 """Smaller databases are not worth saving: this many revisions load in about 50 ms."""
@@ -168,7 +168,7 @@ class IndexSaver:
         store.saved_revision = saving.revision
         self._old_rows = store.backend.count(KEY)
         for other, _ in store.backend.range(MARKS, b"", None):
-            if other != mark:
+            if other != mark and not other.startswith(LOGOUT_PREFIX):
                 store.backend.delete(MARKS, other)
         self._log.info(
             "saved the key index",

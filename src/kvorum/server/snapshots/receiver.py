@@ -41,6 +41,7 @@ from kvorum.storage.buckets import (
     CONF_STATE,
     CONSISTENT_INDEX,
     KEY,
+    LOGOUT_PREFIX,
     MARKS,
     META,
     STORAGE_VERSION,
@@ -90,7 +91,8 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
     received.put(META, CONSISTENT_INDEX, encode_u64(metadata.index))
     received.put(META, TERM, encode_u64(metadata.term))
     for mark, _ in received.range(MARKS, b"", None):  # they vouch for the sender's saved index
-        received.delete(MARKS, mark)
+        if not mark.startswith(LOGOUT_PREFIX):
+            received.delete(MARKS, mark)
     if received.get(META, STORAGE_VERSION) is None and snapshot.data is not None:
         Cluster(0, MembershipStore(received)).replace_with(v2store.decode(snapshot.data))
 
