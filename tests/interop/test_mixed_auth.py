@@ -170,10 +170,8 @@ def _use(targets: list[Target], number: int, *, stock: str) -> None:
         if stock == "stock3.6":
             assert here.answer(PROMOTE, root) == "NOT_FOUND: etcdserver: member not found"
             assert here.answer(PROMOTE, both) == DENIED
-        # 3.4 lets this one through where it is asked at a member of its own: on all alike.
-        # For 3.5 since 3.5.28, see "Mixed clusters" in docs/differences.md.
-        if stock != "stock3.5" or here is not targets[1]:
-            here.answer(nested(b"b-nested" + key), nobody)
+        if stock != "stock3.4" or here is not targets[1]:  # that binary is unpatched
+            assert here.answer(nested(b"b-nested" + key), nobody) == DENIED
     # To let a lease end is to delete its keys, which the leader does for nobody in particular.
     here, key = targets[0], b"a-lease-%d" % number
     root = here.token("root")

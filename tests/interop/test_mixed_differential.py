@@ -1,4 +1,4 @@
-"""Random users send random requests to the Kvorum members of a mixed cluster: no member diverges.
+"""Random users send random requests to a mixed cluster: no member diverges.
 
 Meanwhile roles change, tokens go stale, leases expire, history is compacted and NOSPACE comes and
 goes. The seed fixes the requests of each client, but not how they interleave.
@@ -11,6 +11,9 @@ from random import Random
 
 import pytest
 
+from kvorum.errors import KeyNotFoundError
+from kvorum.mvcc.txn_envelope import check_no_reuse_after_delete
+from kvorum.proto.rpc_pb2 import TxnRequest
 from tests.cluster import is_kvorum, start_cluster
 from tests.interop.params import extended
 from tests.random_requests import LEASES, Connection, Refused, Requests, jwt_flag
@@ -24,16 +27,18 @@ GRANTS = {
 }
 OLD_STOCK = "stock3.5.1"
 """Beside it, the cases that docs/differences.md lists under "Mixed clusters" are left out."""
+DENIAL = "denied a transaction that unpatched members apply"
 
 
 class Client:
-    """Calls random Kvorum members, and keeps a token until it is denied as stale."""
+    """Calls random members, and keeps a token until it is denied as stale."""
 
-    def __init__(self, members, seed, *, beside_old_stock):
+    def __init__(self, members, seed, *, beside_old_stock=False, has_nospace=True):
         self.random = Random(seed)
         self.requests = Requests(self.random, txn_leases=not beside_old_stock)
         self.outcomes = Counter()
         self._members = members
+        self._has_nospace = has_nospace
         self._beside_old_stock = beside_old_stock
         self._tokens = {"": ""}
 
@@ -53,15 +58,19 @@ class Client:
         self.outcomes["ok"] += 1
         self.requests.revision = max(self.requests.revision, response.header.revision)
 
+    def request(self):
+        return self.requests.any()
+
     def use(self):
         for _ in range(STEPS):
-            method, fields = self.requests.any()
+            method, fields = self.request()
             self.call(self.random.choice(("", "root", "app", "app", "other")), method, **fields)
 
     def administer(self):
         random = self.random
         name, area = random.choice(list(GRANTS)), self.requests.key()[:1]
         permission = self.permission()
+        nospace = {"memberID": 1, "alarm": "NOSPACE"}
         _, method, fields = random.choices(
             requests := (
                 (8, "RoleGrantPermission", {"name": name, "perm": permission}),
@@ -71,8 +80,8 @@ class Client:
                 (6, "LeaseGrant", {"ID": random.choice(LEASES), "TTL": 1}),
                 (1, "LeaseRevoke", {"ID": random.choice(LEASES)}),
                 (2, "Compact", {"revision": self.requests.revision}),
-                (1, "Alarm", {"action": random.choice((1, 1, 7)), "memberID": 1, "alarm": 1}),
-                (6, "Alarm", {"action": "DEACTIVATE", "memberID": 1, "alarm": "NOSPACE"}),
+                (self._has_nospace, "Alarm", {"action": random.choice((1, 1, 7)), **nospace}),
+                (6, "Alarm", {"action": "DEACTIVATE", **nospace}),
             ),
             [weight for weight, _, _ in requests],
         )[0]
@@ -84,6 +93,20 @@ class Client:
         ends = (b"", key + b"0", key + b"1", key[:1] + b"0", key[:1])
         end = self.random.choice(ends[::4] if self._beside_old_stock else ends)
         return {"permType": self.random.choice((0, 1, 2, 2, 3)), "key": key, "range_end": end}
+
+
+class StockClient(Client):
+    """Writes at a stock member, which proposes before it authorizes."""
+
+    def request(self):
+        requests = self.requests
+        put = {"success": [{"request_put": requests.put()}]}
+        fields = self.random.choice((requests.txn(), put, {"success": [{"request_txn": put}]}))
+        try:
+            check_no_reuse_after_delete(TxnRequest(**fields))
+        except KeyNotFoundError:  # stock would panic
+            return "Put", requests.put()
+        return "Txn", fields
 
 
 def state_of(member):
@@ -124,12 +147,18 @@ def run(seed, kinds, folder):
         members = [stack.enter_context(Connection(member)) for member in cluster.members]
         ours = [member for member, kind in zip(members, kinds, strict=True) if is_kvorum(kind)]
         ours[0].enable_auth(GRANTS)
+        asks_stock = not is_kvorum(kinds[0])
+        # At cluster version 3.5, a nested put at stock under NOSPACE is a documented divergence.
+        has_nospace = not (asks_stock and "kvorum3.5" in kinds)
         admin, *clients = (
-            Client(ours, f"{seed}/{number}", beside_old_stock=old) for number in range(CLIENTS + 1)
+            Client(ours, f"{seed}/{number}", beside_old_stock=old, has_nospace=has_nospace)
+            for number in range(CLIENTS + 1)
         )
+        if asks_stock:
+            clients.append(StockClient(members[:1], f"{seed}/stock"))
         for _ in range(40):
             admin.call("root", "RoleGrantPermission", name="app", perm=admin.permission())
-        with ThreadPoolExecutor(CLIENTS) as pool:
+        with ThreadPoolExecutor(len(clients)) as pool:
             running = [pool.submit(client.use) for client in clients]
             while not all(one.done() for one in running):
                 admin.administer()
@@ -138,6 +167,8 @@ def run(seed, kinds, folder):
             for one in running:
                 one.result()
         state = converged_state(members)
+        if asks_stock:
+            cluster.wait_log(1, DENIAL)
     outcomes = sum((client.outcomes for client in clients), Counter())
     assert outcomes["ok"] > CLIENTS * STEPS / 20, outcomes
     assert len(state["roles"]["app"]) > (6 if old else 12)
@@ -148,10 +179,12 @@ def run(seed, kinds, folder):
     "kinds",
     [
         ("stock3.6", "kvorum", "kvorum"),
-        ("kvorum", "kvorum3.5", "kvorum"),
+        ("stock3.5", "kvorum3.5", "kvorum"),
+        ("stock3.7", "kvorum3.7", "kvorum3.7"),
+        extended(("stock3.6", "kvorum3.5", "kvorum")),
         ("kvorum3.5", OLD_STOCK, "stock3.6"),
     ],
-    ids=["stock 3.6", "mid-upgrade", "stock 3.5 and 3.6"],
+    ids=["latest 3.6", "latest 3.5", "latest 3.7", "mid-upgrade", "stock 3.5 and 3.6"],
 )
 def test_mixed_cluster_converges_after_random_requests(kinds, offset, tmp_path):
     for seed in seeds(1):

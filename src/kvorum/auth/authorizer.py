@@ -1,9 +1,9 @@
 """The auth check: RBAC decisions. While authentication is disabled, everything is permitted.
 
-The `check_*` methods serve the authorization gate, which always applies the strictest rules.
-`check_entry` repeats the check at apply, from replicated state alone, so that all members decide
-alike. Below cluster version 3.6 it follows stock 3.4.33 and 3.5.26, which check neither
-nested transactions nor what a put in a transaction reads or attaches.
+The `check_*` methods serve the authorization gate. `check_entry` repeats the check at apply, from
+replicated state alone, so that all members decide alike. That is the only check of a write that a
+stock member proposes, also of one that it denies. So it follows the latest patch releases at every
+cluster version: a difference from unpatched stock drops a forbidden write, and never applies one.
 
 Source: responses of stock 3.4.23, 3.5.36 and 3.6.16, and what they apply of each other's entries.
 """
@@ -20,6 +20,7 @@ from kvorum.errors import (
     PermissionDeniedError,
     UserEmptyError,
     UserNotFoundError,
+    WireError,
 )
 from kvorum.proto import raft_auth_pb2
 from kvorum.proto.fast_requests import FastTxn
@@ -85,8 +86,8 @@ class Authorizer:
     Args:
         store: the users and roles.
         leases: the keys of each lease.
-        is_strict: returns whether the cluster version applies entries by the rules of 3.6.
-        checks_leases: returns whether it checks the keys of a lease, which 3.2 does not.
+        checks_leases: returns whether the cluster version checks a lease's keys; 3.2 does not.
+        on_strict_denial: called for a denied entry that unpatched stock would apply.
     """
 
     def __init__(
@@ -94,12 +95,12 @@ class Authorizer:
         store: AuthStore,
         leases: LeaseKeys,
         *,
-        is_strict: Callable[[], bool],
         checks_leases: Callable[[], bool] = lambda: True,
+        on_strict_denial: Callable[[AuthInfo, WireError], None] = lambda _who, _error: None,
     ) -> None:
         self._store = store
         self._leases = leases
-        self._is_strict = is_strict
+        self._on_strict_denial = on_strict_denial
         self._checks_leases = checks_leases
         self._entry_checks: dict[type, Callable[[AuthInfo, Any], None]] = {
             PutRequest: self._check_put_entry,
@@ -124,9 +125,29 @@ class Authorizer:
         if self._checks_leases():  # a 3.2 leader revokes an expired lease anonymously
             self.check_lease_write(auth_info, request.ID)
 
-    def _check_txn_entry(self, auth_info: AuthInfo, request: TxnRequest) -> None:
-        # Patched 3.5 members propose an anonymous nested write and then deny it: fail closed.
-        self.check_txn(auth_info, request, strict=not auth_info.user or self._is_strict())
+    def _check_txn_entry(self, auth_info: AuthInfo, request: TxnRequest | FastTxn) -> None:
+        try:
+            self.check_txn(auth_info, request, with_lease=self._checks_leases())
+        except WireError as error:
+            message = request.message() if isinstance(request, FastTxn) else request
+            if self._passes_unpatched(auth_info, message):
+                self._on_strict_denial(auth_info, error)
+            raise
+
+    def _passes_unpatched(self, auth_info: AuthInfo, request: TxnRequest) -> bool:
+        """Return whether stock without the fixes of CVE-2026-33343 and CVE-2026-44283 permits it.
+
+        That overlooks nested transactions, and the lease and `prev_kv` of a put.
+        """
+        parts = [
+            (kind, PutRequest(key=part.key) if kind == "request_put" else part)
+            for kind, part in txn_parts(request, nested=False)
+        ]
+        try:
+            self.check_txn_parts(auth_info, parts)
+        except WireError:
+            return False
+        return True
 
     def identity_for_entry(self, auth_info: AuthInfo, request: Any) -> AuthInfo:
         """Return the identity to record in the header of the entry for `request`."""
@@ -153,30 +174,28 @@ class Authorizer:
             self.check_read(auth_info, request.key, request.range_end)
 
     def check_txn(
-        self, auth_info: AuthInfo, request: TxnRequest | FastTxn, *, strict: bool = True
+        self, auth_info: AuthInfo, request: TxnRequest | FastTxn, *, with_lease: bool = True
     ) -> None:
         """Check both branches: otherwise the outcome would reveal the result of the compares."""
         if isinstance(request, FastTxn):
             self.check_read(auth_info, request.key)
             self.check_write(auth_info, request.key)
-            if request.lease and strict:
+            if request.lease and with_lease:
                 self.check_lease_write(auth_info, request.lease)
             return
         if auth_info.revision < self._store.revision or not self.is_root(auth_info):
-            self.check_txn_parts(auth_info, txn_parts(request, nested=strict), strict=strict)
+            self.check_txn_parts(auth_info, txn_parts(request), with_lease=with_lease)
 
     def check_txn_parts(
-        self, auth_info: AuthInfo, parts: Iterable[tuple[str, Any]], *, strict: bool = True
+        self, auth_info: AuthInfo, parts: Iterable[tuple[str, Any]], *, with_lease: bool = True
     ) -> None:
         for kind, part in parts:
             if kind in {"compare", "request_range"}:
                 self.check_read(auth_info, part.key, part.range_end)
             elif kind == "request_delete_range":
                 self.check_delete_range(auth_info, part)
-            elif kind == "request_put" and strict:
-                self.check_put(auth_info, part)
             elif kind == "request_put":
-                self.check_write(auth_info, part.key)
+                self.check_put(auth_info, part, with_lease=with_lease)
 
     # Keys, leases and the root role.
 

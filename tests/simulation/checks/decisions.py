@@ -48,17 +48,15 @@ class Decisions:
                 if rights == (True, False, True, True):
                     self._kernel.reach(PARTLY_READABLE)
                 for may_attach, lease in ({True: 0} | leases).items():
-                    if (case := (*rights, may_attach, expected.is_strict)) not in self._tried:
+                    if (case := (*rights, may_attach)) not in self._tried:
                         self._tried.add(case)
                         for kind, request in _writes(key, end, lease):
-                            self._compare(name, state, caller, kind, request, expected.is_strict)
+                            self._compare(name, state, caller, kind, request)
 
-    def _compare(
-        self, name: str, state: State, caller: Caller, kind: str, request: Any, is_strict: bool
-    ) -> None:
+    def _compare(self, name: str, state: State, caller: Caller, kind: str, request: Any) -> None:
         is_permitted = is_admitted = True
         try:
-            caller.run(kind, request, is_strict=is_strict)
+            caller.run(kind, request)
         except Rejected:
             is_permitted = False
         fast = parse_fast_txn(request.SerializeToString()) if kind == "txn" else None

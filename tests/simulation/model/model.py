@@ -130,7 +130,7 @@ class Model:
 
     def _authorize(self, kind: str, request: Any, caller: Caller) -> None:
         if kind in KEY_WRITES:
-            caller.run(kind, request, is_strict=self.now.is_strict or not caller.name)
+            caller.run(kind, request)
         elif kind == "lease_revoke":
             caller.access_lease(WRITE, request.ID)
         elif hasattr(Auth, kind):

@@ -212,17 +212,11 @@ class Caller:
         for key in self.keys_of(lease_id) if lease_id and not self.auth.is_root(self.name) else ():
             self.access(access, key)
 
-    def run(self, kind: str, request: Any, *, is_strict: bool = True) -> None:
-        """Check a key-value request.
-
-        Unless `is_strict`, as in a cluster below 3.6: it overlooks nested transactions, and the
-        lease and previous value of a put in a transaction.
-        """
+    def run(self, kind: str, request: Any) -> None:
+        """Check a key-value request."""
         if kind == "txn":
-            for inner_kind, inner in parts(request, nested=is_strict):
-                if inner_kind == "put" and not is_strict:
-                    self.access(WRITE, inner.key)
-                elif inner_kind not in {"txn", ""}:
+            for inner_kind, inner in parts(request, nested=True):
+                if inner_kind not in {"txn", ""}:
                     self.run(inner_kind, inner)
             return
         span = request.key, b"" if kind == "put" else request.range_end

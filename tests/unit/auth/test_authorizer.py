@@ -78,8 +78,8 @@ class Leases:
         return all(map(predicate, LEASED[lease_id]))
 
 
-def guard_of(store: AuthStore, *, newer: bool = True) -> Authorizer:
-    return Authorizer(store, Leases(), is_strict=lambda: newer)
+def guard_of(store: AuthStore, **callbacks: Any) -> Authorizer:
+    return Authorizer(store, Leases(), **callbacks)
 
 
 def outcome(guard: Authorizer, who: AuthInfo, request: Any) -> type[WireError] | None:
@@ -138,25 +138,30 @@ HOLES: tuple[Any, ...] = (
 )
 
 
-@pytest.mark.parametrize("newer", [True, False])
-def test_user_has_the_union_of_its_roles_permissions(store: AuthStore, newer: bool) -> None:
-    guard, ann = guard_of(store, newer=newer), AuthInfo(b"ann", store.revision)
+def test_user_has_the_union_of_its_roles_permissions(store: AuthStore) -> None:
+    guard, ann = guard_of(store), AuthInfo(b"ann", store.revision)
     assert [one for one in PERMITTED if outcome(guard, ann, one) is not None] == []
     assert [one for one in DENIED if outcome(guard, ann, one) is not PermissionDeniedError] == []
 
 
-def test_entries_are_judged_by_cluster_version_and_the_gate_is_always_strict(
-    store: AuthStore,
-) -> None:
-    """CVE-2026-33343, CVE-2026-44283: stock 3.5.1 applies these, so its peers have to."""
-    ann = AuthInfo(b"ann", store.revision)
-    old, new = guard_of(store, newer=False), guard_of(store)
-    for request in HOLES:
-        assert outcome(old, ann, request) is None
-        assert outcome(new, ann, request) is PermissionDeniedError
+def test_entry_that_unpatched_stock_applies_is_denied_and_reported(store: AuthStore) -> None:
+    """CVE-2026-33343, CVE-2026-44283."""
+    ann, reported = AuthInfo(b"ann", store.revision), []
+    guard = guard_of(store, on_strict_denial=lambda who, _: reported.append(who))
+    for request in (*PERMITTED, *DENIED):
+        outcome(guard, ann, request)
+    assert not reported
+    assert {outcome(guard, ann, request) for request in HOLES} == {PermissionDeniedError}
+    assert reported == [ann] * len(HOLES)
+    assert {outcome(guard, ANONYMOUS, request) for request in HOLES} == {UserEmptyError}
+
+
+def test_lease_in_a_transaction_is_checked_only_at_the_gate_of_3_2(store: AuthStore) -> None:
+    guard, ann = guard_of(store, checks_leases=lambda: False), AuthInfo(b"ann", store.revision)
+    for request in HOLES[:2]:
+        assert outcome(guard, ann, request) is None
         with pytest.raises(PermissionDeniedError):
-            old.check_txn(ann, request)
-        assert outcome(old, ANONYMOUS, request) is UserEmptyError
+            guard.check_txn(ann, request)
 
 
 def test_lease_revoke_by_root_passes_with_a_stale_auth_revision(store: AuthStore) -> None:
@@ -188,7 +193,6 @@ def test_unknown_user_is_rejected(store: AuthStore) -> None:
     ann = AuthInfo(b"ann", store.revision)
     store.role_add(requests.AuthRoleAddRequest(name=b"another"))
     assert outcome(guard, ann, request) is AuthOldRevisionError
-    assert outcome(guard_of(store, newer=False), ann, request) is AuthOldRevisionError
 
 
 def test_revoked_permission_applies_to_the_next_request(store: AuthStore) -> None:

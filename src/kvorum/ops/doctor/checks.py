@@ -112,6 +112,13 @@ def _known_bugs(label: str, version: tuple[int, ...]) -> Findings:
     yield Finding(WARNING, Check.KNOWN_BUGS, label, f"etcd {_dotted(version)}", text, fix)
 
 
+def _lenient_members(evidence: Evidence) -> Findings:
+    for member in evidence.lenient:
+        severity, value = (NOTE, "not checked") if member.doubt else (WARNING, member.release)
+        text = f"{member.label}: {member.problem}"
+        yield Finding(severity, Check.RBAC, member.label, value, text, f"{member.remediation}.")
+
+
 def _upgrade(evidence: Evidence) -> Findings:
     for member, probe in _reachable(evidence):
         status = member.status
@@ -354,6 +361,7 @@ def certificate_finding(
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     *HEALTH_CHECKS,
     _versions,
+    _lenient_members,
     _builds,
     _upgrade,
     _space,

@@ -16,6 +16,7 @@ from kvorum.ops.comparison import Comparison, compare_members
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
+from kvorum.ops.lenient_members import Lenient, exposed, find_lenient
 from kvorum.ops.member_reads import read_revision
 
 NOT_REQUESTED = "not requested"
@@ -42,6 +43,7 @@ class Evidence:
     """How long requests were sampled."""
     peer_certificates: dict[str, datetime | str] = field(default_factory=dict)
     """By https peer URL: when its certificate expires, or why that is unknown."""
+    lenient: list[Lenient] = field(default_factory=list)
 
 
 async def collect_evidence(
@@ -75,9 +77,10 @@ async def collect_evidence(
         *(asyncio.to_thread(peer_certificate_until, url, tls, verify=verify) for url in peer_urls)
     )
     pings = [await _ping_s(client, member) for member in reached]
+    probes = {member.id: probe for member, probe in zip(reached, plain, strict=True)}
     return Evidence(
         view=view,
-        probes={member.id: probe for member, probe in zip(reached, plain, strict=True)},
+        probes=probes,
         ping_s={member.id: s for member, s in zip(reached, pings, strict=True) if s is not None},
         read_s=await _read_s(client, view.healthy[0]) if view.healthy else None,
         comparison=await compare_members(client, view, view.healthy, hash_s_max)
@@ -86,6 +89,7 @@ async def collect_evidence(
         busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
         peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
+        lenient=await exposed(client, view, await find_lenient(client, view, probes)),
     )
 
 

@@ -42,6 +42,7 @@ class Check(Enum):
     DATA_LOSS = "data", "data loss"
     VERSION = "versions", "version"
     KNOWN_BUGS = "versions", "known bugs"
+    RBAC = "versions", "RBAC bypass"
     BUILD = "versions", "build"
     UPGRADE = "upgrade", "upgrade readiness"
     POD_MANIFEST = "kubernetes", "Pod manifest"

@@ -6,7 +6,8 @@ A migration keeps the version, so the cluster version never changes and each ste
 from __future__ import annotations
 
 import json
-from collections.abc import Callable, Iterator, Sequence
+import re
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from shutil import which
@@ -17,8 +18,10 @@ from kvorum.golang.text import format_size
 from kvorum.ops import quota
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import OperationError
-from kvorum.ops.implementation import KVORUM
+from kvorum.ops.http_probes import HttpProbe
+from kvorum.ops.implementation import KVORUM, STOCK
 from kvorum.ops.journal import Journal
+from kvorum.ops.lenient_members import RBAC, Lenient, exposed, find_lenient, unpatched_stock
 from kvorum.ops.upgrade.preflight import (
     V2_DATA_REMEDIATION,
     PreflightFinding,
@@ -31,8 +34,9 @@ from kvorum.ops.upgrade.process_lookup import Process, find_process
 from kvorum.ops.upgrade.restart import EXPORT_FIRST, QUOTA
 from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
-from kvorum.ops.upgrade.swaps import BinarySwap
+from kvorum.ops.upgrade.swaps import BinarySwap, output_of
 from kvorum.ops.upgrade.target import Target
+from kvorum.proto.versions import parse_version
 
 DISK_SPACE_FACTOR: Final = 1.5
 """The new database is written next to the old one, and may be larger."""
@@ -62,8 +66,9 @@ class Migration(Rollout):
     ) -> list[PreflightFinding]:
         findings, program = list(check_cluster(view, target)), which(self.options.binary) or ""
         reached = [member for member in pending if member.status is not None]
+        probes = {one.id: await self.invocation.probe(one) for one in view.members if one.status}
         for member in reached:
-            words = (await self.invocation.probe(member)).command_line
+            words = probes[member.id].command_line
             process = find_process(view.id, member.id)
             findings += self.check_member(member, target, words, process, program)
             if process is not None:
@@ -73,7 +78,26 @@ class Migration(Rollout):
                 findings += named("v2-data", check_v2_keys(listing))
         if view.has_quorum:
             findings += named(QUOTA, await self._check_quota(target, reached))
+        if pending:
+            findings += named(RBAC, await self._check_rbac(view, target, probes, program))
         return findings
+
+    async def _check_rbac(
+        self, view: ClusterView, target: Target, probes: Mapping[int, HttpProbe], program: str
+    ) -> list[PreflightFinding]:
+        """Find unpatched stock, which would acknowledge writes that Kvorum members deny."""
+        client = self.invocation.client
+        lenient = await find_lenient(client, view, probes)
+        if target.implementation == STOCK and program:
+            lenient += _unpatched_binary(program)
+        return [
+            Unchecked(one.label, one.problem, one.remediation)
+            if one.doubt
+            else PreflightFinding(
+                one.label, one.problem, one.remediation, blocks=one.implementation == STOCK
+            )
+            for one in await exposed(client, view, lenient)
+        ]
 
     async def _check_quota(
         self, target: Target, members: Sequence[MemberView]
@@ -116,6 +140,14 @@ class Migration(Rollout):
             "stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
             " the same flags, without --emulated-version"
         )
+
+
+def _unpatched_binary(program: str) -> list[Lenient]:
+    with suppress(OperationError, OSError):  # the swap explains an unusable binary
+        if reported := re.match(r"etcd Version: (\S+)", output_of(program, "--version")):
+            found = unpatched_stock("", parse_version(reported[1]))
+            return [one._replace(release=f"--binary ({one.release})") for one in found]
+    return []
 
 
 def check_cluster(view: ClusterView, target: Target) -> Iterator[PreflightFinding]:

@@ -84,6 +84,7 @@ class MetricsCollector:
             "kvorum_server_compiled": int(IS_COMPILED),
             "etcd_server_quota_backend_bytes": options.quota_bytes,
             "etcd_debugging_auth_revision": self._state.auth.revision,
+            "kvorum_auth_strict_denials_total": self._state.strict_denials_count,
         }
 
     def _consensus(self) -> Values:

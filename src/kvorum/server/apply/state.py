@@ -158,14 +158,25 @@ class State:
         self.authorizer = Authorizer(
             self.auth,
             self.lessor,
-            is_strict=self.is_strict,
             checks_leases=lambda: self.has(LEASE_PERMISSIONS),
+            on_strict_denial=self._note_strict_denial,
+        )
+        self.strict_denials_count = 0
+
+    def _note_strict_denial(self, auth_info: AuthInfo, error: Exception) -> None:
+        self.strict_denials_count += 1
+        self._log.warn(
+            "denied a transaction that unpatched members apply",
+            entry_index=self.applied.in_progress,
+            user_name=auth_info.user.decode(errors="backslashreplace"),
+            error=error,
+            remedy="`kvorum doctor` names such members, and compares the hashes",
         )
 
     def is_strict(self) -> bool:
-        """Return whether entries are applied by the rules of 3.6, which cover nested txns.
+        """Return whether NOSPACE covers nested puts, and lease checkpoints are stored, as in 3.6.
 
-        The cluster version decides, because it is replicated. While it is unset, they are.
+        The cluster version decides, because it is replicated. While it is unset, both hold.
         """
         return self.cluster.is_at_least(STRICT_SINCE)
 

@@ -91,6 +91,10 @@ SERVER: tuple[Family, ...] = (
         "type",
     ),
     gauge("etcd_debugging_auth_revision", "Auth store revision."),
+    counter(
+        "kvorum_auth_strict_denials_total",
+        "Committed transactions that this member denied, and that an unpatched member applies.",
+    ),
     gauge(
         "etcd_debugging_server_alarms",
         "1 for each active alarm.",

@@ -1,0 +1,134 @@
+"""Finds the members that apply transactions which RBAC forbids.
+
+Stock etcd authorizes a write only when it applies it. Before the fixes of CVE-2026-33343 and
+CVE-2026-44283 it overlooked nested transactions, and the lease and `prev_kv` of a put in a
+transaction. Kvorum up to 0.4.0 did the same below cluster version 3.6. Such a *lenient* member
+applies an entry that a strict one denies, so the two diverge.
+
+Source: etcd's changelogs of 3.4.44, 3.5.30 and 3.6.11.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from kvorum.client import Client, describe
+from kvorum.client.calls.methods import AUTHENTICATE
+from kvorum.errors import (
+    AuthFailedError,
+    AuthNotEnabledError,
+    PermissionDeniedError,
+    UserNotFoundError,
+    WireError,
+)
+from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.http_probes import HttpProbe
+from kvorum.ops.implementation import KVORUM, STOCK, implementation_of
+from kvorum.ops.inventory import READ_S_MAX, has_auth_status
+from kvorum.proto.rpc_pb2 import AuthenticateRequest
+from kvorum.proto.versions import Version, parse_version
+
+RBAC: Final = "rbac"
+"""The name of the check, for --skip-check."""
+PATCHED: Final = (Version(3, 4, 44), Version(3, 5, 30), Version(3, 6, 11))
+"""The first releases with both fixes. 3.2 and 3.3 have none, and 3.7 has always had them."""
+KVORUM_ALWAYS_STRICT_SINCE: Final = Version(3, 6)
+STRICT_METRIC: Final = "kvorum_auth_strict_denials_total"
+"""Only the strict releases of Kvorum have it. The version in Status is the emulated one."""
+
+
+class Lenient(NamedTuple):
+    """A member, or a binary, that is lenient or may be."""
+
+    label: str
+    implementation: str
+    release: str
+    fixed_in: str
+    doubt: str = ""
+    """What could not be checked."""
+
+    @property
+    def problem(self) -> str:
+        text = (
+            f"{self.release} applies transactions that a user's roles forbid, and then diverges"
+            " from patched members (CVE-2026-33343, CVE-2026-44283)"
+        )
+        return f"{self.doubt}; {text}" if self.doubt else text
+
+    @property
+    def remediation(self) -> str:
+        return f"Upgrade it to {self.fixed_in} or later"
+
+
+def patched_release(version: Version) -> Version | None:
+    """Return the stock release to upgrade to, or None if `version` has both fixes."""
+    patched = next((one for one in PATCHED if one.cluster >= version.cluster), version)
+    return patched if version < patched else None
+
+
+def unpatched_stock(label: str, version: Version) -> list[Lenient]:
+    patched = patched_release(version)
+    return [Lenient(label, STOCK, f"etcd {version}", f"etcd {patched}")] if patched else []
+
+
+async def find_lenient(
+    client: Client, view: ClusterView, probes: Mapping[int, HttpProbe]
+) -> list[Lenient]:
+    """Return the lenient ones among the members in `probes`, whatever the cluster's users."""
+    found = []
+    for member in view.members:
+        if member.id in probes and STRICT_METRIC not in probes[member.id].values:
+            found += await _classify(client, view, member, probes[member.id].metrics)
+    return found
+
+
+async def _classify(
+    client: Client, view: ClusterView, member: MemberView, metrics: str
+) -> list[Lenient]:
+    assert member.status is not None
+    if_stock = unpatched_stock(member.label, parse_version(member.status.version))
+    if_kvorum = []
+    if view.oldest_version < KVORUM_ALWAYS_STRICT_SINCE:
+        if_kvorum = [Lenient(member.label, KVORUM, "Kvorum up to 0.4.0", "Kvorum 0.5.0")]
+    if metrics:
+        return if_kvorum if "\nkvorum_" in metrics else if_stock
+    implementation = await implementation_of(client, member.endpoint)
+    if implementation == STOCK:
+        return if_stock
+    possible = if_kvorum if implementation == KVORUM else if_stock + if_kvorum
+    return [one._replace(doubt="its release is unknown without its metrics") for one in possible]
+
+
+async def exposed(client: Client, view: ClusterView, lenient: list[Lenient]) -> list[Lenient]:
+    """Return `lenient` if authentication is enabled, and a user lacks the root role."""
+    if not (lenient and view.has_quorum):  # without quorum, nothing is applied
+        return []
+    try:
+        is_exposed = await _has_limited_user(client) and await _is_auth_enabled(client, view)
+    except PermissionDeniedError:
+        return lenient  # the caller is such a user
+    except WireError as error:
+        doubt = f"the users cannot be read ({describe(error)})"
+        return [one._replace(doubt=doubt) for one in lenient]
+    return lenient if is_exposed else []
+
+
+async def _has_limited_user(client: Client) -> bool:
+    for name in (await client.auth.user_list()).users:
+        with suppress(UserNotFoundError):  # deleted since it was listed
+            if "root" not in (await client.auth.user_get(name)).roles:
+                return True
+    return False
+
+
+async def _is_auth_enabled(client: Client, view: ClusterView) -> bool:
+    if has_auth_status(view):
+        return (await client.auth.status()).enabled
+    try:  # no user has an empty name, so the error of this login tells
+        with suppress(AuthFailedError):
+            await client.transport.unary(AUTHENTICATE, AuthenticateRequest(), timeout_s=READ_S_MAX)
+    except AuthNotEnabledError:
+        return False
+    return True
