@@ -21,8 +21,8 @@ ODD = (
     *(None, "", " ", ",", [], [""], [" "], [None], [[]], {}, 0, "0", "00", 300, "300", "-300"),
     *("a,", ",a", "a,,b", "a, b", "a ,b", "a,\nb", ["a", ""], ["a, b"], ["a", " b"], "300 s"),
 )
-NOT_COMPARED = ("name", "initial-cluster", "log-outputs", "auto-compaction-mode")
-"""Only a start checks the first three. The last may be empty, as documented."""
+NOT_COMPARED = ("name", "initial-cluster", "log-outputs", "auto-compaction-mode", "feature-gates")
+"""Only a start checks the first three. The others may be blank, as documented."""
 
 
 def documented(kind):

@@ -9,6 +9,7 @@ up to 0.4.0 clear. So what is recorded holds, but the record may be incomplete.
 from __future__ import annotations
 
 from hashlib import sha256
+from itertools import chain
 from typing import Final, final
 
 from kvorum.storage import Backend
@@ -29,7 +30,7 @@ class Logouts:
 
     def merge(self, backend: Backend) -> None:
         """Load the rows of a database, and add to it those of the database that it replaces."""
-        known, rows = self._revisions, backend.range(MARKS, b"", None)
+        known, rows = self._revisions, chain.from_iterable(backend.scan(MARKS))
         self._revisions = {
             key: decode_u64(value) for key, value in rows if key.startswith(LOGOUT_PREFIX)
         }

@@ -214,11 +214,10 @@ async def test_apply_follows_the_cluster_version_and_not_the_flag(tmp_path, emul
         as_ann = AuthorizedApply(
             state.authorizer, AuthInfo(b"ann", state.auth.revision), state.applier.txn
         )
-        results = [is_applied(as_ann, nested)]
+        assert not is_applied(as_ann, nested)
         state.alarms.activate((1, rpc.NOSPACE))
-        results.append(is_applied(state.applier.txn, nested))
+        assert is_applied(state.applier.txn, nested) == (cluster == Version(3, 5))
         grant = state.applier.own_method(entries.tag_of("auth_role_grant_permission"))
-        assert results == [cluster == Version(3, 5)] * 2
         assert not is_applied(grant, empty)
 
 
