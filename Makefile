@@ -30,7 +30,7 @@ SEED ?= 1
 JOBS ?= $(shell echo $$((1 + $$(nproc))))
 PROCESS_JOBS ?= $(shell echo $$((3 * $$(nproc))))
 # COMPILED=1 runs tests and bench-single on the compiled build, without the tests that patch compiled
-# modules. OPTIMIZE=0 builds five times faster, and runs slower. COMPILED=archive takes the archive's
+# modules. OPTIMIZE=0 builds much faster, and runs slower. COMPILED=archive takes the archive's
 # wheel instead, which needs PY=$(IMAGE_PY).
 COMPILED ?=
 COMPILED_DIR := build/compiled$(if $(PY),-$(PY))
@@ -45,9 +45,9 @@ BUSY ?= $(shell echo $$((2 * $$(nproc))))
 SEEDS = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED)
 UNSEEDED = $(BIN)/python -m pytest $(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
 SEEDED = $(SEEDS) $(UNSEEDED)
-MARKED = -m "($(1))$(if $(COMPILED), and not pure)"
+MARKED = -m '($(1))$(if $(COMPILED), and not pure)'
 PYTEST = $(SEEDED) --deadline=300 --dist loadfile --no-loadscope-reorder
-COMPILED_TIERS ?= fast integration
+COMPILED_MARKS ?= fast or integration
 # The packages that mypyc compiles, and clusters with stock members.
 COMPILED_TESTS := $(addprefix tests/unit/,client cluster datadir embed http2 mvcc peer proto raft \
 	rpc server storage wal test_histogram.py) tests/smoke \
@@ -101,7 +101,8 @@ test-extended: $(EXTENDED_TOOLS) $(BUILD)  ## the extended tier: other stock ver
 	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=extended
 
 test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on the compiled build
-	$(MAKE) test COMPILED=$(or $(COMPILED),1) TESTS="$(COMPILED_TIERS:%=--tier=%) $(COMPILED_TESTS)"
+	$(MAKE) test COMPILED=$(or $(COMPILED),1) \
+		TESTS="--tier=fast --tier=integration -m '($(COMPILED_MARKS)) and not pure' $(COMPILED_TESTS)"
 
 test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/kubernetes.md and the chart on a kubeadm node in a virtual machine (as root on Debian)
 	$(SEEDED) --tier=node --capture=no tests/node

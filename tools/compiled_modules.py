@@ -16,7 +16,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 OPTIMIZE = os.environ.get("OPTIMIZE", "2")
-"""As in gcc's `-O2`. 0 takes a fifth of the time, and is for tests."""
+"""As in gcc's `-O2`. 0 builds much faster, and is for tests."""
 TRAINING = os.environ.get("PGO_TRAINING") if OPTIMIZE != "0" else None
 """A script to run for gcc's profile-guided optimization, which doubles the build time."""
 
@@ -44,6 +44,8 @@ class CompiledModules(BuildHookInterface[Any]):
         for one in extensions:
             # mypyc's own assertions take gcc long at -O0. Other compilers warn of other things.
             one.extra_compile_args += ["-DNDEBUG", "-Wno-error"]
+            # For this warning gcc looks lines up in the source, which takes minutes in 16 MB.
+            one.extra_compile_args += ["-Wno-misleading-indentation"]
             # Functions that nobody outside can replace are called directly, or inlined.
             one.extra_compile_args += ["-fvisibility=hidden", "-fno-plt"]
 

@@ -26,7 +26,7 @@ jobs:
       - uses: ./.github/actions/setup
       - run: .ci/packages
       - run: make ${{ matrix.target }}
-      - if: matrix.target == 'test-all'
+      - if: ${{ !cancelled() && matrix.target == 'test-all' }}
         uses: actions/upload-artifact@v4
         with:
           name: coverage
