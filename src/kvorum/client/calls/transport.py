@@ -39,6 +39,7 @@ from kvorum.client.options import ClientOptions
 from kvorum.errors import (
     Code,
     NoLeaderError,
+    NotSupportedForLearnerError,
     PermissionDeniedError,
     RequestTimeoutError,
     StatusError,
@@ -321,8 +322,18 @@ class Transport:
             timeout_s = dial_s * len(self.ring)
             if request_s is not None:
                 timeout_s = min(timeout_s, max(dial_s, request_s))
-        first = FirstAttempt(at) if at is not None and at in self.ring.endpoints else None
-        return await self.unary(AUTHENTICATE, request, timeout_s=timeout_s, first=first)
+        login = partial(self.unary, AUTHENTICATE, request)
+        if at is None or any(at.text == own.text for own in self.ring.endpoints):
+            return await login(timeout_s=timeout_s, first=FirstAttempt(at) if at else None)
+        # The client's own endpoints may all be down. But they keep half of the time, because a
+        # learner or a member without a quorum answers some calls, and no login.
+        deadline = Deadline(timeout_s)
+        try:
+            return await login(timeout_s=timeout_s / 2, endpoint=at.text, search_s=0, report=False)
+        except WireError as error:
+            if not (is_transient(error) or isinstance(error, NotSupportedForLearnerError)):
+                raise
+        return await login(timeout_s=deadline.left_s())
 
     async def open_stream(
         self, method: Method[RequestT, ResponseT], metadata: Metadata = ()

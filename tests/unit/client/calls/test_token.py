@@ -17,6 +17,8 @@ from kvorum.errors import (
     AuthOldRevisionError,
     ConfigError,
     InvalidAuthTokenError,
+    NoLeaderError,
+    NotSupportedForLearnerError,
     WireError,
 )
 from kvorum.proto.rpc_pb2 import (
@@ -25,6 +27,7 @@ from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,
     LeaseKeepAliveResponse,
     PutResponse,
+    RangeRequest,
     RangeResponse,
 )
 from tests.unit.client.fakes import FakeMember, fail, serving
@@ -63,6 +66,22 @@ async def test_concurrent_calls_share_one_login() -> None:
     async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert member.calls.count(AUTHENTICATE.path) == 1
+
+
+@pytest.mark.parametrize("refusal", [None, NotSupportedForLearnerError(), NoLeaderError()], ids=str)
+async def test_call_to_another_endpoint_logs_in_there_if_it_can(refusal: WireError | None) -> None:
+    own, other = GuardedMember(), GuardedMember()
+    other.good = own.good
+    if refusal:
+        other.unary[AUTHENTICATE.path] = lambda _, context: fail(context, refusal)
+    async with (
+        serving(own),
+        serving(other),
+        Client(own.endpoint, user="u", password="pw") as client,
+    ):
+        await client.transport.unary(RANGE, RangeRequest(), endpoint=other.endpoint, timeout_s=60)
+    assert other.calls == [AUTHENTICATE.path, RANGE.path]
+    assert own.tokens_count == bool(refusal)
 
 
 async def test_login_uses_timeout_of_each_call() -> None:
