@@ -1,6 +1,9 @@
 # docs/helm.md has the procedures. values.schema.json rejects any key that is not here.
 
-# The name of the StatefulSet and the client Service. Empty: the release's name.
+# Choose these two at install: other names mean other claims, and so another cluster.
+# Gives a subchart its own selector, and the name RELEASE-NAMEOVERRIDE.
+nameOverride: ""
+# The name of the StatefulSet and the client Service. Empty: that name, or else the release's.
 fullnameOverride: ""
 # 1, 3, 5 or 7 members. 0 stops the cluster, and keeps its members.
 replicaCount: 3
@@ -11,21 +14,54 @@ image:
   # An image of etcd 3.6 or 3.7. Empty: the chart's appVersion.
   tag: ""
   pullPolicy: IfNotPresent
+  # global.imagePullSecrets are added to these. No other key of `global` has an effect.
   pullSecrets: []
 
+auth:
+  # A Secret with the password of the user root. A new cluster starts with authentication enabled.
+  rootPasswordSecret: ""
+  rootPasswordKey: password
+
 tls:
-  # Who issues the certificates: chart, cert-manager or secrets. none: no TLS, no authentication.
+  # Who issues the certificates: chart, cert-manager or secrets. none: no TLS.
   # Choose between none and the others at install: the members' URLs depend on it.
   source: chart
+  # false: clients need no certificate. Only with auth.rootPasswordSecret. Peers always need theirs.
+  clientCertAuth: true
   # More names and addresses at which clients reach the members.
   extraHosts: []
-  # With cert-manager: an issuer that sets ca.crt, such as {kind: ClusterIssuer, name: private-ca}.
+  # With cert-manager: an issuer that sets ca.crt, such as {kind: Issuer, name: etcd-ca}.
+  # Its CA must serve this release alone: whoever gets a certificate from it can be root or a peer.
   issuerRef: {}
   # With secrets: two Secrets with ca.crt, tls.crt and tls.key.
   memberSecret: ""
   clientSecret: ""
+  # With chart: the Pods that issue the certificates.
+  job:
+    podLabels: {}
+    podAnnotations: {}
+    resources:
+      requests: {cpu: 10m, memory: 96Mi}
+      limits: {memory: 256Mi}
 
-# Kubernetes does not let an upgrade change these.
+# The client Service. Add an external name or address to tls.extraHosts.
+service:
+  # ClusterIP, NodePort or LoadBalancer. Empty: Kubernetes' default, ClusterIP.
+  type: ""
+  annotations: {}
+
+networkPolicy:
+  # Only members reach the peer port. The metrics port stays open.
+  enabled: false
+  # Who else reaches the client port, as a rule's `from`. By default, the Pods of this namespace.
+  clients:
+    - podSelector: {}
+
+# The members' account, as which a restore reads its store.
+serviceAccount:
+  annotations: {}
+
+# Kubernetes does not let an upgrade change these. For the size, docs/helm.md has a procedure.
 persistence:
   size: 8Gi
   storageClass: ""
@@ -33,6 +69,9 @@ persistence:
 # Flags of etcd, without the dashes in front, such as {quota-backend-bytes: 4294967296}.
 config: {}
 extraEnv: []
+# For the members and the backup Pod: files that a flag names, such as a JWT key or a store's CA.
+extraVolumes: []
+extraVolumeMounts: []
 
 autoCompaction:
   mode: periodic
@@ -57,6 +96,11 @@ backup:
   # More flags of `kvorum backup`.
   extraArgs: []
   resources: {}
+  podLabels: {}
+  podAnnotations: {}
+  # With an annotation, the Pod gets the account NAME-backup instead of the namespace's default.
+  serviceAccount:
+    annotations: {}
 
 # The data of a new cluster. It has no effect on a cluster that exists.
 restore:
@@ -94,6 +138,7 @@ podSecurityContext:
 spread:
   nodes: ScheduleAnyway
   zones: ScheduleAnyway
+# For every Pod. Those under `backup` and `tls.job` override them.
 podAnnotations: {}
 podLabels: {}
 nodeSelector: {}

@@ -7,6 +7,7 @@ import json
 import os
 import re
 import shlex
+import shutil
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -14,6 +15,7 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
 import pytest
+import yaml
 
 from tests.chart.kubelet import NODE_ADDRESS, POD_NETWORK, ROOT, Kubelet, Pod, ip
 from tests.kubernetes.control_plane import WAIT_S, ControlPlane
@@ -103,6 +105,15 @@ def start_kubernetes(directory: Path) -> Iterator[Kubelet]:
         yield kubelet
 
 
+def write_parent_chart(directory: Path, chart: Path, *aliases: str) -> Path:
+    """Write a chart that has `chart` as a subchart, once for each alias, which may be empty."""
+    shutil.copytree(chart, directory / "charts/kvorum")
+    parts = [{"name": "kvorum", "version": "*", "alias": alias} for alias in aliases]
+    parent = {"apiVersion": "v2", "name": "app", "version": "1.0.0", "dependencies": parts}
+    (directory / "Chart.yaml").write_text(json.dumps(parent))
+    return directory
+
+
 class Operator:
     """Somebody with a shell, `helm` and `kubectl`, in a namespace with the `restricted` profile."""
 
@@ -110,7 +121,8 @@ class Operator:
         self.kubelet, self.plane, self.namespace = kubelet, kubelet.plane, name
         self.home = kubelet.directory / "homes" / name
         (self.home / "bin").mkdir(parents=True)
-        (self.home / "deploy").symlink_to(ROOT / "deploy")
+        shutil.copytree(ROOT / "deploy/chart", self.home / "deploy/chart")
+        self.password = ""
         shim = shlex.join([sys.executable, "-I", "-S", str(Path(__file__).with_name("kubectl.py"))])
         (self.home / "bin/kubectl").write_text(f'#!/bin/sh\nexec {shim} "$@"\n')
         (self.home / "bin/kubectl").chmod(0o755)
@@ -129,6 +141,18 @@ class Operator:
         self.plane.create_namespace(name)
         labels = {"pod-security.kubernetes.io/enforce": "restricted"}
         self.plane.request("PATCH", f"/api/v1/namespaces/{name}", {"metadata": {"labels": labels}})
+
+    def use_password(self, password: str) -> None:
+        """Make a password instead of client certificates the default of this operator's chart."""
+        self.password, path = password, self.home / "deploy/chart/values.yaml"
+        values = yaml.safe_load(path.read_text())
+        values["auth"]["rootPasswordSecret"], values["tls"]["clientCertAuth"] = "root", False
+        path.write_text(yaml.safe_dump(values))
+        self.create("secrets", "root", stringData={"password": password})
+
+    def create(self, plural: str, name: str, **fields) -> None:
+        path = f"/api/v1/namespaces/{self.namespace}/{plural}"
+        self.plane.request("POST", path, {"metadata": {"name": name}, **fields})
 
     def attempt(self, script: str) -> subprocess.CompletedProcess[str]:
         return subprocess.run(

@@ -48,7 +48,7 @@ IMPLEMENTED = {
     "probe": "httpGet periodSeconds timeoutSeconds failureThreshold successThreshold",
     "mount": "name mountPath readOnly",
     "volume": "name emptyDir secret projected persistentVolumeClaim",
-    "secret": "secretName defaultMode",
+    "secret": "secretName defaultMode optional",
 }
 
 
@@ -66,6 +66,8 @@ class Kubelet:
     def __init__(self, plane: ControlPlane, directory: Path) -> None:
         self.plane, self.directory = plane, directory
         self.pods: dict[str, Pod] = {}
+        self.sources: dict[str, Path] = {}
+        """The `src` in the images of earlier releases, by version."""
         self.errors: list[BaseException] = []
         self.numbers = itertools.count(2)
         self._is_stopping = False
@@ -106,6 +108,7 @@ class Kubelet:
             path.mkdir(parents=True)
             volume = {
                 "accessModes": spec["accessModes"],
+                "storageClassName": spec.get("storageClassName", ""),
                 "capacity": spec["resources"]["requests"],
                 "claimRef": {key: metadata[key] for key in ("name", "namespace", "uid")},
                 "hostPath": {"path": str(path)},
@@ -200,11 +203,9 @@ class Pod:
             os.chown(path, 0, self._security["fsGroup"])
             path.chmod(0o2775)
             if secret := volume.get("secret"):
-                if not (
-                    stored := self._get(f"secrets/{implemented('secret', secret)['secretName']}")
-                ):
+                files = self._secret(implemented("secret", secret)["secretName"])
+                if not (files or secret.get("optional")):
                     return None
-                files = {key: base64.b64decode(text) for key, text in stored["data"].items()}
                 self._project(path, files, secret["defaultMode"])
             elif "projected" in volume:
                 self._project(path, self._account_files(), volume["projected"]["defaultMode"])
@@ -213,6 +214,10 @@ class Pod:
 
     def _get(self, path):
         return self._kubelet.send("GET", f"{self._api}/{path}")
+
+    def _secret(self, name):
+        stored = self._get(f"secrets/{name}") or {"data": {}}
+        return {key: base64.b64decode(text) for key, text in stored["data"].items()}
 
     def _account_files(self):
         path = f"{self._api}/serviceaccounts/{self._spec['serviceAccountName']}/token"
@@ -240,7 +245,10 @@ class Pod:
             return re.sub(r"\$\((\w+)\)", lambda match: env.get(match[1], match[0]), text)
 
         for variable in self._container.get("env", ()):
-            if source := variable.get("valueFrom"):
+            source = variable.get("valueFrom", {})
+            if key := source.get("secretKeyRef"):
+                env[variable["name"]] = self._secret(key["name"])[key["key"]].decode()
+            elif source:
                 field = source["fieldRef"]["fieldPath"].removeprefix("metadata.")
                 env[variable["name"]] = self.metadata[field]
             else:
@@ -250,6 +258,9 @@ class Pod:
             for one in (implemented("mount", one) for one in self._container["volumeMounts"])
         ]
         mounts += [(path, path, True) for path in sorted(IMAGE_PATHS) if Path(path).exists()]
+        if old := self._kubelet.sources.get(self._container["image"].rpartition("-")[2]):
+            mounts.append((str(old), str(ROOT / "src"), True))
+        own_name = f"{self.name}.{self._spec.get('subdomain')}.{self.namespace}.svc.cluster.local"
         security, domains = self._security, f"{self.namespace}.svc.cluster.local svc.cluster.local"
         spec = {
             "root": str(self._own / "root"),
@@ -257,7 +268,7 @@ class Pod:
             "mounts": [*mounts, ("/dev", "/dev", False)],
             "etc": {
                 "resolv.conf": f"nameserver {NODE_ADDRESS}\nsearch {domains}\noptions ndots:5\n",
-                "hosts": "127.0.0.1 localhost\n",
+                "hosts": f"127.0.0.1 localhost\n{self.address} {own_name}\n",
             },
             "user": [
                 *(f"--reuid={security['runAsUser']}", f"--regid={security['runAsGroup']}"),

@@ -5,16 +5,18 @@ The times that are printed (`pytest -rP`) are the page's figures. No test depend
 
 from __future__ import annotations
 
+import compileall
 import itertools
 import json
 import re
 import time
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
 from tests.chart import writer
-from tests.chart.cluster import Operator, start_kubernetes
+from tests.chart.cluster import Operator, start_kubernetes, write_parent_chart
 from tests.stock import require_stock
 
 UPGRADE = "helm upgrade etcd deploy/chart --reset-then-reuse-values"
@@ -29,6 +31,8 @@ for target in ("ConfigMap,etcd-cluster,", "ConfigMap,etcd-cluster,1", "ConfigMap
     except OperationError as error:
         print(re.search("conflict|modified|forbidden", str(error))[0])
 """
+PASSWORD = "-open: sesame"
+with_default_values = pytest.mark.parametrize("operator", ["mtls"], indirect=True)
 _numbers = itertools.count()
 
 
@@ -38,32 +42,33 @@ def kubelet(tmp_path_factory):
         yield kubelet
 
 
-@pytest.fixture
-def operator(kubelet):
+@pytest.fixture(params=["mtls", "password"])
+def operator(kubelet, request):
     with closing(Operator(kubelet, f"test{next(_numbers)}")) as operator:
+        if request.param == "password":
+            operator.use_password(PASSWORD)
         yield operator
     assert not kubelet.errors
+    assert not [pod.name for pod in operator.pods if PASSWORD in pod.log or "Traceback" in pod.log]
 
 
-def create_pod(operator, name, command, env, secret=None):
+def create_writer(operator):
     user = {"runAsUser": 1002, "runAsGroup": 1002, "fsGroup": 1002, "runAsNonRoot": True}
-    source = {"secret": {"secretName": secret}} if secret else {"emptyDir": {}}
     container = {
         "name": "main",
         "image": "any",
-        "command": command,
-        "env": [{"name": key, "value": value} for key, value in env.items()],
+        "command": ["python", "-P", writer.__file__],
+        "env": [{"name": "PASSWORD", "value": operator.password}],
         "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-        "volumeMounts": [{"name": "files", "mountPath": "/tls" if secret else "/tmp"}],
+        "volumeMounts": [{"name": "files", "mountPath": "/tls"}],
     }
     spec = {
         "containers": [container],
-        "volumes": [{"name": "files", **source}],
+        "volumes": [{"name": "files", "secret": {"secretName": "etcd-client"}}],
         "enableServiceLinks": False,
         "securityContext": user | {"seccompProfile": {"type": "RuntimeDefault"}},
     }
-    path = f"/api/v1/namespaces/{operator.namespace}/pods"
-    operator.plane.request("POST", path, {"metadata": {"name": name}, "spec": spec})
+    operator.create("pods", "writer", spec=spec)
 
 
 class Writes:
@@ -71,8 +76,7 @@ class Writes:
 
     def __init__(self, operator):
         self._operator = operator
-        env = {"ENDPOINT": "https://etcd:2379"}
-        create_pod(operator, "writer", ["python", "-P", writer.__file__], env, "etcd-client")
+        create_writer(operator)
         self.wait()
 
     def outcomes(self, kind):
@@ -102,13 +106,18 @@ def voters(operator, pod="etcd-0"):
     return ids | {"cluster": listed["header"]["cluster_id"]}
 
 
+def revision(operator):
+    response = operator.run("kubectl exec etcd-0 -- etcdctl get greeting --write-out=json")
+    return json.loads(response)["header"]["revision"]
+
+
 def changed(before, after):
     return {name for name in before | after if before.get(name) != after.get(name)}
 
 
-def lose_volumes(operator, *ordinals):
+def lose_volumes(operator, *ordinals, name="etcd"):
     """Kill the Pods at once, as a failing disk or node does."""
-    old = [operator.pod(f"etcd-{ordinal}") for ordinal in ordinals]
+    old = [operator.pod(f"{name}-{ordinal}") for ordinal in ordinals]
     operator.run(f"kubectl delete pvc --wait=false {' '.join(f'data-{pod.name}' for pod in old)}")
     kill(operator, *old)
 
@@ -250,14 +259,11 @@ def test_two_lost_volumes_wait_for_the_recovery(operator):
     lose_volumes(operator, 0, 1)
     kill(operator, operator.pod("etcd-2"))  # a survivor that starts without a quorum
     for name in ("etcd-0", "etcd-1", "etcd-2"):
-        command = operator.wait_for_log(name, "kubectl [^`]* annotate [^`]*")
+        operator.wait_for_log(name, "waiting for a quorum")
     operator.follow("Find out why a Pod is not ready")
-    metrics = f"/api/v1/namespaces/{operator.namespace}/pods/etcd-2:2381/proxy/metrics"
-    committed = f"kubectl get --raw {metrics} | grep '^etcd_server_proposals_committed_total [1-9]'"
-    operator.wait(lambda: operator.attempt(committed).returncode == 0, committed)
-    operator.run(f"{command.replace('POD', 'etcd-2')} --dry-run=server")
     operator.follow("Recover from a lost quorum")
     assert changed(before, voters(operator)) == before.keys()
+    assert revision(operator) > 10**15
     writes.wait()
     operator.run("kubectl exec etcd-2 -- test -d /var/lib/etcd/previous/member")
     assert not any(pod.restarts for pod in operator.pods)
@@ -283,8 +289,7 @@ def test_copy_from_before_the_cluster_grew_stays_out_of_it(operator):
 
 def back_up(operator):
     spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
-    path = f"/api/v1/namespaces/{operator.namespace}/persistentvolumeclaims"
-    operator.plane.request("POST", path, {"metadata": {"name": "backups"}, "spec": spec})
+    operator.create("persistentvolumeclaims", "backups", spec=spec)
     operator.follow("Back up")
 
 
@@ -295,9 +300,12 @@ def test_all_volumes_lost_wait_for_the_restore(operator):
     writes = Writes(operator)
     lose_volumes(operator, 0, 1, 2)
     for name in ("etcd-0", "etcd-1", "etcd-2"):
-        operator.wait_for_log(name, "delete configmap etcd-cluster` creates .* without data")
+        operator.wait_for_log(name, "waiting for a quorum; this volume is empty")
         assert not operator.run(f"kubectl exec {name} -- ls /var/lib/etcd")
-    operator.follow("Recover from the loss of all volumes")
+    operator.follow("Recover from the loss of all volumes", slice(0, 3, 2))  # the record first
+    operator.wait_for_log("etcd-0", "values have changed.* delete pod etcd-0")
+    operator.follow("Recover from the loss of all volumes", slice(1, 2))
+    operator.follow("Recover from the loss of all volumes", slice(3, None))
     writes.wait()
 
 
@@ -311,16 +319,128 @@ def test_backup_is_restored_into_a_new_release(operator):
     assert "data-etcd" not in operator.run("kubectl get pvc")
 
 
+def copy_namespace(original, copy, volumes):
+    """Copy the objects and some volumes' content, as a restore into another namespace does."""
+    kinds = "pvc,secret,cm,sa,role,rolebinding,service,cronjob,deployment,statefulset"
+    items = json.loads(original.attempt(f"kubectl get {kinds} --output=json").stdout)["items"]
+    root = original.kubelet.directory / "volumes"
+    for item in items:
+        name, spec = item["metadata"]["name"], item.get("spec", {})
+        item["metadata"], source = {"name": name}, spec.pop("volumeName", None)
+        if spec.pop("clusterIPs", ["None"]) != ["None"]:
+            del spec["clusterIP"]
+        if name not in {"default", "kube-root-ca.crt"}:
+            (copy.home / "item").write_text(json.dumps(item))
+            uid = copy.run("kubectl create --validate=false -f item -o jsonpath={.metadata.uid}")
+        if name in volumes:
+            copy.wait((root / uid).exists)
+            copy.run(f"cp -a {root / source}/data {root / uid}")
+
+
 @pytest.mark.extended
-def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
-    stock = require_stock("3.5").resolve()
-    env = {"PATH": f"{stock}:/usr/bin", "ETCD_ROOT_PASSWORD": "secret"}
-    create_pod(operator, "old-etcd-0", ["etcd", "--data-dir=/tmp/data"], env)
-    operator.wait_for_log("old-etcd-0", "ready to serve client requests")
+def test_copy_of_the_namespace_waits_and_then_runs_on_its_own(operator):
+    operator.follow("Install")
+    before = voters(operator)
+    back_up(operator)
+    with closing(Operator(operator.kubelet, f"{operator.namespace}-drill")) as drill:
+        copy_namespace(operator, drill, {"data-etcd-0", "data-etcd-1"})
+        writes = Writes(operator)
+        drill.wait_for_log("etcd-0", "not starting: the data is of another Pod or namespace")
+        drill.wait_for_log("etcd-2", "waiting for a quorum")
+        drill.wait(lambda: any("this Pod is a copy" in pod.log for pod in drill.pods))
+        assert not any("starting the member" in pod.log for pod in drill.pods)
+        drill.follow("Run a copy of the namespace")
+        assert changed(before, voters(drill)) == before.keys()
+    writes.assert_kept()
+    assert voters(operator) == before
+
+
+@pytest.mark.extended
+@with_default_values
+@pytest.mark.parametrize("alias", [None, "", "main"], ids=["release", "subchart", "alias"])
+def test_upgrade_from_0_4_0_and_rollback_keep_the_cluster(operator, old_release, alias):
+    compileall.compile_dir(old_release / "src", quiet=1)
+    operator.kubelet.sources["0.4.0"] = old_release / "src"
+    old, new = old_release / "deploy/chart", operator.home / "deploy/chart"
+    if alias is not None:
+        old = write_parent_chart(operator.home / "old", old, alias)
+        new = write_parent_chart(operator.home / "new", new, alias)
+    operator.run(f"helm install etcd {old} && {ROLLOUT}")
+    before, writes = voters(operator), Writes(operator)
+    for command in (f"upgrade etcd {new}", "rollback etcd"):
+        operator.run(f"helm {command} && {ROLLOUT}")
+        wait_until_whole(operator)
+        version = operator.run("kubectl exec etcd-0 -- kvorum --version")
+        assert ("0.4.0" in version) == command.startswith("rollback")
+        writes.assert_kept()
+        assert voters(operator) == before
+    assert_no_forced_restart(operator)
+
+
+def install_bitnami(operator, version):
+    chart, stock = Path(__file__).with_name("bitnami"), require_stock(version).resolve()
+    operator.run(f"helm install old {chart} --set bin={stock}")
+    for ordinal in range(3):
+        operator.wait_for_log(f"old-etcd-{ordinal}", "ready to serve client requests")
+    members = voters(operator, "old-etcd-0")
     for words in ("put greeting hello", "user add root:secret", "auth enable"):
         operator.run(f"kubectl exec old-etcd-0 -- etcdctl {words}")
+    return members
+
+
+@pytest.mark.extended
+def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
+    install_bitnami(operator, "3.5")
     operator.follow("Move from Bitnami's chart")
     assert "Status: true" in operator.run("kubectl exec etcd-1 -- etcdctl auth status")
+
+
+@pytest.mark.extended
+@with_default_values
+@pytest.mark.parametrize("version", ["3.5", "3.6"])
+def test_claims_of_stock_etcd_with_rbac_are_taken_over(operator, version):
+    before = install_bitnami(operator, version)
+    operator.follow("Move from Bitnami's chart in place")
+    assert voters(operator, "old-etcd-0") == before
+    lose_volumes(operator, 1, name="old-etcd")
+    operator.wait_for_log("old-etcd-1", "the member votes")
+    assert changed(before, voters(operator, "old-etcd-0")) == {"old-etcd-1"}
+
+
+@pytest.mark.extended
+@with_default_values
+def test_every_member_of_a_new_cluster_requires_the_password(operator):
+    operator.follow("Require a password")
+    get = "env -u ETCDCTL_USER -u ETCDCTL_PASSWORD etcdctl get --consistency=s greeting"
+    for ordinal in range(3):
+        assert "name is empty" in operator.attempt(f"kubectl exec etcd-{ordinal} -- {get}").stdout
+
+
+@pytest.mark.extended
+@with_default_values
+def test_tls_corrects_the_url_and_certificates_stay_until_auth_is_on(operator):
+    operator.run(f"helm install etcd deploy/chart --set replicaCount=1,tls.source=none; {ROLLOUT}")
+    operator.run(f"{UPGRADE} --set tls.source=chart && {ROLLOUT}")
+    scale(operator, 3)
+    assert "http:" not in operator.run("kubectl exec etcd-0 -- etcdctl member list")
+    operator.use_password("secret")
+    operator.run(UPGRADE)
+    operator.wait_for_log("etcd-2", "not starting: authentication")
+    for words in ("user add root:secret", "auth enable"):
+        operator.run(f"kubectl exec etcd-0 -- etcdctl {words}")
+    operator.run(ROLLOUT)
+
+
+@pytest.mark.extended
+@with_default_values
+def test_volumes_are_enlarged_without_a_restart(operator):
+    elastic = {"metadata": {"name": "elastic"}, "provisioner": "a/b", "allowVolumeExpansion": True}
+    operator.plane.request("POST", "/apis/storage.k8s.io/v1/storageclasses", elastic)
+    values = "persistence.storageClass=elastic,networkPolicy.enabled=true,service.type=NodePort"
+    operator.run(f"helm install etcd deploy/chart --set {values},restore.envSecret=gone; {ROLLOUT}")
+    before = operator.pods
+    operator.follow("Enlarge the volumes")
+    assert operator.pods == before
 
 
 @pytest.mark.extended
@@ -332,7 +452,8 @@ def test_renewed_certificates_are_used_and_a_client_is_no_peer(operator):
     curl = f"{here} curl --silent --fail --cacert /etc/etcd/client/ca.crt"
     as_role = "--cert /etc/etcd/{0}/tls.crt --key /etc/etcd/{0}/tls.key".format
     for port, flags, is_served in (
-        (2379, "", False),
+        (2379, "", bool(operator.password)),
+        (2380, "", False),
         (2379, as_role("client"), True),
         (2380, as_role("client"), False),
         (2380, as_role("member"), True),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -14,8 +15,9 @@ from kvorum import __version__
 from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.containerfile import release_image_name
 from kvorum.ops.deploy.dashboard import dashboard_text
-from kvorum.ops.pod.supervisor import REPLICAS_MAX
+from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
+from tests.chart.cluster import write_parent_chart
 from tests.runbook.transcript import DOCS, steps_of
 from tests.stock import require_helm
 
@@ -27,15 +29,15 @@ EVERYTHING = (
 )
 
 
-def helm_template(*flags):
-    command = [require_helm() / "helm", "template", "db", CHART, "--namespace=ns", *flags]
+def helm_template(*flags, chart=CHART):
+    command = [require_helm() / "helm", "template", "db", chart, "--namespace=ns", *flags]
     return subprocess.run(command, capture_output=True, text=True, check=False)
 
 
-def objects(*flags):
-    done = helm_template(*flags)
+def objects(*flags, chart=CHART):
+    done = helm_template(*flags, chart=chart)
     assert done.returncode == 0, done.stderr
-    documents = filter(None, yaml.safe_load_all(done.stdout))
+    documents = filter(None, yaml.load_all(done.stdout, yaml.CSafeLoader))
     return {(one["kind"], one["metadata"]["name"]): one for one in documents}
 
 
@@ -50,6 +52,76 @@ def test_rendering_is_repeatable_and_has_no_secret():
     roles = [one for (kind, _), one in rendered.items() if kind == "Role"]
     assert len(roles) == 2
     assert all(rule["resourceNames"] for role in roles for rule in role["rules"])
+
+
+def pods_of(rendered):
+    kinds = {"StatefulSet", "Deployment", "Job"}
+    return {kind: one["spec"]["template"] for (kind, _), one in rendered.items() if kind in kinds}
+
+
+def identity(rendered):
+    """What an upgrade must not change."""
+    fields = ("selector", "serviceName", "volumeClaimTemplates", "podManagementPolicy")
+    specs = {key: one.get("spec", {}) for key, one in rendered.items() if key[0] != "Job"}
+    pods = pods_of(rendered)
+    return (
+        {key: [*map(spec.get, fields)] for key, spec in specs.items()},
+        {kind: pod["spec"].get("serviceAccountName") for kind, pod in pods.items()},
+        re.findall(r"https://[^']*", repr(pods).replace("$(KVORUM_NAMESPACE)", "ns")),
+    )
+
+
+def test_values_of_0_4_0_keep_names_selectors_claims_urls_and_accounts(old_release, tmp_path):
+    old = old_release / "deploy/chart"
+    expected = identity(objects("--set", EVERYTHING, chart=old))
+    reused = shutil.copytree(CHART, tmp_path / "reused")  # as `--reuse-values` sees the chart
+    shutil.copy(old / "values.yaml", reused)
+    parent = write_parent_chart(tmp_path / "app", CHART, "main")
+    for chart, prefix in ((CHART, ""), (reused, ""), (parent, "main.")):
+        values = prefix + EVERYTHING.replace(",", f",{prefix}")
+        assert identity(objects("--set", values, chart=chart)) == expected
+
+
+def test_two_subcharts_need_their_own_selectors_and_names(tmp_path):
+    parent = write_parent_chart(tmp_path, CHART, "a", "b")
+    for values in ("a.fullnameOverride=a", "a.nameOverride=a,a.fullnameOverride=db"):
+        assert "own nameOverride" in helm_template("--set", values, chart=parent).stderr
+    rendered = objects("--set=a.nameOverride=a", chart=parent)
+    first, second = (rendered["Service", name]["spec"]["selector"] for name in ("db", "db-a"))
+    assert first != second
+
+
+def test_platform_values_reach_every_pod():
+    rendered = objects(
+        f"--set={EVERYTHING},podLabels.a=b,podAnnotations.a=b,tls.job.podAnnotations.a=job",
+        "--set=global.imagePullSecrets[0]=x,global.imagePullSecrets[1].name=y",
+        "--set=serviceAccount.annotations.a=reads,backup.serviceAccount.annotations.a=writes",
+        "--set=extraVolumes[0].name=v,extraVolumeMounts[0].name=v,extraVolumeMounts[0].mountPath=/v",
+        *(f"--set=podSecurityContext.{key}=null" for key in ("runAsUser", "runAsGroup", "fsGroup")),
+    )
+    for kind, pod in pods_of(rendered).items():
+        spec, metadata = pod["spec"], pod["metadata"]
+        assert metadata["labels"]["a"] == "b"
+        assert metadata["annotations"] == {"a": "job" if kind == "Job" else "b"}
+        assert spec["imagePullSecrets"] == [{"name": "x"}, {"name": "y"}]
+        assert 1001 not in spec["securityContext"].values()
+        assert ".ns.svc" not in repr(spec)
+        if kind != "Job":
+            assert rendered["ServiceAccount", spec["serviceAccountName"]]["metadata"]["annotations"]
+            assert spec["volumes"][-1]["name"] == spec["containers"][0]["volumeMounts"][-1]["name"]
+
+
+def test_credentials_are_in_no_command_line_and_not_in_the_member_s_environment():
+    pods = pods_of(objects(f"--set={EVERYTHING},backup.extraArgs={{--user=root:a=b}}"))
+    (backup,) = pods["Deployment"]["spec"]["containers"]
+    assert "a=b" not in repr(backup["args"])
+    assert {"name": "ETCDCTL_USER", "value": "root:a=b"} in backup["env"]
+    assert "envFrom" not in repr(pods["StatefulSet"])
+    assert "envFrom" in repr(pod_template(f"--set={EVERYTHING},image.tag=3.6.16-0.4.0"))
+
+
+def test_chart_has_no_symbolic_link():
+    assert not [path for path in CHART.rglob("*") if path.is_symlink()]
 
 
 def test_scaling_does_not_change_the_pods():
@@ -121,6 +193,9 @@ def test_cert_manager_issues_the_secrets_that_the_pods_mount():
         ("extraEnv[0].name=ETCD_DATA_DIR", "ETCD_DATA_DIR"),
         ("persistence.storageClass=-", "storageClass"),
         ("monitoring.alerts=true", "monitoring.podMonitor"),
+        ("tls.clientCertAuth=false", "auth.rootPasswordSecret"),
+        ("auth.rootPasswordSecret=a,extraEnv[0].name=ETCDCTL_USER", "ETCDCTL_USER"),
+        ("extraVolumeMounts[0].name=a,extraVolumeMounts[0].mountPath=/var/lib/etcd/data", "Mounts"),
         ("fullnameOverride=a.b", "fullnameOverride"),
     ],
 )
@@ -133,4 +208,4 @@ def test_bad_value_is_rejected_by_name(values, named):
 def test_scenarios_follow_every_section_of_the_page():
     scenarios = Path(__file__).with_name("test_scenarios.py").read_text()
     headings = {step.heading for step in steps_of((DOCS / "helm.md").read_text())}
-    assert headings == set(re.findall(r'\.follow\("([^"]+)"\)', scenarios))
+    assert headings == set(re.findall(r'\.follow\("([^"]+)"', scenarios))

@@ -13,14 +13,17 @@ from kvorum.errors import WireError
 
 async def main():
     tls = TlsOptions(ca_file="/tls/ca.crt", cert_file="/tls/tls.crt", key_file="/tls/tls.key")
-    async with Client(os.environ["ENDPOINT"], tls=tls) as client:
+    login = {}
+    if password := os.environ["PASSWORD"]:
+        tls, login = TlsOptions(ca_file="/tls/ca.crt"), {"user": "root", "password": password}
+    async with Client("https://etcd:2379", tls=tls, **login) as client:
         for number in itertools.count():
             try:
                 await client.kv.put(b"writer/%d" % number, b"", timeout_s=10)
                 print("acknowledged", number, flush=True)
             except WireError as error:
                 print("failed", number, error.message, flush=True)
-            await asyncio.sleep(0.02)
+            await asyncio.sleep(0.1)
 
 
 if __name__ == "__main__":

@@ -80,3 +80,4 @@ RELEASES = (
     Release("a2564b02155845fde2ad4f0bbdc0afb37630e097"),
     Release("9cd7f6e810a98ddf065e1d11b3bf56680b95717f"),
 )
+FIRST_WITH_CHART = RELEASES[4]

@@ -1,11 +1,14 @@
-{{/* Takes the context, a component, the suffix of the account's name, and its rules. */}}
+{{/* Takes the context, a component, the suffix of the account's name, its annotations, and its rules. */}}
 {{- define "kvorum.account" -}}
-{{- $metadata := include "kvorum.metadata" (initial .) -}}
+{{- $metadata := include "kvorum.metadata" (slice . 0 3) -}}
 {{- $name := (fromYaml $metadata).name | quote -}}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- $metadata | nindent 2 }}
+  {{- with index . 3 }}
+  annotations: {{ toJson . }}
+  {{- end }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -19,6 +22,7 @@ kind: RoleBinding
 metadata:
   {{- $metadata | nindent 2 }}
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: {{ $name }}}
+# Without a namespace, the account is that of the binding's, in a copy too.
 subjects:
-  - {kind: ServiceAccount, name: {{ $name }}, namespace: {{ (first .).Release.Namespace | quote }}}
+  - {kind: ServiceAccount, name: {{ $name }}}
 {{- end }}

@@ -1,15 +1,42 @@
+{{/* `helm upgrade --reuse-values` gives no default to a value that 0.4.0 lacks, so each may be missing. */}}
+
 {{/* The longest name made from it is a CronJob's, which may have 52 characters. */}}
 {{- define "kvorum.name" -}}
-{{- $name := .Values.fullnameOverride | default .Release.Name -}}
+{{- $name := .Values.fullnameOverride | default (list .Release.Name .Values.nameOverride | compact | join "-") -}}
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,37}[a-z0-9])?$" $name) -}}
 {{- fail (printf "%q cannot name a Service: set fullnameOverride to a DNS label of at most 39 characters" $name) -}}
 {{- end -}}
 {{- $name -}}
 {{- end }}
 
+{{/* All subcharts of a release share .Release, so each leaves its name and its selector there. */}}
+{{- define "kvorum.checkUnique" -}}
+{{- $name := print "the name " (include "kvorum.name" .) -}}
+{{- $selector := print "the selector app.kubernetes.io/name=" (.Values.nameOverride | default "kvorum") -}}
+{{- range $claim := list $selector $name -}}
+{{- $owner := get $.Release $claim | default $.Template.BasePath -}}
+{{- if ne $owner $.Template.BasePath -}}
+{{- fail (printf "%s and %s both have %s: give each its own nameOverride, and no common fullnameOverride. If they are installed already, first read \"Subcharts\" in docs/helm.md" (dir $owner) (dir $.Template.BasePath) $claim) -}}
+{{- end -}}
+{{- $_ := set $.Release $claim $owner -}}
+{{- end -}}
+{{- end }}
+
+{{/* A Pod's text has no namespace, or a copy in another one would act on the original. */}}
+{{- define "kvorum.namespaceEnv" -}}
+- name: KVORUM_NAMESPACE
+  valueFrom:
+    fieldRef: {fieldPath: metadata.namespace}
+{{- end }}
+
 {{/* The members are at POD.DOMAIN. */}}
 {{- define "kvorum.domain" -}}
-{{ include "kvorum.name" . }}-headless.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
+{{ include "kvorum.name" . }}-headless.$(KVORUM_NAMESPACE).svc.{{ .Values.clusterDomain }}
+{{- end }}
+
+{{/* Not empty if there is TLS, and clients need a certificate. */}}
+{{- define "kvorum.clientCertAuth" -}}
+{{ if and (ne .Values.tls.source "none") (dig "clientCertAuth" true .Values.tls) }}true{{ end }}
 {{- end }}
 
 {{- define "kvorum.scheme" -}}
@@ -17,12 +44,12 @@
 {{- end }}
 
 {{- define "kvorum.endpoint" -}}
-{{ include "kvorum.scheme" . }}://{{ include "kvorum.name" . }}.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:2379
+{{ include "kvorum.scheme" . }}://{{ include "kvorum.name" . }}.$(KVORUM_NAMESPACE).svc.{{ .Values.clusterDomain }}:2379
 {{- end }}
 
 {{/* Takes the context and a component. */}}
 {{- define "kvorum.labels" -}}
-app.kubernetes.io/name: kvorum
+app.kubernetes.io/name: {{ (first .).Values.nameOverride | default "kvorum" | quote }}
 app.kubernetes.io/instance: {{ (first .).Release.Name | quote }}
 app.kubernetes.io/component: {{ last . }}
 {{- end }}
@@ -35,11 +62,37 @@ labels:
   {{- include "kvorum.labels" (initial .) | nindent 2 }}
 {{- end }}
 
+{{/* Takes the context, a component, and its own values, which override those for all Pods. */}}
+{{- define "kvorum.podMetadata" -}}
+{{- $all := (first .).Values -}}
+{{- $selector := include "kvorum.labels" (initial .) | fromYaml -}}
+labels: {{ mergeOverwrite dict ($all.podLabels | default dict) ((last .).podLabels | default dict) $selector | toJson }}
+{{- with mergeOverwrite dict ($all.podAnnotations | default dict) ((last .).podAnnotations | default dict) }}
+annotations: {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{/* Appends to a list. */}}
+{{- define "kvorum.items" -}}
+{{- range . }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
 {{/* What all Pods share. Service links would set variables that etcd takes for flags. */}}
 {{- define "kvorum.pod" -}}
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
-{{- with .Values.image.pullSecrets }}
+{{- $secrets := .Values.image.pullSecrets | default list }}
+{{- $global := (.Values.global).imagePullSecrets | default list }}
+{{- range kindIs "slice" $global | ternary $global (list $global) }}
+{{- if kindIs "map" . }}
+{{- $secrets = append $secrets .name }}
+{{- else }}
+{{- $secrets = append $secrets . }}
+{{- end }}
+{{- end }}
+{{- with compact $secrets | uniq }}
 imagePullSecrets:
   {{- range . }}
   - name: {{ quote . }}
@@ -84,6 +137,15 @@ securityContext:
 - {name: ETCDCTL_CACERT, value: /etc/etcd/client/ca.crt}
 - {name: ETCDCTL_CERT, value: /etc/etcd/client/tls.crt}
 - {name: ETCDCTL_KEY, value: /etc/etcd/client/tls.key}
+{{- end }}
+
+{{- define "kvorum.passwordEnv" -}}
+- {name: ETCDCTL_USER, value: root}
+- name: ETCDCTL_PASSWORD
+  valueFrom:
+    secretKeyRef:
+      name: {{ quote .Values.auth.rootPasswordSecret }}
+      key: {{ .Values.auth.rootPasswordKey | default "password" | quote }}
 {{- end }}
 
 {{/* Helm reads a number in a values file as a float, and would print 4.294967296e+09. */}}

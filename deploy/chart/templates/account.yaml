@@ -5,8 +5,8 @@
   resourceNames: [{{ . }}-cluster]
   verbs: [get, create, patch, update]
 - apiGroups: [apps]
-  resources: [statefulsets/scale]
+  resources: [statefulsets, statefulsets/scale]
   resourceNames: [{{ quote . }}]
   verbs: [get]
 {{- end }}
-{{- include "kvorum.account" (list . "member" "" (include "kvorum.memberRules" (include "kvorum.name" .))) }}
+{{- include "kvorum.account" (list . "member" "" (.Values.serviceAccount).annotations (include "kvorum.memberRules" (include "kvorum.name" .))) }}

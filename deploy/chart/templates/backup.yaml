@@ -4,6 +4,27 @@
 {{- if and (hasPrefix "/" $backup.store) (not $backup.existingClaim) }}
 {{- fail "backup.store is a directory, so backup.existingClaim must name its claim" }}
 {{- end }}
+
+{{- /* Credentials become variables, since everybody on a node can read a command line. */}}
+{{- $args := list }}
+{{- $login := dict }}
+{{- range $backup.extraArgs }}
+{{- if regexMatch "^--(user|password)=" . }}
+{{- $flag := splitn "=" 2 (trimPrefix "--" .) }}
+{{- $_ := set $login (upper $flag._0) $flag._1 }}
+{{- else }}
+{{- $args = append $args . }}
+{{- end }}
+{{- end }}
+
+{{- with ($backup.serviceAccount).annotations }}
+apiVersion: v1
+kind: ServiceAccount
+metadata:
+  {{- include "kvorum.metadata" (list $ "backup" "-backup") | nindent 2 }}
+  annotations: {{ toJson . }}
+---
+{{- end }}
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -17,21 +38,32 @@ spec:
       {{- include "kvorum.labels" (list . "backup") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "kvorum.labels" (list . "backup") | nindent 8 }}
+      {{- include "kvorum.podMetadata" (list . "backup" $backup) | nindent 6 }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
+      {{- if ($backup.serviceAccount).annotations }}
+      serviceAccountName: {{ include "kvorum.name" . }}-backup
+      {{- end }}
       automountServiceAccountToken: false
       containers:
         - name: backup
           {{- include "kvorum.container" . | nindent 10 }}
-          command: [kvorum, backup]
+          # A copy of the namespace has the same store, where its backups would pass for the latest.
+          command:
+            - sh
+            - -c
+            - |
+              [ "$KVORUM_NAMESPACE" = {{ quote .Release.Namespace }} ] && exec "$0" "$@"
+              echo "not starting: this Pod is a copy, and the store belongs to the release in namespace {{ .Release.Namespace }}" >&2
+              exit 1
+            - kvorum
+            - backup
           args:
             - {{ print "--store=" $backup.store | quote }}
             - {{ print "--schedule=" $backup.schedule | quote }}
             - --keep={{ int $backup.keep }}
             - --listen-status-url=http://0.0.0.0:2390
-            {{- range $backup.extraArgs }}
+            {{- range $args }}
             - {{ quote . }}
             {{- end }}
           {{- with $backup.envSecret }}
@@ -39,9 +71,16 @@ spec:
             - secretRef: {name: {{ quote . }}}
           {{- end }}
           env:
+            {{- include "kvorum.namespaceEnv" . | nindent 12 }}
             - {name: ETCDCTL_ENDPOINTS, value: {{ include "kvorum.endpoint" . | quote }}}
             {{- if $hasTls }}
             {{- include "kvorum.clientEnv" . | nindent 12 }}
+            {{- end }}
+            {{- range $flag, $value := $login }}
+            - {name: ETCDCTL_{{ $flag }}, value: {{ quote $value }}}
+            {{- end }}
+            {{- if and (.Values.auth).rootPasswordSecret (not $login) }}
+            {{- include "kvorum.passwordEnv" . | nindent 12 }}
             {{- end }}
           ports:
             - {name: metrics, containerPort: 2390}
@@ -57,6 +96,7 @@ spec:
             {{- if $backup.existingClaim }}
             - {name: store, mountPath: /store}
             {{- end }}
+            {{- include "kvorum.items" .Values.extraVolumeMounts | indent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
         {{- if $hasTls }}
@@ -66,4 +106,5 @@ spec:
         - name: store
           persistentVolumeClaim: {claimName: {{ quote . }}}
         {{- end }}
+        {{- include "kvorum.items" .Values.extraVolumes | indent 8 }}
 {{- end }}

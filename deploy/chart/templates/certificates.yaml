@@ -8,10 +8,10 @@
 {{- /* Takes the context and the hosts. */}}
 {{- define "kvorum.certificateJob" -}}
 {{- $name := include "kvorum.name" (first .) -}}
+{{- $job := (first .).Values.tls.job | default dict -}}
 template:
   metadata:
-    labels:
-      {{- include "kvorum.labels" (list (first .) "certificates") | nindent 6 }}
+    {{- include "kvorum.podMetadata" (list (first .) "certificates" $job) | nindent 4 }}
   spec:
     {{- include "kvorum.pod" (first .) | nindent 4 }}
     serviceAccountName: {{ $name }}-certificates
@@ -25,8 +25,9 @@ template:
           {{- range last . }}
           - {{ print "--host=" . | quote }}
           {{- end }}
-        resources:
-          requests: {cpu: 10m, memory: 96Mi}
+        env:
+          {{- include "kvorum.namespaceEnv" . | nindent 10 }}
+        resources: {{ $job.resources | default (dict "requests" (dict "cpu" "10m" "memory" "96Mi")) | toJson }}
         volumeMounts:
           - {name: tmp, mountPath: /tmp}
     volumes:
@@ -35,14 +36,14 @@ template:
 {{- end }}
 
 {{- $name := include "kvorum.name" . }}
-{{- $service := printf "%s.%s" $name .Release.Namespace }}
+{{- $service := print $name ".$(KVORUM_NAMESPACE)" }}
 {{- $domain := include "kvorum.domain" . }}
 {{- $hosts := list (print "*." $domain) $domain $name $service (print $service ".svc") (print $service ".svc." .Values.clusterDomain) }}
 {{- $hosts = concat $hosts (list "localhost" "127.0.0.1") .Values.tls.extraHosts }}
 
 {{- if eq .Values.tls.source "chart" }}
 {{- $job := include "kvorum.certificateJob" (list . $hosts) }}
-{{ include "kvorum.account" (list . "certificates" "-certificates" (include "kvorum.certificateRules" $name)) }}
+{{ include "kvorum.account" (list . "certificates" "-certificates" dict (include "kvorum.certificateRules" $name)) }}
 ---
 # A Job cannot be changed, so its name depends on its content.
 apiVersion: batch/v1
@@ -71,7 +72,7 @@ spec:
 {{- if regexMatch "^[0-9.]+$|:" . }}
 {{- $addresses = append $addresses . }}
 {{- else }}
-{{- $names = append $names . }}
+{{- $names = append $names (replace "$(KVORUM_NAMESPACE)" $.Release.Namespace .) }}
 {{- end }}
 {{- end }}
 apiVersion: cert-manager.io/v1

@@ -1,4 +1,4 @@
-{{- /* files/ links to what `kvorum deploy` generates. The operator names a job NAMESPACE/PODMONITOR. */}}
+{{- /* files/ has what `kvorum deploy` generates. The operator names a job NAMESPACE/PODMONITOR. */}}
 {{- $monitoring := .Values.monitoring }}
 {{- $job := printf "%s/%s" .Release.Namespace (include "kvorum.name" .) }}
 {{- if and (or $monitoring.alerts $monitoring.dashboard) (not $monitoring.podMonitor) }}

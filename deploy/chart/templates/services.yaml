@@ -16,7 +16,13 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "kvorum.metadata" (list . "member" "") | nindent 2 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector:
     {{- include "kvorum.labels" (list . "member") | nindent 4 }}
   ports:

@@ -4,12 +4,26 @@
 {{- $domain := include "kvorum.domain" . }}
 {{- $hasTls := ne .Values.tls.source "none" }}
 {{- $restore := .Values.restore }}
+{{- $password := (.Values.auth).rootPasswordSecret | default "" }}
+{{- include "kvorum.checkUnique" . }}
+{{- if not (or $password (dig "clientCertAuth" true .Values.tls)) }}
+{{- fail "tls.clientCertAuth=false needs auth.rootPasswordSecret, or anybody could connect" }}
+{{- end }}
+{{- range .Values.extraVolumeMounts }}
+{{- if hasPrefix "/var/lib/etcd/" (print (clean .mountPath) "/") }}
+{{- fail "extraVolumeMounts cannot mount into /var/lib/etcd, which has the member's data" }}
+{{- end }}
+{{- end }}
 {{- if and $restore.store $restore.snapshot }}
 {{- fail "set restore.store or restore.snapshot, not both" }}
 {{- end }}
 {{- if and (hasPrefix "/" $restore.store) (not $restore.existingClaim) }}
 {{- fail "restore.store is a directory, so restore.existingClaim must name its claim" }}
 {{- end }}
+
+{{- /* The restore gets its Secret from files, except in an image of 0.4.0, or if Kubernetes must expand a $(KEY). */}}
+{{- $restoreNeedsEnv := or (regexMatch "(^|-)0[.]4[.]0($|[-@])" (.Values.image.tag | default "")) (contains "$(" (toJson $restore)) }}
+{{- $mountsRestoreSecret := and $restore.envSecret (not $restoreNeedsEnv) }}
 
 {{- /* A learner does not vote, so one that never starts need not keep others from joining. */}}
 {{- $flags := dict
@@ -40,7 +54,14 @@
 {{- $_ := set $flags "peer-cert-allowed-hostname" (printf "%s-0.%s" $name $domain) }}
 {{- end }}
 {{- $decided := printf "^(%s|name|wal-dir|config-file|force-new-cluster|initial-cluster.*|discovery.*)$" (keys $flags | join "|") }}
+{{- if and $hasTls (not (include "kvorum.clientCertAuth" .)) }}
+{{- /* A trusted CA alone makes etcd ask for a certificate. */}}
+{{- $_ := set (unset $flags "trusted-ca-file") "client-cert-auth" false }}
+{{- end }}
 {{- range .Values.extraEnv }}
+{{- if and $password (has .name (list "ETCDCTL_USER" "ETCDCTL_PASSWORD")) }}
+{{- fail (printf "extraEnv cannot set %s: auth.rootPasswordSecret replaces that" .name) }}
+{{- end }}
 {{- if and (hasPrefix "ETCD_" .name) (regexMatch $decided (trimPrefix "ETCD_" .name | lower | replace "_" "-")) }}
 {{- fail (printf "extraEnv cannot set %s: the chart decides that" .name) }}
 {{- end }}
@@ -69,10 +90,7 @@ spec:
       {{- $labels | nindent 6 }}
   template:
     metadata:
-      labels: {{ merge (fromYaml $labels) .Values.podLabels | toJson }}
-      {{- with .Values.podAnnotations }}
-      annotations: {{ toJson . }}
-      {{- end }}
+      {{- include "kvorum.podMetadata" (list . "member" dict) | nindent 6 }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       serviceAccountName: {{ quote $name }}
@@ -93,18 +111,21 @@ spec:
       containers:
         - name: etcd
           {{- include "kvorum.container" . | nindent 10 }}
-          command: [kvorum, pod, run]
+          command: [kvorum, pod, run{{ if $password }}, --enable-auth{{ end }}]
           {{- if $restore.store }}
           args: {{ concat (list "--" "kvorum" "restore" (print "--store=" $restore.store)) $restore.extraArgs | toJson }}
           {{- else if $restore.snapshot }}
           args: {{ concat (list "--" "etcdutl" "snapshot" "restore" $restore.snapshot) $restore.extraArgs | toJson }}
           {{- end }}
-          {{- with $restore.envSecret }}
-          # Optional, so that the members still start when it has been deleted after the restore.
+          {{- if and $restore.envSecret $restoreNeedsEnv }}
           envFrom:
-            - secretRef: {name: {{ quote . }}, optional: true}
+            - secretRef: {name: {{ quote $restore.envSecret }}, optional: true}
           {{- end }}
           env:
+            {{- include "kvorum.namespaceEnv" . | nindent 12 }}
+            # A Pod creates no cluster while its own differs from the StatefulSet's.
+            - name: KVORUM_VALUES_HASH
+              value: {{ list $restore (and $password .Values.auth) $scheme $domain | toJson | sha256sum | trunc 16 | quote }}
             - name: ETCD_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}
@@ -118,9 +139,10 @@ spec:
             {{- if $hasTls }}
             {{- include "kvorum.clientEnv" . | nindent 12 }}
             {{- end }}
-            {{- range .Values.extraEnv }}
-            - {{ toJson . }}
+            {{- if $password }}
+            {{- include "kvorum.passwordEnv" . | nindent 12 }}
             {{- end }}
+            {{- include "kvorum.items" .Values.extraEnv | indent 12 }}
           ports:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
@@ -149,19 +171,29 @@ spec:
             - {name: member-tls, mountPath: /etc/etcd/member, readOnly: true}
             - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
             {{- end }}
+            {{- if $mountsRestoreSecret }}
+            - {name: restore-env, mountPath: /etc/etcd/restore, readOnly: true}
+            {{- end }}
             {{- if $restore.existingClaim }}
             - {name: store, mountPath: /store, readOnly: true}
             {{- end }}
+            {{- include "kvorum.items" .Values.extraVolumeMounts | indent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
         {{- if $hasTls }}
         {{- include "kvorum.secretVolume" (list . "member") | nindent 8 }}
         {{- include "kvorum.secretVolume" (list . "client") | nindent 8 }}
         {{- end }}
+        {{- if $mountsRestoreSecret }}
+        # Optional, so that the members still start when it has been deleted after the restore.
+        - name: restore-env
+          secret: {secretName: {{ quote $restore.envSecret }}, defaultMode: 288, optional: true}
+        {{- end }}
         {{- with $restore.existingClaim }}
         - name: store
           persistentVolumeClaim: {claimName: {{ quote . }}}
         {{- end }}
+        {{- include "kvorum.items" .Values.extraVolumes | indent 8 }}
   volumeClaimTemplates:
     - apiVersion: v1
       kind: PersistentVolumeClaim

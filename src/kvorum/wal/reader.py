@@ -30,13 +30,14 @@ from kvorum.wal.records import (
     parse_record,
     read_canonical,
 )
-from kvorum.wal.segments import Segment, all_segments, segments_from, written_bytes
+from kvorum.wal.segments import Segment, all_segments, list_segments, segments_from, written_bytes
 
 ADVICE: Final = (
     "the WAL is corrupt and cannot be repaired without losing entries: remove this member from the"
     " cluster and add it again with an empty data directory, or restore a snapshot"
 )
 UNEXPECTED_EOF: Final = "unexpected EOF"
+METADATA_BYTES_MAX: Final = 1024
 
 # Called with each record's type and data; raises DecodeError to reject it.
 READS_MAX: Final = 10
@@ -224,6 +225,26 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
         CorruptionError: the WAL is corrupt, or lacks `start`.
     """
     return _confirmed(lambda: read_to_end(directory, start)[0].contents)
+
+
+def read_metadata(directory: Path) -> bytes:
+    """Return the metadata from the head of the last segment, even of a WAL that is in use.
+
+    Raises:
+        DecodeError: there is none.
+    """
+    segments = list_segments(directory)
+    if not segments:
+        raise DecodeError("the WAL has no segment")
+    record = b""
+    with segments[-1].path.open("rb") as file:
+        for _ in range(2):  # the first record is a checksum
+            frame = file.read(LENGTH_BYTES)
+            if len(frame) < LENGTH_BYTES:
+                raise DecodeError(UNEXPECTED_EOF)
+            length, padding = frame_sizes(LENGTH.unpack(frame)[0])
+            record = file.read(min(length + padding, METADATA_BYTES_MAX))[:length]
+    return parse_record(record)[2]
 
 
 def _confirmed(read: Callable[[], T]) -> T:

@@ -31,6 +31,7 @@ from kvorum.ops.members.removals import finish_removals, record_removal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.rolling import RollingOperation
 from kvorum.proto.alarms import alarm_name
+from kvorum.proto.rpc_pb2 import AlarmMember
 
 RETRY_S = 0.2
 CHANGE_S_MAX = 30.0
@@ -80,6 +81,12 @@ async def remove_member(client: Client, member_id: int) -> None:
         if listed and listed.members and all(member_id != member.ID for member in listed.members):
             return
         await asyncio.sleep(RETRY_S)
+
+
+async def disarm_alarms(client: Client, alarms: Sequence[AlarmMember]) -> None:
+    """Disarm a leaving member's alarms. etcd keeps them, and they would go on rejecting writes."""
+    for alarm in alarms:
+        await client.maintenance.disarm(alarm.memberID, alarm.alarm)
 
 
 class PlanExecutor:
@@ -186,12 +193,10 @@ class PlanExecutor:
         others = [other for other in view.members if other.endpoint and other.id != member.id]
         self._client.use_endpoints([str(other.endpoint) for other in others])
         await self._change(partial(remove_member, self._client, member.id), step)
-        # etcd keeps a removed member's alarms, and they would go on rejecting writes.
-        for alarm in view.alarms:
-            if alarm.memberID == member.id:
-                disarm = partial(self._client.maintenance.disarm, member.id, alarm.alarm)
-                await self._change(disarm, step)
-                self._report_progress(f"  disarmed its {alarm_name(alarm.alarm)} alarm")
+        alarms = [alarm for alarm in view.alarms if alarm.memberID == member.id]
+        await self._change(partial(disarm_alarms, self._client, alarms), step)
+        for alarm in alarms:
+            self._report_progress(f"  disarmed its {alarm_name(alarm.alarm)} alarm")
 
     async def _change(self, change: Callable[[], Awaitable[object]], step: Step) -> None:
         try:

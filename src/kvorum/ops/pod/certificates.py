@@ -15,10 +15,10 @@ def issue_secrets(name: str, hosts: list[str], work: Path) -> None:
         data = {file: b64encode((work / file).read_bytes()).decode() for file in files}
         kubernetes.write("Secret", f"{name}-{role}", version, data)
 
-    if stored := kubernetes.request("GET", f"secrets/{name}-ca"):
+    if stored := kubernetes.read(f"secrets/{name}-ca"):
         for file in ("ca.crt", "ca.key"):
             (work / file).write_bytes(b64decode(stored.get("data", {}).get(file, "")))
-    elif kubernetes.request("GET", f"secrets/{name}-member"):  # nobody would trust a new CA
+    elif kubernetes.read(f"secrets/{name}-member"):  # nobody would trust a new CA
         raise OperationError(f"restore the Secret {name}-ca, or delete {name}-member for a new CA")
     else:
         Authority.create(work, common_name=f"{name}-ca")
@@ -26,6 +26,6 @@ def issue_secrets(name: str, hosts: list[str], work: Path) -> None:
     authority, cert, key = Authority.open(work), work / "tls.crt", work / "tls.key"
     leaves = (("member", name, hosts, Usage.PEER), ("client", "root", (), Usage.CLIENT))
     for role, common_name, names, usage in leaves:
-        old = kubernetes.request("GET", f"secrets/{name}-{role}").get("metadata", {})
+        old = kubernetes.read(f"secrets/{name}-{role}").get("metadata", {})
         authority.issue(cert, key, common_name=common_name, hosts=names, usage=usage)
         store(role, old.get("resourceVersion", ""), "ca.crt", "tls.crt", "tls.key")

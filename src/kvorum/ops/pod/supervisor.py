@@ -1,181 +1,177 @@
 """The first process of a member's Pod: looks, takes the step that `decide` returns, and repeats."""
 
 import asyncio
-import shutil
+import os
 import signal
-from collections.abc import Callable, Sequence
-from contextlib import suppress
-from dataclasses import dataclass
-from pathlib import Path
-from typing import TypeVar
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from typing import Final
+from urllib.parse import urlsplit
 
-from kvorum.client import Client
-from kvorum.cluster.bootstrap import bootstrap
 from kvorum.errors import KvorumError
-from kvorum.ops.checks import Checks
-from kvorum.ops.errors import OperationError, ProgressCallback
+from kvorum.ops.errors import OperationError
+from kvorum.ops.invocation import Invocation
 from kvorum.ops.members.execute import CHANGE_S_MAX
-from kvorum.ops.pod import kubernetes, volume
-from kvorum.ops.pod.decision import Action, Facts, Peer, Record, decide, is_surplus
-from kvorum.ops.pod.release import Release, remove_with_alarms
-from kvorum.ops.recovery.restore import BUMP_REVISION
-from kvorum.ops.recovery.survivor import Survivor
+from kvorum.ops.pod import volume
+from kvorum.ops.pod.decision import HALTS, Action, current_record, decide, is_surplus
+from kvorum.ops.pod.facts import Facts, Ids, Record
+from kvorum.ops.pod.messages import PodLog
+from kvorum.ops.pod.new_cluster import stage_cluster
+from kvorum.ops.pod.observer import Observer
+from kvorum.ops.pod.quorum import Quorum, QuorumFinder
+from kvorum.ops.pod.settings import PodSettings
+from kvorum.resolving import resolve
 
-BUSY_S, IDLE_S = 0.5, 5.0  # the pause after a step; the longer one while the member just serves
-REPLICAS_MAX = 7  # as in the chart's values.schema.json
-T = TypeVar("T")
+BUSY_S: Final = 0.5
+IDLE_S: Final = 5.0
+"""The pause after a step: the longer one if nothing is about to change."""
+_IDLE: Final = HALTS | {Action.SERVE, Action.WAIT_LOGIN}
+_STOPS_MEMBER: Final = HALTS | {Action.SET_ASIDE, Action.ADOPT, Action.RECOVER}
 
 
-@dataclass
 class Supervisor:
-    """Runs `etcd`, which the environment configures. `restore` creates a new cluster's data."""
+    """Runs `etcd`, which the environment configures. `invocation` supplies the credentials."""
 
-    release: Release
-    ordinal: int
-    data_dir: Path
-    restore: Sequence[str]
-    report: ProgressCallback
-    _member: asyncio.subprocess.Process | None = None
-    _replicas: int | None = None  # the last that was read
-    _lines: tuple[str, ...] = ()
-    _earlier_lines: tuple[str, ...] = ()
+    def __init__(self, pod: PodSettings, invocation: Invocation) -> None:
+        self._pod = pod
+        self._log = PodLog(pod, invocation.report_progress)
+        self._finder = QuorumFinder(pod.release, invocation)
+        self._observer = Observer(pod, self._finder, self._log.write)
+        self._member: asyncio.subprocess.Process | None = None
+        self._replicas: int | None = None
+        """The last that was read."""
+        self._has_seen_cluster = False
+        """Once the volumes and the record are gone, nothing else says that there was one."""
 
-    async def run(self, client: Client) -> None:
+    async def run(self) -> None:
         """Supervise until SIGTERM. Raises OperationError if the member fails."""
-        steps: asyncio.Task[None]
-        steps = asyncio.create_task(self.take_steps(client, lambda: not steps.cancelling()))
-        asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, steps.cancel)
-        with suppress(asyncio.CancelledError):
-            await steps
-        await self.leave(client)
+        async with aclosing(self._finder):
+            steps: asyncio.Task[None]
+            steps = asyncio.create_task(self.take_steps(lambda: not steps.cancelling()))
+            asyncio.get_running_loop().add_signal_handler(signal.SIGTERM, steps.cancel)
+            with suppress(asyncio.CancelledError):
+                await steps
+            await self.leave()
 
-    async def leave(self, client: Client) -> None:
+    async def leave(self) -> None:
         """Stop the member. Scaling down deletes Pods together: each votes until it is removed."""
-        self._replicas = await self._ask(self.release.read_replicas)
+        self._replicas = await self._observer.read_replicas()
         await self.take_steps(
-            client, lambda: self._is_running() and is_surplus(self.ordinal, self._replicas)
+            lambda: self._is_running() and is_surplus(self._pod.ordinal, self._replicas)
         )
         await self._stop_member()
+
+    async def take_steps(self, goes_on: Callable[[], bool]) -> None:
+        while goes_on():
+            if self._member and self._member.returncode:  # a removed member exits with 0
+                self._log.write("etcd has failed: the lines before this one say why")
+                raise OperationError(f"etcd has exited with code {self._member.returncode}")
+            self._log.begin_step()
+            action = None
+            try:
+                action = await self._take_step()
+            except (KvorumError, OSError) as error:
+                self._log.write(f"will try again: {str(error) or 'the step has timed out'}")
+            await asyncio.sleep(IDLE_S if action in _IDLE else BUSY_S)
+
+    async def _take_step(self) -> Action:
+        facts, quorum = await self._observer.look(is_running=self._is_running())
+        self._replicas = facts.replicas or self._replicas
+        if facts.record and facts.record.cluster_id:
+            self._has_seen_cluster = True
+        action = decide(facts)
+        await self._log.announce(action, facts)
+        await self._change_pod(action)
+        if facts.record and (record := await self._prepare_record(action, facts, facts.record)):
+            await asyncio.to_thread(self._pod.release.write_record, record)
+        if quorum:
+            async with asyncio.timeout(CHANGE_S_MAX):
+                await self._change_members(action, facts, quorum)
+        return action
+
+    async def _change_pod(self, action: Action) -> None:
+        directories = self._pod.directories
+        if action in _STOPS_MEMBER:
+            await self._stop_member()
+        match action:
+            case Action.START:
+                await self._start_member()
+            case Action.SET_ASIDE:
+                volume.move(directories.data, directories.previous)
+            case Action.ADOPT:
+                volume.move(directories.data, directories.previous)
+                volume.move(directories.staged, directories.data)
+            case Action.REMOVE_OLD | Action.JOIN:  # or they would undo each other without end
+                volume.check_writable(directories.scratch)
+
+    async def _prepare_record(self, action: Action, facts: Facts, record: Record) -> Record | None:
+        """Return the record that a step writes, if any. A new cluster is staged first."""
+        pod = self._pod
+        match action:
+            case Action.REPORT_EMPTY:
+                return record._replace(empty=record.empty | {pod.ordinal})
+            case Action.REPORT_DATA:
+                return record._replace(empty=record.empty - {pod.ordinal})
+            case Action.RECORD:
+                return current_record(facts)
+            case Action.BOOTSTRAP:
+                if facts.replicas != 1:
+                    await self._check_resolves(pod.ordinal, pod.peer_url)
+                ids = await stage_cluster(
+                    pod, record.version, pod.restore_command, has_predecessor=self._has_seen_cluster
+                )
+                if await asyncio.to_thread(pod.has_old_values):  # a restore can take long
+                    return None
+                return Record(record.version, ids.cluster_id, record.replaced)
+            case Action.RECOVER if facts.data:
+                ids = await stage_cluster(
+                    pod, record.version, pod.recover_command, has_predecessor=True
+                )
+                replaced = record.replaced | {facts.data.cluster_id}
+                return Record(record.version, ids.cluster_id, replaced)
+        return None
+
+    async def _change_members(self, action: Action, facts: Facts, quorum: Quorum) -> None:
+        cluster = quorum.client.cluster
+        match action:
+            case Action.REMOVE_OLD if facts.predecessor_id:
+                await quorum.remove(facts.predecessor_id)
+            case Action.JOIN if facts.record:
+                await self._check_stale_urls(quorum)
+                added = await cluster.member_add([facts.peer_url], learner=True)
+                ids = Ids(facts.record.cluster_id, added.member.ID)
+                volume.create(self._pod.directories.data, ids)
+            case Action.CORRECT_URL if facts.data:
+                await cluster.member_update(facts.data.member_id, [facts.peer_url])
+            case Action.PROMOTE if facts.data:
+                await cluster.member_promote(facts.data.member_id)
+            case Action.SHRINK:
+                await quorum.shrink(facts.replicas)
+
+    async def _check_stale_urls(self, quorum: Quorum) -> None:
+        """Raise if a voter has a dead URL, which a new learner would keep even once corrected."""
+        for member in quorum.members.values():
+            is_stale = self._pod.release.peer_url.format(member.ordinal) not in member.peer_urls
+            if is_stale and member.ordinal >= 0 and not member.is_learner:
+                await self._check_resolves(member.ordinal, member.peer_urls[0])
+
+    async def _check_resolves(self, ordinal: int, url: str) -> None:
+        try:
+            await asyncio.to_thread(resolve, urlsplit(url).hostname or "", 0)
+        except OSError:
+            raise OperationError(
+                f"the peer URL {url} does not resolve. If its domain is wrong, the Pod "
+                f"{self._pod.release.pod_name(ordinal)} must restart with the right clusterDomain"
+            ) from None
 
     def _is_running(self) -> bool:
         return self._member is not None and self._member.returncode is None
 
-    async def take_steps(self, template: Client, goes_on: Callable[[], bool]) -> None:
-        origin = "from `restore` in the chart's values" if self.restore else "without data"
-        names = {"record": f"{self.release.name}-cluster", "origin": origin}
-        names["kubectl"] = f"kubectl --namespace={kubernetes.namespace()}"
-        while goes_on():
-            if self._member and self._member.returncode:  # a removed member exits with 0
-                self._log("etcd has failed. If its data is at fault, delete this Pod and its claim")
-                raise OperationError(f"etcd has exited with code {self._member.returncode}")
-            action, self._earlier_lines, self._lines = None, self._lines, ()
-            try:
-                async with template.at(self.release.client_url.format(self.ordinal)) as client:
-                    action = decide(facts := await self._look(client))
-                    self._log(action.value.format(**names))
-                    await self._change_volume(action, facts)
-                    async with asyncio.timeout(CHANGE_S_MAX):
-                        await self._change_cluster(action, facts, client)
-            except (KvorumError, OSError) as error:
-                self._log(f"will try again: {str(error) or 'the step has timed out'}")
-            await asyncio.sleep(IDLE_S if action is Action.SERVE else BUSY_S)
-
-    def _log(self, line: str) -> None:
-        """Log a line, unless this step so far repeats the one before."""
-        self._lines += (line,)
-        if self._lines != self._earlier_lines[: len(self._lines)]:
-            self.report(f"kvorum pod: {line}")
-
-    async def _ask(self, read: Callable[[], T]) -> T | None:
-        try:
-            return await asyncio.to_thread(read)
-        except KvorumError as error:
-            self._log(str(error))
-            return None
-
-    async def _look(self, client: Client) -> Facts:
-        data, staged = map(volume.read_ids, (self.data_dir, self.data_dir.with_name("staged")))
-        record, leads = await self._ask(self.release.read_record), False
-        cluster_id = known.cluster_id if (known := data or record) else 0
-        found: dict[int, Peer] | str = ""
-        if data and self._is_running():
-            found = await self.release.find_members(client, cluster_id, [self.ordinal])
-            if not isinstance(found, str):
-                leads = (await client.maintenance.status()).leader == data.member_id
-        if cluster_id and isinstance(found, str):
-            others = [ordinal for ordinal in range(REPLICAS_MAX) if ordinal != self.ordinal]
-            found = await self.release.find_members(client, cluster_id, others)
-            if isinstance(found, str):
-                self._log(f"no Pod answers with a quorum; for example {found}")
-        members = None if isinstance(found, str) else found
-        # After the members, or one that a scale-up has just added would seem surplus.
-        replicas = await self._ask(self.release.read_replicas) if record else None
-        self._replicas, runs = replicas or self._replicas, self._is_running()
-        sources = [one for one in range(replicas or REPLICAS_MAX) if data or one != self.ordinal]
-        if record and record.recover_from not in {None, *sources}:
-            self._log("ignoring recover-from: it must be the name of a Pod that has its data")
-        voters = {key for key, one in (members or {}).items() if not one.is_learner}
-        if data and not runs:
-            with suppress(KvorumError, OSError):  # it is new, or `etcd` will report the damage
-                voters = Survivor.read(self.data_dir, None, Checks(lambda _: None)).voters
-        return Facts(self.ordinal, data, staged, record, replicas, members, voters, runs, leads)
-
-    async def _change_volume(self, action: Action, facts: Facts) -> None:
-        record = facts.record or Record()
-        if action in {Action.HALT, Action.SET_ASIDE, Action.ADOPT, Action.RECOVER}:
-            await self._stop_member()
-        if action in {Action.SET_ASIDE, Action.ADOPT}:
-            volume.move(self.data_dir, self.data_dir.with_name("previous"))
-        if action is Action.ADOPT:
-            volume.move(self.data_dir.with_name("staged"), self.data_dir)
-        elif action is Action.BOOTSTRAP:
-            await self._create_cluster(facts, record, self.restore)
-        elif action is Action.RECOVER and facts.data:
-            record = record._replace(replaced=record.replaced | {facts.data.cluster_id})
-            command = ["kvorum", "restore", f"--from-data-dir={self.data_dir}"]
-            await self._create_cluster(facts, record, command)
-
-    async def _change_cluster(self, action: Action, facts: Facts, client: Client) -> None:
-        record, ids = facts.record or Record(), facts.data or volume.Ids(0, 0)
-        match action:
-            case Action.START if not (self._member and self._member.returncode):
-                self._member = await asyncio.create_subprocess_exec("etcd")
-            case Action.REPORT_EMPTY:
-                reported = record._replace(empty=record.empty | {self.ordinal})
-                await self.release.write_record(reported)
-            case Action.RECORD:
-                current = Record(record.version, ids.cluster_id, record.replaced)
-                await self.release.write_record(current._replace(has_peers=facts.has_peers))
-            case Action.REMOVE_OLD:
-                by_ordinal = {one.ordinal: key for key, one in (facts.members or {}).items()}
-                await remove_with_alarms(client, by_ordinal[self.ordinal])
-            case Action.JOIN:
-                peer_url = self.release.peer_url.format(self.ordinal)
-                added = await client.cluster.member_add([peer_url], learner=True)
-                volume.create(self.data_dir, volume.Ids(record.cluster_id, added.member.ID))
-            case Action.PROMOTE:
-                await client.cluster.member_promote(ids.member_id)
-            case Action.SHRINK:
-                await self.release.shrink(client, facts.replicas)
-
-    async def _create_cluster(self, facts: Facts, record: Record, restore: Sequence[str]) -> None:
-        """Stage a cluster of one member, and record it."""
-        name, staged = f"{self.release.name}-{self.ordinal}", self.data_dir.with_name("staged")
-        url, token = self.release.peer_url.format(self.ordinal), record.version
-        # A write that has timed out may still land, so the next attempt must get the same ID.
-        cluster = bootstrap({name: (url,)}, token)
-        if facts.staged != (ids := volume.Ids(cluster.cluster_id, cluster.members[0].id)):
-            shutil.rmtree(staged, ignore_errors=True)
-            flags = [f"--data-dir={staged}", f"--name={name}", f"--initial-cluster={name}={url}"]
-            flags += [f"--initial-advertise-peer-urls={url}", f"--initial-cluster-token={token}"]
-            # Clients may have seen later revisions than the restored one, and must resynchronize.
-            flags += [f"--bump-revision={BUMP_REVISION}", "--mark-compacted"]
-            if not restore:
-                volume.create(staged, ids, cluster)
-            elif await (await asyncio.create_subprocess_exec(*restore, *flags)).wait():
-                await asyncio.sleep(IDLE_S)
-                raise OperationError("the restore has failed")
-        await self.release.write_record(Record(record.version, ids.cluster_id, record.replaced))
+    async def _start_member(self) -> None:
+        # The member has no use for the client's settings, which may include the root password.
+        names = [name for name in os.environ if not name.startswith("ETCDCTL_")]
+        variables = {name: os.environ[name] for name in names}
+        self._member = await asyncio.create_subprocess_exec("etcd", env=variables)
 
     async def _stop_member(self) -> None:
         member, self._member = self._member, None

@@ -1,28 +1,46 @@
-"""Data directories appear by rename, with their IDs: `etcd` never bootstraps or picks a cluster."""
+"""A Pod's volume.
+
+Data directories appear by rename, with their IDs, so `etcd` never bootstraps or picks a cluster.
+They also disappear by rename, so a kill leaves no half of one.
+"""
 
 import shutil
-import struct
 from contextlib import suppress
 from pathlib import Path
-from typing import NamedTuple
 
 from kvorum.cluster.bootstrap import Bootstrap
 from kvorum.datadir.dump_requests import decoded_metadata
+from kvorum.datadir.inputs import open_input
 from kvorum.datadir.staging import Staging
 from kvorum.durable import fsync_directory
-from kvorum.errors import DecodeError
+from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.ops.errors import OperationError
+from kvorum.ops.pod.facts import Ids
 from kvorum.proto.etcdserver_pb2 import Metadata
+from kvorum.storage.buckets import AUTH, AUTH_ENABLED
 from kvorum.wal import Wal
-from kvorum.wal.records import LENGTH, frame_sizes, parse_record
-from kvorum.wal.segments import list_segments
+from kvorum.wal.reader import read_metadata
 
 
-class Ids(NamedTuple):
-    """Whom a data directory belongs to."""
+class Directories:
+    """The directories in a volume.
 
-    cluster_id: int
-    member_id: int
+    Attributes:
+        data: The member's.
+        scratch: Unfinished work, which anybody may delete.
+        staged: A new cluster's, complete but perhaps not recorded.
+        previous: The last `data` that was set aside.
+    """
+
+    def __init__(self, data_dir: Path) -> None:
+        self.data = data_dir
+        self.scratch = data_dir.with_name("staged.tmp")
+        self.staged = data_dir.with_name("staged")
+        self.previous = data_dir.with_name("previous")
+
+
+def database_of(data_dir: Path) -> Path:
+    return data_dir / "member" / "snap" / "db"
 
 
 def create(data_dir: Path, ids: Ids, cluster: Bootstrap | None = None) -> None:
@@ -30,15 +48,29 @@ def create(data_dir: Path, ids: Ids, cluster: Bootstrap | None = None) -> None:
     metadata = Metadata(NodeID=ids.member_id, ClusterID=ids.cluster_id).SerializeToString()
     with Staging(data_dir, None) as staging:
         staging.check()  # deletes what a killed attempt has left
-        with Wal.create(staging.make()[1], metadata) as wal:
+        _, wal_dir = staging.make()
+        with Wal.create(wal_dir, metadata) as wal:
             if cluster:
                 wal.save(cluster.hard_state(), cluster.entries(), must_sync=True)
         staging.commit()
 
 
+def check_writable(scratch: Path) -> None:
+    """Raise OperationError unless a data directory can be created. Deletes `scratch`."""
+    shutil.rmtree(scratch, ignore_errors=True)
+    try:
+        create(scratch, Ids(0, 0))
+        shutil.rmtree(scratch)
+    except OSError as error:
+        raise OperationError(
+            f"cannot write to {scratch.parent}: {error.strerror}. The volume needs free space, and "
+            "must belong to the Pod's user if podSecurityContext.fsGroup does not apply to it"
+        ) from None
+
+
 def move(source: Path, target: Path) -> None:
     """Move a directory, if it exists, in place of another."""
-    if source.exists():
+    if _exists(source):
         shutil.rmtree(target, ignore_errors=True)
         source.rename(target)
         fsync_directory(target.parent)
@@ -46,13 +78,30 @@ def move(source: Path, target: Path) -> None:
 
 def read_ids(data_dir: Path) -> Ids | None:
     """Return the IDs in a WAL, even of a running member. A damaged directory is never empty."""
-    if not data_dir.exists():
+    if not _exists(data_dir):
         return None
-    with suppress(IndexError, struct.error, DecodeError):
-        with list_segments(data_dir / "member" / "wal")[-1].path.open("rb") as segment:
-            for _ in range(2):  # each segment starts with a checksum and the metadata
-                length, padding = frame_sizes(*LENGTH.unpack(segment.read(LENGTH.size)))
-                record = segment.read(min(length + padding, 1024))[:length]
-        if (metadata := decoded_metadata(parse_record(record)[2]))["node_id"]:
+    with suppress(FileNotFoundError, DecodeError):
+        metadata = decoded_metadata(read_metadata(data_dir / "member" / "wal"))
+        if metadata["node_id"]:
             return Ids(metadata["cluster_id"], metadata["node_id"])
-    raise OperationError(f"{data_dir} has no usable WAL: delete this Pod and its claim")
+    raise OperationError(
+        f"{data_dir} has no usable WAL. If the other Pods are ready, delete this Pod and its claim"
+    )
+
+
+def is_auth_enabled(data_dir: Path) -> bool:
+    """Return whether a stopped member has a readable database, with authentication on."""
+    try:
+        with open_input(database_of(data_dir)) as database:
+            return database.get(AUTH.name, AUTH_ENABLED) == b"\x01"
+    except (FileNotFoundError, ConfigError, CorruptionError):
+        return False
+
+
+def _exists(path: Path) -> bool:
+    """Raise OSError for a failing disk, which `Path.exists` hides since Python 3.14."""
+    try:
+        path.lstat()
+    except FileNotFoundError:
+        return False
+    return True

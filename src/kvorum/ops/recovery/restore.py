@@ -45,7 +45,7 @@ BUMP_REVISION: Final = 1_000_000_000
 """The value that the Kubernetes documentation suggests.
 
 A fixed bump fails when the same backup is restored twice: the second cluster would reuse the
-revisions of the first. So `_bumped` takes the revision from the clock where it can.
+revisions of the first. So `successor_revision` takes it from the clock where it can.
 """
 
 
@@ -124,8 +124,8 @@ class RestorePlan:
     def _bumped(self, revision: int) -> int:
         """Return the revision at which all members start."""
         bumped = revision + self.members[0].bump_revision
-        if self._is_whole and "bump-revision" not in self._given and _clock_revision() > revision:
-            bumped = _clock_revision()
+        if self._is_whole and "bump-revision" not in self._given:
+            bumped = successor_revision(revision)
         if bumped >= 2**63:
             raise ConfigError(f"--bump-revision is too large: revisions end at {2**63 - 1}")
         return bumped
@@ -201,6 +201,12 @@ def _members(
         )
         for name, urls in peers.items()
     ]
+
+
+def successor_revision(revision: int) -> int:
+    """Return the first revision of a new cluster whose data ends at `revision`."""
+    now = _clock_revision()
+    return now if now > revision else revision + BUMP_REVISION
 
 
 def _clock_revision() -> int:

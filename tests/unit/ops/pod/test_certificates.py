@@ -16,7 +16,7 @@ def test_deleted_ca_is_not_replaced_under_the_members(monkeypatch, tmp_path_fact
     def issue():
         issue_secrets("db", ["db"], tmp_path_factory.mktemp("work"))
 
-    monkeypatch.setattr(kubernetes, "request", lambda method, path: stored.get(path, {}))
+    monkeypatch.setattr(kubernetes, "read", lambda path: stored.get(path, {}))
     monkeypatch.setattr(kubernetes, "write", write)
     issue()
     del stored["secrets/db-ca"]

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 
 import pytest
 
@@ -17,12 +18,14 @@ def test_directory_is_created_over_a_killed_attempt_of_the_same_pid(tmp_path):
     assert [path.name for path in tmp_path.iterdir()] == ["data"]
 
 
-@pytest.mark.parametrize("content", [None, b"", bytes(64), b"\xff" * 64])
+@pytest.mark.parametrize("content", [None, b"gone", b"", bytes(64), b"\xff" * 64])
 def test_damaged_directory_is_not_taken_for_an_empty_one(tmp_path, content):
     create(tmp_path / "data", Ids(4, 5))
     (segment,) = (tmp_path / "data/member/wal").glob("*.wal")
     segment.unlink()
-    if content is not None:
+    if content == b"gone":
+        shutil.rmtree(tmp_path / "data/member")
+    elif content is not None:
         segment.write_bytes(content)
     with pytest.raises(OperationError, match="no usable WAL"):
         read_ids(tmp_path / "data")

@@ -4,28 +4,72 @@ import os
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.runner import Outcome, connection_flags, report_progress, run_operation
+from kvorum.cli.kvorum.runner import Outcome, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
-from kvorum.cli.shared.pflag import STRING, STRINGS
+from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS
 from kvorum.ops.backup.workdir import work_directory
+from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.certificates import issue_secrets
-from kvorum.ops.pod.release import Release
+from kvorum.ops.pod.release import VALUES_HASH, Release
+from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.pod.supervisor import Supervisor
+from kvorum.ops.pod.volume import Directories
 
-_VARIABLES = ("NAME", "DATA_DIR", "INITIAL_ADVERTISE_PEER_URLS", "ADVERTISE_CLIENT_URLS")
+_ONLY_IN_POD = "this command runs only in a Pod of the Helm chart"
 
 
+# A flag, so that an older image fails. It would ignore a variable, and serve without a password.
 @command("run", "[-- RESTORE-COMMAND...]", "Run the Pod's member, and keep it in the cluster")
+@flag("enable-auth", BOOL, False, "give a new cluster the root password in ETCDCTL_PASSWORD")
 @connection_flags
 def run(call: Context) -> None:
-    pod, data_dir, *urls = values = [os.environ.get(f"ETCD_{name}", "") for name in _VARIABLES]
-    name, _, ordinal = pod.rpartition("-")
-    if not (all(values) and ordinal.isdecimal()):
-        raise CommandError(Outcome.WRONG_USE, "this command runs only in a Pod of the Helm chart")
-    release = Release(name, *(url.replace(f"//{pod}.", f"//{name}-{{}}.") for url in urls))
-    supervisor = Supervisor(release, int(ordinal), Path(data_dir), call.args, report_progress)
-    run_operation(call, lambda operation: supervisor.run(operation.client))
+    pod = _read_settings(call)
+    run_operation(call, lambda operation: Supervisor(pod, operation).run())
+
+
+def _read_settings(call: Context) -> PodSettings:
+    release, ordinal = _read_release()
+    data_dir = Path(_require_variable("ETCD_DATA_DIR"))
+    password = b""
+    if call.get_bool("enable-auth") and not (password := os.environb.get(b"ETCDCTL_PASSWORD", b"")):
+        raise CommandError(Outcome.WRONG_USE, "the password in auth.rootPasswordSecret is empty")
+    has_tls = release.peer_url.startswith("https:")
+    return PodSettings(
+        release=release,
+        ordinal=ordinal,
+        directories=Directories(data_dir),
+        recover_command=["kvorum", "restore", f"--from-data-dir={data_dir}"],
+        restore_command=call.args,
+        values_hash=os.environ.get(VALUES_HASH, ""),
+        root_password=password,
+        relies_on_auth=has_tls and os.environ.get("ETCD_CLIENT_CERT_AUTH") == "false",
+    )
+
+
+def _read_release() -> tuple[Release, int]:
+    """Return the Pod's release, and its ordinal."""
+    pod = _require_variable("ETCD_NAME")
+    peer_url = _require_variable("ETCD_INITIAL_ADVERTISE_PEER_URLS")
+    client_url = _require_variable("ETCD_ADVERTISE_CLIENT_URLS")
+    try:
+        namespace = kubernetes.namespace()
+    except OSError:
+        raise CommandError(Outcome.WRONG_USE, _ONLY_IN_POD) from None
+    name = pod.rpartition("-")[0]
+    patterns = (url.replace(f"//{pod}.", f"//{name}-{{}}.") for url in (peer_url, client_url))
+    release = Release(name, namespace, *patterns)
+    ordinal = release.ordinal_at([peer_url])
+    if release.pod_name(ordinal) != pod:  # the chart of 0.4.0 has the namespace in its text
+        text = f"not starting: {peer_url} is not the URL of the Pod {pod} in namespace {namespace}"
+        raise CommandError(Outcome.WRONG_USE, text)
+    return release, ordinal
+
+
+def _require_variable(name: str) -> str:
+    if not (value := os.environ.get(name)):
+        raise CommandError(Outcome.WRONG_USE, _ONLY_IN_POD)
+    return value
 
 
 @command("certificates", "", "Create or renew the release's TLS Secrets", args_count=0)

@@ -1,0 +1,58 @@
+"""The membership and the position at the end of a data directory's Raft log.
+
+It reads only the Raft snapshot and the WAL, and changes nothing. So the member may be running, be
+stock etcd, or have no database yet.
+"""
+
+from __future__ import annotations
+
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import NamedTuple
+
+from kvorum.cluster import v2store
+from kvorum.cluster.member import Member
+from kvorum.cluster.members import Cluster
+from kvorum.cluster.store import MembershipStore
+from kvorum.datadir.stock_membership import MemoryBuckets
+from kvorum.errors import CorruptionError, DecodeError, WireError
+from kvorum.proto.raftpb import ConfChange, EntryType, Snapshot
+from kvorum.wal import WalContents, WalSnapshot, read_snapshot, read_wal
+
+
+class RaftState(NamedTuple):
+    """The state after the last entry, which need not be committed."""
+
+    members: list[Member]
+    removed_ids: list[int]
+    term: int
+    last_index: int
+
+
+def read_raft_state(data_dir: Path) -> RaftState:
+    """Read a data directory. Raises CorruptionError or DecodeError."""
+    snapshot, log = _read_log(data_dir / "member")
+    cluster = Cluster(0, MembershipStore(MemoryBuckets()), learners_max=sys.maxsize)
+    if snapshot is not None:
+        cluster.replace_with(v2store.decode(snapshot.data or b""))
+    for entry in log.entries:
+        if entry.type == EntryType.CONF_CHANGE and entry.data:
+            with suppress(WireError, DecodeError):  # every member has rejected it too
+                change = ConfChange.decode(entry.data)
+                cluster.validate(change)
+                cluster.apply(change)
+    last = log.entries[-1] if log.entries else log.start
+    return RaftState(cluster.members(), cluster.removed_ids(), last.term, last.index)
+
+
+def _read_log(member_dir: Path) -> tuple[Snapshot | None, WalContents]:
+    """Return the newest snapshot that the WAL has committed, and the WAL after it."""
+    for path in sorted(member_dir.glob("snap/*.snap"), reverse=True):
+        with suppress(CorruptionError, DecodeError):
+            snapshot = read_snapshot(path)
+            start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
+            log = read_wal(member_dir / "wal", start)
+            if start.index <= log.hard_state.commit:
+                return snapshot, log
+    return None, read_wal(member_dir / "wal", WalSnapshot())

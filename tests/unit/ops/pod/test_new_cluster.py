@@ -1,0 +1,41 @@
+from __future__ import annotations
+
+import itertools
+import os
+import shutil
+from contextlib import closing
+
+from kvorum.auth.passwords import hash_password, is_password
+from kvorum.auth.store import AuthStore
+from kvorum.datadir.amend import read_revision
+from kvorum.ops.pod import new_cluster, volume
+from kvorum.ops.pod.settings import PodSettings
+from kvorum.storage import Backend
+from tests.unit.ops.pod.model import release_in
+
+
+async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvorum.ops.recovery.restore.unix_ms", itertools.count(10**12).__next__)
+    monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
+    monkeypatch.setattr(new_cluster, "RESTORE_SECRET", tmp_path)
+    directories, revisions = volume.Directories(tmp_path / "data"), [1]
+    restore = ["sh", "-c", f'cp -r "$SOURCE" {directories.scratch}']
+    for name, source in (("a", ""), ("b", "a"), ("c", "b"), ("d", "a")):
+        (tmp_path / "SOURCE").write_text(str(tmp_path / source))
+        pod = PodSettings(
+            release=release_in("prod"),
+            ordinal=0,
+            directories=directories,
+            recover_command=(),
+            root_password=name.encode(),
+        )
+        await new_cluster.stage_cluster(pod, name, restore if source else (), has_predecessor=True)
+        shutil.rmtree(directories.staged / "member/wal", ignore_errors=True)  # large
+        database = volume.database_of(directories.staged.rename(tmp_path / name))
+        revisions.append(read_revision(database))
+        assert volume.is_auth_enabled(tmp_path / name)
+        with closing(Backend.open(database)) as backend:
+            root = AuthStore(backend, has_newer_rules=True).user(b"root")
+        assert is_password(name.encode(), root.password)
+    assert revisions == sorted(set(revisions))
+    assert "SOURCE" not in os.environ
