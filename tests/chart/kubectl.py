@@ -3,7 +3,11 @@
 import json
 import os
 import sys
+import time
 from pathlib import Path
+
+# On a busy machine, a member's first bcrypt takes longer than etcdctl's default for a login.
+PATIENCE = {"ETCDCTL_DIAL_TIMEOUT": "30s", "ETCDCTL_COMMAND_TIMEOUT": "30s"}
 
 
 def main(words):
@@ -15,10 +19,12 @@ def main(words):
     if verb == "logs":
         os.execvp("cat", ["cat", pod / "log"])
     spec, unshare = json.loads((pod / "spec").read_text()), (pod / "pid").read_text()
-    first = Path(f"/proc/{unshare}/task/{unshare}/children").read_text().strip()
+    children = Path(f"/proc/{unshare}/task/{unshare}/children")
+    while not (first := children.read_text().strip()) or Path(f"/proc/{first}/root").samefile("/"):
+        time.sleep(0.05)  # the Pod is reported as running before its container has its own root
     enter = ["nsenter", f"--target={first}", "--mount", "--net", "--pid", "--uts", "--root", "--wd"]
     user = [flag for flag in spec["user"] if "pdeathsig" not in flag]
-    os.execvpe("nsenter", [*enter, "setpriv", *user, *words[end + 1 :]], spec["env"])
+    os.execvpe("nsenter", [*enter, "setpriv", *user, *words[end + 1 :]], PATIENCE | spec["env"])
 
 
 if __name__ == "__main__":
