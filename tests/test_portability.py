@@ -118,12 +118,14 @@ def test_other_commands_elsewhere_say_that_they_need_linux(line: str) -> None:
     assert done.stderr.endswith("Error: this command needs Linux, and cannot run on darwin\n")
 
 
+@pytest.mark.slow
 def test_help_elsewhere_marks_the_commands_that_need_linux() -> None:
     lines = run_elsewhere("kvorum", "--help").stdout.splitlines()
     marked = {line.split()[0] for line in lines if line.endswith("Needs Linux")}
     assert marked >= {"backup", "doctor", "local-cluster", "migrate", "recover-quorum", "restore"}
 
 
+@pytest.mark.slow
 def test_fixtures_elsewhere_fail_without_a_traceback(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text("def test_it(etcd): pass")
     program = f"import pytest{ELSEWHERE}pytest.main(sys.argv[1:])"

@@ -11,6 +11,8 @@ from graphlib import TopologicalSorter
 from pathlib import Path
 from typing import TypeVar
 
+import pytest
+
 from tests import source
 
 ROOT = Path(__file__).parents[1]
@@ -131,6 +133,7 @@ def test_compiled_modules_define_no_coroutine() -> None:
     assert not coroutines
 
 
+@pytest.mark.slow
 def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
     modules = {"kvorum." + name_of(path)[:-3].replace("/", ".") for path in compiled()}
 
@@ -145,7 +148,7 @@ def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
             and theirs & {base.id for base in node.bases if isinstance(base, ast.Name)}
         ]
 
-    assert not {path for path in violations(subclasses) if SOURCE / path not in compiled()}
+    assert not {SOURCE / path for path in violations(subclasses)} - compiled()
 
 
 def compiled() -> set[Path]:
@@ -219,6 +222,7 @@ def imported(tree: ast.AST) -> Iterator[str]:
             yield from imported(node)
 
 
+@pytest.mark.slow
 def test_sibling_packages_have_no_import_cycle() -> None:
     needs: dict[tuple[str, ...], set[tuple[str, ...]]] = {}
     for path in FILES:

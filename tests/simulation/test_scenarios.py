@@ -87,6 +87,7 @@ def test_requests_during_failover_are_answered_before_the_request_timeout(sim, f
         assert isinstance(write.result(), NoLeaderError | TimeoutLeaderFailError | None)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("blocked", ["leader", "followers", "all"])
 def test_blocked_event_loop_causes_no_election(sim, blocked):
     before, started_s = leader_and_terms(sim), sim.kernel.now
@@ -274,6 +275,7 @@ def test_renewal_waits_until_it_has_outdated_a_checkpoint_in_flight(sim):
 PATIENT = replace(CHECKPOINTS, options={"lease_checkpoint": True, "election_timeout_ms": 3000})
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [PATIENT], indirect=True, ids=[""])
 @pytest.mark.parametrize(
     ("stalled", "is_revoked", "seconds"),

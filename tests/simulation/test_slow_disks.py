@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.settings import Settings
+from tests.unit.rounds import extended
 
 TTL_S = 4
 
@@ -32,7 +33,7 @@ def took_s(sim, method, request, member):
 
 
 @pytest.mark.parametrize("slow", ["leader", "all"])
-@pytest.mark.parametrize("fsync_s", [pytest.param(0.01, marks=pytest.mark.extended), 0.05, 0.1])
+@pytest.mark.parametrize("fsync_s", [*extended(0.01, 0.05), 0.1])
 @pytest.mark.slow
 def test_every_member_serves_while_a_follower_writes(sim, fsync_s, slow):
     leader, members = sim.leader, sim.members()

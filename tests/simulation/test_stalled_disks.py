@@ -107,6 +107,7 @@ def test_only_voter_never_steps_down(sim):
     assert leader_and_terms(sim) == before
 
 
+@pytest.mark.slow
 @ONE_AND_THREE
 def test_recurring_pauses_fail_no_write_cause_no_election_and_let_leases_expire(sim):
     before = leader_and_terms(sim)

@@ -299,6 +299,7 @@ def test_interrupted_restore_leaves_nothing_behind(
     assert names_below(directory) == before
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("exists", [False, True])
 @pytest.mark.parametrize("wal", [None, "deep/wal"])
 def test_restore_removes_leftovers_of_killed_run(

@@ -123,6 +123,7 @@ def defragmented(members: Sequence[Member]) -> list[str]:
     return order
 
 
+@pytest.mark.slow
 async def test_defrag_round_is_sequential_with_leader_last(tmp_path: Path) -> None:
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
         order, leader = defragmented(members), members[0]
@@ -140,6 +141,7 @@ async def test_defrag_round_is_sequential_with_leader_last(tmp_path: Path) -> No
             assert len(order) == 3  # there is nothing more to gain
 
 
+@pytest.mark.slow
 async def test_defrag_round_waits_for_running_defrag(tmp_path: Path) -> None:
     """By a client; or by the schedule, while a full cluster makes room."""
     async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:

@@ -28,6 +28,7 @@ def limited(folder: Path, soft: int, hard: int) -> str:
     return str(script)
 
 
+@pytest.mark.slow
 def test_idle_connections_leave_descriptors_for_member(tmp_path: Path) -> None:
     with (
         start_server(limited(tmp_path, FILES_MAX, FILES_MAX)) as server,
@@ -49,6 +50,7 @@ def test_idle_connections_leave_descriptors_for_member(tmp_path: Path) -> None:
         later.put(b"k", b"later")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("scheme", ["http", "https"])
 def test_idle_connections_lock_out_neither_peers_nor_probes(tmp_path: Path, scheme: str) -> None:
     metrics_port, command = free_port(), limited(tmp_path, FILES_MAX, FILES_MAX)
@@ -73,6 +75,7 @@ def test_soft_file_limit_is_raised_to_hard_limit(tmp_path: Path) -> None:
         assert files.split()[3:5] == ["1000", "1000"]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("files_max", [100, 150])
 def test_too_low_file_limit_is_rejected(tmp_path: Path, files_max: int) -> None:
     with start_server(limited(tmp_path, files_max, files_max), wait=False) as server:

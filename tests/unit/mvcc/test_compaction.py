@@ -201,6 +201,7 @@ def write_randomly(client: Client, random: Random, rows: dict[bytes, list[bytes]
             rows.setdefault(event.key, []).append(row)
 
 
+@pytest.mark.slow
 def test_sweep_of_changing_index_keeps_expected_rows() -> None:
     for seed in seeds(12):
         random, rows = Random(seed), {}

@@ -18,7 +18,7 @@ from kvorum.mvcc.txn import apply_txn
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from tests.rows import apply_range
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
-from tests.unit.rounds import slow
+from tests.unit.rounds import extended, slow
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 
@@ -62,7 +62,7 @@ def filled() -> Any:
         yield client
 
 
-@pytest.mark.parametrize("limit", [700, *slow(0, 1, 5000)])
+@pytest.mark.parametrize("limit", [700, *slow(0), *extended(1, 5000)])
 @pytest.mark.parametrize("filters", FILTERS, ids=str)
 @pytest.mark.parametrize("sort", SORTS, ids=str)
 def test_long_range_equals_inline_range(

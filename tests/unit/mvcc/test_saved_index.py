@@ -28,6 +28,7 @@ from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.model import Model
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_store_model import COMPACTIONS, LEASES, STEPS, WRITES, compare_all, do
+from tests.unit.rounds import rounds
 
 SAVES = st.tuples(st.just("save"), st.integers(1, 4))
 REOPENS = st.tuples(st.just("reopen"))
@@ -120,7 +121,7 @@ def test_saved_index_equals_rebuilt_index_after_random_actions(
         compare_all(client, model)
 
 
-@pytest.mark.parametrize("count", [5, pytest.param(25, marks=pytest.mark.slow)])
+@rounds(5, 25)
 @pytest.mark.parametrize("rules", [V3_6, V3_3])
 def test_any_saved_index_with_any_database_copy_equals_rebuild(
     count: int, rules: Rules, monkeypatch: pytest.MonkeyPatch

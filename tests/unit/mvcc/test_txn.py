@@ -384,6 +384,7 @@ OPERATIONS = st.recursive(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=100, deadline=None)
 @given(st.lists(st.lists(OPERATIONS, max_size=4), max_size=6))
 def test_unawaited_txn_has_same_effects_and_errors(

@@ -19,6 +19,7 @@ from kvorum.storage import Backend
 from tests.rows import apply_range
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
+from tests.unit.rounds import rounds
 
 pytestmark = pytest.mark.pure
 
@@ -98,7 +99,7 @@ def test_count_at_an_old_revision_is_not_done_inline(queue: Client, meter: Meter
     assert meter.step(range_inline, queue.store, request, b"") is None
 
 
-@pytest.mark.parametrize("count", [2, pytest.param(10, marks=pytest.mark.slow)])
+@rounds(2, 10)
 def test_random_read_only_txn_takes_bounded_steps_and_answers_alike(
     count: int, queue: Client, meter: Meter
 ) -> None:

@@ -92,6 +92,7 @@ def skewed_keys(random: Random) -> list[bytes]:
     return [stem + random_key(random) for stem in stems for _ in range(random.randrange(40))]
 
 
+@pytest.mark.slow
 async def test_browse_matches_model_with_any_cached_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

@@ -114,6 +114,7 @@ def test_member_with_wal_dir_is_restored_from_and_recovered(kind: str, tmp_path:
             assert calls.get(b"key").kvs[0].value == b"value"
 
 
+@pytest.mark.slow
 async def test_safety_copy_follows_links_and_is_flushed_first(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -39,6 +39,7 @@ from tests.bare_clients import (
 from tests.certificates import Certificates
 from tests.cycles import collect_cycles, collector_off
 from tests.servers import free_port
+from tests.unit.rounds import extended
 from tests.waiting import TIMEOUT_S, wait_until
 
 pytestmark = pytest.mark.slow
@@ -248,7 +249,7 @@ def interrupt_calls(servers: Servers, route: str, calls: Calls) -> None:
 
 
 each_route = pytest.mark.parametrize("route", ["grpc", "gateway", "proxy"])
-each_user = pytest.mark.parametrize("user", ["root", "", "guest", "unknown"])
+each_user = pytest.mark.parametrize("user", ["root", "guest", *extended("", "unknown")])
 
 
 @each_route

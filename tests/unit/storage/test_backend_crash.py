@@ -24,6 +24,7 @@ PAGE_BYTES = 4096
 META_PAGES = 2
 
 
+@pytest.mark.slow
 def test_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
     """Rows and consistent index agree, nothing that was durable is gone, and it can be gone on."""
     path, rng = tmp_path / "db", Random(SEED)

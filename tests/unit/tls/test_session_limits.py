@@ -132,6 +132,7 @@ def assert_cheap(attempt: Callable[[], Metered]) -> Metered:
     return ours
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("generate", hostile.CHAINS)
 @pytest.mark.usefixtures("measure")
 @rounds(2, 12)

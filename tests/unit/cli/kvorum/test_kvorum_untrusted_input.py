@@ -74,6 +74,7 @@ def test_tree_puts_each_key_under_its_prefix() -> None:
         assert (names, directory.usage.keys) == (path, 1)
 
 
+@pytest.mark.slow
 def test_no_command_crashes_or_prints_control_characters(capfd: pytest.CaptureFixture[str]) -> None:
     with start_server(name="m\x1b[2J") as server, Calls(server.target) as calls:
 

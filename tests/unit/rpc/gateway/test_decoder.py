@@ -105,6 +105,7 @@ async def test_small_and_large_messages_of_a_stream_keep_their_order() -> None:
         assert [int(json.loads(line)["result"]["ID"]) for line in answer.splitlines()] == list(ids)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("version", [V3_5, V3_6])
 async def test_worker_decodes_like_event_loop(
     version: Version, monkeypatch: pytest.MonkeyPatch
@@ -135,6 +136,7 @@ async def test_worker_decodes_like_event_loop(
             assert answers[0] == answers[1]
 
 
+@pytest.mark.slow
 async def test_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
     body = '{"key":"a2V5"}' + " " * decoder.MAX_INLINE_BYTES
     async with serve() as server:

@@ -107,6 +107,7 @@ async def test_indexing_starts_before_the_end_and_stops_with_the_download(tmp_pa
     await async_wait_until(lambda: indexer._task.done() and not records)
 
 
+@pytest.mark.slow
 async def test_member_rejects_any_lost_page_and_indexes_a_sound_file_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

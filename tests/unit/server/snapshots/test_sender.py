@@ -204,6 +204,7 @@ async def test_stalled_reader_pauses_worker(sources: SnapshotSources, backend: B
     await source.close()
 
 
+@pytest.mark.slow
 async def test_snapshot_limit_applies_to_clients_only(
     sources: SnapshotSources,
 ) -> None:
@@ -218,6 +219,7 @@ async def test_snapshot_limit_applies_to_clients_only(
     assert len(await read_all(again)) == again.size_bytes
 
 
+@pytest.mark.slow
 async def test_client_snapshots_do_not_block_member_snapshot(tmp_path: Path) -> None:
     async with running(tmp_path / "data") as server:
         for _ in range(CLIENTS_MAX):
@@ -227,6 +229,7 @@ async def test_client_snapshots_do_not_block_member_snapshot(tmp_path: Path) -> 
             assert sum([len(piece) async for piece in database]) == database.size_bytes
 
 
+@pytest.mark.slow
 async def test_completed_read_frees_slot(sources: SnapshotSources) -> None:
     """It may hang before it has answered: what is left is on its way."""
     for _ in range(CLIENTS_MAX + 1):
@@ -235,6 +238,7 @@ async def test_completed_read_frees_slot(sources: SnapshotSources) -> None:
     assert children() == []
 
 
+@pytest.mark.slow
 @pytest.mark.usefixtures("idle_clock")
 async def test_stalled_or_slow_reader_loses_slot(
     sources: SnapshotSources, monkeypatch: pytest.MonkeyPatch

@@ -16,6 +16,7 @@ from kvorum.server.replication import snapshot_trigger
 from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
 from tests.seeds import seeds
+from tests.unit.rounds import rounds
 from tests.unit.server.members import put, put_many, rows, running
 from tests.unit.server.memory_cluster import MemoryCluster, fail_transactions, memory_cluster
 from tests.waiting import async_wait_until
@@ -166,7 +167,8 @@ async def check_random_outages(rng: Random, directory: Path) -> int:
         return len(cluster.snapshots)
 
 
-@pytest.mark.parametrize("count", [3, pytest.param(8, marks=pytest.mark.slow)])
+@pytest.mark.slow
+@rounds(3, 8)
 async def test_any_majority_commits_after_random_outages(count: int, tmp_path: Path) -> None:
     counts = [
         await check_random_outages(Random(seed), tmp_path / str(seed)) for seed in seeds(count)
