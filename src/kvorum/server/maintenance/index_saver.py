@@ -20,6 +20,7 @@ import asyncio
 import os
 import secrets
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import BinaryIO, Final
 
@@ -31,6 +32,7 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.time_budget import Background, next_turn
+from kvorum.shutdown import run_to_completion
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, LOGOUT_PREFIX, MARKS
 
@@ -179,8 +181,10 @@ class IndexSaver:
 
     async def _write(self, saving: Saving, work: Path) -> None:
         """Write the file, unless the store is replaced meanwhile."""
-        file = await asyncio.to_thread(_create, work)
-        with file:
+        with ExitStack() as stack:
+            # The thread would create the file even after a cancellation.
+            creating = asyncio.to_thread(lambda: stack.enter_context(_create(work)))
+            file = await run_to_completion(creating)
             chunks, waiting = saving.chunks(), bytearray()
             while not saving.is_void:
                 chunk = next(chunks, None)

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.datadir.defrag import defrag
+from kvorum.logs.logger import NO_LOG
 from kvorum.mvcc.restore import build_index
 from kvorum.mvcc.saved_index import NAME
 from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
@@ -120,6 +121,23 @@ async def test_compaction_beyond_saved_index_triggers_save(tmp_path: Path) -> No
         request = CompactionRequest(revision=store.revision, physical=True)
         await server.api.compact(request, request.SerializeToString())
         await async_wait_until(lambda: store.saved_revision == store.revision)
+
+
+async def test_stop_while_the_file_is_created_closes_and_removes_it(tmp_path, monkeypatch) -> None:
+    create, files, loop = index_saver._create, {}, asyncio.get_running_loop()
+
+    def create_after_stop(path: Path):
+        loop.call_soon_threadsafe(saving.cancel)
+        asyncio.run_coroutine_threadsafe(asyncio.sleep(0.01), loop).result()
+        return files.setdefault(path, create(path))
+
+    monkeypatch.setattr(index_saver, "_create", create_after_stop)
+    async with running(tmp_path) as server:
+        store, path = server.state.store, saved_file(tmp_path)
+        saver = index_saver.IndexSaver(store, path, fsync=False, failed=print, log=NO_LOG)
+        saving = asyncio.create_task(saver._save())
+        await async_wait_until(lambda: files and saving.done())
+    assert [(path.exists(), file.closed) for path, file in files.items()] == [(False, True)]
 
 
 async def test_failed_save_does_not_affect_member(tmp_path: Path) -> None:
