@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 import os
 import pty
 import signal
@@ -11,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from kvorum import Etcd
 from tests.robustness.calls import Calls
 from tests.runbook.commands import OURS, etcdctl, output_of
 from tests.servers import Server, server_environment, start_server
@@ -36,8 +36,9 @@ def other() -> Iterator[Server]:
 
 def revisions(server: Server) -> dict[bytes, int]:
     """Where each key was last written."""
-    reported = output_of(f"--endpoints={server.target}", "get", "", "--prefix", "-w", "json")
-    return {kv["key"]: kv["mod_revision"] for kv in json.loads(reported).get("kvs", [])}
+    with Etcd(server.target, timeout_s=60) as etcd:
+        kvs = etcd.call(lambda client: client.kv.get(b"\0", b"\0")).kvs
+    return {kv.key: kv.mod_revision for kv in kvs}
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import socket
 import sys
 import threading
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from typing import Any
 
 import pytest
@@ -61,23 +61,21 @@ def spoiled(server: Server, first: Callable[[socket.socket], None]) -> Iterator[
         with suppress(OSError):
             while True:
                 client, _ = listener.accept()
-                seen.append(client)
+                seen.append(stack.enter_context(client))
                 if len(seen) == 1:
                     first(client)
                     continue
                 host, port = server.target.split(":")
-                member = socket.create_connection((host, int(port)))
+                member = stack.enter_context(socket.create_connection((host, int(port))))
                 for ends in ((client, member), (member, client)):
                     threading.Thread(target=pipe, args=ends, daemon=True).start()
 
-    with socket.create_server(("127.0.0.1", 0)) as listener:
+    with socket.create_server(("127.0.0.1", 0)) as listener, ExitStack() as stack:
         thread = threading.Thread(target=serve, args=(listener,), daemon=True)
         thread.start()
         yield f"127.0.0.1:{listener.getsockname()[1]}", seen
         listener.shutdown(socket.SHUT_RDWR)
         thread.join()
-    for connection in seen:
-        connection.close()
 
 
 def answering(data: bytes, requests: list[bytes] | None = None) -> Callable[[socket.socket], None]:
