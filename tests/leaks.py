@@ -13,6 +13,7 @@ import os
 import re
 import socket
 import sys
+import time
 import tracemalloc
 from asyncio.selector_events import BaseSelectorEventLoop
 from collections.abc import Generator
@@ -37,6 +38,15 @@ def _open_files() -> dict[str, str]:
             with suppress(FileNotFoundError):
                 paths[fd] = os.readlink(f"/proc/self/fd/{fd}").removesuffix(" (deleted)")
     return paths
+
+
+def _is_all_closed() -> bool:
+    """Give a thread that is ending a moment. That only saves a collection, and decides nothing."""
+    for _ in range(20):
+        if _exempt.issuperset(_open_files().values()):
+            return True
+        time.sleep(0.001)
+    return False
 
 
 def _on_unraisable(unraisable: Any) -> None:
@@ -82,7 +92,7 @@ def pytest_runtest_teardown(item: pytest.Function) -> Generator[None]:
     item.funcargs.clear()
     # An embedded member unfreezes everything into the oldest generation, so spare that if possible.
     gc.collect(1)
-    if not _exempt.issuperset(_open_files().values()):
+    if not _is_all_closed():
         gc.collect()
     if _leaks:
         pytest.fail("\n".join(_leaks), pytrace=False)

@@ -3,6 +3,8 @@
 import re
 from pathlib import Path
 
+import pytest
+
 pytest_plugins = ["pytester"]
 
 TESTS = """
@@ -25,6 +27,7 @@ def test_drops_what_another_opened(): kept.clear()
 """
 
 
+@pytest.mark.slow
 def test_unclosed_socket_or_file_fails_only_the_test_that_opened_it(pytester, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
     pytester.makepyfile(TESTS)

@@ -95,6 +95,7 @@ def test_embed_elsewhere_raises_import_error() -> None:
     assert done.stdout == "kvorum.embed needs Linux, and cannot run on darwin\n", done.stderr
 
 
+@pytest.mark.slow
 def test_client_elsewhere_works_without_the_packages_of_the_server() -> None:
     program = f"""{ELSEWHERE}from kvorum import Etcd
 with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.cache("") as cache, etcd.lock("job") as lock:

@@ -15,6 +15,7 @@ PAGES = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").r
 INTERNALS = sorted((ROOT / "docs" / "internals").glob("*.md"))
 
 
+@pytest.mark.slow
 def test_the_programs_of_the_readme_run(tmp_path: Path) -> None:
     text = (ROOT / "README.md").read_text()
     client, embedding = re.findall(r"```python\n(.*?)```", text, re.DOTALL)

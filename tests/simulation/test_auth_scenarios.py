@@ -94,6 +94,7 @@ def test_promotion_through_a_follower_is_forwarded_although_auth_is_being_disabl
     promoting.result()
 
 
+@pytest.mark.slow
 def test_library_is_served_by_a_member_whose_clock_is_ahead_by_more_than_a_jwts_ttl() -> None:
     jwt = next(one for one in OPTIONS["auth_token"] if one.endswith("ttl=5s"))
     with Simulation(1, Settings(options={"auth_token": jwt})) as sim:

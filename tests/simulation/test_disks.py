@@ -32,6 +32,7 @@ def test_power_loss_at_each_fsync_of_an_operation_loses_nothing(operation):
     assert sweep.run(SEED, operation=operation, fault="power loss", cuts_max=10**6)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["power loss", "failed fsync"])
 def test_fault_at_some_fsyncs_of_a_segment_cut_loses_nothing(fault):
     assert sweep.run(SEED, operation="cut", fault=fault, cuts_max=3)
@@ -85,6 +86,7 @@ def test_founders_whose_first_write_was_torn_form_a_cluster(voters):
         assert sim.put(b"k") == sim.get(b"k")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [SNAPSHOTS], indirect=True, ids=["snapshots"])
 def test_entries_after_a_leaders_snapshot_follow_its_hard_state(sim):
     victim, log = sim.followers[0], sim.leader.server.node.raw.raft.log

@@ -60,6 +60,7 @@ def test_power_loss_of_all_members_keeps_acknowledged_write(sim):
     assert sim.get(b"k") == value
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("fault", ["pause and kill", "kill", "transfer"])
 def test_requests_during_failover_are_answered_before_the_request_timeout(sim, fault):
     leader, followers = sim.leader, sim.followers
@@ -100,6 +101,7 @@ def test_blocked_event_loop_causes_no_election(sim, blocked):
     assert leader_and_terms(sim) == before
 
 
+@pytest.mark.slow
 def test_leader_with_hung_event_loop_is_replaced(sim):
     hung, followers = sim.leader, sim.followers
     suffer(sim, hung, "blocked_loop", 600)
@@ -107,6 +109,7 @@ def test_leader_with_hung_event_loop_is_replaced(sim):
     sim.put(b"k")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [Settings(disk_latency_s=0.0001)], indirect=True, ids=["fast disk"])
 @pytest.mark.parametrize("clients", [1, 20])
 def test_leader_with_hung_disk_is_replaced(sim, clients):
@@ -138,6 +141,7 @@ def test_leader_that_missed_its_transfer_does_not_renew_a_revoked_lease(sim):
     assert renewed.result().TTL == 0
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [Settings(options=SLOW_ELECTIONS)], indirect=True, ids=["8 s"])
 def test_restarted_follower_elects_no_leader_while_the_old_one_may_renew(sim):
     old, (restarted, new) = sim.leader, sim.followers

@@ -91,6 +91,7 @@ def test_leader_steps_down_without_a_quorum_of_disks(sim, stalled):
     sim.put(b"k")
 
 
+@pytest.mark.slow
 def test_leader_with_a_stopped_disk_hands_over_without_failing_its_writes(sim):
     leader = sim.leader
     stall(sim, [leader])
@@ -145,6 +146,7 @@ def test_full_backlog_on_a_stalled_leader_delays_no_write(sim):
     assert leader_and_terms(sim) == before
 
 
+@pytest.mark.slow
 @with_settings(options={"backend_batch_limit": 2})
 def test_stopped_database_beside_a_working_wal_is_a_stall_with_a_bounded_backlog(sim):
     follower, end_s = sim.followers[0], sim.kernel.now + 4

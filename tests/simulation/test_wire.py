@@ -56,6 +56,7 @@ def test_codec_that_changes_a_message_fails_the_check(sim, monkeypatch):
         sim.put(b"k")
 
 
+@pytest.mark.slow
 def test_lock_of_a_paused_program_passes_to_another(sim):
     applications = Applications(sim, count=2)
     sim.run_until(lambda: applications.holders.current, "a holder")
@@ -115,6 +116,7 @@ SLOW_LINKS = Settings(
 )
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("sim", [SLOW_LINKS], indirect=True, ids=["100 kB/s"])
 def test_stream_that_drains_slowly_is_not_closed(sim):
     followers, leader_id = sim.followers, sim.id_of(sim.leader)

@@ -21,6 +21,7 @@ STEPS = st.lists(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=40)
 @given(steps=STEPS)
 def test_file_hash_equals_member_hash_at_every_revision(

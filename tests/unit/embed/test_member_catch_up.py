@@ -17,6 +17,7 @@ MANY = 100
 """Entries that such a log does not reach back over."""
 
 
+@pytest.mark.slow
 async def test_member_is_published_by_snapshot_after_rejoining(
     tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -33,6 +34,7 @@ async def test_member_is_published_by_snapshot_after_rejoining(
         assert "failed to publish local member to cluster" not in caplog.text
 
 
+@pytest.mark.slow
 async def test_learner_can_be_promoted_right_after_start(tmp_path: Path) -> None:
     """Whether it needs the leader's snapshot to start, or only its log."""
     flags = {**SHORT_LOG, "strict_reconfig_check": False}  # which wants 5 s of connections

@@ -89,6 +89,7 @@ async def test_watches_of_each_connection_have_their_own_share_of_catch_up(membe
     await async_wait_until(lambda: not connections)
 
 
+@pytest.mark.slow
 async def test_cancelled_and_failed_reads_leave_no_pin_and_no_buffer(member, monkeypatch):
     monkeypatch.setattr(long_reads, "HELD_BYTES_MAX", 100_000)
     rng, reads, store = random.Random(SEED), member.server.reads.long, member.server.state.store

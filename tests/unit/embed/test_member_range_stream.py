@@ -42,6 +42,7 @@ async def test_range_stream_equals_range_and_ends_with_header(tmp_path: Path) ->
         assert [piece.HasField("header") for piece in pieces] == [False, False, True]
 
 
+@pytest.mark.slow
 async def test_compaction_ends_running_range_stream(tmp_path: Path) -> None:
     async with Member(config_of(tmp_path)) as member, Client(member.client_urls) as client:
         value = b"v" * MIB

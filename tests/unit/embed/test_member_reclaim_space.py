@@ -50,6 +50,7 @@ def _quick_looks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("kvorum.server.maintenance.maintenance.RECOVERY_POLL_INTERVAL_S", 0.2)
 
 
+@pytest.mark.slow
 async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) -> None:
     options: dict[str, Any] = {
         "quota_backend_bytes": QUOTA,

@@ -117,6 +117,7 @@ async def delete_all_and_compact(client, *, physical):
     await client.kv.compact(deleted.header.revision, physical=physical)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", REQUESTS)
 async def test_slow_readers_beyond_the_budget_all_get_their_response(member, client, begin, kind):
     reads, store = member.server.reads.long, member.server.state.store
@@ -131,6 +132,7 @@ async def test_slow_readers_beyond_the_budget_all_get_their_response(member, cli
     await async_wait_until(lambda: not (reads.held_bytes or store.pins or store.compactions))
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["list", "txn"])
 async def test_slow_gateway_readers_stay_within_the_budget(member, client, begin, kind):
     reads, store = member.server.reads.long, member.server.state.store

@@ -68,6 +68,7 @@ def test_idle_connections_lock_out_neither_peers_nor_probes(tmp_path: Path, sche
         assert len(os.listdir(f"/proc/{server.pid}/fd")) < FILES_MAX - 50
 
 
+@pytest.mark.slow
 def test_soft_file_limit_is_raised_to_hard_limit(tmp_path: Path) -> None:
     with start_server(limited(tmp_path, 100, 1000)) as server:
         limits = Path(f"/proc/{server.pid}/limits").read_text()

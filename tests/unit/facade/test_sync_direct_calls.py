@@ -6,6 +6,7 @@ import asyncio
 import random
 import socket
 import threading
+import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -204,8 +205,10 @@ async def test_too_many_pings_doubles_the_interval_of_both_kinds_of_connection()
 
 async def test_idle_connection_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(direct, "IDLE_S", 0.02)
+    monkeypatch.setattr(direct, "monotonic", lambda: 0.0)  # nothing is idle during the dial
     server = EchoServer()
     async with busy(server) as etcd:
+        monkeypatch.setattr(direct, "monotonic", time.monotonic)
         await in_time(server.peers[1].closed, 30)
         await echo(etcd)
         assert not server.peers[0].closed.done()

@@ -240,6 +240,7 @@ def test_excess_streams_get_refused_stream() -> None:
     assert client.is_well(7)
 
 
+@pytest.mark.slow
 def test_rapid_reset_leaves_no_state() -> None:
     """CVE-2023-44487: each costs the client what it costs us, and nothing is kept."""
     client = RawClient()

@@ -93,6 +93,7 @@ def test_arbitrary_bytes_after_preface_raise_nothing(data: bytes, cut: int) -> N
     feed(server, data, cut)
 
 
+@pytest.mark.slow
 @settings(max_examples=200)
 @given(FRAMES, st.integers(1, 200))
 def test_arbitrary_frames_raise_nothing(data: bytes, cut: int) -> None:

@@ -92,6 +92,7 @@ def test_busy_journal_gets_every_line_later(tmp_path, monkeypatch):
         log.close()
 
 
+@pytest.mark.slow
 def test_member_with_blocked_outputs_serves_audits_and_exits(full_pipe, tmp_path):
     script, file, audit = tmp_path / "etcd", tmp_path / "file", tmp_path / "audit"
     script.write_text(f'#!/bin/sh\nexec {" ".join(server_command())} "$@" >{full_pipe} 2>&1\n')

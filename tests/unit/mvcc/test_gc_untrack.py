@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import gc
 
+import pytest
+
 from kvorum.mvcc.gc_untrack import KEYS_MIN, untrack
 from tests.unit.mvcc.test_index import Filled, check_invariants
 
@@ -15,6 +17,7 @@ def followed(start: object) -> int:
     return sum(1 + followed(one) for one in gc.get_referents(start))
 
 
+@pytest.mark.slow
 def test_index_is_untracked_by_gc_and_still_works() -> None:
     filled = Filled()
     index = filled.index

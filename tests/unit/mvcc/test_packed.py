@@ -19,6 +19,7 @@ def some_record(random: Random, size: int) -> bytes:
     return bytes([random.choice([0, 0, 0x7F]), *random.choices(values, k=size - 1)])
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shortest", [PUT_ROW_BYTES, LONGEST])
 def test_packed_records_behave_like_dict(shortest: int) -> None:
     random, packed, plain = Random(SEED + shortest), PackedRecords(), dict[bytes, bytes]()

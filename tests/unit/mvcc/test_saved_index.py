@@ -96,6 +96,7 @@ def assert_equal(found: StoredIndex, wanted: StoredIndex) -> None:
         assert counts[0] == counts[1], revision
 
 
+@pytest.mark.slow
 @settings(
     max_examples=60,
     suppress_health_check=[HealthCheck.too_slow, HealthCheck.function_scoped_fixture],
@@ -121,6 +122,7 @@ def test_saved_index_equals_rebuilt_index_after_random_actions(
         compare_all(client, model)
 
 
+@pytest.mark.slow
 @rounds(5, 25)
 @pytest.mark.parametrize("rules", [V3_6, V3_3])
 def test_any_saved_index_with_any_database_copy_equals_rebuild(
@@ -191,6 +193,7 @@ def change(client: Client, random: Random, count: int) -> None:
             client.put(key, lease=random.choice([0, 7, 8]))
 
 
+@pytest.mark.slow
 @pytest.mark.pure
 def test_start_reads_only_rows_after_saved_index(
     saver: Saver, monkeypatch: pytest.MonkeyPatch
@@ -278,6 +281,7 @@ def sum_of_rows(saver: Saver) -> int:
     return saved_index.read_saved(saver.path, marks, keeps_tombstone=keeps).rows
 
 
+@pytest.mark.slow
 def test_rebuilt_index_is_packed_beyond_loose_limit(saver: Saver) -> None:
     saver.client.backend.commit()
     wanted, found = build_index(saver.client.backend), build_index(saver.client.backend)

@@ -26,6 +26,7 @@ WRITES = st.builds(
 )
 
 
+@pytest.mark.slow
 @settings(max_examples=30)
 @given(steps=st.lists(st.tuples(WRITES, st.none() | KEYS), min_size=10, max_size=30))
 def test_fast_path_equals_general_txn(steps: list[tuple[TxnRequest, bytes | None]]) -> None:

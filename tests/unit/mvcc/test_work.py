@@ -21,7 +21,7 @@ from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client, put_op, range_op
 from tests.unit.rounds import rounds
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.pure, pytest.mark.slow]
 
 DEAD_KEYS = 40_000
 STEP_MAX = 10_000

@@ -109,6 +109,7 @@ async def foreign_among(*endpoints: str) -> tuple[str, ...]:
         return (await fetch_cluster_status(client)).foreign_endpoints
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
 async def test_copies_of_one_data_directory_are_separate_clusters(
     kind: str, tmp_path: Path

@@ -154,6 +154,7 @@ def large_keyspace(shape: str) -> list[bytes]:
     }[shape]()
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("shape", ["nested", "flat", "binary", "skewed"])
 async def test_large_walks_stop_once_key_shape_is_known(
     shape: str, monkeypatch: pytest.MonkeyPatch
@@ -215,6 +216,7 @@ async def test_scans_are_serialized_and_pause_in_proportion_to_work(
     assert 2 < sum(pauses) / browse.monotonic() <= 3  # type: ignore[attr-defined]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("is_written", [False, True])
 @pytest.mark.parametrize("throttled", [False, True])
 async def test_scans_together_keep_the_rate_limit_only_while_the_cluster_takes_writes(

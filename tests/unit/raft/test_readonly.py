@@ -132,6 +132,7 @@ class DelayedReads:
         assert len(witnesses) > len(self.voters) // 2, f"only {witnesses} confirm read {context!r}"
 
 
+@pytest.mark.slow
 def test_read_index_with_repeated_contexts_needs_a_quorum_after_the_read_began() -> None:
     for seed in seeds(40):
         run = DelayedReads(seed)

@@ -58,6 +58,7 @@ def test_pages_are_filled(tmp_path: Path) -> None:
     assert (tmp_path / "db").stat().st_size < 1.2 * sum(len(k) + len(v) for k, v in rows)
 
 
+@pytest.mark.slow
 def test_map_grows_as_needed(tmp_path: Path) -> None:
     rows = some_rows(60, 1 << 20)
     with BulkWriter(tmp_path / "db", map_bytes=20 << 20) as writer:

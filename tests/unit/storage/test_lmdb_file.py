@@ -282,6 +282,7 @@ def test_arbitrary_corruption_raises_or_is_harmless(
     assert not text or str(damaged) in text
 
 
+@pytest.mark.slow
 def test_page_cycle_does_not_hang(sample: Path, damaged: Path) -> None:
     content, texts = sample.read_bytes(), []
     for page in range(2, len(content) // PAGE_BYTES):

@@ -64,6 +64,7 @@ async def test_unanswered_lookups_hide_no_later_match(zone: Zone) -> None:
     assert await in_time(is_address_of(ADDRESS, ["down.test", "up.test"]), TIMEOUT_S)
 
 
+@pytest.mark.slow
 async def test_clients_that_wait_for_dns_delay_no_executor_connection_or_stop(
     zone: Zone, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -364,6 +364,7 @@ def test_preflight_reports_tls_errors(tmp_path: Path) -> None:
     assert "lacks digitalSignature" in refusal(ENCIPHERS_ONLY(member()), tls_max_version="TLS1.2")
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("command", ["", *slow("grpc-proxy start", "gateway start")])
 def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
     """Each program is warned when it binds its port, which is taken, so that it ends."""

@@ -57,6 +57,7 @@ def read(directory: Path, start: WalSnapshot, runs: list[bool] | None) -> tuple[
     return (reported, dataclasses.replace(end, flushed=0)), end.flushed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("offset", [0, *slow(1, 2, 3, 4)])
 def test_batch_decoding_matches_record_decoding(tmp_path: Path, offset: int) -> None:
     for start in write_log(tmp_path / "wal", Random(SEED + offset), 400):

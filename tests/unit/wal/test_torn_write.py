@@ -136,6 +136,7 @@ class Disk:
         self._path.write_bytes(image)
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(
     plan=st.lists(
@@ -193,6 +194,7 @@ def entries_of(batches: list[Batch]) -> list[Entry]:
     return [one for batch, _ in batches for one in batch]
 
 
+@pytest.mark.slow
 def test_no_flipped_bit_loses_an_entry_in_the_middle(tmp_path: Path) -> None:
     """Each byte of all but the last batch, one bit of it: a refusal, with file and offset."""
     path = make_log(tmp_path / "wal", BATCHES)

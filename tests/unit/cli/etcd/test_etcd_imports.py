@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import pytest
+
 from tests.programs import run_python
 
 NOT_NEEDED = {
@@ -35,6 +37,7 @@ asyncio.run(start())
 """
 
 
+@pytest.mark.slow
 def test_default_start_imports_no_optional_module(tmp_path: Path) -> None:
     done = run_python("-c", PROGRAM, str(tmp_path / "data"))
     assert done.returncode == 0, done.stderr

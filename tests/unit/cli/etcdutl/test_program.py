@@ -78,6 +78,7 @@ def test_wrong_flags_and_arguments_show_the_usage(words: list[str], reason: str)
     assert done.stderr.endswith(f"\nError: {reason}\n")
 
 
+@pytest.mark.slow
 def test_help_and_version_import_no_heavy_module() -> None:
     """A completion at a shell's prompt waits for it, too."""
     program = (

@@ -47,6 +47,7 @@ async def dial_failure(endpoint: str, tls: TlsOptions | None = None) -> Connecti
     return ConnectionFailedError(str(raised.value), endpoint)
 
 
+@pytest.mark.slow
 async def test_certificates_that_go_accepts_are_accepted(tmp_path: Path) -> None:
     for kind, case in CASES.items():
         print(kind)

@@ -37,6 +37,7 @@ def name_seen_by(server, client):
     return dict(field for (field,) in ends[1].getpeercert()["subject"])["commonName"]
 
 
+@pytest.mark.slow
 def test_each_connection_uses_the_last_valid_files(tmp_path, monkeypatch):
     pki = Certificates(tmp_path / "pki")
     pairs = {name: pki.pair(name) for name in "abc"}

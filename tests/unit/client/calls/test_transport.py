@@ -269,6 +269,7 @@ def damaged_response(rng: random.Random) -> bytes:
     return b"".join(parts)
 
 
+@pytest.mark.slow
 async def test_malformed_frames_fail_the_call_with_a_wire_error() -> None:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         writer.write(frame(frames.SETTINGS, 0, 0, b""))

@@ -165,6 +165,7 @@ async def test_server_stop_ends_stream(server: GatewayServer, client: Client) ->
     await client.event(stream, h2.events.StreamEnded)
 
 
+@pytest.mark.slow
 async def test_large_messages_replenish_stream_window(client: Client) -> None:
     count = 40  # more than the stream's window
     body = b"".join(b'{"ID":%d,"x":"%b"}' % (n + 1, b"x" * 100_000) for n in range(count))

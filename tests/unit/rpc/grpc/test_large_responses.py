@@ -176,6 +176,7 @@ async def test_response_holds_its_read_memory_until_flow_control_lets_it_be_sent
     assert (asked.client.responses[asked.stream].status[0], asked.held_bytes) == ("0", 0)
 
 
+@pytest.mark.slow
 async def test_stream_message_in_parts_is_one_message_and_is_not_copied() -> None:
     client = H2Client()
     client.reads = False

@@ -52,6 +52,7 @@ def check(client: H2Client, kind: str, stream: int) -> None:
         assert messages_in(response.body) == expected.get(kind, [b"a"])
 
 
+@pytest.mark.slow
 @settings(max_examples=150)
 @given(STEPS, st.sampled_from([0, 1, 30, 65_535, 1 << 20]), st.sampled_from([0, 60, 4096, 65_536]))
 def test_interleaved_calls_get_exact_frames(

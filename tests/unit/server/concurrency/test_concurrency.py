@@ -326,6 +326,7 @@ async def check_waiter_cost(locking: Locking, count: int, meter: Callable[[], fl
     await async_wait_until(lambda: len(locking.keys()) == 1)
 
 
+@pytest.mark.slow
 @pytest.mark.pure
 async def test_lock_calls_per_waiter_do_not_grow_with_queue(locking: Locking) -> None:
     calls = 0
@@ -453,6 +454,7 @@ async def test_observer_sees_each_leader_and_value(locking: Locking) -> None:
     assert locking.watchers == 0
 
 
+@pytest.mark.slow
 async def test_slow_observer_misses_no_value_with_bounded_buffer(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1), b"-1")
     count = 10 * BUFFERED_MAX

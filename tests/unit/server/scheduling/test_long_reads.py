@@ -174,6 +174,7 @@ async def test_clients_are_served_round_robin(server: EtcdServer, bytes_max: int
     assert "modest" in ended[: long_reads.PLACES], ended
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("client", ["same", "other"])
 @pytest.mark.parametrize("kind", ["compares", "deleted keys", "large"])
 async def test_short_read_does_not_wait_for_the_end_of_a_long_one(

@@ -52,6 +52,7 @@ async def compact(server):
         await server.api.compact(request, request.SerializeToString())
 
 
+@pytest.mark.slow
 async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
     async with running(tmp_path, compaction_sleep_interval_s=0.0001) as server:
         store = server.state.store

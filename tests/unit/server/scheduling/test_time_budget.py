@@ -82,6 +82,7 @@ async def test_long_work_gets_a_third_of_a_saturated_loop(monkeypatch):
     await work.end()
 
 
+@pytest.mark.slow
 async def test_time_is_divided_by_share_and_then_by_owner(monkeypatch):
     """However many jobs an owner has, and however long their steps are."""
     for seed in seeds(6):

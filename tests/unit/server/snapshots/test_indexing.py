@@ -73,6 +73,7 @@ async def indexed(content: bytes, folder: Path, rng: Random) -> StoredIndex | No
         indexer.close()
 
 
+@pytest.mark.slow
 async def test_index_is_complete_however_the_bytes_arrive(tmp_path: Path) -> None:
     for seed in seeds(12):
         rng = Random(seed)

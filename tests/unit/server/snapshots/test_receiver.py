@@ -269,6 +269,7 @@ def all_rows(backend: Backend) -> dict[bytes, list[tuple[bytes, bytes]]]:
     return {one.name: backend.range(one, b"", None) for one in BUCKETS if one is not META}
 
 
+@pytest.mark.slow
 async def test_snapshot_excludes_later_writes(tmp_path: Path, form: Format) -> None:
     rng, folder = Random(SEED), tmp_path / "data"
     async with running(folder) as server:

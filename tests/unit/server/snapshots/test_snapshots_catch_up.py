@@ -73,6 +73,7 @@ async def fall_behind(cluster: MemoryCluster, leader: EtcdServer, follower: Etcd
     await async_wait_until(lambda: cluster.snapshots)
 
 
+@pytest.mark.slow
 async def test_log_compaction_continues_while_snapshots_fail(tmp_path: Path) -> None:
     async def reject() -> None:
         raise PeerError("no space left on device")
@@ -97,6 +98,7 @@ async def test_slow_snapshot_retains_the_log_so_that_one_is_enough(tmp_path: Pat
         assert rows(follower) == rows(leader)
 
 
+@pytest.mark.slow
 async def test_stalled_snapshot_retains_a_bounded_log(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

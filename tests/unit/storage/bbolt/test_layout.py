@@ -56,6 +56,7 @@ def read(data: bytes) -> dict[bytes, list[Row]]:
             }
 
 
+@pytest.mark.slow
 @settings(max_examples=120)
 @given(content=buckets(), page_size=st.sampled_from([1024, 4096, 16384]), dense=st.booleans())
 def test_layout_round_trips(content: dict[bytes, list[Row]], page_size: int, dense: bool) -> None:

@@ -90,6 +90,7 @@ def test_unit_with_a_path_in_tmp_shares_it(
     assert "PrivateTmp" not in printed(capfd, *words)
 
 
+@pytest.mark.slow
 def test_pod_with_random_paths_mounts_them_and_passes_them_on(
     capfd: pytest.CaptureFixture[str],
 ) -> None:

@@ -65,6 +65,7 @@ def test_thin_keeps_fewer_older_backups() -> None:
     assert counts[4] == 0
 
 
+@pytest.mark.slow
 def test_repeated_thinning_keeps_old_backups() -> None:
     """What is kept today must not be what the next run takes for surplus: then none grew old."""
     directories: list[str] = []

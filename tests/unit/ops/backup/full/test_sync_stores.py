@@ -50,6 +50,7 @@ def content(store: DirectoryStore) -> dict[str, Backup]:
     return {backup.directory: backup for backup in read_catalog(store).backups}
 
 
+@pytest.mark.slow
 def test_sync_with_a_shared_store_copies_only_what_is_own_wanted_and_allowed(
     tmp_path: Path,
 ) -> None:
