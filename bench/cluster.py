@@ -19,7 +19,7 @@ from pathlib import Path
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.servers import ServerError
-from tests.stock import stock_351
+from tests.stock import find_stock
 
 from bench.loadgen import LoadError, build, load, start_beside
 
@@ -228,7 +228,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     names = [name for name in chosen.jobs.split(",") if name] or [job.name for job in JOBS]
     if unknown := set(names) - {job.name for job in JOBS}:
         parser.error(f"unknown jobs: {', '.join(sorted(unknown))}")
-    if chosen.only != KVORUM and stock_351() is None:
+    if chosen.only != KVORUM and find_stock("3.5.1") is None:
         parser.error("stock etcd 3.5.1 is needed: run `make stock`, or set KVORUM_STOCK_DIR")
     failed = False
     try:

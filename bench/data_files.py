@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from tests.servers import server_environment
-from tests.stock import stock_351
+from tests.stock import find_stock
 
 from kvorum.mvcc.revision import row_key
 from kvorum.proto.kv_pb2 import KeyValue
@@ -169,7 +169,7 @@ def main() -> None:
     parser.add_argument("--mib", type=int, default=1024, help="size of the store")
     parser.add_argument("--rounds", type=int, default=3)
     chosen = parser.parse_args()
-    binaries = stock_351()
+    binaries = find_stock("3.5.1")
     if binaries is None:
         raise SystemExit("stock etcdutl 3.5.1 is needed: run `make stock`, or set KVORUM_STOCK_DIR")
     theirs: list[str | Path] = [binaries.etcd.with_name("etcdutl")]

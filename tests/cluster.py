@@ -309,13 +309,14 @@ class Cluster:
 
         wait_until(is_reached, f"the cluster version is not {minor}", timeout_s=deadline_s)
 
+    def wait_version_everywhere(self, minor: str) -> None:
+        """Wait until every running member reports the cluster version `minor`."""
+        for index in self.running():
+            self.wait_version(index, minor)
+
     def wait_log(self, index: int, text: str, deadline_s: float = READY_S) -> None:
         """Wait until the member's server log contains `text`."""
-        wait_until(
-            lambda: text in self.members[index].log_text(),
-            lambda: f"{self._describe(index)} has not logged {text!r}",
-            timeout_s=deadline_s,
-        )
+        self.members[index].wait_log(text, deadline_s)
 
     def wait_equal_hashes(
         self, indexes: Iterable[int] = (), deadline_s: float = CATCH_UP_S

@@ -242,6 +242,22 @@ class Server:
     def log_text(self) -> str:
         return self.log_path.read_text(errors="replace") if self.log_path.exists() else ""
 
+    def wait_log(self, text: str, deadline_s: float = READY_DEADLINE_S) -> str:
+        """Wait until the server log contains `text`, and return its complete lines.
+
+        A thread writes them in order, so a line may appear after the response that it is about.
+        """
+
+        def lines_with_text() -> str:
+            lines = self.log_text().rpartition("\n")[0]
+            return lines if text in lines else ""
+
+        return wait_until(
+            lines_with_text,
+            lambda: f"{self.name} has not logged {text!r}{self._tail()}",
+            timeout_s=deadline_s,
+        )
+
     def pids(self) -> list[int]:
         """The process and its descendants."""
         return [self.pid, *descendants(self.pid)]

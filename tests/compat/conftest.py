@@ -9,5 +9,5 @@ PARAMS = (pytest.param(RELEASES[0], marks=pytest.mark.extended), *RELEASES[1:])
 
 
 @pytest.fixture(scope="session", params=PARAMS, ids=lambda release: release.commit[:7])
-def release(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Release:
-    return request.param.extract(tmp_path_factory.mktemp("release"))
+def release(request: pytest.FixtureRequest) -> Release:
+    return request.param.extract()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import subprocess
 import sys
+import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
@@ -12,6 +14,8 @@ import pytest
 from tests.servers import server_environment
 
 ROOT = Path(__file__).parents[2]
+CHECKOUTS = ROOT / "build" / "releases"
+"""Shared by all workers and runs, because compiling a release to bytecode takes seconds."""
 DEADLINE_S = 120.0
 
 
@@ -27,15 +31,11 @@ class Release:
     has_journal: bool = True
     folder: Path = ROOT
 
-    def extract(self, folder: Path) -> Release:
-        """Return this release with its files in `folder`. Skips the test without the history."""
-        try:
-            archive = subprocess.run(
-                ["git", "-C", ROOT, "archive", self.commit], capture_output=True, check=True
-            )
-        except (OSError, subprocess.CalledProcessError):
-            pytest.skip(f"needs a git clone whose history has the release {self.commit[:7]}")
-        subprocess.run(["tar", "-x", "-C", folder], input=archive.stdout, check=True)
+    def extract(self) -> Release:
+        """Return this release with its files. Skips the test without the history."""
+        folder = CHECKOUTS / self.commit[:7]
+        if not folder.exists():
+            _check_out(self.commit, folder)
         release = replace(self, folder=folder)
         # Or today's code would be compared with itself.
         assert release.python("-c", "import kvorum; print(kvorum.__file__)").startswith(str(folder))
@@ -63,6 +63,18 @@ class Release:
     def run(self, program: str, *arguments: str | Path) -> str:
         """Run `etcdctl`, `etcdutl` or `kvorum`, and return the output."""
         return self.python("-m", f"kvorum.cli.{program}", *arguments)
+
+
+def _check_out(commit: str, folder: Path) -> None:
+    try:
+        archive = subprocess.check_output(["git", "-C", ROOT, "archive", commit])
+    except (OSError, subprocess.CalledProcessError):
+        pytest.skip(f"needs a git clone whose history has the release {commit[:7]}")
+    CHECKOUTS.mkdir(parents=True, exist_ok=True)
+    with tempfile.TemporaryDirectory(dir=CHECKOUTS) as partial:
+        subprocess.run(["tar", "-x", "-C", partial], input=archive, check=True)
+        with contextlib.suppress(OSError):  # another worker was first
+            Path(partial).rename(folder)
 
 
 TODAY = Release("HEAD")

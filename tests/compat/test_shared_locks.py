@@ -164,5 +164,5 @@ def test_program_runs_today(commit: str, endpoint: str) -> None:
 
 
 @pytest.mark.parametrize("commit", PROGRAMS)
-def test_program_runs_with_its_release(commit: str, endpoint: str, tmp_path) -> None:
-    Release(commit).extract(tmp_path).python("-c", START + PROGRAMS[commit], endpoint)
+def test_program_runs_with_its_release(commit: str, endpoint: str) -> None:
+    Release(commit).extract().python("-c", START + PROGRAMS[commit], endpoint)

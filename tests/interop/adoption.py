@@ -5,7 +5,6 @@ For tests that hand a data directory from stock etcd to Kvorum and back.
 
 from __future__ import annotations
 
-import subprocess
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -19,13 +18,16 @@ from tests.servers import (
     Server,
     server_command,
 )
-from tests.stock import COMMAND_S, require_stock_34, require_stock_35, require_stock_36
+from tests.stock import (
+    StockEtcd,
+    require_stock,
+    require_stock_35,
+)
 from tests.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
 STOCK_FLAGS = [f"--snapshot-count={SNAPSHOT_COUNT}"]
 LEASE_TTL_S = 3000
-_REQUIRE = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
 
 # What a member writes of itself and of its cluster; compared as clients see it.
 OWN_BUCKETS = {b"meta", b"members", b"members_removed", b"cluster"}
@@ -33,7 +35,7 @@ OWN_BUCKETS = {b"meta", b"members", b"members_removed", b"cluster"}
 
 def stock_binary(version: str) -> str:
     """Path of stock etcd of `3.4`, `3.5` or `3.6`; skips the test when there is none."""
-    return str(_REQUIRE[version]().etcd)
+    return str(require_stock(version).etcd)
 
 
 def run_as(server: Server, kind: str, *flags: str) -> None:
@@ -71,11 +73,6 @@ class Client(Calls):
         self.ttl_call = self._unary(
             "Lease/LeaseTimeToLive", rpc.LeaseTimeToLiveRequest, rpc.LeaseTimeToLiveResponse
         )
-        self.alarm_call = self._unary("Maintenance/Alarm", rpc.AlarmRequest, rpc.AlarmResponse)
-        self.hash_call = self._unary("Maintenance/HashKV", rpc.HashKVRequest, rpc.HashKVResponse)
-        self.members_call = self._unary(
-            "Cluster/MemberList", rpc.MemberListRequest, rpc.MemberListResponse
-        )
 
     def alarm(self, action: int, member_id: int = 0) -> list[tuple[int, int]]:
         request = rpc.AlarmRequest(action=action, memberID=member_id, alarm=rpc.NOSPACE)
@@ -111,8 +108,8 @@ def state_of(server: Server) -> State:
             request = rpc.LeaseTimeToLiveRequest(ID=one.ID, keys=True)
             told = client.ttl_call(request, timeout=DEADLINE_S)
             leases[one.ID] = (told.grantedTTL, tuple(sorted(told.keys)))
-        members = client.members_call(rpc.MemberListRequest(), timeout=DEADLINE_S).members
-        hashed = client.hash_call(rpc.HashKVRequest(), timeout=DEADLINE_S)
+        members = client.member_list_call(rpc.MemberListRequest(), timeout=DEADLINE_S).members
+        hashed = client.hash_kv_call(rpc.HashKVRequest(), timeout=DEADLINE_S)
         return State(
             cluster_id=answer.header.cluster_id,
             member_id=answer.header.member_id,
@@ -137,17 +134,7 @@ def rows_of(data_dir: Path) -> dict[bytes, list[tuple[bytes, bytes]]]:
 
 def etcdctl(server: Server, *args: str, stdin: str | None = None) -> str:
     """Stock's etcdctl."""
-    done = subprocess.run(
-        [str(require_stock_35().etcdctl), f"--endpoints={server.client_url}", *args],
-        env={"PATH": "/usr/bin:/bin", "ETCDCTL_API": "3"},
-        input=stdin,
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_S,
-        check=False,
-    )
-    assert done.returncode == 0, f"etcdctl {' '.join(args)}: {done.stderr or done.stdout}"
-    return done.stdout
+    return StockEtcd(require_stock_35(), server).etcdctl(*args, stdin=stdin)
 
 
 def fill(server: Server) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 from collections.abc import Iterator
 from typing import Any
 
@@ -12,8 +11,9 @@ import pytest
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
+from tests.runbook.commands import get
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35, require_stock_36
+from tests.stock import ALONE_FLAGS, require_stock_35, require_stock_36
 from tests.waiting import wait_until
 
 DEADLINE_S = 10.0
@@ -82,13 +82,8 @@ class Member:
         return self.verdict("KV/Range", rpc.RangeRequest(key=b"k"), rpc.RangeResponse) == "OK"
 
     def health(self, query: str = "") -> tuple[int, str]:
-        connection = http.client.HTTPConnection("127.0.0.1", self.server.client_port, timeout=10)
-        try:
-            connection.request("GET", f"/health{query}")
-            response = connection.getresponse()
-            return response.status, response.read().decode().strip()
-        finally:
-            connection.close()
+        status, text = get(self.server.host, f"/health{query}", self.server.client_port)
+        return status, text.strip()
 
     def errors(self) -> list[str]:
         status = self.send("Maintenance/Status", rpc.StatusRequest(), rpc.StatusResponse)
@@ -139,7 +134,7 @@ def members() -> Iterator[tuple[Member, Member]]:
     require_stock_35()
     with (
         start_server(extra_flags=["--emulated-version=3.5"]) as ours,
-        start_server("stock") as stock,
+        start_server("stock", extra_flags=ALONE_FLAGS) as stock,
     ):
         pair = (Member(ours), Member(stock))
         for member in pair:

@@ -15,7 +15,6 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from tests.interop.auth_matrix import LEASES, Step, Target
 from tests.servers import Server, start_server, under_test_is_stock
-from tests.waiting import wait_until
 
 DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
 NOT_LOGGED_IN = "INVALID_ARGUMENT: etcdserver: user name is empty"
@@ -143,7 +142,7 @@ def test_GHSA_vjg6_93fv_qv64_login_of_passwordless_user_fails_and_is_logged(
     reason = "password was given for no password user"
     assert reason in str(target.answer(login))
     logged = f'"user":"secretless","error":"auth: authentication failed, {reason}'
-    wait_until(lambda: logged in server.log_text())
+    server.wait_log(logged)
 
 
 def test_CVE_2020_15115_short_password_is_accepted_as_in_stock(target: Target) -> None:

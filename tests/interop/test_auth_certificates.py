@@ -11,7 +11,6 @@ from functools import cache
 from typing import Any
 
 import grpc
-import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
@@ -25,7 +24,6 @@ from tests.waiting import wait_until
 UNKNOWN = "unknown"
 NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0}
 ODD_NAMES = ("ROOT", "root ", "root\0", "nobody\nroot", "root,O=x", '{"user":"root"}', "rööt")
-READY_S = 30.0
 ANSWER_S = 20.0
 GET = Step("", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a1"), rpc.RangeResponse)
 PASSED_OVER = "CommonName of client sending a request against gateway will be ignored"
@@ -67,11 +65,6 @@ def secured(
         root.prepare()
         yield server, root
         root.close()
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
 @cache

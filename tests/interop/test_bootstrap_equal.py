@@ -14,14 +14,12 @@ import pytest
 
 from tests.cluster import Cluster, start_cluster
 from tests.interop.params import extended
-from tests.runbook.commands import etcdctl, output_of
+from tests.runbook.commands import output_of
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock_34, require_stock_35
-from tests.waiting import wait_until
 
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
 MEMBER = re.compile(r"&\{ID:.*?\}\}")
-OURS = ["--emulated-version=3.5"]
 
 
 @pytest.fixture(scope="module")
@@ -219,29 +217,3 @@ def test_cluster_id_mismatch_is_logged_on_both_sides(kind: str) -> None:
         cluster.wait_log(1, "cluster ID mismatch")
         cluster.wait_leader(other_than=0)
         strayed.stop()
-
-
-@pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
-def test_removed_member_exits_also_after_restart(kind: str) -> None:
-    with start_cluster([kind] * 3) as cluster:
-        # Not through the member itself, which may stop before it responds.
-        at = f"--endpoints={','.join(cluster.targets[:2])}"
-        listed = output_of(at, "member", "list").splitlines()
-        (own,) = [line.split(",")[0] for line in listed if ", m3, " in line]
-        cluster.wait_open_to_changes()
-        wait_until(
-            lambda: etcdctl(at, "member", "remove", own).returncode == 0,
-            "the member is removed",
-            interval_s=0.2,
-        )
-        removed = cluster.members[2]
-        assert removed.wait_exit(60) == 0
-        told = "the member has been permanently removed from the cluster"
-        assert told in removed.log_text()
-        removed.log_path.unlink()
-        removed.start()
-        code = removed.wait_exit(60)
-        # In stock's `main`, the stop races with the listeners' error, if it was never ready.
-        raced = '"msg":"listener failed","error":"server is stopping"' in removed.log_text()
-        assert code == (1 if kind == "stock3.5" and raced else 0)
-        assert told in removed.log_text()

@@ -1,4 +1,4 @@
-"""Leadership, leases, versions and comparisons of data in clusters of real processes."""
+"""Leadership, leases and versions in clusters of real processes."""
 
 from __future__ import annotations
 
@@ -6,14 +6,11 @@ import json
 import threading
 import urllib.request
 from collections.abc import Iterator
-from pathlib import Path
 
 import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.storage import Backend
-from kvorum.storage.buckets import KEY
 from tests.cluster import Cluster, start_cluster
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
@@ -33,14 +30,6 @@ def version_of(cluster: Cluster, index: int) -> dict[str, str]:
     with urllib.request.urlopen(f"{cluster.endpoints[index]}/version", timeout=CALL_S) as answer:
         told: dict[str, str] = json.load(answer)
     return told
-
-
-def wait_cluster_version(cluster: Cluster, version: str) -> None:
-    def agreed() -> bool:
-        told = {version_of(cluster, index)["etcdcluster"] for index in cluster.running()}
-        return told == {version}
-
-    wait_until(agreed, f"the cluster's version is not {version}")
 
 
 # Leases.
@@ -122,36 +111,9 @@ def test_require_leader_streams_end_on_leader_loss() -> None:
 # Versions.
 
 
-def test_cluster_version_is_lowest_member_version() -> None:
-    flags = "--emulated-version=3.5"
-    with start_cluster(["kvorum3.5", "kvorum3.6", "kvorum3.6"]) as cluster:
-        wait_cluster_version(cluster, "3.5.0")
-        assert version_of(cluster, 1)["etcdserver"].startswith("3.6")
-        assert etcdctl(endpoints_of(cluster), "put", "a", "b").returncode == 0
-        member = cluster.members[0]
-        cluster.stop(0)
-        member.extra_flags = [flag for flag in member.extra_flags if flag != flags]
-        member.extra_flags.append("--emulated-version=3.6")
-        cluster.restart(0)
-        wait_cluster_version(cluster, "3.6.0")
-        logs = [json.loads(line) for one in cluster.members for line in one.log_text().splitlines()]
-        messages = [(line["msg"], line.get("from"), line.get("to")) for line in logs]
-        assert ("updated cluster version", "3.5", "3.6") in messages
-        assert any(
-            line["msg"] == "enabled capabilities for version" and line["cluster-version"] == "3.6"
-            for line in logs
-        )
-        cluster.stop(0)  # and there is no way back
-        member.log_path.unlink()
-        member.extra_flags.append(flags)
-        member.start()
-        assert member.wait_exit(DEADLINE_S) != 0
-        assert "server version is lower than determined cluster version" in member.log_text()
-
-
 def test_rolling_downgrade_lowers_cluster_version() -> None:
     with start_cluster(["kvorum3.6"] * 3) as cluster:
-        wait_cluster_version(cluster, "3.6.0")
+        cluster.wait_version_everywhere("3.6")
         every = endpoints_of(cluster)
         asked = etcdctl(every, "downgrade", "validate", "3.5")
         assert asked.stdout == "Downgrade validate success, cluster version 3.6\n"
@@ -159,7 +121,7 @@ def test_rolling_downgrade_lowers_cluster_version() -> None:
         assert "etcdserver: invalid downgrade target version" in refused.stderr
         enabled = etcdctl(every, "downgrade", "enable", "3.5")
         assert enabled.stdout == "Downgrade enable success, cluster version 3.6\n"
-        wait_cluster_version(cluster, "3.5.0")
+        cluster.wait_version_everywhere("3.5")
         for index, member in enumerate(cluster.members):
             assert version_of(cluster, index)["storage"] == "3.5.0"
             cluster.stop(index)
@@ -173,81 +135,3 @@ def test_rolling_downgrade_lowers_cluster_version() -> None:
             "the downgrade does not end",
         )
         cluster.wait_equal_hashes()
-
-
-# Comparisons of data.
-
-
-def damage(database: Path) -> None:
-    """Change a value behind the member's back."""
-    with Backend.open(database, fsync=False) as backend:
-        row, value = next(iter(backend.range(KEY, b"", b"\xff", 1)))
-        backend.put(KEY, row, value.replace(b"good", b"evil"))
-
-
-def damaged(cluster: Cluster) -> int:
-    """Stop a follower and damage it; its index."""
-    assert etcdctl(endpoints_of(cluster), "put", "a", "good").returncode == 0
-    cluster.wait_equal_hashes()
-    index = (cluster.wait_leader() + 1) % 3
-    cluster.stop(index)
-    damage(cluster.members[index].data_dir / "member" / "snap" / "db")
-    return index
-
-
-def wait_alarm(cluster: Cluster) -> None:
-    def raised() -> bool:
-        for member in cluster.members:
-            with Calls(member.target) as calls:
-                try:
-                    status = calls.status_call(rpc.StatusRequest(), timeout=CALL_S)
-                except grpc.RpcError:
-                    continue
-                if any("CORRUPT" in text for text in status.errors):
-                    return True
-        return False
-
-    wait_until(raised, "there is no alarm")
-
-
-def test_initial_corrupt_check_stops_only_corrupt_member() -> None:
-    with start_cluster() as cluster:
-        index = damaged(cluster)
-        member = cluster.members[index]
-        member.extra_flags.append("--feature-gates=InitialCorruptCheck=true")
-        member.start()
-        assert member.wait_exit(DEADLINE_S) != 0
-        assert "found data inconsistency with peers" in member.log_text()
-        healthy = (index + 1) % 3
-        cluster.members[healthy].extra_flags.append("--experimental-initial-corrupt-check")
-        cluster.restart(healthy)
-        wait_until(
-            lambda: "initial corruption checking passed" in cluster.members[healthy].log_text()
-        )
-
-
-@pytest.mark.extended
-def test_periodic_corrupt_check_raises_alarm() -> None:
-    with start_cluster(flags=["--corrupt-check-time=1s"]) as cluster:
-        index = damaged(cluster)
-        cluster.restart(index, wait=False)
-        wait_alarm(cluster)
-        refused = etcdctl(endpoints_of(cluster), "put", "a", "b")
-        assert "etcdserver: corrupt cluster" in refused.stderr
-
-
-def test_compact_hash_check_raises_alarm() -> None:
-    gate = "--experimental-compact-hash-check-enabled"
-    flags = [gate, "--compact-hash-check-time=1s"]
-    with start_cluster(flags=flags) as cluster:
-        index = damaged(cluster)
-        cluster.restart(index)
-        for number in range(3):
-            assert etcdctl(endpoints_of(cluster), "put", "b", str(number)).returncode == 0
-        assert etcdctl(endpoints_of(cluster), "compaction", "4").returncode == 0
-        wait_alarm(cluster)
-        wait_until(
-            lambda: any(
-                "Detected compaction hash mismatch" in one.log_text() for one in cluster.members
-            )
-        )

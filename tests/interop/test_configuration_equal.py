@@ -11,7 +11,6 @@ import pytest
 from kvorum.config.deprecated import DEPRECATED
 from tests.servers import free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
-from tests.waiting import wait_until
 
 SAMPLE = """
 name: default
@@ -80,7 +79,8 @@ def stock(version: str) -> str:
 def events(kind: str, *flags: str) -> list[dict[str, Any]]:
     """What a member logs until it serves."""
     with start_server(kind, extra_flags=flags) as server:
-        return [json.loads(line) for line in server.log_text().splitlines() if line[:1] == "{"]
+        log = server.wait_log("ready to serve client requests")
+    return [json.loads(line) for line in log.splitlines() if line[:1] == "{"]
 
 
 @pytest.mark.parametrize("version", ["", "3.5", "3.6"], ids=["kvorum", "stock3.5", "stock3.6"])
@@ -92,7 +92,7 @@ def test_sample_config_file_starts_member(version: str, tmp_path: Path) -> None:
     path.write_text(text)
     kind = stock(version) if version else OURS
     with start_server(kind, extra_flags=[f"--config-file={path}"], client_port=client) as server:
-        wait_until(lambda: "ready to serve client requests" in server.log_text())
+        server.wait_log("ready to serve client requests")
 
 
 def test_deprecated_flag_warnings_match_stock() -> None:

@@ -18,7 +18,6 @@ from kvorum.ops.upgrade.process_lookup import Process
 from tests.network.namespace import why_not
 from tests.servers import Server, free_port, server_command, server_environment, start_server
 from tests.stock import require_stock
-from tests.waiting import wait_until
 
 
 def etcdctl(server: Server, *words: str) -> str:
@@ -71,18 +70,6 @@ def test_member_serves_with_empty_and_zero_values() -> None:
 def test_member_serves_with_a_request_limit_above_the_largest_http2_window() -> None:
     with start_server(extra_flags=[f"--max-request-bytes={8 << 30}"]) as server:
         assert etcdctl(server, "put", "a", "1") == "OK\n"
-
-
-def test_member_of_another_cluster_logs_the_mismatch() -> None:
-    ports = [free_port(), free_port()]
-    both = "--initial-cluster=" + ",".join(f"m{n}=http://127.0.0.1:{ports[n]}" for n in (0, 1))
-    other = [both, "--initial-cluster-token=other"]
-    stock = str(require_stock("3.6").etcd)
-    with (
-        start_server(stock, name="m0", peer_port=ports[0], extra_flags=[both], wait=False),
-        start_server(name="m1", peer_port=ports[1], extra_flags=other, wait=False) as server,
-    ):
-        wait_until(lambda: '"error":"cluster ID mismatch"' in server.log_text(), "no line")
 
 
 def test_wal_dir_that_is_a_link_stays_one_through_export_and_adoption(tmp_path: Path) -> None:

@@ -61,17 +61,14 @@ def test_discovery_bootstraps_three_members(service: str, tmp_path: Path) -> Non
         assert written == {f"{one.name}={one.peer_url}" for one in cluster.members}
         ids = {f"{cluster.status(index).header.member_id:x}" for index in range(3)}
         assert {bytes(one.key).rsplit(b"/", 1)[1].decode() for one in found} == ids
-        cluster.restart(1)  # from its data: the token is not looked at again
-        cluster.wait_equal_hashes()
-
-
-def test_discovery_rejects_member_of_full_cluster(service: str, tmp_path: Path) -> None:
-    with discovering(tmp_path, service, 3) as cluster:
-        cluster.wait_healthy()
         (tmp_path / "late").mkdir()
         with discovering(tmp_path / "late", service, 1) as late:
             assert late.members[0].wait_exit(60) == 1
             assert "discovery: cluster is full" in late.members[0].log_text()
+        with Calls(service) as calls:
+            calls.put(f"/_etcd/registry/{TOKEN}/_config/size".encode(), b"invalid")
+        cluster.restart(1)  # from its data: the token is not looked at again
+        cluster.wait_equal_hashes()
 
 
 def test_discovery_waits_for_peers(service: str, tmp_path: Path) -> None:

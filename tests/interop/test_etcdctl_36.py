@@ -1,6 +1,6 @@
 """At a member of 3.6 our etcdctl prints what 3.6's does, and has its flags.
 
-(At a member of 3.5 it prints what 3.5's does: test_etcdctl_equal.py.)
+(At a member of 3.5 it prints what 3.5's does: test_servers_equal.py.)
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
 from tests.interop.params import extended
 from tests.servers import Server, free_port, server_environment
-from tests.stock import require_stock_35, require_stock_351
+from tests.stock import require_stock, require_stock_35
 from tests.waiting import wait_until
 
 KINDS = (extended("stock3.5"), "kvorum3.5")
@@ -60,9 +60,7 @@ def server_with_tls(kind: str, pair: Pair, *flags: str) -> Iterator[Server]:
     )
     every_flag = (*SAME_IDENTITY, *tls_flags, *flags)
     with start_member(kind, *every_flag, client_port=port, wait=False) as server:
-        wait_until(
-            lambda: "ready to serve client requests" in server.log_text(), "it does not serve"
-        )
+        server.wait_log("ready to serve client requests")
         yield server
 
 
@@ -76,11 +74,6 @@ def ours(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
         env=server_environment() | environment(),
         timeout=DEADLINE_S,
     )
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
 def test_etcdctl_with_auth_matches_stock() -> None:
@@ -104,7 +97,7 @@ def test_etcdctl_with_tls_matches_stock(kind: str, certificates: Certificates) -
     }
     flags = ("--client-cert-auth", f"--trusted-ca-file={certificates.ca}")
     outcomes = []
-    for client in ([str(require_stock_351().etcdctl)], OURS):
+    for client in ([str(require_stock("3.5.1").etcdctl)], OURS):
         with server_with_tls(kind, pair, *flags) as server:
             outcomes.append(
                 run_script(client, server.target, TLS, environment=environment(), names=names)

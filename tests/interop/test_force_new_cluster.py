@@ -11,7 +11,6 @@ from tests.cluster import Cluster, command_of, start_cluster
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdctl, output_of
-from tests.waiting import wait_until
 
 GRANT_S = 10.0
 
@@ -69,7 +68,7 @@ def test_force_new_cluster_keeps_data_and_accepts_new_member(founders: str, resc
         assert listed["members"][0]["ID"] == before.member_id
         keys = output_of(at, "get", "k/", "--prefix", "--keys-only").split()
         assert len(keys) == 20
-        wait_until(lambda: "forcing restart member" in last.log_text())
+        last.wait_log("forcing restart member")
 
         last.extra_flags = usual  # taken away again, as the operator should
         cluster.restart(0)
@@ -81,5 +80,5 @@ def test_force_new_cluster_keeps_data_and_accepts_new_member(founders: str, resc
 def test_force_new_cluster_on_empty_directory_starts_normally() -> None:
     """Stock starts as always then; so do we, and say that there is nothing."""
     with start_cluster(["kvorum"], flags=["--force-new-cluster"]) as cluster:
-        wait_until(lambda: "--force-new-cluster found no data" in cluster.members[0].log_text())
+        cluster.members[0].wait_log("--force-new-cluster found no data")
         assert output_of(f"--endpoints={cluster.targets[0]}", "put", "k", "v") == "OK\n"

@@ -38,7 +38,7 @@ from tests.runbook.commands import get
 from tests.servers import Server, free_port, start_server
 from tests.stock import require_stock_35, require_stock_36
 from tests.unit.client.fakes import Proxy
-from tests.waiting import async_wait_until, wait_until
+from tests.waiting import async_wait_until
 
 DEADLINE_S = 60.0
 LIKE_A_MEMBER = ("--advertise-client-url=", "--max-send-bytes=2097152")
@@ -368,7 +368,7 @@ async def test_proxy_forwards_auth_over_tls(tmp_path: Path) -> None:
     to_member = [f"--cacert={ca}", f"--cert={nobody.cert}", f"--key={nobody.key}"]
     options = TlsOptions(ca_file=str(ca), cert_file=str(member.cert), key_file=str(member.key))
     with start_server(client_port=port, extra_flags=[*tls, *urls], wait=False) as server:
-        wait_until(lambda: "ready to serve client requests" in server.log_text(), "it serves")
+        server.wait_log("ready to serve client requests")
         with start_proxy("grpc-proxy", f"--endpoints={url}", *tls, *to_member) as proxy:
             through = [f"https://{proxy.target}"]
             async with asyncio.timeout(DEADLINE_S), Client(through, tls=options) as root:

@@ -23,7 +23,6 @@ from tests.interop.test_auth_advisories import step
 from tests.interop.test_auth_fixes import BAD_TOKEN, STATUS, put, secured
 from tests.seeds import seeds
 from tests.unit.auth.key_files import write_keys
-from tests.waiting import wait_until
 
 TOKENS_PER_SEED = 200
 ODD_VALUES = ("null", "true", '"7"', '""', "[]", '["etcd"]', "{}", "1e999", "NaN")
@@ -94,15 +93,18 @@ def test_jwt_verdicts_equal_stock(version: str, method: str, tmp_path: Path) -> 
             claims = json.dumps({"username": "both", "revision": revision, "exp": 1})
             expired = signed(f'{{"alg":"{method}"}}', claims, method, key)
             assert ours.answer(put(b"a1"), expired) == BAD_TOKEN
-            wait_until(lambda: '"error":"token is expired"' in server.log_text())
-            verdicts = set()
+            server.wait_log('"error":"token is expired"')
+            verdicts, payloads = set(), []
             for header, claims in token_texts(random, method, revision):
                 token = sometimes_damaged(signed(header, claims, method, key), random)
                 verdict = stock.answer(put(b"a1"), token)
                 assert ours.answer(put(b"a1"), token) == verdict, (header, claims, token)
-                assert token.split(".")[1] not in server.log_text()
+                payloads.append(token.split(".")[1])
                 verdicts.add(verdict)
             assert {"ok", BAD_TOKEN} <= verdicts
+            server.terminate()  # which flushes the server log
+            log = server.log_text()
+            assert not [payload for payload in payloads if payload in log]
 
 
 @pytest.mark.extended

@@ -12,33 +12,17 @@ from typing import Any
 
 import grpc
 import pytest
+from google.protobuf.message_factory import GetMessageClass
 
 from kvorum.proto import election_pb2 as election
-from kvorum.proto import lock_pb2 as lock
-from kvorum.proto import rpc_pb2 as rpc
-from tests.runbook.commands import etcdctl, etcdctl_command, output_of
+from tests.random_requests import METHODS
+from tests.runbook.commands import etcdctl_command, output_of
 from tests.servers import Server, server_environment, start_server
-from tests.stock import require_stock_35
+from tests.stock import ALONE_FLAGS, require_stock_35
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 STOCK_CLIENTS = ("stock3.5", "stock3.4")
-SERVICES = {
-    "Lock": ("/v3lockpb.Lock/Lock", lock.LockRequest, lock.LockResponse),
-    "Unlock": ("/v3lockpb.Lock/Unlock", lock.UnlockRequest, lock.UnlockResponse),
-    **{
-        name: (
-            f"/v3electionpb.Election/{name}",
-            getattr(election, f"{name}Request"),
-            getattr(election, f"{name}Response"),
-        )
-        for name in ("Campaign", "Proclaim", "Leader", "Resign")
-    },
-    "Grant": ("/etcdserverpb.Lease/LeaseGrant", rpc.LeaseGrantRequest, rpc.LeaseGrantResponse),
-    "Revoke": ("/etcdserverpb.Lease/LeaseRevoke", rpc.LeaseRevokeRequest, rpc.LeaseRevokeResponse),
-    "Range": ("/etcdserverpb.KV/Range", rpc.RangeRequest, rpc.RangeResponse),
-    "Put": ("/etcdserverpb.KV/Put", rpc.PutRequest, rpc.PutResponse),
-}
 
 
 class Api:
@@ -53,7 +37,9 @@ class Api:
         self.channel.close()
 
     def begin(self, method: str, /, timeout: float = DEADLINE_S, **fields: Any) -> Any:
-        path, request, response = SERVICES[method]
+        described = METHODS[method]
+        path = f"/{described.containing_service.full_name}/{method}"
+        request, response = map(GetMessageClass, (described.input_type, described.output_type))
         call = self.channel.unary_unary(
             path,
             request_serializer=request.SerializeToString,
@@ -109,7 +95,7 @@ def leader_key(name: bytes, lease: int, rev: int) -> election.LeaderKey:
 
 
 def held_and_free(api: Api) -> Iterator[str]:
-    api.call("Grant", TTL=600, ID=1001)
+    api.call("LeaseGrant", TTL=600, ID=1001)
     yield api.call("Lock", name=b"a", lease=1001)
     yield api.call("Lock", name=b"a", lease=1001)
     yield api.call("Unlock", key=b"a/3e9")
@@ -123,13 +109,13 @@ def held_and_free(api: Api) -> Iterator[str]:
 
 def queue_of_three(api: Api) -> Iterator[str]:
     for lease in (1001, 1002, 1003):
-        api.call("Grant", TTL=600, ID=lease)
+        api.call("LeaseGrant", TTL=600, ID=lease)
     yield api.call("Lock", name=b"q", lease=1001)
     waiting = []
     for lease in (1002, 1003):
         waiting.append(api.begin("Lock", name=b"q", lease=lease))
         wait_until(lambda: len(api.keys(b"q/")) == 1 + len(waiting), "the waiter's key is put")
-    yield api.call("Revoke", ID=1002)
+    yield api.call("LeaseRevoke", ID=1002)
     yield api.call("Unlock", key=b"q/3e9")
     yield from map(told, waiting)
 
@@ -145,7 +131,7 @@ def own_lease(api: Api) -> Iterator[str]:
 
 def standing(api: Api) -> Iterator[str]:
     for lease in (1001, 1002):
-        api.call("Grant", TTL=600, ID=lease)
+        api.call("LeaseGrant", TTL=600, ID=lease)
     yield api.call("Leader", name=b"e")
     yield api.call("Campaign", name=b"e", lease=1001, value=b"one")
     yield api.call("Campaign", name=b"e", lease=1001, value=b"one")
@@ -166,7 +152,7 @@ def standing(api: Api) -> Iterator[str]:
 
 
 def left_out(api: Api) -> Iterator[str]:
-    api.call("Grant", TTL=600, ID=1001)
+    api.call("LeaseGrant", TTL=600, ID=1001)
     yield api.call("Proclaim", value=b"v")
     yield api.call("Resign")
     yield api.call("Proclaim", leader=election.LeaderKey(), value=b"v")
@@ -180,7 +166,7 @@ def left_out(api: Api) -> Iterator[str]:
 
 def observed(api: Api) -> Iterator[str]:
     for lease in (1001, 1002):
-        api.call("Grant", TTL=600, ID=lease)
+        api.call("LeaseGrant", TTL=600, ID=lease)
     won = api.begin("Campaign", name=b"o", lease=1001, value=b"one").result()
     responses = api.observe(b"o")
 
@@ -208,7 +194,7 @@ def observed(api: Api) -> Iterator[str]:
 
 def given_up(api: Api) -> Iterator[str]:
     for lease in (1001, 1002):
-        api.call("Grant", TTL=600, ID=lease)
+        api.call("LeaseGrant", TTL=600, ID=lease)
     yield from given_up_by(api, "Lock", b"lock/")
     yield from given_up_by(api, "Campaign", b"campaign/")
 
@@ -235,7 +221,7 @@ def test_lock_and_election_services_match_stock(steps: Callable[[Api], Iterator[
     require_stock_35()
     answers = []
     for kind in ("kvorum", "stock"):
-        with start_server(kind) as server:
+        with start_server(kind, extra_flags=ALONE_FLAGS if kind == "stock" else ()) as server:
             api = Api(server.target)
             answers.append(list(steps(api)))
             api.close()
@@ -300,39 +286,6 @@ def line_of(process: subprocess.Popen[str]) -> str:
 @pytest.fixture(params=STOCK_CLIENTS)
 def client(request: pytest.FixtureRequest) -> str:
     return str(request.param)
-
-
-def test_etcdctl_holds_a_lock_until_ctrl_c(server: Server, api: Api, client: str) -> None:
-    with running_etcdctl(server, client, "lock", "ctl") as first:
-        held = line_of(first)
-        assert re.fullmatch("ctl/[0-9a-f]+", held)
-        with running_etcdctl(server, client, "lock", "ctl") as second:
-            wait_until(lambda: len(api.keys(b"ctl/")) == 2, "the second waits")
-            assert second.poll() is None
-            first.send_signal(signal.SIGINT)
-            got = line_of(second)
-            assert got != held
-            assert first.wait(DEADLINE_S) in {0, 130, -signal.SIGINT}
-            assert api.keys(b"ctl/") == [got.encode()]
-            second.send_signal(signal.SIGINT)
-            second.wait(DEADLINE_S)
-    assert api.keys(b"ctl/") == []
-
-
-@pytest.mark.parametrize(("command", "code"), [("exit 0", 0), ("exit 7", 7), ("echo out", 0)])
-def test_etcdctl_runs_a_command_under_the_lock(
-    server: Server, api: Api, client: str, command: str, code: int
-) -> None:
-    at = f"--endpoints={server.target}"
-    show = 'echo "$ETCD_LOCK_KEY $ETCD_LOCK_REV"'
-    done = etcdctl(at, "lock", "run", "--", "sh", "-c", f"{show}; {command}", client=client)
-    if code and client == "stock3.4":
-        code = 1  # it tells the command's exit code in words
-    assert done.returncode == code, (done.stdout, done.stderr)
-    key_and_rev, *rest = done.stdout.splitlines()
-    assert re.fullmatch(r"run/[0-9a-f]+ \d+", key_and_rev)
-    assert rest == (["out"] if command.startswith("echo") else [])
-    assert api.keys(b"run/") == []
 
 
 def test_etcdctl_and_the_service_share_a_lock(server: Server, api: Api, client: str) -> None:

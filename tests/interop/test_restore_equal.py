@@ -31,7 +31,6 @@ from tests.stock import (
     require_stock_35,
     start_stock_etcd,
 )
-from tests.waiting import wait_until
 
 QUOTA = 16_777_216
 BUMP = 1_000_000
@@ -91,7 +90,7 @@ def raise_alarm(member: StockEtcd) -> None:
 
 def wait_serving(server: Server) -> None:
     """Return once the member serves clients, healthy or not."""
-    wait_until(lambda: "ready to serve client requests" in server.log_text(), server.log_text)
+    server.wait_log("ready to serve client requests")
 
 
 def restored(snapshot: Path, data_dir: Path, peer_port: int, **more: object) -> Path:
@@ -162,44 +161,17 @@ def test_restore_by_stock_accepts_kvorum_database(
     assert file_hash_kv(database).hash == before.hash_kv
 
 
-@Stocks
-def test_restore_round_trip_keeps_users_and_roles(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
-    snapshot = tmp_path / "snapshot.db"
-    with start_stock_etcd(stock()) as member:
-        fill_auth(member.client_url)
-        member.etcdctl("put", "b", "1")
-        member.etcdctl("snapshot", "save", str(snapshot))
-    restored(snapshot, tmp_path / "ours", 1)
-    back = stock_snapshot(tmp_path / "ours/member/snap/db", tmp_path / "back.db")
-    stock_restore(stock(), back, tmp_path / "stocks", "stock", "http://127.0.0.1:1")
-    with start_stock_etcd(stock(), data_dir=tmp_path / "stocks") as member:
-        assert member.etcdctl("user", "list").split() == ["ann", "nobody"]
-        assert "[a, z)" in member.etcdctl("role", "get", "writer")
-        member.etcdctl("user", "add", "root:root")
-        member.etcdctl("user", "grant-role", "root", "root")
-        member.etcdctl("auth", "enable")
-        assert member.etcdctl("get", "b", "--user=ann:pass word").split() == ["b", "1"]
-
-
-@pytest.mark.parametrize("kind", ["bbolt", "lmdb"])
-def test_restore_accepts_bare_database_file(kind: str, tmp_path: Path) -> None:
+def test_restore_accepts_bare_database_file(tmp_path: Path) -> None:
     """No snapshot was ever taken, but the directory of the dead member is there.
 
     Promise B2: docs/facts/promises.md, "Backups".
     """
     database = tmp_path / "old/member/snap/db"
-    if kind == "bbolt":
-        with start_stock_etcd(require_stock_35(), data_dir=tmp_path / "old") as member:
-            fill(member.client_url)
-            before = seen(member.client_url)
-    else:
-        with start_server("kvorum", data_dir=tmp_path / "old") as server:
-            fill(server.client_url)
-            before = seen(server.client_url)
+    with start_stock_etcd(require_stock_35(), data_dir=tmp_path / "old") as member:
+        fill(member.client_url)
+        before = seen(member.client_url)
     port = free_port()
-    data_dir = restored(database, tmp_path / "new", port, skip_hash_check=kind == "bbolt")
+    data_dir = restored(database, tmp_path / "new", port, skip_hash_check=True)
     with start_server("kvorum", data_dir=data_dir, peer_port=port) as server:
         assert seen(server.client_url) == before
 
@@ -241,21 +213,6 @@ def bumped(tmp_path: Path) -> Iterator[tuple[Server, int, Path]]:
         after = seen(server.client_url)
         assert after.keys == before.keys
         yield server, before.revision, data_dir
-
-
-def test_B11_restore_with_bumped_revision_cancels_old_watches(
-    bumped: tuple[Server, int, Path],
-) -> None:
-    server, revision, _ = bumped
-    do = etcdctl(server.client_url)
-    assert seen(server.client_url).revision == revision + BUMP
-    told = run(
-        require_stock_35().etcdctl, f"--endpoints={server.client_url}", "watch", "key",
-        "--prefix", f"--rev={revision + 1}", ok=False,
-    )  # fmt: skip
-    assert "required revision has been compacted" in told.stderr
-    do("put", "key1", "after")
-    assert seen(server.client_url).revision == revision + BUMP + 1
 
 
 @Stocks

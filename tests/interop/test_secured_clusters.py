@@ -26,11 +26,6 @@ BEHIND = 500
 """Writes after which a Kvorum leader's log does not reach back."""
 
 
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
-
-
 def peer_flags(certificates: Certificates) -> list[str]:
     """Of a member that lets no other in without a certificate."""
     return [

@@ -1,4 +1,4 @@
-"""A Kvorum member answers stock clients as stock etcd does: the same scripts, compared.
+"""Our member and our etcdctl behave as stock's do: the same scripts, compared.
 
 The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.36 and 3.4.23. The member emulates
 3.5 or 3.4, so that versions agree but for the patch number, which is given a name here.
@@ -25,6 +25,8 @@ COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 PATCHES = (b"3.5.36", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
 """Versions of servers, which are shown with their minor alone."""
 
+_stock_outcomes: dict[object, list[Outcome]] = {}
+
 
 def run_on(
     kind: str,
@@ -44,6 +46,16 @@ def run_on(
     return [replace(one, stdout=_without_patch(one.stdout)) for one in outcomes]
 
 
+def run_on_stock(
+    kind: str, client: tuple[str, ...], script: Script, *, modern: bool
+) -> list[Outcome]:
+    """As `run_on`, but only once for all the comparisons that need it."""
+    key = (kind, client, script.name)
+    if key not in _stock_outcomes:
+        _stock_outcomes[key] = run_on(kind, client, script, modern=modern)
+    return _stock_outcomes[key]
+
+
 def _without_patch(text: bytes) -> bytes:
     for version in PATCHES:
         text = text.replace(version, version.rpartition(b".")[0] + b".x")
@@ -56,21 +68,23 @@ def assert_equal(
     *,
     reference: tuple[str, ...] | None = None,
     modern: bool = True,
+    tested: str = "kvorum",
     server: str = "stock",
     version: str = "3.5",
 ) -> None:
-    """`client` on Kvorum does what `reference` (None: the same client) does on a stock server.
+    """`client` does what `reference` (None: the same client) does on a stock server.
 
     Args:
         client, reference: how they are called.
         script: what they do.
         modern: whether the client is of 3.5 or later.
+        tested: kind of the server that `client` calls.
         server: kind of the stock server (see `tests.servers`).
         version: its version, which the member emulates.
     """
     with ThreadPoolExecutor(2) as pool:
-        on_stock = pool.submit(run_on, server, reference or client, script, modern=modern)
-        on_ours = pool.submit(run_on, "kvorum", client, script, modern=modern, version=version)
+        on_stock = pool.submit(run_on_stock, server, reference or client, script, modern=modern)
+        on_ours = pool.submit(run_on, tested, client, script, modern=modern, version=version)
         pairs = zip(on_stock.result(), on_ours.result(), strict=True)
     different = [
         f"etcdctl {one.line}\n  stock  {one.returncode} {one.stdout!r} {one.stderr!r}"
@@ -81,7 +95,12 @@ def assert_equal(
     assert not different, "\n".join(different)
 
 
-@pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)
+@pytest.mark.parametrize("script", in_integration("del"), ids=lambda script: script.name)
+def test_etcdctl_script_matches_stock(script: Script) -> None:
+    assert_equal(OURS, script, reference=(str(require_stock_35().etcdctl),), tested="stock")
+
+
+@pytest.mark.parametrize("script", in_integration("binary", "lock"), ids=lambda script: script.name)
 def test_server_matches_stock_for_etcdctl_35(script: Script) -> None:
     assert_equal((str(require_stock_35().etcdctl),), script)
 
@@ -98,7 +117,7 @@ def test_server_matches_stock_for_etcdctl_34(script: Script) -> None:
     ids=lambda script: script.name,
 )
 def test_etcdctl_and_server_together_match_stock(script: Script) -> None:
-    """Checks client and server in one run. `test_etcdctl_equal` and the tests above check each."""
+    """Checks client and server in one run. The tests above check each."""
     assert_equal(OURS, script, reference=(str(require_stock_35().etcdctl),))
 
 

@@ -13,9 +13,7 @@ import pytest
 
 from tests.servers import Server, server_command, start_server
 from tests.stock import require_stock_35
-from tests.waiting import wait_until
 
-STEP_S = 30.0
 TOLD = '"msg":"received signal; shutting down"'
 GO_NAMES = {signal.SIGTERM: "terminated", signal.SIGINT: "interrupt"}
 
@@ -42,7 +40,7 @@ def test_shutdown_by_signal_reraises_signal(kind: str, number: signal.Signals) -
     with start_server(kind_of(kind)) as server:
         if kind == "stock":  # it serves clients before it handles signals
             notified = "notifying init daemon"
-            wait_until(lambda: notified in server.log_text(), "no signal handler")
+            server.wait_log(notified)
         assert end_by(server, number, server.pid) == -number
 
 
@@ -56,7 +54,7 @@ def test_shutdown_while_waiting_for_peers_exits(kind: str) -> None:
         others = f"{server.name}={server.peer_url},other=http://127.0.0.1:1"
         server.extra_flags.append(f"--initial-cluster={others}")
         server.start()
-        wait_until(lambda: "started remote peer" in server.log_text(), "nothing happened")
+        server.wait_log("started remote peer")
         assert server.terminate() == -signal.SIGTERM
 
 
@@ -72,6 +70,8 @@ def first_process(kind: str) -> Iterator[tuple[Server, int]]:
         server.command = ["unshare", *namespace, *server_command(kind)]
         server.start()
         server.wait_ready()
+        if kind == "stock":  # it serves clients before it handles signals
+            server.wait_log("notifying init daemon")
         (pid,) = Path(f"/proc/{server.pid}/task/{server.pid}/children").read_text().split()
         yield server, int(pid)
 

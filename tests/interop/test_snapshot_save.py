@@ -23,6 +23,7 @@ from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
+from tests.runbook.commands import output_of
 from tests.seeds import SEED
 from tests.servers import Server, server_environment, start_server, workers_of
 from tests.stock import (
@@ -48,15 +49,7 @@ def save_command(url: str, path: Path) -> list[str]:
 
 
 def ours(url: str, path: Path) -> None:
-    done = subprocess.run(
-        save_command(url, path),
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-        env=server_environment({}),
-    )
-    assert done.returncode == 0, done.stderr
+    output_of(f"--endpoints={url}", "snapshot", "save", str(path))
 
 
 async def put_many(url: str, count: int, prefix: bytes = b"k", size: int = 300) -> None:

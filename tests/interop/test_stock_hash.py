@@ -362,7 +362,7 @@ def pair(version: str, folder: Path) -> Iterator[tuple[Stock, Ours, Backend]]:
         Backend.open(folder / "db", fsync=False) as backend,
         grpc.insecure_channel(member.client_url.removeprefix("http://")) as channel,
     ):
-        stock = Stock(channel, member.data_dir / "member" / "snap" / "db")
+        stock = Stock(channel, member.server.data_dir / "member" / "snap" / "db")
         for lease in LEASES:
             stock.raw(LeaseGrantRequest(ID=lease, TTL=3600))
         yield stock, Ours(backend, rules), backend

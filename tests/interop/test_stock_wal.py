@@ -52,7 +52,7 @@ def stock(bin_dir: BinDir, tmp_path_factory: pytest.TempPathFactory) -> tuple[St
         member.etcdctl("del", "key3")
         member.etcdctl("lease", "grant", "100")
         status = member.etcdctl("endpoint", "status", "--write-out=json")
-        member.kill()
+        member.server.kill9()
     return member, status
 
 
@@ -151,7 +151,7 @@ def test_wal_appended_by_kvorum_is_read_by_stock(bin_dir: BinDir, tmp_path: Path
     data_dir = tmp_path / "data"
     with start_stock_etcd(bin_dir, data_dir=data_dir) as member:
         member.etcdctl("put", "key", "value")
-        member.stop()
+        member.server.stop()
     directory = data_dir / "member" / "wal"
     wal, found = Wal.open(directory, WalSnapshot())
     term, last = found.hard_state.term + 1, found.last_index
@@ -165,7 +165,7 @@ def test_wal_appended_by_kvorum_is_read_by_stock(bin_dir: BinDir, tmp_path: Path
         status = json.loads(member.etcdctl("endpoint", "status", "--write-out=json"))[0]["Status"]
         assert status["raftIndex"] > last + 199
         member.etcdctl("put", "key", "other")
-        member.kill()
+        member.server.kill9()
     assert len(records_of(directory)) > 200
 
 
@@ -176,8 +176,8 @@ def test_wal_with_several_segments_is_read_by_stock(bin_dir: BinDir, tmp_path: P
         with Calls(member.client_url.removeprefix("http://")) as calls:
             for n in range(20):
                 calls.put(b"key%d" % n, b"v" * 900)
-        peer_url = member.peer_url
-        member.stop()
+        peer_url = member.server.peer_url
+        member.server.stop()
     directory = data_dir / "member" / "wal"
     found = read_wal(directory, WalSnapshot())
     for segment in list_segments(directory):

@@ -16,7 +16,6 @@ from tests.interop.test_secured_clients import BOTH, curl, reaches_member
 from tests.interop.test_secured_clusters import peer_flags
 from tests.servers import READY_DEADLINE_S, Server, start_server
 from tests.stock import require_stock_36
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.parametrize(
     "kind", ["kvorum", pytest.param("stock3.6", marks=pytest.mark.soak)]
@@ -26,11 +25,6 @@ AES_128, AES_256 = "ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA3
 TLS_13 = "TLS1.3"
 WEAK = "ECDHE-ECDSA-AES128-SHA256"
 """CBC with SHA-256: Go counts it among the insecure suites (GHSA-5x4g-q5rc-36jp)."""
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
 
 
 @contextmanager
@@ -88,7 +82,7 @@ def test_peer_crl_rejects_revoked_member(kind: str, certificates: Certificates) 
         url = f"{server.peer_url}/members"
         assert reaches_member(url, certificates.ca, certificates.peer)
         assert not reaches_member(url, certificates.ca, revoked)
-        wait_until(lambda: ' revoked"' in server.log_text(), "no reason")
+        server.wait_log(' revoked"')
 
 
 def test_json_gateway_works_with_separate_client_certificate(

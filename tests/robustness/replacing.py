@@ -9,8 +9,6 @@ write.
 from __future__ import annotations
 
 import itertools
-import subprocess
-import sys
 import threading
 import time
 from bisect import bisect_right
@@ -28,7 +26,7 @@ from tests.robustness.crowd import Crowd
 from tests.robustness.linearizability.history import Operation, settle
 from tests.robustness.linearizability.revisions import problem_by_revisions
 from tests.robustness.rounds import check_history, check_watches, wait_answers
-from tests.servers import server_environment
+from tests.runbook.commands import etcdutl_output
 from tests.waiting import wait_until
 
 BEAT_S = 0.04
@@ -37,7 +35,6 @@ ON_THE_WAY_MAX = 400
 """Writes of one pulse without an answer yet."""
 ANSWERS_MIN = 40
 SERVES_S = 60.0
-COMMAND_S = 60.0
 ALL = b"trip/"
 
 
@@ -243,7 +240,7 @@ def change_program(cluster: Cluster, index: int, kind: str) -> None:
     """
     member = cluster.members[index]
     if is_kvorum(cluster.kinds[index]) and not is_kvorum(kind):
-        etcdutl(
+        etcdutl_output(
             "migrate",
             f"--data-dir={member.data_dir}",
             "--format=stock",
@@ -253,18 +250,6 @@ def change_program(cluster: Cluster, index: int, kind: str) -> None:
     kept = [flag for flag in member.extra_flags if not flag.startswith("--emulated-version")]
     member.extra_flags = [*kept, *own_flags]
     cluster.kinds[index] = kind
-
-
-def etcdutl(*arguments: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-m", "kvorum.cli.etcdutl", *arguments],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_S,
-        check=False,
-    )
-    assert done.returncode == 0, f"etcdutl {' '.join(arguments)}: {done.stdout}{done.stderr}"
 
 
 @contextmanager

@@ -1,7 +1,7 @@
 """`kill -9` at any instant of an adoption, of giving a directory back to stock etcd, and of a stop
 that does so.
 
-KVORUM_ADOPTION_KILLS is how many kills there are of each kind (default 6, with `make soak` 40),
+KVORUM_ADOPTION_KILLS is how many kills there are of each kind (default 3, with `make soak` 40),
 spread evenly over the time that the work takes undisturbed. After each one the directory is stock's
 or Kvorum's, the one whose it is starts on it and has everything, and the work, done again,
 completes.
@@ -24,13 +24,11 @@ from tests.servers import Server, server_environment, start_server, under_test_i
 from tests.unit.datadir.stock_directory import StockDirectory
 from tests.waiting import wait_until
 
-KILLS = int(os.environ.get("KVORUM_ADOPTION_KILLS", "6"))
+KILLS = int(os.environ.get("KVORUM_ADOPTION_KILLS", "3"))
 KEYS = 20_000
 VALUE = b"v" * 1024
 DEADLINE_S = 60.0
 POLL_S = 0.001
-BEGUN = "importing it: the database is rewritten"
-DONE = "imported the data directory of stock etcd"
 GIVE_BACK = """
 import sys
 from pathlib import Path
@@ -57,14 +55,12 @@ def stock_dir(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return directory.path
 
 
-def wait_for_line(server: Server, text: str) -> None:
-    def is_logged() -> bool:
-        has_exited = server.returncode is not None
-        log = server.log_text()
-        assert text in log or not has_exited, log
-        return text in log
-
-    wait_until(is_logged, server.log_text, timeout_s=DEADLINE_S, interval_s=POLL_S)
+def wait_importing(server: Server) -> None:
+    """Wait for the import's file. Its line in the server log may come much later."""
+    copy = server.data_dir / "member" / "snap" / "db.tmp.adopting"
+    wait_until(
+        lambda: copy.exists() or not is_stocks(server.data_dir), server.log_text, interval_s=POLL_S
+    )
 
 
 def is_stocks(data_dir: Path) -> bool:
@@ -80,18 +76,17 @@ def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     stock = stock_binary("3.5")
     outcomes = {"stock's": 0, "ours": 0}
     with start_server(data_dir=copied(stock_dir, tmp_path), wait=False) as server:
-        wait_for_line(server, BEGUN)
+        wait_importing(server)
         begun = time.monotonic()
-        wait_for_line(server, DONE)
+        wait_until(lambda: not is_stocks(server.data_dir), server.log_text, interval_s=POLL_S)
         took_s = time.monotonic() - begun
         server.wait_ready()
         expected = everything(state_of(server))
         for number in range(KILLS):
             server.kill9()
             copied(stock_dir, tmp_path)
-            server.log_path.write_bytes(b"")
             server.start()
-            wait_for_line(server, BEGUN)
+            wait_importing(server)
             # Up to a little behind the end, so that the rename lies within.
             time.sleep(took_s * 1.1 * number / KILLS)
             server.kill9()

@@ -17,7 +17,6 @@ import pytest
 from tests.certificates import Certificates, Pair
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server, under_test_is_stock
-from tests.waiting import wait_until
 
 EXIT_S = 20.0
 KEYS = 40
@@ -174,54 +173,10 @@ def test_start_repairs_torn_wal_tail(tmp_path: Path, tail: str) -> None:
         check_filled(server)
 
 
-def test_start_fails_on_snapshot_without_database(tmp_path: Path) -> None:
-    """The log before the snapshot is gone, so what the database held cannot be made again.
-
-    Promise U14: docs/facts/promises.md, "Upgrading".
-    """
-    flags = ["--snapshot-count=10"]
-    with start_server(data_dir=tmp_path / "d", extra_flags=flags) as server:
-        fill(server)
-        folder = server.data_dir / "member" / "snap"
-        wait_until(lambda: list(folder.glob("*.snap")), "no Raft snapshot was saved")
-        server.terminate()
-        database = folder / "db"
-        database.unlink()
-        (folder / "db-lock").unlink(missing_ok=True)
-        text = start_and_fail(server)
-        check_advice(text)
-        if not under_test_is_stock():
-            assert str(database) in text
-            assert "missing" in text
-            assert not database.exists()
-
-
 def test_unknown_flag_exits_with_2() -> None:
     with start_server(extra_flags=["--no-such-flag=1"], wait=False) as server:
         assert server.wait_exit(EXIT_S) == 2
         assert "flag provided but not defined: -no-such-flag" in server.log_text()
-
-
-def test_invalid_flag_value_exits_with_2() -> None:
-    with start_server(extra_flags=["--max-wals=x"], wait=False) as server:
-        assert server.wait_exit(EXIT_S) == 2
-        text = server.log_text()
-        assert 'invalid value "x" for flag -max-wals: parse error' in text
-
-
-def test_flag_conflicts_with_its_environment_variable() -> None:
-    """Even where both say the same."""
-    with start_server(env={"ETCD_NAME": "m1"}, wait=False) as server:
-        assert server.wait_exit(EXIT_S) == 1
-        text = server.log_text()
-        assert "conflicting environment variable is shadowed by corresponding" in text
-        assert "ETCD_NAME" in text
-
-
-def test_unknown_environment_variable_only_warns() -> None:
-    with start_server(env={"ETCD_NO_SUCH": "x"}) as server:
-        wait_until(lambda: "unrecognized environment variable" in server.log_text())
-        fill(server)
 
 
 @pytest.mark.skipif(under_test_is_stock(), reason="stock starts, and its clients fail")
@@ -248,8 +203,4 @@ def test_world_readable_key_only_warns(tmp_path: Path) -> None:
     flags = [f"--cert-file={pair.cert}", f"--key-file={pair.key}"]
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as server:
         if not under_test_is_stock():
-            wait_until(
-                lambda: (
-                    f"a private key is world-readable: chmod 600 {pair.key}" in server.log_text()
-                )
-            )
+            server.wait_log(f"a private key is world-readable: chmod 600 {pair.key}")

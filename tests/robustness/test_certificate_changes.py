@@ -151,5 +151,4 @@ def test_certificate_and_ca_rotation_fails_no_client_request(tmp_path: Path) -> 
             with Calls(server.target) as calls:
                 calls.put(b"k", b"v")
             assert next(watch).events[0].kv.value == b"v"
-        log = server.log_text()
-        assert "reloaded TLS files" in log
+        server.wait_log("reloaded TLS files")

@@ -75,20 +75,6 @@ async def gathering(watcher: Watcher) -> AsyncIterator[list[int]]:
             await task
 
 
-async def test_requests_fail_over_when_members_die_in_turn(
-    cluster: Cluster,
-) -> None:
-    async with Client(cluster.targets) as client:
-        await put(client, b"k0")
-        for index in range(3):
-            cluster.kill(index)
-            await put(client, b"k%d" % (index + 1))
-            found = await client.kv.get(b"k", b"l", timeout_s=30)
-            assert found.count == index + 2
-            cluster.members[index].start()
-            await asyncio.to_thread(cluster.wait_healthy, index)
-
-
 async def test_read_fails_over_from_paused_member(
     cluster: Cluster,
 ) -> None:

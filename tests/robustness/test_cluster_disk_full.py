@@ -43,11 +43,12 @@ def limit_files(cluster: Cluster) -> None:
 
 
 @contextlib.contextmanager
-def small_disk(folder: Path) -> Iterator[Path]:
-    """A file system of its own, of DISK_BYTES."""
+def small_disk(folder: Path, size_bytes: int) -> Iterator[Path]:
+    """A file system of its own."""
+    folder.mkdir(exist_ok=True)
     if os.geteuid() != 0:
         pytest.skip("a file system of its own needs root")
-    command = ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "kvorum-test", str(folder)]
+    command = ["mount", "-t", "tmpfs", "-o", f"size={size_bytes}", "kvorum-test", str(folder)]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     if done.returncode != 0:
         pytest.skip(f"{NO_MOUNT}: {done.stderr.strip()}")
@@ -88,7 +89,7 @@ def check(cluster: Cluster, make_room: Callable[[], None]) -> None:
 
 @pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
 def test_full_disk_stops_member_and_cluster_continues(is_leader: bool, tmp_path: Path) -> None:
-    with small_disk(tmp_path) as disk:
+    with small_disk(tmp_path, DISK_BYTES) as disk:
         own = [f"--data-dir={disk}/data"]
         with start_cluster(flags_of=lambda index, _: own if index == FULL else []) as cluster:
             # Before: the first thing that a new leader writes may be too much.

@@ -118,7 +118,7 @@ def test_rejected_handshakes_leak_no_memory(server: Server, certificates: Certif
         assert not is_answered(server, certificates, shown=False)
     assert is_answered(server, certificates)
     assert server.memory_bytes() - before < MEMORY_BYTES_MAX / 10
-    assert "tls: client didn't provide a certificate" in server.log_text()
+    server.wait_log("tls: client didn't provide a certificate")
 
 
 def come_without_certificate(port: int, ca: str, count: int) -> None:

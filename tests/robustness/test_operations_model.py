@@ -18,6 +18,7 @@ from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.recovery.sources import DataDirSource
 from tests.cluster import command_of
+from tests.interop.params import extended
 from tests.robustness.bad_states import STATES, STATES_OF_ONE, subject_of
 from tests.robustness.healthy_runs import check_healthy, draw_healthy
 from tests.robustness.recoveries import Recovery, check_recovery, draw_recovery
@@ -268,10 +269,6 @@ def test_exit_code_0_implies_all_data_on_all_members(tmp_path):
 def test_healthy_cluster_is_never_accused(tmp_path):
     for seed in seeds(1):
         check_healthy(draw_healthy(Random(seed)), tmp_path)
-
-
-def extended(*values):
-    return pytest.param(*values, marks=pytest.mark.extended)
 
 
 @pytest.mark.parametrize(

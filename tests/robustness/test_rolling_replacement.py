@@ -7,7 +7,6 @@ nothing, and the other members take writes again as soon as they have a leader.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -28,7 +27,6 @@ GAP_S_MAX = 2 * 2 * ELECTION_S
 """Two elections: members wait one to two timeouts before each. A lead that is handed over needs
 none, and is gone for some 10 ms; a member that starts beside the others on two busy cores costs
 them more (0.1 to 0.5 s were usual and 1.7 s the most, with a load of 20)."""
-VERSION_S = 30.0
 PENDING = "etcd_server_proposals_pending "
 LOG_TAIL_CHARS = 6000
 # So that directories change hands with raft snapshots in them and a log that has been cut.
@@ -50,14 +48,6 @@ def trip_of(kind: str, *, crowd_size: int = 6, is_timed: bool = True) -> Iterato
             assert longest.gap.unavailable_s < GAP_S_MAX, str(longest)
 
 
-def wait_cluster_version(cluster: Cluster, version: str) -> None:
-    def agreed() -> bool:
-        told = [get("127.0.0.1", "/version", member.client_port)[1] for member in cluster.members]
-        return all(json.loads(text)["etcdcluster"] == version for text in told)
-
-    wait_until(agreed, f"the cluster's version does not become {version}")
-
-
 def allow_downgrade(cluster: Cluster, version: str) -> None:
     endpoints = ",".join(cluster.targets)
     output_of(f"--endpoints={endpoints}", "downgrade", "enable", version)
@@ -76,7 +66,7 @@ def wait_downgrade_ended(cluster: Cluster) -> None:
 def test_stock_3_4_is_replaced_by_kvorum_under_load() -> None:
     with trip_of("stock3.4", crowd_size=3, is_timed=False) as trip:
         trip.replace_all("kvorum3.5")
-        wait_cluster_version(trip.cluster, "3.5.0")
+        trip.cluster.wait_version_everywhere("3.5")
 
 
 def test_graceful_stop_answers_requests_in_flight() -> None:
@@ -116,7 +106,7 @@ def wait_received(member: Server) -> None:
 def test_stock_3_4_joins_cluster_downgraded_from_3_5() -> None:
     """It gets a snapshot: the log has requests that it does not know, and would end it."""
     with start_cluster(["kvorum3.5"] * 3) as cluster:
-        wait_cluster_version(cluster, "3.5.0")
+        cluster.wait_version_everywhere("3.5")
         with Calls(cluster.targets[0]) as calls:
             calls.put(b"from", b"3.5")
         allow_downgrade(cluster, "3.4")
@@ -124,7 +114,7 @@ def test_stock_3_4_joins_cluster_downgraded_from_3_5() -> None:
             cluster.stop(index)
             change_program(cluster, index, "kvorum3.4")
             cluster.restart(index)
-        wait_cluster_version(cluster, "3.4.0")
+        cluster.wait_version_everywhere("3.4")
         joined = cluster.add_server("stock3.4", state="existing")
         peer_url = f"--peer-urls={cluster.members[joined].peer_url}"
         add = ["member", "add", "m4", peer_url, f"--endpoints={','.join(cluster.targets[:3])}"]
@@ -141,13 +131,13 @@ def test_stock_3_4_joins_cluster_downgraded_from_3_5() -> None:
 def test_from_stock_3_4_by_kvorum_to_stock_3_5_and_back_under_load() -> None:
     with trip_of("stock3.4") as trip:
         trip.replace_all("kvorum3.5")
-        wait_cluster_version(trip.cluster, "3.5.0")
+        trip.cluster.wait_version_everywhere("3.5")
         trip.replace_all("stock3.5")
 
         trip.replace_all("kvorum3.5")
         allow_downgrade(trip.cluster, "3.4")
         trip.replace_all("kvorum3.4")
-        wait_cluster_version(trip.cluster, "3.4.0")
+        trip.cluster.wait_version_everywhere("3.4")
         trip.replace_all("stock3.4")
 
 
@@ -155,11 +145,11 @@ def test_from_stock_3_4_by_kvorum_to_stock_3_5_and_back_under_load() -> None:
 def test_from_stock_3_5_by_kvorum_to_stock_3_6_and_back_under_load() -> None:
     with trip_of("stock3.5") as trip:
         trip.replace_all("kvorum3.6")
-        wait_cluster_version(trip.cluster, "3.6.0")
+        trip.cluster.wait_version_everywhere("3.6")
         trip.replace_all("stock3.6")
 
         allow_downgrade(trip.cluster, "3.5")
-        wait_cluster_version(trip.cluster, "3.5.0")
+        trip.cluster.wait_version_everywhere("3.5")
         trip.replace_all("kvorum3.5")
         wait_downgrade_ended(trip.cluster)
         trip.replace_all("stock3.5")

@@ -65,6 +65,12 @@ def output_of(*arguments: str, client: str = "kvorum", **more: bytes) -> str:
     return done.stdout
 
 
+def etcdutl_output(*arguments: str | Path) -> str:
+    """The standard output of our etcdutl, which must succeed."""
+    command = [sys.executable, "-m", "kvorum.cli.etcdutl", *arguments]
+    return subprocess.check_output(command, env=server_environment(), text=True, timeout=DEADLINE_S)
+
+
 def own_address() -> str:
     """An address of this machine's loopback that no other program uses: all its ports are free."""
     high, low = divmod(os.getpid() % (254 * 256), 256)
@@ -97,15 +103,6 @@ def shell_blocks(page: str, heading: str = "") -> list[str]:
     blocks = re.findall(r"```sh\n(.*?)```", text, re.DOTALL)
     assert blocks, (page, heading)
     return blocks
-
-
-def path_with_etcdctl(folder: Path) -> str:
-    """A PATH on which our etcdctl comes first."""
-    folder.mkdir()
-    program = folder / "etcdctl"
-    program.write_text(f'#!/bin/sh\nexec "{sys.executable}" -m kvorum.cli.etcdctl "$@"\n')
-    program.chmod(0o755)
-    return f"{folder}:{os.environ['PATH']}"
 
 
 @contextlib.contextmanager

@@ -11,7 +11,6 @@ import subprocess
 import sys
 import threading
 import time
-from collections.abc import Iterator
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -39,7 +38,7 @@ from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
-from tests.robustness.test_cluster_disk_full import NO_MOUNT
+from tests.robustness.test_cluster_disk_full import small_disk
 from tests.runbook.backups import (
     DEADLINE_S,
     History,
@@ -65,23 +64,9 @@ async def has_hash_of(member: Client, snapshot: Path) -> Verdict:
 STORE_BYTES = 256 * 1024
 
 
-@contextlib.contextmanager
-def small_disk(folder: Path) -> Iterator[Path]:
-    """A file system of its own, of STORE_BYTES."""
-    folder.mkdir()
-    command = ["mount", "-t", "tmpfs", "-o", f"size={STORE_BYTES}", "kvorum-test", str(folder)]
-    done = subprocess.run(command, capture_output=True, text=True, check=False)
-    if done.returncode != 0:
-        pytest.skip(f"{NO_MOUNT}: {done.stderr.strip()}")
-    try:
-        yield folder
-    finally:
-        subprocess.run(["umount", "--lazy", str(folder)], check=True)
-
-
 def test_backup_to_full_store_keeps_data_and_resumes(tmp_path: Path) -> None:
     with (
-        small_disk(tmp_path / "store") as store,
+        small_disk(tmp_path / "store", STORE_BYTES) as store,
         start_server() as server,
         Calls(server.target) as calls,
     ):

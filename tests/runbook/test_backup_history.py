@@ -24,10 +24,11 @@ from kvorum.storage.buckets import AUTH_USERS
 from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
+from tests.robustness.test_cluster_disk_full import small_disk
 from tests.runbook.backups import DEADLINE_S, backup_service, backups_of, job_of
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import answer_of, kvorum
-from tests.runbook.test_backup_failures import STORE_BYTES, small_disk
+from tests.runbook.test_backup_failures import STORE_BYTES
 from tests.runbook.test_backup_integrity import serving, stored
 from tests.servers import start_server
 from tests.waiting import async_wait_until, wait_until
@@ -166,7 +167,7 @@ async def test_slow_store_finishes_its_upload_after_the_backup_has_returned(tmp_
 @pytest.mark.parametrize("role", ["store", extended("secondary-store"), extended("service")])
 def test_full_store_recovers_with_a_lower_keep(role, tmp_path):
     (tmp_path / "large").mkdir()
-    with small_disk(tmp_path / "small") as small, start_server() as server:
+    with small_disk(tmp_path / "small", STORE_BYTES) as small, start_server() as server:
         with Calls(server.target) as calls:
             calls.put(b"key", os.urandom(STORE_BYTES // 3))
         at, flags = f"--endpoints={server.target}", [f"--store={small}"]

@@ -131,28 +131,6 @@ def test_restore_output_starts_on_kvorum_and_stock(tmp_path: Path) -> None:
                 assert calls.revision() == 1080
 
 
-def test_restore_to_time_picks_last_earlier_revision(tmp_path: Path) -> None:
-    store = tmp_path / "store"
-    store.mkdir()
-    with (
-        start_server() as server,
-        Calls(server.target) as calls,
-        backup_service(str(store), f"--endpoints={server.target}", log=tmp_path / "log"),
-    ):
-        wait_until(lambda: backups_of(str(store)), "a full backup")
-        calls.put(b"key", b"good")
-        wait_until(lambda: newest_of(str(store)) == 2, "the good value")
-        (backup,) = backups_of(str(store))
-        good_ms = backup.newest_ms
-        calls.put(b"key", b"bad")
-        wait_until(lambda: newest_of(str(store)) == 3, "the bad value")
-    for moment_ms, expected in ((good_ms + 1, b"good"), (None, b"bad")):
-        snapshot = tmp_path / f"{expected.decode()}.db"
-        flags = [] if moment_ms is None else [f"--to-time={iso_ms(moment_ms)}"]
-        answer_of("restore", f"--store={store}", f"--save-snapshot={snapshot}", *flags)
-        assert keys_in(snapshot) == {b"key": expected}
-
-
 def iso_ms(unix_ms: int) -> str:
     return datetime.fromtimestamp(unix_ms / 1000, UTC).isoformat()
 

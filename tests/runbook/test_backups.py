@@ -8,22 +8,21 @@ from __future__ import annotations
 import contextlib
 import json
 import shutil
-import signal
 import subprocess
-from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 import pytest
 
-from tests.cluster import start_member
+from kvorum.proto.rpc_pb2 import HashKVRequest
+from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
-from tests.runbook.commands import DOCS, etcdctl, is_well, output_of, own_address, path_with_etcdctl
+from tests.runbook.commands import DOCS, etcdctl, output_of
 from tests.runbook.test_snapshot_restore import etcdutl
-from tests.servers import free_port, server_command, server_environment, start_server
-from tests.stock import require_stock
-from tests.waiting import wait_until
+from tests.runbook.writer import Writer
+from tests.servers import Server, server_environment, start_server
 
 KEYS = 30
+SNAPSHOT_FLAGS = ("--snapshot-count=20",)
 
 
 def fill(target: str) -> None:
@@ -62,32 +61,40 @@ def test_B1_snapshot_save_of_live_member_restores(tmp_path: Path) -> None:
         assert (keys_of(server.target), hash_of(server.target)) == (keys, value)
 
 
+def check_copy(data_dir: Path, writer: Writer, original: Server) -> None:
+    """A member on the copy has every acknowledged write, and the original's history."""
+    with (
+        start_server(data_dir=data_dir) as server,
+        Calls(server.target) as copied,
+        Calls(original.target) as source,
+    ):
+        assert not writer.missing(server.target)
+        request = HashKVRequest(revision=copied.revision())
+        assert copied.hash_kv_call(request).hash == source.hash_kv_call(request).hash
+
+
 def test_B2_database_file_of_stopped_member_restores(tmp_path: Path) -> None:
-    """A copy of `member/snap/db`; the robustness tests do this again and again under load."""
-    with start_server() as server:
-        fill(server.target)
-        keys, value = keys_of(server.target), hash_of(server.target)
-        server.terminate()
+    """A copy of `member/snap/db`, of a member that was stopped during writes."""
+    with start_server(extra_flags=SNAPSHOT_FLAGS) as server:
+        with Writer([server.target]) as writer:
+            writer.wait_written(KEYS)
+            server.terminate()
         shutil.copy(server.data_dir / "member" / "snap" / "db", tmp_path / "backup.db")
-    done = restore(tmp_path / "backup.db", tmp_path / "data")
-    assert done.returncode == 0, done.stderr
-    with start_server(data_dir=tmp_path / "data") as server:
-        assert (keys_of(server.target), hash_of(server.target)) == (keys, value)
+        done = restore(tmp_path / "backup.db", tmp_path / "data")
+        assert done.returncode == 0, done.stderr
+        server.restart()
+        check_copy(tmp_path / "data", writer, server)
 
 
 def test_B5_volume_snapshot_starts_member(tmp_path: Path) -> None:
-    """The directory as it is at one instant, while the member runs."""
-    with start_server() as server:
-        fill(server.target)
-        keys, value = keys_of(server.target), hash_of(server.target)
-        assert server.process is not None
-        server.process.send_signal(signal.SIGSTOP)
-        try:
-            shutil.copytree(server.data_dir, tmp_path / "data")
-        finally:
-            server.process.send_signal(signal.SIGCONT)
-    with start_server(data_dir=tmp_path / "data") as server:
-        assert (keys_of(server.target), hash_of(server.target)) == (keys, value)
+    """The directory as it is at one instant, while the member takes writes."""
+    with start_cluster(["kvorum"], flags=SNAPSHOT_FLAGS) as cluster:
+        with Writer(cluster.targets) as writer:
+            writer.wait_written(KEYS)
+            cluster.pause(0)
+        shutil.copytree(cluster.members[0].data_dir, tmp_path / "data")
+        cluster.resume(0)
+        check_copy(tmp_path / "data", writer, cluster.members[0])
 
 
 def decrypt(encrypted: Path, key: Path, plain: Path) -> bool:
@@ -103,7 +110,7 @@ def decrypt(encrypted: Path, key: Path, plain: Path) -> bool:
 
 
 @pytest.mark.skipif(shutil.which("openssl") is None, reason="no openssl")
-def test_B4_cron_script_encrypts_and_rotates_backups(tmp_path: Path) -> None:
+def test_B4_cron_script_encrypts_and_rotates_backups(tmp_path: Path, shell_path: str) -> None:
     """examples/etcd-backup.sh, run as cron does: again and again, with no terminal."""
     program, folder = DOCS.parent / "examples" / "etcd-backup.sh", tmp_path / "backups"
     folder.mkdir()
@@ -114,7 +121,7 @@ def test_B4_cron_script_encrypts_and_rotates_backups(tmp_path: Path) -> None:
         fill(server.target)
         env = server_environment(
             {
-                "PATH": path_with_etcdctl(tmp_path / "bin"),
+                "PATH": shell_path,
                 "ETCDCTL_ENDPOINTS": server.client_url,
                 "ETCD_BACKUP_KEY": str(tmp_path / "backup.key"),
                 "ETCD_BACKUP_KEEP": "2",
@@ -211,89 +218,26 @@ def test_B8_restore_refuses_an_existing_data_directory(snapshot: Path, tmp_path:
     assert list(tmp_path.iterdir()) == [data_dir]
 
 
-class Fleet:
-    """Members on addresses of their own, with the command lines of the documents."""
-
-    def __init__(self, folder: Path, names: Sequence[str], token: str) -> None:
-        self.folder = folder
-        self.token = token
-        self.names = list(names)
-        self.addresses = {name: own_address() for name in names}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
-        folder.mkdir()
-
-    @property
-    def initial_cluster(self) -> str:
-        return ",".join(f"{name}=http://{ip}:2380" for name, ip in self.addresses.items())
-
-    @property
-    def endpoints(self) -> str:
-        return ",".join(f"{ip}:2379" for ip in self.addresses.values())
-
-    def data_dir(self, name: str) -> Path:
-        return self.folder / f"{name}.etcd"
-
-    def flags(self, name: str) -> list[str]:
-        ip = self.addresses[name]
-        return [
-            f"--name={name}",
-            f"--data-dir={self.data_dir(name)}",
-            f"--listen-client-urls=http://{ip}:2379",
-            f"--advertise-client-urls=http://{ip}:2379",
-            f"--listen-peer-urls=http://{ip}:2380",
-            f"--initial-advertise-peer-urls=http://{ip}:2380",
-            f"--initial-cluster={self.initial_cluster}",
-            f"--initial-cluster-token={self.token}",
-        ]
-
-    def start(self, kind: str = "kvorum") -> None:
-        for name in self.names:
-            with (self.folder / f"{name}.log").open("wb") as log:
-                self.processes[name] = subprocess.Popen(
-                    [*server_command(kind), *self.flags(name)],
-                    stdin=subprocess.DEVNULL,
-                    stdout=log,
-                    stderr=log,
-                    env=server_environment(),
-                )
-        for name, ip in self.addresses.items():
-            wait_until(
-                lambda ip=ip: is_well(ip), f"{name} is well; its log: {self.folder}/{name}.log"
-            )
-
-    def stop(self) -> None:
-        for process in self.processes.values():
-            process.kill()
-        for process in self.processes.values():
-            process.wait()
-
-
-@contextlib.contextmanager
-def fleet(folder: Path, names: Sequence[str], token: str) -> Iterator[Fleet]:
-    made = Fleet(folder, names, token)
-    try:
-        yield made
-    finally:
-        made.stop()
-
-
-RESTORED = ("n1", "n2", "n3")
 BUMP = 1_000_000
 
 
-def restore_fleet(new: Fleet, backup: Path, *flags: str) -> None:
-    """Every member from the same file, each with its own name and URL."""
-    for name, ip in new.addresses.items():
+def restored_cluster(backup: Path, folder: Path, kind: str, *flags: str) -> Cluster:
+    """Three members from the same file, each with its own name and URL; not started."""
+    cluster = Cluster(folder, [])
+    for _ in range(3):
+        cluster.add_server(kind)
+    for member in cluster.members:
         done = restore(
             backup,
-            new.data_dir(name),
-            f"--name={name}",
-            f"--initial-cluster={new.initial_cluster}",
-            f"--initial-cluster-token={new.token}",
-            f"--initial-advertise-peer-urls=http://{ip}:2380",
+            member.data_dir,
+            f"--name={member.name}",
+            f"--initial-cluster={cluster.initial_cluster}",
+            "--initial-cluster-token=new-token",
+            f"--initial-advertise-peer-urls={member.peer_url}",
             *flags,
         )
         assert done.returncode == 0, done.stderr
+    return cluster
 
 
 def test_B9_B11_restore_after_quorum_loss_cancels_old_watches(
@@ -304,29 +248,24 @@ def test_B9_B11_restore_after_quorum_loss_cancels_old_watches(
     B12, the order of Kubernetes, is this with the API servers stopped before and started behind:
     what they cached is found to be old, because revisions only rise.
     """
-    with fleet(tmp_path / "old", ("m1", "m2", "m3"), "old-token") as old:
-        old.start()
-        target = f"{old.addresses['m1']}:2379"
+    backup = tmp_path / "backup.db"
+    with start_cluster() as old:
+        target = old.targets[0]
         fill(target)
         keys = keys_of(target)
-        for name in ("m2", "m3"):
-            old.processes[name].kill()
-            old.processes[name].wait()
-            shutil.rmtree(old.data_dir(name))
-        backup = tmp_path / "backup.db"
+        old.kill(1)
+        old.kill(2)
         output_of(f"--endpoints={target}", "snapshot", "save", str(backup))
-    with fleet(tmp_path / "new", RESTORED, "new-token") as new:
-        restore_fleet(new, backup, f"--bump-revision={BUMP}", "--mark-compacted")
+    flags = (f"--bump-revision={BUMP}", "--mark-compacted")
+    with contextlib.closing(restored_cluster(backup, tmp_path, "kvorum", *flags)) as new:
         new.start()
-        assert {one: keys_of(one) for one in new.endpoints.split(",")} == dict.fromkeys(
-            new.endpoints.split(","), keys
-        )
-        listed = output_of(f"--endpoints={new.endpoints}", "member", "list")
-        for name, ip in new.addresses.items():
-            assert f"started, {name}, http://{ip}:2380, http://{ip}:2379" in listed
-        check_watchers_notice(new.endpoints.split(",")[1])
-        hashes = {hash_of(one) for one in new.endpoints.split(",")}
-        assert len(hashes) == 1
+        new.wait_healthy()
+        listed = output_of(f"--endpoints={new.targets[0]}", "member", "list")
+        for member in new.members:
+            assert keys_of(member.target) == keys
+            assert f"started, {member.name}, {member.peer_url}, {member.client_url}" in listed
+        check_watchers_notice(new.targets[1])
+        new.wait_equal_hashes()
 
 
 def check_watchers_notice(target: str) -> None:
@@ -339,31 +278,12 @@ def check_watchers_notice(target: str) -> None:
 
 def test_B10_kvorum_snapshot_restores_stock_cluster(snapshot: Path, tmp_path: Path) -> None:
     """Ours restores each member, gives it back to stock's format, and stock's cluster starts."""
-    require_stock("3.5")
-    with fleet(tmp_path / "new", RESTORED, "stock-token") as new:
-        restore_fleet(new, snapshot)
-        for name in new.names:
-            words = ("migrate", "--data-dir", str(new.data_dir(name)), "--format", "stock")
+    with contextlib.closing(restored_cluster(snapshot, tmp_path, "stock3.5")) as new:
+        for member in new.members:
+            words = ("migrate", "--data-dir", str(member.data_dir), "--format", "stock")
             done = etcdutl(*words, "--target-version", "3.5", "--force", cwd=tmp_path)
             assert done.returncode == 0, done.stderr
-        new.start("stock")
-        for target in new.endpoints.split(","):
+        new.start()
+        new.wait_healthy()
+        for target in new.targets:
             assert len(keys_of(target)) == KEYS
-
-
-@pytest.mark.parametrize("kind", ["stock3.5", "stock3.4"])
-def test_B10_stock_snapshot_restores_on_kvorum(kind: str, tmp_path: Path) -> None:
-    path = tmp_path / "snapshot.db"
-    with start_member(kind) as server:
-        fill(server.target)
-        keys, value = keys_of(server.target), hash_of(server.target)
-        saved = etcdctl(
-            f"--endpoints={server.target}", "snapshot", "save", str(path),
-            client=kind,
-        )  # fmt: skip
-        assert saved.returncode == 0, saved.stderr
-    done = restore(path, tmp_path / "data")
-    assert done.returncode == 0, done.stderr
-    port = free_port()
-    with start_server(data_dir=tmp_path / "data", client_port=port) as server:
-        assert (keys_of(server.target), hash_of(server.target)) == (keys, value)

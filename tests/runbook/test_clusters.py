@@ -5,11 +5,8 @@ Promises T1, S3, S4 and S5: docs/facts/promises.md, "Programs" and "Starting".
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
-import itertools
-import random
-import threading
+import json
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 
@@ -18,8 +15,8 @@ import pytest
 from tests.cluster import Cluster, start_cluster
 from tests.dns import NameServer
 from tests.interop.params import extended
+from tests.interop.proxy_processes import start_proxy
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
-from tests.servers import start_server
 
 
 @pytest.mark.parametrize("size", [3, extended(5)], ids=["three", "five"])
@@ -67,21 +64,6 @@ def found_members(folder: Path, flags: Sequence[str], env: dict[str, str]) -> It
         cluster.close()
 
 
-def test_S4_discovery_service_bootstraps_cluster(tmp_path: Path) -> None:
-    """etcd --discovery-token … --discovery-endpoints … (another etcd; nothing else is known)"""
-    with start_server() as service:
-        at = f"--endpoints={service.target}"
-        assert output_of(at, "put", "/_etcd/registry/6c007a14/_config/size", "3") == "OK\n"
-        flags = ["--discovery-token=6c007a14", f"--discovery-endpoints={service.client_url}"]
-        with found_members(tmp_path, flags, {}) as cluster:
-            cluster.start()
-            cluster.wait_healthy()
-            service.terminate()  # it is needed no more
-            assert output_of(f"--endpoints={cluster.targets[0]}", "put", "k", "v") == "OK\n"
-            assert output_of(f"--endpoints={cluster.targets[2]}", "get", "k") == "k\nv\n"
-            cluster.restart(1)
-
-
 def test_S4_dns_srv_records_bootstrap_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -110,74 +92,11 @@ def test_S4_dns_srv_records_bootstrap_cluster(
             assert told.count("http://127.0.0.1:") == 3
 
 
-class RoundRobin:
-    """A TCP load balancer: each new connection goes to the next member that takes it."""
-
-    def __init__(self, ports: Sequence[int]) -> None:
-        self._ports = list(ports)
-        self._turns = itertools.count(random.randrange(len(ports)))
-        self.port = 0
-        self.served: list[int] = []
-        self._loop = asyncio.new_event_loop()
-        self._thread = threading.Thread(target=self._run)
-        self._ready = threading.Event()
-        self._done = asyncio.Event()
-
-    def __enter__(self) -> RoundRobin:
-        self._thread.start()
-        assert self._ready.wait(10)
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._loop.call_soon_threadsafe(self._done.set)
-        self._thread.join()
-
-    def _run(self) -> None:
-        with asyncio.Runner(loop_factory=lambda: self._loop) as runner:
-            runner.run(self._serve())
-
-    async def _serve(self) -> None:
-        server = await asyncio.start_server(self._pass_on, "127.0.0.1", 0)
-        self.port = server.sockets[0].getsockname()[1]
-        self._ready.set()
-        await self._done.wait()
-        server.close()
-
-    async def _pass_on(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        for _ in self._ports:
-            port = self._ports[next(self._turns) % len(self._ports)]
-            try:
-                member_reader, member_writer = await asyncio.open_connection("127.0.0.1", port)
-                break
-            except OSError:
-                continue
-        else:
-            writer.close()
-            return
-        self.served.append(port)
-        await asyncio.wait(
-            [
-                asyncio.create_task(_copy(reader, member_writer)),
-                asyncio.create_task(_copy(member_reader, writer)),
-            ],
-            return_when=asyncio.FIRST_COMPLETED,
-        )
-        for one in (writer, member_writer):
-            one.close()
-
-
-async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    with contextlib.suppress(OSError):
-        while data := await reader.read(65536):
-            writer.write(data)
-            await writer.drain()
-
-
 @pytest.mark.parametrize("client", CLIENTS)
 def test_S5_load_balancer_may_pick_any_member(client: str, three: Cluster) -> None:
-    ports = [member.client_port for member in three.members]
-    with RoundRobin(ports) as balancer:
-        at = f"--endpoints=127.0.0.1:{balancer.port}"
+    """Stock's gateway takes the next member for each connection, so for each command."""
+    with start_proxy("gateway", f"--endpoints={','.join(three.targets)}", kind="stock") as balancer:
+        at = f"--endpoints={balancer.target}"
         for number in range(4):
             assert output_of(at, "put", f"s5/{number}", "v", client=client) == "OK\n"
             assert output_of(at, "get", f"s5/{number}", client=client) == f"s5/{number}\nv\n"
@@ -189,21 +108,11 @@ def test_S5_load_balancer_may_pick_any_member(client: str, three: Cluster) -> No
         assert "keepalived with TTL(60)" in kept
         deleted = output_of(at, "del", "s5/", "--prefix", client=client)
         assert deleted == "4\n"
-        assert set(balancer.served) == set(ports)
+        responses = [json.loads(output_of(at, "get", "s5", "-w", "json")) for _ in three.members]
+        assert len({response["header"]["member_id"] for response in responses}) == 3
 
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[Cluster]:
     with start_cluster() as cluster:
         yield cluster
-
-
-def test_S5_load_balancer_hides_dead_member() -> None:
-    with start_cluster() as cluster:
-        follower = next(i for i in range(3) if i != cluster.wait_leader())
-        cluster.kill(follower)
-        with RoundRobin([member.client_port for member in cluster.members]) as balancer:
-            at = f"--endpoints=127.0.0.1:{balancer.port}"
-            for number in range(6):
-                assert output_of(at, "put", f"k{number}", "v") == "OK\n"
-            assert len(set(balancer.served)) == 2

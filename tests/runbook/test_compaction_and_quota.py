@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 from typing import Any
 
@@ -18,9 +16,8 @@ import pytest
 from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CompactionRequest, StatusRequest
 from tests.robustness.calls import Calls, status_of
-from tests.runbook.commands import CLIENTS, DEADLINE_S, etcdctl, output_of
-from tests.servers import Server, server_environment, start_server, under_test_is_stock
-from tests.stock import require_stock_35
+from tests.runbook.commands import CLIENTS, DEADLINE_S, etcdctl, etcdutl_output, output_of
+from tests.servers import Server, start_server
 from tests.waiting import wait_until
 
 QUOTA_BYTES = 2 << 20
@@ -78,17 +75,6 @@ def test_M1_manual_compaction_removes_old_revisions(server: Server, client: str)
     assert "Error: etcdserver: mvcc: required revision has been compacted" in again.stderr
 
 
-def test_M1_physical_compaction_keeps_latest_value(server: Server) -> None:
-    at = f"--endpoints={server.target}"
-    with Calls(server.target) as calls:
-        for number in range(200):
-            revision = calls.put(b"m1/physical", b"%d" % number).header.revision
-    assert output_of(at, "compact", "--physical", str(revision)) == (
-        f"compacted revision {revision}\n"
-    )
-    assert output_of(at, "get", "m1/physical") == "m1/physical\n199\n"
-
-
 def test_M1_physical_compaction_updates_size_in_use(server: Server) -> None:
     with Calls(server.target) as calls:
         before = calls.status_call(StatusRequest()).dbSizeInUse
@@ -109,13 +95,6 @@ def test_M2_quota_rejects_writes_and_raises_alarm(full_server: Server) -> None:
     assert NO_SPACE in granted.stderr
     status = output_of(at, "endpoint", "status", "-w", "fields")
     assert re.search(r'"Errors" : \[memberID:\d+ alarm:NOSPACE ?\]', status), status
-
-
-def test_M2_quota_allows_reads_and_deletes(full_server: Server) -> None:
-    at = f"--endpoints={full_server.target}"
-    assert output_of(at, "get", "big/0") == f"big/0\n{VALUE.decode()}\n"
-    assert output_of(at, "del", "big/1") == "1\n"
-    assert output_of(at, "get", "big/1") == ""
 
 
 @pytest.mark.parametrize("client", CLIENTS)
@@ -140,104 +119,24 @@ def compacted_up_to(server: Server, revision: int) -> bool:
     return False
 
 
-@pytest.mark.parametrize("given", ["flag", "variable", "file"])
-def test_M1_periodic_compaction_removes_history(given: str, tmp_path: Any) -> None:
-    name, period = "auto-compaction-retention", "1s"
-    flags: list[str] = []
-    env: dict[str, str] = {}
-    if given == "flag":
-        flags = [f"--{name}={period}"]
-    elif given == "variable":
-        env = {"ETCD_AUTO_COMPACTION_RETENTION": period}
-    with start_server(extra_flags=flags, env=env, wait=given != "file") as server:
-        if given == "file":  # the other flags do not count then
-            server.stop()
-            keys = [flag.removeprefix("--").split("=", 1) for flag in server.flags()]
-            lines = [f"{key}: {json.dumps(value)}" for key, value in keys]
-            lines += [f'{name}: "{period}"', "auto-compaction-mode: periodic"]
-            file = tmp_path / "etcd.conf.yml"
-            file.write_text("\n".join(lines))
-            server.command += [f"--config-file={file}"]
-            server.restart()
+def test_M1_periodic_compaction_removes_history() -> None:
+    with start_server(extra_flags=["--auto-compaction-retention=1s"]) as server:
         with Calls(server.target) as calls:
             for number in range(3):
                 revision = calls.put(b"auto", b"%d" % number).header.revision
         wait_until(lambda: compacted_up_to(server, revision), "history is compacted")
         at = f"--endpoints={server.target}"
         assert output_of(at, "get", "auto") == "auto\n2\n"
-        wait_until(
-            lambda: (
-                f'"completed auto periodic compaction","revision":{revision},' in server.log_text()
-            ),
-            "the log tells of it",
-        )
+        server.wait_log(f'"completed auto periodic compaction","revision":{revision},')
         logged = server.log_text()
         assert f'"starting auto periodic compaction","revision":{revision},' in logged
         assert '"compact-period":"1s"' in logged
-
-
-@pytest.mark.parametrize(
-    ("mode", "retention"),
-    [
-        ("periodic", "24"),
-        ("periodic", "24h"),
-        ("periodic", "10m"),
-        ("periodic", "1h30m"),
-        ("revision", "1000"),
-        ("periodic", "0"),
-    ],
-)
-def test_M1_auto_compaction_accepts_retention_formats(mode: str, retention: str) -> None:
-    flags = [f"--auto-compaction-mode={mode}", f"--auto-compaction-retention={retention}"]
-    with start_server(extra_flags=flags) as server, Calls(server.target) as calls:
-        first = calls.put(b"auto", b"1").header.revision
-        calls.put(b"auto", b"2")
-        at = f"--endpoints={server.target}"
-        assert output_of(at, "get", "auto", f"--rev={first}") == "auto\n1\n"
-
-
-@pytest.mark.parametrize(
-    ("flags", "text"),
-    [
-        (["--auto-compaction-mode=daily"], 'unknown auto-compaction-mode \\"daily\\"'),
-        (
-            ["--auto-compaction-retention=1x"],
-            'error parsing CompactionRetention: time: unknown unit \\"x\\" in duration \\"1x\\"',
-        ),
-        (
-            ["--auto-compaction-retention=1.5"],
-            'error parsing CompactionRetention: time: missing unit in duration \\"1.5\\"',
-        ),
-        (
-            ["--auto-compaction-mode=revision", "--auto-compaction-retention=many"],
-            'error parsing CompactionRetention: time: invalid duration \\"many\\"',
-        ),
-    ],
-)
-def test_M1_auto_compaction_rejects_invalid_retention(flags: list[str], text: str) -> None:
-    with start_server(extra_flags=flags, wait=False) as server:
-        assert server.wait_exit() == 1
-        assert text in server.log_text()
 
 
 def status_fields(server: Server) -> dict[str, Any]:
     raw = output_of(f"--endpoints={server.target}", "endpoint", "status", "-w", "json")
     status: dict[str, Any] = json.loads(raw)[0]["Status"]
     return status
-
-
-def defragment_offline(server: Server) -> None:
-    """`etcdutl defrag` on the stopped member's directory."""
-    etcdutl = [sys.executable, "-m", "kvorum.cli.etcdutl"]
-    if under_test_is_stock():
-        etcdutl = [str(require_stock_35().etcdutl)]
-    subprocess.run(
-        [*etcdutl, "defrag", f"--data-dir={server.data_dir}"],
-        env=server_environment(),
-        timeout=DEADLINE_S,
-        check=True,
-        capture_output=True,
-    )
 
 
 @pytest.mark.parametrize("client", STOCK_CLIENTS)
@@ -275,7 +174,7 @@ def test_M2_nospace_recovery_with_offline_defrag(client: str) -> None:
         )
         assert status_fields(server)["dbSize"] >= QUOTA_BYTES
         server.stop()
-        defragment_offline(server)
+        etcdutl_output("defrag", f"--data-dir={server.data_dir}")
         server.restart(wait=False)
         wait_until(lambda: etcdctl(at, "get", "new").returncode == 0, "the member is back")
         assert status_fields(server)["dbSize"] < QUOTA_BYTES // 2
@@ -294,4 +193,4 @@ def test_M2_negative_quota_disables_quota() -> None:
         with Calls(server.target) as calls:
             for number in range(8):
                 calls.put(b"big/%d" % number, VALUE)
-        assert '"msg":"disabled backend quota"' in server.log_text()
+        server.wait_log('"msg":"disabled backend quota"')

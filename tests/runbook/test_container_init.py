@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import start_member
+from tests.interop.params import extended
 from tests.runbook.commands import output_of
 from tests.runbook.machine import NOT_HERE
 from tests.runbook.ops_cli import STATE
@@ -63,10 +64,6 @@ def as_init(line: str, directory: Path, *python_flags: str, stdout: int = -1) ->
             yield Init(process, directory / "log")
         finally:
             process.kill()
-
-
-def extended(*values: object) -> object:
-    return pytest.param(*values, marks=pytest.mark.extended)
 
 
 @pytest.fixture(scope="module")

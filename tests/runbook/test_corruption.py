@@ -65,11 +65,33 @@ def test_initial_corrupt_check_stops_damaged_member() -> None:
         with Calls(cluster.targets[0]) as calls:
             for number in range(10):
                 calls.put(b"key%d" % number, b"sound")
+        cluster.wait_equal_hashes()
         cluster.stop(2)
         damage(cluster.members[2], b"key7")
         cluster.restart(2, wait=False)
-        wait_until(lambda: cluster.members[2].returncode is not None, "the member ends")
-        wait_until(lambda: "found data inconsistency with peers" in cluster.members[2].log_text())
+        assert cluster.members[2].wait_exit() != 0
+        cluster.members[2].wait_log("found data inconsistency with peers")
+        cluster.members[1].log_path.unlink()
+        cluster.restart(1)
+        cluster.wait_log(1, "initial corruption checking passed")
+
+
+def test_compact_hash_check_raises_alarm() -> None:
+    flags = ["--experimental-compact-hash-check-enabled", "--compact-hash-check-time=1s"]
+    with start_cluster(flags=flags) as cluster:
+        cluster.move_leader(0)
+        at = f"--endpoints={cluster.targets[0]}"
+        output_of(at, "put", "key", "sound")
+        cluster.wait_equal_hashes()
+        cluster.stop(2)
+        damage(cluster.members[2], b"key")
+        cluster.restart(2)
+        for number in range(3):
+            output_of(at, "put", "other", str(number))
+        output_of(at, "compaction", "4")
+        wait_until(lambda: "CORRUPT" in str(cluster.status(0).errors), "there is no alarm")
+        text = "Detected compaction hash mismatch"
+        wait_until(lambda: any(text in member.log_text() for member in cluster.members))
 
 
 def test_corrupt_check_ignores_unfinished_compaction() -> None:

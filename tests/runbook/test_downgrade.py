@@ -6,7 +6,6 @@ cut often, so that directories change hands with raft snapshots in them.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 
 import pytest
@@ -27,23 +26,13 @@ SNAPSHOT_COUNT = 30
 FLAGS = [f"--snapshot-count={SNAPSHOT_COUNT}"]
 KEEP_LITTLE = f"--snapshot-catchup-entries={SNAPSHOT_COUNT // 2}"
 """Stock 3.5.1 cannot be told so: it keeps 5000 entries for members that lag."""
-VERSION_S = 30.0
 
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
     with start_cluster(["kvorum"] * 3, flags=[*FLAGS, KEEP_LITTLE]) as started:
-        wait_version(started, "3.6.0")
+        started.wait_version_everywhere("3.6")
         yield started
-
-
-def wait_version(cluster: Cluster, version: str) -> None:
-    def agreed() -> bool:
-        ports = [cluster.members[index].client_port for index in cluster.running()]
-        told = [json.loads(get("127.0.0.1", "/version", port)[1]) for port in ports]
-        return all(one["etcdcluster"] == version for one in told)
-
-    wait_until(agreed, f"the cluster's version does not become {version}")
 
 
 def downgrade(cluster: Cluster, *arguments: str) -> str:
@@ -123,7 +112,7 @@ def test_rolling_downgrade_to_stock_35_and_back_loses_no_writes(
             stop(cluster, index)
             start_as(cluster, index, "kvorum")
             wait_written(writer)
-        wait_version(cluster, "3.6.0")
+        cluster.wait_version_everywhere("3.6")
     check_nothing_lost(cluster, writer)
 
 
@@ -145,7 +134,7 @@ def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, m
         for index in order[:moved]:
             stop(cluster, index)
             start_as(cluster, index, "kvorum")
-        wait_version(cluster, "3.6.0")
+        cluster.wait_version_everywhere("3.6")
     check_nothing_lost(cluster, writer)
 
 
@@ -164,19 +153,3 @@ def test_downgraded_lagging_member_gets_snapshot_from_kvorum(
             stop(cluster, index)
             start_as(cluster, index, "stock3.5")
     check_nothing_lost(cluster, writer)
-
-
-def test_leave_format_etcd_allows_rolling_switch_to_stock_36() -> None:
-    leave = "--leave-format=etcd"
-    with start_cluster(["kvorum"] * 3, flags=[*FLAGS, leave]) as cluster:
-        wait_version(cluster, "3.6.0")
-        with Writer(cluster.targets) as writer:
-            wait_written(writer)
-            for index in leader_second(cluster):
-                stop(cluster, index)
-                start_as(cluster, index, "stock3.6")
-                wait_written(writer)
-            for index in leader_second(cluster):
-                stop(cluster, index)
-                start_as(cluster, index, "kvorum", leave)
-        check_nothing_lost(cluster, writer)

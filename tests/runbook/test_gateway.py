@@ -66,19 +66,6 @@ def test_T5_gateway_puts_gets_and_deletes(server: Server) -> None:
     assert "kvs" not in curl(server, "/v3/kv/range", '{"key": "Zm9v"}')
 
 
-def test_T5_gateway_txn_compares(server: Server) -> None:
-    key, new = b64("t5/txn"), b64("new")
-    revision = curl(server, "/v3/kv/put", f'{{"key":"{key}"}}')["header"]["revision"]
-    body = (
-        f'{{"compare":[{{"createRevision":"{revision}","target":"CREATE","key":"{key}"}}],'
-        f'"success":[{{"requestPut":{{"key":"{key}","value":"{new}"}}}}]}}'
-    )
-    done = curl(server, "/v3/kv/txn", body)
-    assert done["succeeded"] is True
-    assert "response_put" in done["responses"][0]
-    assert output_of(f"--endpoints={server.target}", "get", "t5/txn") == "t5/txn\nnew\n"
-
-
 def test_T5_gateway_watch_streams_lines(server: Server, tmp_path: Path) -> None:
     """curl -N http://localhost:2379/v3/watch -X POST -d '{"create_request": {"key": …} }'"""
     body = f'{{"create_request": {{"key":"{b64("t5/watch")}"}} }}'
@@ -101,14 +88,6 @@ def test_T5_gateway_watch_streams_lines(server: Server, tmp_path: Path) -> None:
         for event in json.loads(line)["result"].get("events", [])
     ]
     assert [event["kv"]["value"] for event in events] == [b64("one"), b64("two")]
-
-
-def test_T5_gateway_error_has_code_and_message(server: Server) -> None:
-    refused = curl(server, "/v3/kv/put", '{"value": "YmFy"}')
-    assert (refused["message"], refused["code"]) == ("etcdserver: key is not provided", 3)
-    unknown = curl(server, "/v3/kv/range", '{"key": "Zm9v", "revision": "999999"}')
-    assert unknown["code"] == 11
-    assert unknown["message"] == "etcdserver: mvcc: required revision is a future revision"
 
 
 def test_T5_quickstart_curl_commands_print_documented_output(server: Server) -> None:

@@ -1,6 +1,7 @@
 """Each command is killed at five points, and run again: no write is lost, the cluster is whole.
 
-`member replace` is in test_member_changes.py, and `backup` in test_backup_service.py.
+`member replace` is in test_member_changes.py, `defrag` in test_defrag_command.py, and `backup` in
+test_backup_service.py.
 """
 
 from __future__ import annotations
@@ -121,16 +122,6 @@ def test_member_add_and_remove_resume_after_kill(kinds: list[str], tmp_path: Pat
             [],
         )
         cluster.kill(fourth)
-
-
-@each_kind
-def test_defrag_resumes_after_kill(kinds: list[str], tmp_path: Path) -> None:
-    with under_load(kinds, tmp_path) as (cluster, _, begin):
-        write_old_revisions(cluster)
-        words = ("defrag", at(cluster), "--cluster")
-        break_off(begin, *words)
-        told = answer_of(*words)
-        assert [one["outcome"] for one in told["members"]] == ["done"] * 3
 
 
 @each_kind

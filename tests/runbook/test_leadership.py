@@ -30,10 +30,6 @@ def leader_by(cluster: Cluster, index: int) -> int:
     return int(cluster.status(index).leader)
 
 
-def id_of(cluster: Cluster, index: int) -> int:
-    return int(cluster.status(index).header.member_id)
-
-
 def test_M4_leader_is_stable_under_load(tmp_path: Path) -> None:
     """Large writes, a backup, a compaction and a defragmentation of the leader, and no election.
 
@@ -54,24 +50,6 @@ def test_M4_leader_is_stable_under_load(tmp_path: Path) -> None:
         assert len(before) == 1
         writer.wait_written(ROUNDS)
         assert writer.failures == []
-
-
-def test_M4_paused_leader_is_replaced_and_steps_down() -> None:
-    """SIGSTOP: it gets no processor time, while its connections stay."""
-    with start_cluster() as cluster:
-        starved = cluster.wait_leader()
-        old_id = id_of(cluster, starved)
-        cluster.pause(starved)
-        follower = cluster.wait_leader(other_than=starved)
-        at = f"--endpoints={cluster.targets[follower]}"
-        assert output_of(at, "put", "k", "of the new leader") == "OK\n"
-        cluster.resume(starved)
-        wait_until(
-            lambda: leader_by(cluster, starved) not in {0, old_id}, "it knows that it leads no more"
-        )
-        own = f"--endpoints={cluster.targets[starved]}"
-        assert output_of(own, "get", "k") == "k\nof the new leader\n"
-        cluster.wait_equal_hashes()
 
 
 @pytest.mark.parametrize("is_timed", [False, pytest.param(True, marks=pytest.mark.soak)])

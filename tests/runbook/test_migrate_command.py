@@ -25,11 +25,11 @@ from tests.runbook.kubelet import MIRROR_POD_S, Kubelet
 from tests.runbook.machine import start_machine
 from tests.runbook.ops_cli import DONE, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
-from tests.runbook.test_upgrade_local import QUICK, local_cluster
+from tests.runbook.test_upgrade_local import local_cluster
 from tests.runbook.writer import Writer
 from tests.seeds import seeds
 from tests.servers import server_command
-from tests.stock import require_stock
+from tests.stock import ALONE_FLAGS, require_stock
 from tests.unit.auth.key_files import key_of
 from tests.waiting import wait_until
 
@@ -355,7 +355,7 @@ def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     unit = tmp_path / "member.service"
     unit.write_text(
         "[Service]\nType=notify\nRestart=always\nEnvironmentFile=-/var/env\n"
-        f"ExecStart=/var/tmp/etcd --data-dir=/var/lib/etcd {' '.join(QUICK)} $MORE\n"
+        f"ExecStart=/var/tmp/etcd --data-dir=/var/lib/etcd {' '.join(ALONE_FLAGS)} $MORE\n"
     )
     with start_machine(tmp_path / "log") as machine:
         done = machine.run(

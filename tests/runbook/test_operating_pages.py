@@ -201,7 +201,7 @@ def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
     }
     defrag, backup = (command_of_job(name, places) for name in ("defrag", "backup"))
     with start_server(kind, client_port=port, extra_flags=secured, wait=False) as server:
-        wait_until(lambda: "ready to serve client requests" in server.log_text(), "it serves")
+        server.wait_log("ready to serve client requests")
         (told,) = answer_of(*defrag)["members"]
         assert (told["outcome"], told["reason"]) == ("skipped", "the rule does not match")
         (told,) = answer_of(*defrag, "--defrag-rule=dbSize > 0")["members"]

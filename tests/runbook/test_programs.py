@@ -16,11 +16,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.client import Client
-from kvorum.embed import Config, Member
-from tests.runbook.commands import CLIENTS, etcdctl, output_of
+from tests.runbook.commands import CLIENTS, output_of
 from tests.servers import Server, free_port, server_environment, start_server
-
-ANY_PORT = ("http://127.0.0.1:0",)
 
 
 @pytest.fixture(scope="module")
@@ -56,16 +53,6 @@ def test_T2_etcdctl_works_on_keys_over_the_network(server: Server, client: str) 
     assert output_of(at, "get", "--prefix", "t2/", client=client) == ""
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-def test_T2_etcdctl_shows_the_cluster_and_its_health(server: Server, client: str) -> None:
-    at = f"--endpoints={server.target}"
-    listed = output_of(at, "member", "list", client=client)
-    assert f", started, m1, {server.peer_url}, {server.client_url}" in listed
-    assert f"{server.target}, " in output_of(at, "endpoint", "status", client=client)
-    health = etcdctl(at, "endpoint", "health", client=client)
-    assert f"{server.target} is healthy" in health.stdout + health.stderr
-
-
 async def test_T6_client_skips_dead_endpoint(
     server: Server,
 ) -> None:
@@ -80,13 +67,6 @@ def test_T6_etcdctl_skips_dead_endpoint(server: Server, client: str) -> None:
     dead = f"127.0.0.1:{free_port()}"
     at = f"--endpoints={dead},{server.target}"
     assert output_of(at, "put", "t6/ctl", "1", client=client) == "OK\n"
-
-
-async def test_T6_embedded_member_serves_its_host(tmp_path: Path) -> None:
-    config = Config(data_dir=tmp_path, listen_client_urls=ANY_PORT, listen_peer_urls=ANY_PORT)
-    async with Member(config) as member, Client(member.client_urls) as client:
-        await client.kv.put(b"greeting", b"hello")
-        assert (await client.kv.get(b"greeting")).kvs[0].value == b"hello"
 
 
 def test_T6_embedded_member_serves_other_processes(tmp_path: Path) -> None:

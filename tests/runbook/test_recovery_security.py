@@ -14,7 +14,7 @@ from tests.cluster import start_cluster
 from tests.runbook.backups import keys_in
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import DEADLINE_S, FAILED, REFUSED, WRONG_USE, answer_of, kvorum
-from tests.runbook.test_upgrade_local import QUICK
+from tests.stock import ALONE_FLAGS
 from tests.waiting import wait_until
 
 VERSION_ROW = b"clusterVersion3.5.0"
@@ -51,7 +51,7 @@ def test_restore_for_kubernetes_checks_source_first() -> None:
 @pytest.fixture
 def of_stock() -> Iterator[Path]:
     """The directory of a stopped stock member."""
-    with start_cluster(["stock3.5"], flags=QUICK) as cluster:
+    with start_cluster(["stock3.5"], flags=ALONE_FLAGS) as cluster:
         database = cluster.members[0].data_dir / "member" / "snap" / "db"
         wait_until(lambda: VERSION_ROW in database.read_bytes(), "the cluster has its version")
         cluster.stop(0)

@@ -101,13 +101,12 @@ def test_U1_U2_U3_U6_U7_rolling_upgrade_follows_guide(cluster: Cluster, tmp_path
         replace_process(cluster, first, NEW, writer)
         published = "published local member to cluster through raft"
         own = cluster.members[first]
-        line = next(line for line in own.log_text().splitlines() if published in line)
+        line = next(line for line in own.wait_log(published).splitlines() if published in line)
         assert f"ClientURLs:[{own.client_url}]}}" in line
         check_health(cluster)
         assert versions(cluster, first) == (NEW, "3.2.0")
         cluster.wait_log(leader, "leader found higher-versioned member")
-        text = cluster.members[leader].log_text()
-        assert '"the local etcd version is not up-to-date"' in text
+        text = cluster.members[leader].wait_log('"the local etcd version is not up-to-date"')
         assert re.search(r'"remote-member-version":"3\.3\.\d+"', text)
 
         replace_process(cluster, second, NEW, writer)

@@ -135,15 +135,6 @@ def test_B7_etcdctl_restores_and_says_that_it_is_deprecated(backup: Path, tmp_pa
     check_restored(data_dir, tmp_path)
 
 
-def test_B7_stock_restores_what_ours_saved(backup: Path, tmp_path: Path) -> None:
-    """The member on it is ours: it takes stock's directory over."""
-    data_dir = tmp_path / "DIR"
-    words = ("--data-dir", str(data_dir), "snapshot", "restore", "snapshot.db")
-    done = etcdutl(*words, cwd=backup, tool="stock3.5")
-    assert done.returncode == 0, done.stderr
-    check_restored(data_dir, tmp_path)
-
-
 def test_T3_etcdutl_restores_checks_defragments_and_migrates_with_no_server(
     backup: Path, tmp_path: Path
 ) -> None:

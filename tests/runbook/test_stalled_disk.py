@@ -4,8 +4,8 @@ import pytest
 
 from tests import slow_disk
 from tests.cluster import start_cluster
+from tests.runbook.commands import get
 from tests.runbook.ops_cli import FAILED, REFUSED, kvorum
-from tests.runbook.test_probes import get
 from tests.waiting import wait_until
 
 FOREVER_S = 3600
@@ -27,12 +27,12 @@ def test_stopped_disk_in_an_idle_cluster_blocks_a_removal_and_fails_only_readine
 
         removal = kvorum("member", "remove", sound.name, endpoints)
         assert removal.returncode == REFUSED, removal
-        wait_until(lambda: get(stopped.client_port, "/readyz")[0] == 503)
-        assert b"disk is stalled" in get(stopped.client_port, "/readyz")[1]
-        assert get(stopped.client_port, "/health")[0] == 503
+        wait_until(lambda: get(stopped.host, "/readyz", stopped.client_port)[0] == 503)
+        assert "disk is stalled" in get(stopped.host, "/readyz", stopped.client_port)[1]
+        assert get(stopped.host, "/health", stopped.client_port)[0] == 503
         doctor = kvorum("doctor", endpoints)
         assert doctor.returncode == FAILED, doctor
         assert f"{stopped.name} cannot write: its disk is stalled" in doctor.stdout
         wait_until(lambda: not cluster.status(2).leader)
         for path in ("/livez", "/health?serializable=true"):
-            assert get(stopped.client_port, path)[0] == 200
+            assert get(stopped.host, path, stopped.client_port)[0] == 200

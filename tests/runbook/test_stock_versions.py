@@ -2,9 +2,10 @@
 
 import pytest
 
-from tests.cluster import command_of, start_cluster
+from tests.cluster import start_cluster
 from tests.interop.params import extended
 from tests.random_requests import Connection
+from tests.robustness.replacing import change_program
 from tests.runbook.ops_cli import REFUSED, answer_of, kvorum
 from tests.runbook.test_upgrade_command import at
 from tests.runbook.writer import Writer
@@ -13,10 +14,8 @@ from tests.stock import require_stock, start_stock_etcd
 
 def become(cluster, index, kind):
     """Stop a member, and start another program on its data."""
-    member = cluster.members[index]
     cluster.stop(index)
-    member.command, own = command_of(kind)
-    member.extra_flags = [*(one for one in member.extra_flags if "emulated" not in one), *own]
+    change_program(cluster, index, kind)
     cluster.restart(index)
 
 

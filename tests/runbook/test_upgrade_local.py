@@ -21,11 +21,8 @@ from tests.runbook.ops_cli import FAILED, STATE, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_interrupted_commands import UPGRADES
 from tests.runbook.test_upgrade_command import at, move
 from tests.runbook.writer import Writer
-from tests.stock import require_stock_34, require_stock_35
+from tests.stock import ALONE_FLAGS, require_stock_34, require_stock_35
 from tests.waiting import wait_until
-
-QUICK = ("--heartbeat-interval=10", "--election-timeout=100")
-"""A stock member that is alone waits for one election at each start."""
 
 
 @contextmanager
@@ -33,7 +30,7 @@ def local_cluster(kinds: Sequence[str]) -> Iterator[Cluster]:
     """Members with command lines of their own. The processes in their places are ended too."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv("PYTHONFAULTHANDLER", "1")  # such a variable makes a new process, not a fork
-        with start_cluster(kinds, flags=QUICK if len(kinds) == 1 else ()) as cluster:
+        with start_cluster(kinds, flags=ALONE_FLAGS if len(kinds) == 1 else ()) as cluster:
             patch.undo()
             headers = [cluster.status(index).header for index in range(len(kinds))]
             try:
@@ -106,7 +103,7 @@ def test_upgrade_resumed_after_last_restart_keeps_its_version(tmp_path: Path) ->
         journal = Path(STATE["XDG_STATE_HOME"], "kvorum/journals", name)
         wait_until(lambda: "is_restarting" in journal.read_text(), "the restart is in the journal")
         run.kill()
-        member.extra_flags = ["--emulated-version=3.6", *QUICK]
+        member.extra_flags = ["--emulated-version=3.6", *ALONE_FLAGS]
         cluster.restart(0)
         cluster.wait_version(0, "3.6")
         assert answer_of(*words, "--local")["moved"] == []
@@ -189,7 +186,7 @@ def test_local_upgrade_adds_systemd_drop_in(kind: str, broken: Path, tmp_path: P
     new = broken if kind == "broken" else require_stock_35().etcd
     unit = tmp_path / "member.service"
     unit.write_text(
-        f'[Service]\nType=notify\nRestart=always\nEnvironment="MORE={" ".join(QUICK)}"\n'
+        f'[Service]\nType=notify\nRestart=always\nEnvironment="MORE={" ".join(ALONE_FLAGS)}"\n'
         f"ExecStart={old} \\\n  --data-dir=/var/lib/etcd $MORE\n"
     )
     with start_machine(tmp_path / "log") as machine:

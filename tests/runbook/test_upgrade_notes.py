@@ -127,15 +127,6 @@ def test_U10_write_over_max_request_bytes_is_rejected(server: Server) -> None:
     assert status_of(caught.value) == (INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-def test_U10_message_over_transport_limit_is_rejected_with_sizes(server: Server) -> None:
-    """The server takes max-request-bytes and 512 KiB; our raw client here has no limit."""
-    with Calls(server.target) as calls, pytest.raises(grpc.RpcError) as caught:
-        calls.put(b"u10", b"x" * (3 * MIB))
-    code, text = status_of(caught.value)
-    assert code == RESOURCE_EXHAUSTED
-    assert text == f"grpc: received message larger than max ({3 * MIB + 10} vs. {2 * MIB})"
-
-
 @pytest.mark.parametrize("client", CLIENTS)
 def test_U10_etcdctl_reports_both_size_limits(server: Server, client: str) -> None:
     at = f"--endpoints={server.target}"
@@ -247,7 +238,7 @@ def test_U12_timetolive_reports_expired_lease(server: Server, client: str) -> No
 
 
 def test_U13_debug_logging_is_off_unless_asked_for(server: Server) -> None:
-    assert '"level":"info"' in server.log_text()
+    server.wait_log('"level":"info"')
     assert '"level":"debug"' not in server.log_text()
     quiet = etcdctl(f"--endpoints={server.target}", "get", "u13")
     assert (quiet.returncode, quiet.stdout, quiet.stderr) == (0, "", "")
@@ -256,7 +247,7 @@ def test_U13_debug_logging_is_off_unless_asked_for(server: Server) -> None:
     assert server.target in loud.stdout + loud.stderr
     with start_server(extra_flags=["--log-level=debug"]) as asked:
         output_of(f"--endpoints={asked.target}", "put", "u13", "not to be told")
-        wait_until(lambda: "/etcdserverpb.KV/Put" in asked.log_text())
+        asked.wait_log("/etcdserverpb.KV/Put")
         lines = [line for line in asked.log_text().splitlines() if '"level":"debug"' in line]
         assert any("/etcdserverpb.KV/Put" in line for line in lines)
         assert "not to be told" not in asked.log_text()
@@ -268,7 +259,7 @@ def test_U13_log_output_is_selectable(tmp_path: Path) -> None:
     files = [tmp_path / "one.log", tmp_path / "two.log"]
     outputs = f"--log-outputs={files[0]},{files[1]}"
     with start_server(extra_flags=[outputs]) as server:
-        assert all(ready in file.read_text() for file in files)
+        wait_until(lambda: all(ready in file.read_text() for file in files))
         assert ready not in server.log_text()
     for flags, stream in ((["--log-outputs=stdout"], 0), (["--log-outputs=stderr"], 1), ([], 1)):
         ports = [free_port(), free_port()]
@@ -349,7 +340,7 @@ def test_U15_v2_data_is_reported_and_never_silently_dropped(version: str) -> Non
         server.extra_flags = ["--v2-deprecation=write-only-skip-check"]
         server.restart()
         (kept,) = folder.glob("v2-data-*.json")
-        assert f'"path":"{kept}"' in server.log_text()
+        server.wait_log(f'"path":"{kept}"')
         found = json.loads(kept.read_bytes())
         assert found["keys"] == ["/new", "/old/key"]
         children = found["snapshot"]["/1"]["Children"]

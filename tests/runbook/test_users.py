@@ -11,8 +11,6 @@ import base64
 import http.client
 import json
 import re
-import subprocess
-import sys
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -26,12 +24,12 @@ from wsproto.events import AcceptConnection, Request, TextMessage
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import start_cluster
 from tests.interop.auth_matrix import PASSWORD, Step, Target
-from tests.servers import Server, server_environment, start_server
+from tests.runbook.commands import etcdutl_output
+from tests.servers import Server, start_server
 
 ANSWER_S = 20.0
 DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
 BAD_TOKEN = "UNAUTHENTICATED: etcdserver: invalid auth token"
-COMMAND_S = 60.0
 LOGINS = 60
 
 
@@ -247,7 +245,7 @@ def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
         assert target.answer(login("new", "third-secret")) != "ok"
         for token in (*tokens, "fourth-secret.1"):
             target.answer(get(b"a1"), token)
-        told = {"the log": server.log_text()}
+        told = {}
         for path in ("/metrics", "/debug/vars", "/debug/pprof/goroutine", "/debug/pprof/cmdline"):
             connection = http.client.HTTPConnection(server.host, server.client_port)
             connection.request("GET", path)
@@ -255,7 +253,7 @@ def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
             connection.close()
         target.close()
         server.terminate()
-        told["the log at the end"] = server.log_text()
+        told["the log"] = server.log_text()
         told |= dict(_inspected(server.data_dir))
     hidden = {*secrets, "fourth-secret", *(token.partition(".")[0] for token in (*tokens, root))}
     assert "auth_user_add" in told["inspect log"]
@@ -272,13 +270,4 @@ def _inspected(data_dir: Path) -> Iterator[tuple[str, str]]:
         "inspect log": ("log", "--decode", data_dir),
         "inspect users": ("bucket", "--decode", database, "authUsers"),
     }.items():
-        done = subprocess.run(
-            [sys.executable, "-m", "kvorum.cli.etcdutl", "inspect", *arguments],
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_S,
-            env=server_environment(),
-            check=False,
-        )
-        assert done.returncode == 0, done.stderr
-        yield name, done.stdout
+        yield name, etcdutl_output("inspect", *arguments)

@@ -23,6 +23,7 @@ from tests.robustness.power_loss.loads import ANSWER_S, KEYS, Promises, Writers
 from tests.robustness.power_loss.starting import value_of
 from tests.robustness.power_loss.watched_disk import WatchedDisk
 from tests.servers import Server, under_test_is_stock
+from tests.waiting import wait_until
 
 PUTS_A_ROUND = 100
 COMPACT_BEHIND = 50
@@ -166,7 +167,7 @@ def test_power_loss_during_snapshot_install_keeps_acknowledged_writes(
                 cluster.kill(other)
                 for number in range(KEYS):
                     promises.put(calls, b"%d" % number, turn)
-            assert follower.log_text().count("applied snapshot") == turn
+            wait_until(lambda turn=turn: follower.log_text().count("applied snapshot") == turn)
             cluster.restart(other)
         check_starts(cluster, promises, images, force_new_cluster=True)
 
