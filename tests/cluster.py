@@ -20,7 +20,7 @@ import shutil
 import signal
 import tempfile
 import urllib.request
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
@@ -110,6 +110,8 @@ class Cluster:
     """Resolves the names in `endpoints` and `advertised`, with `realistic=True`."""
     disks: list[slow_disk.SlowDisk] = field(default_factory=list)
     """Each member's, with `realistic=True`."""
+    env: Mapping[str, str] = field(default_factory=dict)
+    """More environment variables of every member."""
 
     @property
     def network(self) -> Proxy | Network:
@@ -175,6 +177,7 @@ class Cluster:
             client_schemes=client_schemes,
             peer_port=peer_port or free_port(),
             peer_scheme=peer_scheme,
+            env=dict(self.env),
         )
         self.members.append(member)
         if self.hosts is not None:
@@ -414,6 +417,7 @@ def start_cluster(
     *,
     flags: Sequence[str] = (),
     flags_of: Callable[[int, str], Sequence[str]] = lambda index, kind: (),
+    env: Mapping[str, str] | None = None,
     peer_scheme: str = "http",
     wait: bool = True,
     proxied: bool = False,
@@ -425,6 +429,7 @@ def start_cluster(
     Args:
         flags: more flags of every member.
         flags_of: more flags of one member, by its index and kind.
+        env: more environment variables of every member.
         peer_scheme: `https` needs certificate flags.
         wait: False returns when the processes are started.
         proxied: the members reach each other through `cluster.proxy`.
@@ -433,7 +438,7 @@ def start_cluster(
     """
     if (packets or realistic) and (reason := namespace.why_not()) is not None:
         pytest.skip(reason)
-    cluster = Cluster(Path(tempfile.mkdtemp(prefix="kvorum-cluster-")), list(kinds))
+    cluster = Cluster(Path(tempfile.mkdtemp(prefix="kvorum-cluster-")), list(kinds), env=env or {})
     try:
         ports = [free_port() for _ in kinds]
         urls: list[str | None] = [None for _ in kinds]

@@ -38,6 +38,8 @@ PRELOADED = ("uvloop", "kvorum.embed.member", "kvorum.tls.contexts")
 SWITCH = "KVORUM_TEST_FORKS"
 READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "MALLOC_", "GRPC_", "OPENSSL_", "SSLKEYLOGFILE")
 """Prefixes of the environment variables that are read only at startup."""
+NEW_PROCESS = {"PYTHONFAULTHANDLER": "1"}
+"""One of those, for a process that needs a command line and an environment of its own in /proc."""
 Mains = dict[str, Callable[[], None]]
 LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE, resource.RLIMIT_AS)
 _SIZE = struct.Struct("=I")

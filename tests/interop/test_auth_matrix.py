@@ -22,7 +22,6 @@ from tests.stock import require_stock_35, require_stock_36
 from tests.waiting import wait_until
 
 TTL_S = 3
-EXPIRES_S = 30.0
 TOKENS = 100
 POLL = Step("get", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a"), rpc.RangeResponse)
 
@@ -32,7 +31,7 @@ Answers = dict[tuple[str, str], object]
 @cache
 def answers(version: str, *, stock: bool) -> Answers:
     """The answer to each step, for each caller."""
-    flags = ["--bcrypt-cost=4", f"--auth-token-ttl={TTL_S}"]
+    flags = ["--bcrypt-cost=4", "--unsafe-no-fsync", f"--auth-token-ttl={TTL_S}"]
     kind = "kvorum"
     if stock:
         kind = str({"3.5": require_stock_35, "3.6": require_stock_36}[version]().etcd)

@@ -7,13 +7,13 @@ import subprocess
 from contextlib import ExitStack, contextmanager, suppress
 
 import grpc
-import pytest
 import yaml
 
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.proto.rpc_pb2 import MemberListRequest, PutRequest, RangeRequest
 from tests.cluster import start_cluster
+from tests.forking import NEW_PROCESS
 from tests.robustness.calls import Calls
 from tests.runbook.writer import Writer
 from tests.stock import require_stock
@@ -165,10 +165,8 @@ def _run(*words):
 @contextmanager
 def subject_of(kinds, flags=(), **options):
     with ExitStack() as stack:
-        patch = stack.enter_context(pytest.MonkeyPatch.context())
-        patch.setenv("PYTHONFAULTHANDLER", "1")  # such a variable makes a new process, not a fork
         options = {"proxied": len(kinds) > 1} | options
-        cluster = stack.enter_context(start_cluster(kinds, flags=flags, **options))
+        cluster = stack.enter_context(start_cluster(kinds, flags=flags, env=NEW_PROCESS, **options))
         subject = Subject(cluster, stack, flags)
         for index in subject.intended:
             stack.callback(subject.kill, index)

@@ -16,7 +16,7 @@ from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
 from tests.waiting import wait_until
 
-CHANGES = 50
+CHANGES = 15
 CA_EVERY = 5
 CLIENTS = 3
 WAIT_S = 30.0

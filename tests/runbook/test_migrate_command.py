@@ -191,8 +191,7 @@ def test_migrate_preflight_checks_config_file_and_certificates(tmp_path):
         assert (done.returncode, "/no/jwt.key" in done.stderr) == (REFUSED, True), done.stderr
 
 
-def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")  # a real process, with its own command line
+def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path):
     with local_cluster(["kvorum3.6"]) as cluster:
         (member,) = cluster.members
         flags = flags_of(member.flags())
@@ -209,8 +208,7 @@ def test_migrate_to_etcd_names_each_value_that_stock_rejects(tmp_path, monkeypat
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("method", "text"), [("EdDSA", "needs etcd 3.6"), ("ES256", "EC PARAM")])
-def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_path, monkeypatch):
-    monkeypatch.setenv("PYTHONFAULTHANDLER", "1")
+def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_path):
     key = tmp_path / "key"
     write_key(key, key_of(METHODS[method]))
     if method == "ES256":
@@ -232,8 +230,7 @@ def test_migrate_to_etcd_is_blocked_by_jwt_key_of_kvorum_only(method, text, tmp_
     [("--kvorum-nospace-cure", "unknown flags --kvorum-"), ("--max-learners=2", "-max-learners")],
 )
 def test_migrate_to_etcd_is_blocked_by_unknown_flag(version, flag, text):
-    with local_cluster([f"kvorum{version}"]) as cluster, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONFAULTHANDLER", "1")
+    with local_cluster([f"kvorum{version}"]) as cluster:
         cluster.members[0].extra_flags.append(flag)
         cluster.restart(0)
         done = kvorum(*migrate(cluster, *back_to(version)))
@@ -241,8 +238,7 @@ def test_migrate_to_etcd_is_blocked_by_unknown_flag(version, flag, text):
 
 
 def test_migrate_to_etcd_names_a_removed_flag_without_asking_a_binary():
-    with local_cluster(["kvorum3.7"]) as cluster, pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONFAULTHANDLER", "1")
+    with local_cluster(["kvorum3.7"]) as cluster:
         cluster.members[0].extra_flags.append("--experimental-initial-corrupt-check")
         cluster.restart(0)
         done = kvorum(*migrate(cluster, "--to=etcd", "--dry-run"))

@@ -10,6 +10,7 @@ from tests.runbook.background import Run, background_runs
 from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
 from tests.runbook.test_upgrade_notes import put_v2
 from tests.runbook.writer import Writer
+from tests.waiting import wait_until
 
 
 def at(cluster: Cluster) -> str:
@@ -66,11 +67,10 @@ def follow(run: Run, cluster: Cluster, version: str, count: int) -> list[str]:
     """Do what a run asks for, until `count` members have moved."""
     moved: list[str] = []
     while len(moved) < count:
-        assert run.wait_for_output(f"stop it, and start {version}"), run.text
-        if name := next_member(run, version, moved):
-            move(cluster, name, version)
-            moved.append(name)
-            assert run.wait_for_output(f"{name} runs {version}"), run.text
+        name = wait_until(lambda: next_member(run, version, moved), lambda: run.text)
+        move(cluster, name, version)
+        moved.append(name)
+        assert run.wait_for_output(f"{name} runs {version}"), run.text
     return moved
 
 

@@ -13,6 +13,7 @@ import pytest
 from kvorum.ops.upgrade.process_lookup import find_process
 from tests.cluster import Cluster, command_of, start_cluster
 from tests.crictl import Crictl, image
+from tests.forking import NEW_PROCESS
 from tests.runbook.background import background_runs
 from tests.runbook.commands import is_well
 from tests.runbook.kubelet import Kubelet
@@ -28,17 +29,15 @@ from tests.waiting import wait_until
 @contextmanager
 def local_cluster(kinds: Sequence[str]) -> Iterator[Cluster]:
     """Members with command lines of their own. The processes in their places are ended too."""
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("PYTHONFAULTHANDLER", "1")  # such a variable makes a new process, not a fork
-        with start_cluster(kinds, flags=ALONE_FLAGS if len(kinds) == 1 else ()) as cluster:
-            patch.undo()
-            headers = [cluster.status(index).header for index in range(len(kinds))]
-            try:
-                yield cluster
-            finally:
-                for header in headers:
-                    if process := find_process(header.cluster_id, header.member_id):
-                        os.kill(process.pid, signal.SIGKILL)
+    flags = ALONE_FLAGS if len(kinds) == 1 else ()
+    with start_cluster(kinds, flags=flags, env=NEW_PROCESS) as cluster:
+        headers = [cluster.status(index).header for index in range(len(kinds))]
+        try:
+            yield cluster
+        finally:
+            for header in headers:
+                if process := find_process(header.cluster_id, header.member_id):
+                    os.kill(process.pid, signal.SIGKILL)
 
 
 def upgrade(cluster: Cluster, version: str = "3.5") -> list[str]:

@@ -11,7 +11,8 @@ from kvorum.errors import WireError
 from tests.robustness.calls import Calls
 from tests.waiting import wait_until
 
-PAUSE_S = 0.01
+PAUSE_S = 0.04
+"""Between writes, except while a test waits for them."""
 FOLLOW_S = 0.2
 
 
@@ -32,6 +33,7 @@ class Writer:
         )
         self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
         self._stopping = threading.Event()
+        self._awaited = 0
         self.acknowledged: list[int] = []
         self.failures: list[str] = []
 
@@ -49,7 +51,7 @@ class Writer:
 
     def wait_written(self, count: int = 1) -> None:
         """Wait until `count` more writes are acknowledged."""
-        total = len(self.acknowledged) + count
+        total = self._awaited = len(self.acknowledged) + count
         wait_until(lambda: len(self.acknowledged) >= total, lambda: self.failures[-3:])
 
     async def _run(self) -> None:
@@ -63,6 +65,8 @@ class Writer:
                     self.failures.append(error.message)
                 else:
                     self.acknowledged.append(number)
+                    if len(self.acknowledged) < self._awaited:
+                        continue
                 await asyncio.sleep(PAUSE_S)
 
     def missing(self, target: str) -> set[int]:
