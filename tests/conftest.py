@@ -15,6 +15,15 @@ from tests.seeds import SEED
 
 pytest_plugins = ["tests.costs", "tests.deadline", "tests.leaks", "tests.tiers"]
 
+LONGEST = (
+    "tests/chart/",
+    "tests/compat/test_stored_data.py",
+    "tests/interop/test_servers_equal.py",
+    "tests/kubernetes/",
+    "tests/robustness/",
+)
+"""Where the files are that take a minute or more."""
+
 # A background job ignores SIGINT, and `nohup` ignores SIGHUP. The programs under test would inherit
 # that, and tests that press Ctrl-C would hang.
 signal.signal(signal.SIGINT, signal.default_int_handler)
@@ -54,4 +63,5 @@ def pytest_report_header() -> str:
 @pytest.hookimpl(tryfirst=True)
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Run the short files last, so that no worker idles at the end. Each group stays shuffled."""
+    session.items.sort(key=lambda item: not item.nodeid.startswith(LONGEST))
     session.items.sort(key=lambda item: item.nodeid.startswith("tests/unit/"))

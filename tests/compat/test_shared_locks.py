@@ -163,6 +163,7 @@ def test_program_runs_today(commit: str, endpoint: str) -> None:
     TODAY.python("-c", START + PROGRAMS[commit], endpoint)
 
 
+@pytest.mark.extended
 @pytest.mark.parametrize("commit", PROGRAMS)
 def test_program_runs_with_its_release(commit: str, endpoint: str) -> None:
     Release(commit).extract().python("-c", START + PROGRAMS[commit], endpoint)

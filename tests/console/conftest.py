@@ -15,6 +15,7 @@ from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_range
 from tests.certificates import Certificates
 from tests.console.running import Console, start_console
+from tests.interop.params import extended
 from tests.runbook.ops_cli import kvorum
 from tests.servers import start_server
 from tests.stock import require_stock_36
@@ -79,7 +80,7 @@ def _back_up_with_gap(etcd: Etcd[bytes], flags: list[str]) -> int:
     return revisions[0]
 
 
-@pytest.fixture(scope="package", params=["stock", "kvorum"])
+@pytest.fixture(scope="package", params=[extended("stock"), "kvorum"])
 def site(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Site]:

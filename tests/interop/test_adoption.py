@@ -58,7 +58,7 @@ def give_back(server: Server, version: str) -> None:
     ("version", "ends"),
     [
         extended("3.4", "SIGKILL"),
-        ("3.5", "SIGTERM"),
+        extended("3.5", "SIGTERM"),
         ("3.6", "SIGKILL"),
         pytest.param("3.4", "SIGTERM", marks=pytest.mark.soak),
         pytest.param("3.5", "SIGKILL", marks=pytest.mark.soak),
@@ -160,6 +160,7 @@ def test_adoption_accepts_directory_restored_by_stock(version: str, tmp_path: Pa
         assert member_id == found.member_id != expected.member_id
 
 
+@pytest.mark.extended
 def test_adoption_keeps_cluster_membership(tmp_path: Path) -> None:
     """Three members, one of which was removed; nobody serves yet, so the files are looked at."""
     names = ("a", "b", "c")

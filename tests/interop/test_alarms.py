@@ -11,6 +11,7 @@ import pytest
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
+from tests.interop.params import extended
 from tests.runbook.commands import get
 from tests.servers import Server, start_server
 from tests.stock import ALONE_FLAGS, require_stock_35, require_stock_36
@@ -145,7 +146,7 @@ def members() -> Iterator[tuple[Member, Member]]:
 
 
 @pytest.mark.parametrize("kind", [NONE, NOSPACE, CORRUPT], ids=["none", "nospace", "corrupt"])
-@pytest.mark.parametrize("restarted", [False, True], ids=["at once", "after a restart"])
+@pytest.mark.parametrize("restarted", [extended(False), True], ids=["at once", "after a restart"])
 def test_alarm_rejects_same_requests_as_stock(
     members: tuple[Member, Member], kind: int, restarted: bool
 ) -> None:

@@ -11,6 +11,7 @@ from functools import cache
 from typing import Any
 
 import grpc
+import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.tls.authority import Usage
@@ -88,6 +89,7 @@ def test_cert_auth_matches_stock_36(certificates: Certificates) -> None:
     assert differences(ours, answers(str(require_stock_36().etcd), certificates)) == {}
 
 
+@pytest.mark.extended
 def test_cert_auth_matches_stock_35(certificates: Certificates) -> None:
     ours = answers("kvorum", certificates, "--emulated-version=3.5")
     assert differences(ours, answers(str(require_stock_35().etcd), certificates)) == {}

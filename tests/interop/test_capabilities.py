@@ -138,7 +138,8 @@ def state_of(member):
 def test_random_requests_do_not_crash_or_diverge_old_stock_members(version):
     kinds = [f"kvorum{version}", f"stock{version}", f"stock{version}"]
     for seed in seeds(1):
-        with start_cluster(kinds) as cluster, ExitStack() as stack:
+        flags = ["--bcrypt-cost=4"] if version >= "3.4" else []
+        with start_cluster(kinds, flags=flags) as cluster, ExitStack() as stack:
             members = [stack.enter_context(Connection(member)) for member in cluster.members]
             for index in range(3):
                 cluster.wait_version(index, version)

@@ -137,6 +137,7 @@ async def test_waiters_behind_a_balancer_leave_a_member_that_is_cut_off(
         await asyncio.gather(*waiters.values())
 
 
+@pytest.mark.extended
 async def test_lease_behind_a_balancer_outlives_a_paused_member(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         cluster = stack.enter_context(start_cluster(["stock3.6"] * 3))

@@ -33,7 +33,6 @@ KINDS = ("stock3.5", "kvorum3.5")
 OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 COMMAND_S = 60.0
 MEMBERS_COUNT = 3
-ADD_S = 30.0
 
 ALL_UP = (
     *(f"member list -w {form}" for form in FORMATS if form != "protobuf"),
@@ -244,6 +243,7 @@ def compare(clusters: Sequence[Named], lines: Sequence[str]) -> None:
     assert not different, "\n".join(different)
 
 
+@pytest.mark.extended
 def test_etcdctl_with_learner_matches_stock(clusters: list[Named]) -> None:
     add_learners(clusters)
     compare(clusters, QUICK)

@@ -47,7 +47,11 @@ def scale_out(cluster: Cluster) -> None:
 
 @pytest.mark.parametrize(
     ("founders", "rescuer"),
-    [("kvorum3.5", "kvorum3.5"), extended("stock3.5", "stock3.5"), ("stock3.5", "kvorum3.5")],
+    [
+        ("kvorum3.5", "kvorum3.5"),
+        extended("stock3.5", "stock3.5"),
+        extended("stock3.5", "kvorum3.5"),
+    ],
     ids=["ours", "stock", "ours on a directory of stock"],
 )
 def test_force_new_cluster_keeps_data_and_accepts_new_member(founders: str, rescuer: str) -> None:

@@ -170,7 +170,7 @@ def test_snapshot_install_keeps_watch_events_in_order(kinds: tuple[str, ...]) ->
     "kinds",
     [
         extended(("stock3.5", "kvorum3.5")),
-        ("stock3.6", "kvorum"),
+        extended(("stock3.6", "kvorum")),
         extended(("kvorum3.5", "stock3.5")),
         ("kvorum", "kvorum"),
     ],

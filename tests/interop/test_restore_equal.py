@@ -138,6 +138,7 @@ def test_restore_of_stock_snapshot_keeps_state(stock: Callable[[], BinDir], tmp_
     assert after.hash_kv == before.hash_kv == file_hash_kv(snapshot).hash
 
 
+@pytest.mark.extended
 @Stocks
 def test_restore_by_stock_accepts_kvorum_database(
     stock: Callable[[], BinDir], tmp_path: Path

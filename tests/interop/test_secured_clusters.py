@@ -18,7 +18,7 @@ from tests.servers import free_port
 from tests.waiting import wait_until
 
 ARRANGEMENTS = [
-    ("kvorum3.5", "stock3.5", "stock3.5"),
+    extended(("kvorum3.5", "stock3.5", "stock3.5")),
     ("kvorum", "kvorum", "stock3.6"),
     ("kvorum3.4", "stock3.4", "kvorum3.4"),
 ]

@@ -95,7 +95,7 @@ def assert_equal(
     assert not different, "\n".join(different)
 
 
-@pytest.mark.parametrize("script", in_integration("del"), ids=lambda script: script.name)
+@pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)
 def test_etcdctl_script_matches_stock(script: Script) -> None:
     assert_equal(OURS, script, reference=(str(require_stock_35().etcdctl),), tested="stock")
 

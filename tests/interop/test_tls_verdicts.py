@@ -21,12 +21,12 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.embed.resources import find_start_error
 from tests import chains
+from tests.interop.params import extended
 from tests.seeds import seeds
 from tests.servers import Server, free_port, server_command
 from tests.stock import require_stock
 from tests.waiting import wait_until
 
-CHAINS_PER_SEED = 60
 WAIT_S = 60.0
 IDLE_S = 15.0
 CONNECTIONS_MAX = 10
@@ -39,10 +39,10 @@ DOCUMENTED_REFUSALS = ("it has no subjectAltName",)
 class Batch:
     """The chains of one seed, and the files of the members that judge them."""
 
-    def __init__(self, seed: int, folder: Path) -> None:
+    def __init__(self, seed: int, count: int, folder: Path) -> None:
         self.rng = rng = Random(seed)
         self.folder = folder
-        self.cases = [chains.random_case(rng, f"case {n}") for n in range(CHAINS_PER_SEED)]
+        self.cases = [chains.random_case(rng, f"case {n}") for n in range(count)]
         ca = chains.authority("members", serial=rng.randrange(2))
         own = chains.member(rng.choice(list(chains.KEYS)[:-1]), serial=rng.randrange(2))
         trusted = [ca.signed_by(ca), *(cert for case in self.cases for cert in case.trusted)]
@@ -167,12 +167,13 @@ def startup_refusal(batch: Batch, number: int) -> str:
 
 
 @pytest.mark.filterwarnings("error::UserWarning")
-def test_generated_chains_get_stocks_verdict(tmp_path: Path) -> None:
+@pytest.mark.parametrize("chains_per_seed", [25, extended(60)])
+def test_generated_chains_get_stocks_verdict(chains_per_seed: int, tmp_path: Path) -> None:
     stock, kvorum = [str(require_stock("3.6").etcd)], server_command()
     counts: Counter[str] = Counter()
     for seed in seeds(3):
         (folder := tmp_path / str(seed)).mkdir()
-        batch, accepted, differences = Batch(seed, folder), set(), []
+        batch, accepted, differences = Batch(seed, chains_per_seed, folder), set(), []
         for role, verdicts in (("client", verdicts_on_clients), ("peer", verdicts_on_peers)):
             pairs = zip(verdicts(batch, stock), verdicts(batch, kvorum), strict=True)
             for number, (wanted, got) in enumerate(pairs):

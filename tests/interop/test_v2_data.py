@@ -76,6 +76,7 @@ def test_v2_data_blocks_join_until_check_is_skipped(version, way):
         cluster.restart(0)
 
 
+@pytest.mark.extended
 @each_version
 def test_v2_data_that_was_deleted_does_not_block_join(version):
     with start_v2_cluster(version) as cluster:

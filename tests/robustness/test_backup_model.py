@@ -34,6 +34,7 @@ from kvorum.ops.recovery.point_in_time import RestoreTarget
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member
+from tests.interop.params import extended
 from tests.random_requests import Connection
 from tests.runbook.backups import backup_service
 from tests.runbook.ops_cli import answer_of, kvorum
@@ -410,7 +411,7 @@ def run(seed, kind, folder):
 
 
 @pytest.mark.parametrize(
-    "kind", [pytest.param("stock3.5", marks=pytest.mark.extended), "stock3.6", "kvorum"]
+    "kind", [pytest.param("stock3.5", marks=pytest.mark.extended), extended("stock3.6"), "kvorum"]
 )
 def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
     for seed in seeds(1):

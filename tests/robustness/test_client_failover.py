@@ -23,6 +23,7 @@ from kvorum.errors import (
     WireError,
 )
 from tests.cluster import Cluster, start_cluster
+from tests.interop.params import extended
 from tests.unit.client.fakes import Proxy as LinkProxy
 from tests.waiting import async_wait_until
 
@@ -39,7 +40,7 @@ def cluster() -> Iterator[Cluster]:
         yield started
 
 
-@pytest.fixture(params=["kvorum", "stock3.5"])
+@pytest.fixture(params=["kvorum", extended("stock3.5")])
 def either(request: pytest.FixtureRequest) -> Iterator[Cluster]:
     """A cluster of ours, and one that shows that it is not our members that make it easy."""
     with start_cluster([request.param] * 3, proxied=True) as started:
@@ -106,6 +107,7 @@ async def test_watch_delivers_each_event_once_while_members_die(cluster: Cluster
     assert revisions == list(range(2, newest + 1))
 
 
+@pytest.mark.extended
 async def test_keep_alive_survives_killed_and_paused_members(
     cluster: Cluster,
 ) -> None:

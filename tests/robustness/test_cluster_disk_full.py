@@ -18,6 +18,7 @@ import pytest
 
 from tests.cluster import Cluster, start_cluster
 from tests.interop.clients import put_for_sure
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.robustness.crowd import Crowd
 from tests.robustness.rounds import ANSWERS_MIN, run_round, wait_answers
@@ -87,7 +88,7 @@ def check(cluster: Cluster, make_room: Callable[[], None]) -> None:
     run_round(cluster, 0, partial(fill, cluster, make_room), random.Random(1))
 
 
-@pytest.mark.parametrize("is_leader", [True, False], ids=["leader", "follower"])
+@pytest.mark.parametrize("is_leader", [True, extended(False)], ids=["leader", "follower"])
 def test_full_disk_stops_member_and_cluster_continues(is_leader: bool, tmp_path: Path) -> None:
     with small_disk(tmp_path, DISK_BYTES) as disk:
         own = [f"--data-dir={disk}/data"]

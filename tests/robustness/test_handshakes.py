@@ -18,6 +18,7 @@ import pytest
 from kvorum.client import Client, TlsOptions
 from kvorum.rpc.acceptor import HANDSHAKES_MAX
 from tests.certificates import Certificates
+from tests.interop.params import extended
 from tests.servers import Server, start_server
 from tests.waiting import wait_until
 
@@ -94,7 +95,7 @@ def given_up(clients: list[socket.socket]) -> int:
 
 
 @pytest.mark.parametrize(
-    "said", [pytest.param("nothing", marks=pytest.mark.extended), "half", "hello"]
+    "said", [pytest.param("nothing", marks=pytest.mark.extended), extended("half"), "hello"]
 )
 def test_stalled_handshakes_are_limited_and_time_out(
     server: Server, certificates: Certificates, said: str
@@ -111,6 +112,7 @@ def test_stalled_handshakes_are_limited_and_time_out(
         assert is_answered(server, certificates)
 
 
+@pytest.mark.extended
 def test_rejected_handshakes_leak_no_memory(server: Server, certificates: Certificates) -> None:
     assert not is_answered(server, certificates, shown=False)
     before = server.memory_bytes()

@@ -15,6 +15,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import StatusRequest
 from tests.cluster import Cluster, start_cluster
 from tests.interop.clients import put_for_sure
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.servers import under_test_is_stock
 
@@ -59,7 +60,7 @@ KVORUM = ("kvorum", "kvorum", "kvorum")
 @pytest.mark.parametrize(
     ("kinds", "held"),
     [
-        (KVORUM, [0]),
+        extended(KVORUM, [0]),
         (("kvorum3.5", "stock3.5", "stock3.5"), [0]),
         (("stock3.5", "kvorum3.5", "kvorum3.5"), [1, 2]),
     ],

@@ -5,6 +5,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+import pytest
+
 from kvorum.ops.local.cluster import LocalCluster
 from tests.seeds import seeds
 from tests.servers import free_port
@@ -59,6 +61,7 @@ def test_sigterm_at_the_lines_that_hold_a_resource(tmp_path):
         interrupt(tmp_path / function, function, line)
 
 
+@pytest.mark.extended
 def test_sigterm_at_random_lines(tmp_path):
     for seed in seeds(2):
         chance = random.Random(seed)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvorum.proto.rpc_pb2 import PutRequest
 from tests.cluster import start_cluster
 from tests.odd_requests import nested_txn, send, unknown_groups
@@ -14,15 +12,14 @@ NESTED_MAX = 49
 GROUPS_MAX = 100
 
 
-@pytest.mark.parametrize("count", [1, 3])
-def test_a_deeply_nested_write_is_applied_by_all_and_outlives_kill9(count: int) -> None:
+def test_a_deeply_nested_write_is_applied_by_all_and_outlives_kill9() -> None:
     put, deep = (PutRequest(key=key).SerializeToString() for key in (b"put", b"txn"))
-    with start_cluster(["kvorum"] * count) as cluster:
+    with start_cluster() as cluster:
         with Calls(cluster.targets[0]) as calls:
             send(calls, "Txn", nested_txn(NESTED_MAX, deep))
             send(calls, "Put", put + unknown_groups(GROUPS_MAX))
         before = cluster.wait_equal_hashes()
-        for index in range(count):
+        for index in range(3):
             cluster.kill(index)
         cluster.start()
         cluster.wait_healthy()

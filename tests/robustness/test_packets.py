@@ -145,6 +145,7 @@ def check_logs(cluster: Cluster) -> None:
             assert where < 0, f"{member.name}: {text[max(0, where - 300) : where + 1000]}"
 
 
+@pytest.mark.extended
 def test_cluster_progresses_with_partitioned_leader() -> None:
     run_rounds(KVORUM, CUTS, ())
 

@@ -12,7 +12,6 @@ import time
 from pathlib import Path
 from typing import Any
 
-import pytest
 import yaml
 
 from kvorum.ops.upgrade.restart import CHECK_INTERVAL_S
@@ -76,6 +75,4 @@ class Kubelet:
         member = self._cluster.members[0]
         member.command = command_of(self._running["image"])[0]
         member.extra_flags = self._running["command"][1:]
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setenv("PYTHONFAULTHANDLER", "1")  # a new process, with its own command line
-            self._cluster.restart(0)
+        self._cluster.restart(0)

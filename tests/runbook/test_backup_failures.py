@@ -141,7 +141,7 @@ def watch_events(server) -> int:
         return int(re.search(rb"\netcd_debugging_mvcc_events_total (\d+)", page.read())[1])
 
 
-@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5")])
 async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Path) -> None:
     """Kubernetes compacts every few minutes, so that often happens while a backup is taken."""
     place = tmp_path / "place"
@@ -160,7 +160,7 @@ async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Pa
                 assert (await has_hash_of(client, place / "copy")).is_same
 
 
-@pytest.mark.parametrize("kind", ["kvorum", "stock3.5"])
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5")])
 async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path: Path) -> None:
     """As after `kvorum defrag` at night."""
     place = tmp_path / "place"

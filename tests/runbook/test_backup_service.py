@@ -212,6 +212,7 @@ def test_backup_store_catches_up_after_outage(tmp_path: Path) -> None:
                 assert b"\nkvorum_backup_covered_revision 2\n" in response.read()
 
 
+@pytest.mark.extended
 def test_backup_continues_while_one_store_is_down(tmp_path: Path) -> None:
     stores = [tmp_path / "one", tmp_path / "other"]
     for store in stores:

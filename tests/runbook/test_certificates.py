@@ -44,7 +44,7 @@ def secure_a_cluster(operator: Operator) -> None:
     operator.run_rest()
 
 
-@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5"), "stock3.6"])
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5"), extended("stock3.6")])
 def test_C1_C2_C4_T8_five_commands_secure_a_cluster(kind: str, operator: Operator) -> None:
     if kind != "kvorum":
         (programs := operator.root / "bin").mkdir()

@@ -49,7 +49,7 @@ def write_old_revisions(cluster: Cluster, index: int = 0) -> None:
 
 @pytest.mark.parametrize(
     "kinds",
-    [("kvorum",) * 3, extended(("stock3.5",) * 3), ("kvorum3.5", "stock3.5", "stock3.5")],
+    [extended(("kvorum",) * 3), extended(("stock3.5",) * 3), ("kvorum3.5", "stock3.5", "stock3.5")],
     ids=["ours", "stock", "mixed"],
 )
 def test_T7_defrag_with_etcd_defrag_flags_works_under_load(kinds: Sequence[str]) -> None:

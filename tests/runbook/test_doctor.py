@@ -14,6 +14,7 @@ import pytest
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.server.api.metrics import IS_COMPILED
 from tests.cluster import is_kvorum, start_cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs
 from tests.runbook.commands import get
@@ -32,7 +33,7 @@ def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
     [
         ("kvorum",) * 3,
         ("stock3.4",) * 3,
-        ("stock3.6",) * 3,
+        extended(("stock3.6",) * 3),
         pytest.param(("stock3.5",) * 3, marks=pytest.mark.soak),
         pytest.param(("kvorum3.5", "stock3.5", "kvorum3.5"), marks=pytest.mark.soak),
     ],

@@ -138,6 +138,7 @@ def test_cancelled_downgrade_keeps_format_and_upgrades_again(cluster: Cluster, m
     check_nothing_lost(cluster, writer)
 
 
+@pytest.mark.extended
 def test_downgraded_lagging_member_gets_snapshot_from_kvorum(
     cluster: Cluster,
 ) -> None:

@@ -116,6 +116,7 @@ def test_member_replace_reuses_name_and_urls(tmp_path: Path) -> None:
         assert answer_of(*words)["steps"] == []
 
 
+@pytest.mark.extended
 def test_member_commands_with_auth_need_user(tmp_path: Path) -> None:
     with start_cluster(["stock3.6"] * 3) as cluster, background_runs(tmp_path) as begin:
         for words in ("user add root:pw", "user grant-role root root", "auth enable"):

@@ -112,6 +112,7 @@ def test_R1_to_R4_failed_member_is_replaced(client: str) -> None:
         assert healthy.returncode == 0, healthy.stderr
 
 
+@pytest.mark.extended
 def test_R2_removed_member_stops_serving() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         leader = cluster.wait_leader()
@@ -136,6 +137,7 @@ def test_R2_removed_member_stops_serving() -> None:
         assert etcdctl(endpoints, "put", "a", "b").returncode == 0
 
 
+@pytest.mark.extended
 def test_R6_cluster_grows_from_three_to_five() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         client = "kvorum"

@@ -269,6 +269,7 @@ def test_migrate_names_its_own_etcd_by_the_link_on_the_path(tmp_path):
     assert f"start {tmp_path}/etcd in its place" in plan["local"]["m1"]
 
 
+@pytest.mark.extended
 def test_migrate_waits_for_manual_restart(tmp_path):
     with local_cluster(["kvorum3.5"]) as cluster, background_runs(tmp_path) as begin:
         (member,) = cluster.members

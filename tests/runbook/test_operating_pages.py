@@ -15,6 +15,7 @@ import yaml
 from kvorum.cli.kvorum.commands.console import LISTEN
 from tests.certificates import Certificates
 from tests.cluster import Cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, shell_blocks
 from tests.runbook.manual_operator import Operator
@@ -176,7 +177,7 @@ def command_of_job(name: str, places: dict[str, str]) -> list[str]:
     return words
 
 
-@pytest.mark.parametrize("kind", ["kvorum", "stock"])
+@pytest.mark.parametrize("kind", ["kvorum", extended("stock")])
 def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
     if kind == "stock":
         require_stock_35()

@@ -188,6 +188,7 @@ def test_advice_enables_and_cancels_a_downgrade() -> None:
         assert not cluster.status(0).downgradeInfo.enabled
 
 
+@pytest.mark.extended
 def test_advice_ends_a_corrupt_alarm_and_recovers_a_lost_quorum(tmp_path: Path) -> None:
     with start_cluster() as cluster, background_runs(tmp_path) as begin:
         endpoint = cluster.endpoints[0]

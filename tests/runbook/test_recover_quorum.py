@@ -27,7 +27,7 @@ def is_listening(port: int) -> bool:
 @pytest.mark.parametrize(
     "kind",
     [
-        "kvorum",
+        extended("kvorum"),
         "stock3.5",
         pytest.param("stock3.4", marks=pytest.mark.soak),
         pytest.param("stock3.6", marks=pytest.mark.soak),

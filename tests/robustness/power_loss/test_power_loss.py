@@ -16,6 +16,7 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import DefragmentRequest
 from tests.cluster import Cluster
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.robustness.power_loss import small_segments
 from tests.robustness.power_loss.checking import bad_images
@@ -120,7 +121,7 @@ def test_power_loss_keeps_acknowledged_writes(
 @pytest.mark.parametrize(
     ("fault", "files"),
     [
-        ("dies", ""),
+        extended("dies", ""),
         ("flush-fails-once", "/wal/"),
         ("flush-fails-once", "/snap/db$"),  # not the saved index: a member goes on without it
         ("full", ""),
