@@ -28,7 +28,7 @@ SEED ?= 1
 # Parallel test processes; the tests of a file stay in one. There are more than cores, because many
 # tests wait for elections and leases.
 JOBS ?= $(shell echo $$((1 + $$(nproc))))
-PROCESS_JOBS ?= $(shell echo $$((3 * $$(nproc))))
+PROCESS_JOBS ?= $(shell echo $$((1 + 2 * $$(nproc))))
 # COMPILED=1 runs tests and bench-single on the compiled build, without the tests that patch compiled
 # modules. OPTIMIZE=0 builds much faster, and runs slower. COMPILED=archive takes the archive's
 # wheel instead, which needs PY=$(IMAGE_PY).

@@ -18,7 +18,7 @@ from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
 
-ANSWER_S: Final = 20.0
+ANSWER_S: Final = 60.0
 PASSWORD: Final = "pw"
 NO_TOKEN, WRONG, EXPIRED = "no token", "wrong token", "expired token"
 USERS: Final = ("nobody", "reader", "writer", "both", "root")

@@ -228,6 +228,7 @@ def restore(etcd: Etcd, api: ControlPlane) -> None:
     assert not steps
 
 
+@pytest.mark.extended
 def test_control_plane_survives_migration_failure_restore_and_rollback(
     etcd: Etcd, api: ControlPlane
 ) -> None:

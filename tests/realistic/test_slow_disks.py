@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import math
 
+from kvorum.rpc.services.lease import RUNNING_MAX
 from tests.cluster import start_cluster
 from tests.realistic.slow_disks import run_turns
 from tests.waiting import TIMEOUT_S
@@ -23,7 +24,8 @@ def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases() -> None:
             busy=[leader, (leader + 2) % 3],
             puts_per_s=50,
             leases_at_leader=2000,
-            leases_at_follower=200,
+            # More take a round trip for each batch, so the machine's speed would decide.
+            leases_at_follower=RUNNING_MAX,
             patience_s=TIMEOUT_S,
         )
     assert not outcome.put_errors, outcome

@@ -266,6 +266,7 @@ def test_exit_code_0_implies_all_data_on_all_members(tmp_path):
             check_recovery(draw_recovery(random), tmp_path)
 
 
+@pytest.mark.extended
 def test_healthy_cluster_is_never_accused(tmp_path):
     for seed in seeds(1):
         check_healthy(draw_healthy(Random(seed)), tmp_path)

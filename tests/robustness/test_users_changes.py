@@ -164,7 +164,7 @@ def test_authenticated_stream_survives_auth_disable(opened: Opened) -> None:
 
 
 def test_failed_login_costs_the_same_for_unknown_user() -> None:
-    with start_server(extra_flags=[SLOW_HASH]) as server:
+    with start_server(extra_flags=["--bcrypt-cost=11"]) as server:
         target = Target(server.target)
         target.auth("UserAdd", name="root", password=PASSWORD)
         target.auth("RoleAdd", name="root")

@@ -353,7 +353,6 @@ def test_member_whose_hash_no_other_has_is_never_the_source(tmp_path):
     assert keys_in(restore(tmp_path)) == {b"key": b"right"}
 
 
-@pytest.mark.extended
 def test_kubernetes_procedure_restores_the_original_cluster_twice(tmp_path):
     store, seen = tmp_path / "store", 0
     store.mkdir()

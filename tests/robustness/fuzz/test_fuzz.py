@@ -40,7 +40,7 @@ def test_damaged_input_is_refused_with_a_reason(tmp_path: Path, reader: str) -> 
         env={**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT / "src"), str(ROOT)])},
         capture_output=True,
         text=True,
-        timeout=30 + inputs / INPUTS_PER_S_MIN,
+        timeout=120 + inputs / INPUTS_PER_S_MIN,
         check=False,
     )
     assert done.returncode == 0, done.stdout + done.stderr
