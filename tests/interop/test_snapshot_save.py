@@ -54,11 +54,13 @@ def ours(url: str, path: Path) -> None:
 
 async def put_many(url: str, count: int, prefix: bytes = b"k", size: int = 300) -> None:
     async with Client([url]) as client:
-        for start in range(0, count, 100):
+        for start in range(0, count, 10):
             await asyncio.gather(
                 *(
-                    client.kv.put(prefix + b"%05d" % n, b"%d" % n * (size // 5))
-                    for n in range(start, min(count, start + 100))
+                    client.kv.put(
+                        prefix + b"%05d" % n, b"%d" % n * (size // 5), timeout_s=DEADLINE_S
+                    )
+                    for n in range(start, min(count, start + 10))
                 )
             )
 

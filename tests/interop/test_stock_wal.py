@@ -57,7 +57,7 @@ def stock(bin_dir: BinDir, tmp_path_factory: pytest.TempPathFactory) -> tuple[St
 
 
 def wal_dir(stock: tuple[StockEtcd, str]) -> Path:
-    return stock[0].data_dir / "member" / "wal"
+    return stock[0].server.data_dir / "member" / "wal"
 
 
 def records_of(directory: Path) -> list[tuple[int, bytes]]:
