@@ -9,6 +9,8 @@ from __future__ import annotations
 import http.client
 import json
 from base64 import b64decode, b64encode
+from contextlib import nullcontext
+from itertools import product
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -17,7 +19,9 @@ import pytest
 
 from kvorum.auth.permissions import UserPermissions
 from kvorum.proto.auth_pb2 import Permission
+from tests.cluster import start_cluster
 from tests.interop.params import stock_versions
+from tests.random_requests import Connection, Refused
 from tests.seeds import SEED
 from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
@@ -93,3 +97,28 @@ def test_random_permissions_match_stock(version: str) -> None:
                     assert (status == 200) == ours.covers(key, end), (kind, key, end, permissions)
                     permitted += status == 200
     assert USERS * ASKED / 5 < permitted < USERS * ASKED * 9 / 5
+
+
+@pytest.mark.parametrize("kind", ["kvorum3.7", "stock3.7", "stock3.6"])
+def test_inverted_range_under_permissions_with_one_start_depends_on_the_version(kind: str) -> None:
+    chance, version, disputed = Random(SEED), kind[-3:], []
+    while not disputed:
+        starts = sorted(chance.choices(KEYS[:4], k=6))
+        spans = list(zip(starts, chance.sample(KEYS[4:12], 6), strict=True))
+        granted = [Permission(key=key, range_end=end) for key, end in spans]
+        old, new = (
+            UserPermissions(granted, is_root=False, orders_by_end=one) for one in (False, True)
+        )
+        asked = product(KEYS[:12], repeat=2)
+        disputed = [span for span in asked if old.reads.covers(*span) != new.reads.covers(*span)]
+    with start_cluster([kind], flags=["--bcrypt-cost=4"]) as cluster:
+        cluster.wait_version(0, version)
+        with Connection(cluster.members[0]) as member:
+            member.enable_auth({"app": {}})
+            root = member.login("root")
+            for permission in granted:
+                member.call("RoleGrantPermission", root, name="app", perm=permission)
+            for key, end in disputed:
+                is_permitted = (new if version == "3.7" else old).reads.covers(key, end)
+                with nullcontext() if is_permitted else pytest.raises(Refused, match="denied"):
+                    member.call("Range", member.login("app"), key=key, range_end=end)

@@ -4,10 +4,10 @@ A range that ends before it starts has no keys, but all members must agree wheth
 with one is denied. Stock looks permissions up in a red-black interval tree whose pruning is only
 correct for valid ranges. For inverted requests the result depends on the tree's shape, as does
 every result once a permission is itself inverted (3.5 and older accept those). So this builds the
-same tree: ordered by start, filled in permission order.
+same tree: ordered by start, since 3.7 then by end, and filled in permission order.
 
 Source: 60,000 responses of stock 3.4.23, 3.5.1 and 3.6.16 to random permissions and requests; for
-the tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14.
+the tree, Cormen and others, Introduction to Algorithms, chapters 13 and 14, and etcd pkg/adt (3.7).
 """
 
 from __future__ import annotations
@@ -48,7 +48,8 @@ class _Node:
 class PermissionTree:
     """An interval tree, filled in the order of the user's roles and of their permissions."""
 
-    def __init__(self, intervals: Iterable[tuple[bytes, bytes]]) -> None:
+    def __init__(self, intervals: Iterable[tuple[bytes, bytes]], *, orders_by_end: bool) -> None:
+        self._orders_by_end = orders_by_end
         self._root: _Node | None = None
         bounds: set[bytes] = set()
         for begin, end in intervals:
@@ -111,14 +112,16 @@ class PermissionTree:
                 waiting += [(node.children[1], False), (node.children[0], False)]
 
     def _add(self, begin: Place, end: Place) -> None:
-        parent, node = None, self._root
+        parent, node, is_right = None, self._root, False
         while node is not None:
-            parent, node = node, node.children[begin >= node.begin]
+            is_tie = self._orders_by_end and begin == node.begin
+            is_right = end >= node.end if is_tie else begin >= node.begin
+            parent, node = node, node.children[is_right]
         added = _Node(begin, end, parent)
         if parent is None:
             self._root = added
         else:
-            parent.children[begin >= parent.begin] = added
+            parent.children[is_right] = added
         self._balance(added)
 
     def _balance(self, node: _Node) -> None:

@@ -28,21 +28,24 @@ class UserPermissions:
 
     __slots__ = ("is_root", "reads", "writes")
 
-    def __init__(self, permissions: Iterable[Permission], *, is_root: bool) -> None:
+    def __init__(
+        self, permissions: Iterable[Permission], *, is_root: bool, orders_by_end: bool = False
+    ) -> None:
         self.is_root = is_root
         """The user has the root role."""
         given = list(permissions)
-        self.reads = KeyRanges(one for one in given if one.permType in _READS)
-        self.writes = KeyRanges(one for one in given if one.permType in _WRITES)
+        self.reads = KeyRanges((one for one in given if one.permType in _READS), orders_by_end)
+        self.writes = KeyRanges((one for one in given if one.permType in _WRITES), orders_by_end)
 
 
 @final
 class KeyRanges:
     """The key ranges that a user may read, or write."""
 
-    __slots__ = ("_given", "_is_sound", "_keys", "_tree")
+    __slots__ = ("_given", "_is_sound", "_keys", "_orders_by_end", "_tree")
 
-    def __init__(self, permissions: Iterable[Permission]) -> None:
+    def __init__(self, permissions: Iterable[Permission], orders_by_end: bool = False) -> None:
+        self._orders_by_end = orders_by_end
         self._given = tuple(permissions)
         self._keys = IntervalSet()
         self._is_sound = all(map(is_range, self._given))
@@ -66,7 +69,8 @@ class KeyRanges:
 
     def _stock_tree(self) -> PermissionTree:
         if self._tree is None:
-            self._tree = PermissionTree(map(_stock_interval, self._given))
+            intervals = map(_stock_interval, self._given)
+            self._tree = PermissionTree(intervals, orders_by_end=self._orders_by_end)
         return self._tree
 
 

@@ -99,6 +99,7 @@ class AuthStore:
         has_newer_rules: bool,
         bcrypt_cost: int = COST,
         logged_out: Callable[[bytes | None], None] = _nothing,
+        orders_by_end: Callable[[], bool] = lambda: False,
     ) -> None:
         """Load the auth revision from `backend`.
 
@@ -107,6 +108,7 @@ class AuthStore:
             has_newer_rules: report the root role with a permission for all keys, as 3.6 does.
             bcrypt_cost: for passwords that arrive unhashed in a Raft entry.
             logged_out: called when a user's tokens become invalid; with None, everyone's.
+            orders_by_end: returns whether the cluster version has 3.7's `permission_tree`.
 
         Raises:
             DecodeError: the stored revision is malformed.
@@ -114,6 +116,7 @@ class AuthStore:
         self._has_newer_rules = has_newer_rules
         self._bcrypt_cost = bcrypt_cost
         self._logged_out = logged_out
+        self._orders_by_end = orders_by_end
         self._rights: dict[bytes, UserPermissions | None] = {}
         self._logouts = Logouts()
         self._complete_since = 0
@@ -175,6 +178,10 @@ class AuthStore:
             self._rights[user_name] = self._read_rights(user_name)
         return self._rights[user_name]
 
+    def version_changed(self) -> None:
+        """Drop the cached permissions, which depend on the cluster version."""
+        self._rights.clear()
+
     def is_logged_out(self, user_name: bytes, revision: int) -> bool:
         """Return whether a password change or deletion has invalidated JWTs of `revision`.
 
@@ -201,7 +208,9 @@ class AuthStore:
         rows = [self._backend.get(AUTH_ROLES, name) for name in names if name]
         roles = [_parsed(Role, row) for row in rows if row is not None]
         permissions = [permission for role in roles for permission in role.keyPermission]
-        return UserPermissions(permissions, is_root=ROOT in names)
+        return UserPermissions(
+            permissions, is_root=ROOT in names, orders_by_end=self._orders_by_end()
+        )
 
     # User changes.
 

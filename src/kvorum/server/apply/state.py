@@ -52,6 +52,8 @@ STORAGE_VERSION_SINCE: Final = Version(3, 6)
 """Since this version the database stores its storage version, and Status has more fields."""
 STRICT_SINCE: Final = Version(3, 6)
 """See `State.is_strict`."""
+ORDERS_BY_END_SINCE: Final = Version(3, 7)
+"""See `auth.permission_tree`."""
 REFUSES_NEGATIVE_START_SINCE: Final = Version(3, 5)
 """Since 3.5.24 a watch with a negative start revision is not created."""
 TOKEN_INDEX_BEFORE_SINCE: Final = Version(3, 5)
@@ -154,6 +156,7 @@ class State:
             has_newer_rules=emulates_36,
             bcrypt_cost=options.bcrypt_cost,
             logged_out=self.tokens.forget,
+            orders_by_end=lambda: (self.cluster.version or Version(0, 0)) >= ORDERS_BY_END_SINCE,
         )
         self.authorizer = Authorizer(
             self.auth,
@@ -341,6 +344,7 @@ class State:
 
     def version_changed(self, old: Version | None, version: Version) -> None:
         """Update the storage version after the cluster version has changed."""
+        self.auth.version_changed()
         self.proposals.limit_to(self.usable_version)
         if self._is_caught_up:  # during replay, a later entry may still lower the version
             self.check_not_downgraded()
