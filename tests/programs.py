@@ -18,7 +18,9 @@ def run_program(
     """Capture its output as text. `env` adds variables; `options` are those of `subprocess.run`."""
     defaults = {"capture_output": True, "text": True, "timeout": TIMEOUT_S}
     done = subprocess.run(command, env=server_environment(env), check=False, **defaults | options)
-    assert not (check and done.returncode), done.stderr
+    if check:
+        print(done.stderr)  # for the report of a failure
+        done.check_returncode()
     return done
 
 

@@ -17,7 +17,7 @@ KEPT = {
     "a format, or a fact about etcd or LMDB": """
         auth.options. auth.passwords.PASSWORD_BYTES_MAX cluster. lease.lease.TTL_S_MAX
         storage.bbolt. storage.lmdb_pages. storage.environment.KEY_BYTES_MAX wal.torn_write.
-        server.apply.quota. mvcc.packed._RECORD_BYTES_MAX
+        server.apply.quota. mvcc.packed._RECORD_BYTES_MAX wal.reader.METADATA_BYTES_MAX
     """,
     "an option sets it": """
         storage.backend.BATCH_LIMIT mvcc.watch.interfaces.WatchLimits.fragment_bytes_max
