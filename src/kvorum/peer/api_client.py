@@ -124,27 +124,29 @@ class HttpPeerApiClient:
         token: str = "",
     ) -> PeerResponse:
         """Send a request to each URL until one responds. `is_frequent` uses a pooled connection."""
-        problem = PeerHttpError("the member has no peer URLs")
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
             ("Content-Type", "application/protobuf"),
             *([("Authorization", token)] if token else []),
         ]
         send = self._pool.request if is_frequent else self._request_once
-        for url in urls:
+        for count, url in enumerate(urls, 1):
+            # No variable keeps an error: with its traceback, that would be a reference cycle.
             try:
                 async with asyncio.timeout(REQUEST_TIMEOUTS * self._timeout_s):
                     response = await send(url, method, path, headers, body)
             except TimeoutError:
-                problem = PeerHttpError(f"{url}: the request timed out")
+                if count == len(urls):
+                    raise PeerHttpError(f"{url}: the request timed out") from None
                 continue
-            except PeerHttpError as error:
-                problem = error
+            except PeerHttpError:
+                if count == len(urls):
+                    raise
                 continue
             if response.status == 200:
                 return response
             raise PeerRefusedError(response.status, response.text)
-        raise problem
+        raise PeerHttpError("the member has no peer URLs")
 
     async def _request_once(
         self, url: str, method: str, path: str, headers: HeaderList, body: bytes

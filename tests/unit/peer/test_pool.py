@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 
 import h11
@@ -18,6 +18,8 @@ from kvorum.peer.options import PeerOptions
 from kvorum.peer.pool import IDLE_MAX
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
+from tests.cycles import collect_cycles, collector_off
+from tests.servers import free_port
 from tests.unit.peer.transports import answer_head, fake_peer
 from tests.waiting import in_time
 
@@ -115,6 +117,15 @@ async def test_concurrent_requests_use_separate_connections() -> None:
         for _ in range(5):
             await requests.lease_renew([leader.url], 1)
         assert leader.connections == count
+
+
+async def test_request_to_a_dead_member_leaves_no_reference_cycle() -> None:
+    async with asking() as (_, requests):
+        with collector_off():
+            with suppress(PeerHttpError):
+                await requests.lease_renew([f"http://127.0.0.1:{free_port()}"] * 2, 1)
+            await asyncio.sleep(0)
+            assert not collect_cycles()
 
 
 async def test_closed_connection_is_redialed() -> None:

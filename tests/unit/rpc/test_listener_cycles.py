@@ -17,6 +17,7 @@ import uvloop
 
 from kvorum.client import Client, TlsOptions
 from kvorum.embed import Config, Member
+from kvorum.embed.tuning import TUNING
 from kvorum.logs.logger import Logger
 from kvorum.proxy import connections
 from kvorum.proxy.proxy import Proxy, ProxyOptions
@@ -353,6 +354,8 @@ def test_calls_without_quorum_leave_no_cycle(
 ) -> None:
     calls = ANSWERED + UNANSWERED + [(name, request_of(name)) for name in sorted(SWITCHES)]
     with ExitStack() as stack:
+        # Else the stop of the process's last member would unfreeze the members themselves.
+        stack.enter_context(TUNING.applied(mlock=False))
         servers = Servers(tmp_path, stack)
         servers.run(servers.leader.stop())
         with no_cycles(servers), Http2(servers.port, servers.tls) as patient:
