@@ -42,7 +42,7 @@ def kubelet(tmp_path_factory):
         yield kubelet
 
 
-@pytest.fixture(params=["mtls", "password"])
+@pytest.fixture(params=["mtls", pytest.param("password", marks=pytest.mark.extended)])
 def operator(kubelet, request):
     with closing(Operator(kubelet, f"test{next(_numbers)}")) as operator:
         if request.param == "password":
