@@ -92,7 +92,7 @@ def test_deployment_page_commands_succeed_under_systemd(operator: Operator, tmp_
         assert done.returncode == 0, done.stdout + told(machine)
         assert "skipped: m1" in told(machine)  # the rule does not hold
         member = f"{CERTIFICATES} https://{ADDRESS}:2379"
-        answers = machine.run(f"curl {member}/metrics; curl {backup}/metrics").stdout
+        answers = machine.run(f"curl -sS {member}/metrics; curl -sS {backup}/metrics").stdout
         assert not missing(named_metrics("kvorum", "kvorum-backup"), answers)
         machine.run("systemctl stop etcd.service")
         assert machine.run("systemctl is-failed etcd.service").stdout.endswith("inactive\n")
