@@ -227,7 +227,7 @@ class MemberRestart:
                 return (
                     f"it was waiting for {awaited}" if awaited else "it still runs another binary"
                 )
-            return view
+            return await self.rolling.look()  # the first may still have shown the old process
 
         async def keep_checking() -> NoReturn:
             nonlocal awaited
