@@ -7,13 +7,18 @@ from __future__ import annotations
 
 import math
 
+import pytest
+
 from kvorum.rpc.services.lease import RUNNING_MAX
 from tests.cluster import start_cluster
+from tests.interop.params import extended
 from tests.realistic.slow_disks import run_turns
 from tests.waiting import TIMEOUT_S
 
 
-def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases() -> None:
+# Each batch of forwarded renewals takes a round trip, so many need a machine that keeps up.
+@pytest.mark.parametrize("forwarded", [RUNNING_MAX, extended(200)])
+def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases(forwarded: int) -> None:
     # Not the fixture: its frequent Raft snapshots pause the writes, and what starves catches up.
     with start_cluster(flags=["--election-timeout=2500"], realistic=True) as cluster:
         leader = cluster.wait_leader()
@@ -24,8 +29,7 @@ def test_slow_leader_disk_fails_no_put_and_ends_only_unrenewed_leases() -> None:
             busy=[leader, (leader + 2) % 3],
             puts_per_s=50,
             leases_at_leader=2000,
-            # More take a round trip for each batch, so the machine's speed would decide.
-            leases_at_follower=RUNNING_MAX,
+            leases_at_follower=forwarded,
             patience_s=TIMEOUT_S,
         )
     assert not outcome.put_errors, outcome
