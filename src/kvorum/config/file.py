@@ -303,6 +303,8 @@ def _split(text: str) -> list[str]:
     items = text.split(",")
     if not all(item.strip() for item in items):
         raise ConfigError("an item is empty")
+    if "\n" in text or text != text.strip():  # as YAML's `|` and `>` leave them
+        raise ConfigError("a line break or a surrounding space is ambiguous; remove it")
     return items
 
 

@@ -91,6 +91,8 @@ def test_value_as_people_write_it_is_read_and_named(
         ("listen-client-urls: ['']", "an item is empty"),
         ("cipher-suites: [~]", "an item is empty"),
         ("audit-log-prefixes: /a/, /b/", "a space beside a comma"),
+        ("audit-log-prefixes: |-\n  /a/\n  /b/", "a line break"),
+        ("audit-log-prefixes: ' /a/'", "a line break or a surrounding space"),
         ('corrupt-check-time: "300"', "missing unit"),
     ],
 )
