@@ -171,3 +171,15 @@ def test_histograms_are_parsed() -> None:
     assert quantile_s(values, "t", 0.99) == 0.002
     assert quantile_s(values, "t", 0.5) == 0.001
     assert quantile_s(values, "other", 0.5) is None
+
+
+@pytest.mark.parametrize("outliers", [{}, {3: "a key differs"}])
+def test_advice_to_replace_a_diverged_member_warns_of_a_lenient_majority(outliers) -> None:
+    judged = evidence(member(1), member(2), member(3))
+    judged = replace(
+        judged,
+        view=replace(judged.view, alarms=(AlarmMember(memberID=3, alarm="CORRUPT"),)),
+        comparison=Comparison(verdict=Verdict.diverged("a key differs"), outliers=outliers),
+    )
+    warned = {each.check for each in run_checks(judged) if "Lenient members" in each.remediation}
+    assert warned == {Check.ALARMS, Check.HASH}
