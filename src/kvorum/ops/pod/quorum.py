@@ -7,8 +7,10 @@ from typing import Any, Final
 from urllib.parse import urlsplit
 
 from kvorum.client import Client
+from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.client.calls.methods import MEMBER_LIST
+from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError
 from kvorum.errors import AuthFailedError, WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.connection_errors import is_auth_error, reason_of
@@ -22,9 +24,14 @@ from kvorum.ops.pod.release import Release
 from kvorum.proto.rpc_pb2 import MemberListRequest
 
 METRICS_PORT: Final = 2381
-ANSWER_S_MAX: Final = 3.0
-RETRIES_S_MAX: Final = 1.0
-"""Shorter, because Pods that are down delay the start of a member by this time."""
+ANSWER_S_MIN: Final = 3.0
+ANSWER_S_MAX: Final = 12.0
+"""A Pod's time for a handshake, a login and the list. Each timeout doubles it.
+
+It starts short, because Pods that are down delay the start of a member.
+"""
+LAST_ATTEMPT_S: Final = 2.0
+"""The end of that time, in which no attempt begins."""
 
 
 @dataclass(frozen=True)
@@ -72,6 +79,7 @@ class QuorumFinder:
         self._release = release
         self._invocation = invocation
         self._clients: dict[int, Client] = {}
+        self._answer_s: dict[int, float] = {}
 
     async def aclose(self) -> None:
         while self._clients:
@@ -104,23 +112,28 @@ class QuorumFinder:
         url = self._release.client_url.format(ordinal)
         if ordinal not in self._clients:
             self._clients[ordinal] = self._invocation.client.at(url)
+        client, answer_s = self._clients[ordinal], self._answer_s.get(ordinal, ANSWER_S_MIN)
         try:
-            if quorum := await self._list_members(self._clients[ordinal], url, cluster_id):
+            if quorum := await self._list_members(client, url, cluster_id, answer_s):
                 return quorum
             misses[ordinal] = Miss(f"{url}: it is not of this cluster")
         except WireError as error:
             is_denied = isinstance(error, AuthFailedError) or is_auth_error(error)
             misses[ordinal] = Miss(f"{url}: {reason_of(error)}", is_denied)
+            longer_s = min(2 * answer_s, ANSWER_S_MAX)
+            self._answer_s[ordinal] = longer_s if _may_be_slow(error) else ANSWER_S_MIN
         await self._clients.pop(ordinal).close()  # the address or the certificates may be new
         return None
 
-    async def _list_members(self, client: Client, url: str, cluster_id: int) -> Quorum | None:
+    async def _list_members(
+        self, client: Client, url: str, cluster_id: int, answer_s: float
+    ) -> Quorum | None:
         listed = await client.transport.unary(
             MEMBER_LIST,
             MemberListRequest(linearizable=True),
             endpoint=url,
-            timeout_s=ANSWER_S_MAX,
-            search_s=RETRIES_S_MAX,
+            timeout_s=answer_s,
+            search_s=answer_s - LAST_ATTEMPT_S,
         )
         members = {
             member.ID: Peer(
@@ -138,6 +151,12 @@ class QuorumFinder:
         voter_url = MemberUrl.of(url, listed.header.member_id)
         client.use_endpoints([voter_url])
         return Quorum(self._release, client, voter_url, members)
+
+
+def _may_be_slow(error: WireError) -> bool:
+    """Return whether the time ran out in silence, unlike for a refusal or an unknown name."""
+    cause = error.connection_error if isinstance(error, ConnectDeadlineError) else error
+    return cause.message in {DIAL_TIMED_OUT, DeadlineExceededError.text}
 
 
 async def _first_found(calls: Iterable[Coroutine[Any, Any, Quorum | None]]) -> Quorum | None:
