@@ -263,7 +263,7 @@ def test_two_lost_volumes_wait_for_the_recovery(operator):
     operator.follow("Find out why a Pod is not ready")
     operator.follow("Recover from a lost quorum")
     assert changed(before, voters(operator)) == before.keys()
-    assert revision(operator) > 10**15
+    assert 10**13 < revision(operator) < 10**14
     writes.wait()
     operator.run("kubectl exec etcd-2 -- test -d /var/lib/etcd/previous/member")
     assert not any(pod.restarts for pod in operator.pods)

@@ -7,6 +7,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Final
 
+from kvorum.clock import unix_ms
 from kvorum.cluster.bootstrap import bootstrap
 from kvorum.datadir import amend
 from kvorum.datadir.restore import RestoreOptions, restore
@@ -21,6 +22,12 @@ from kvorum.storage import Backend
 RESTORE_SECRET: Final = Path("/etc/etcd/restore")
 """Where the chart mounts `restore.envSecret`, whose keys are variables for the restore alone."""
 RESTORE_RETRY_S: Final = 5.0
+REVISION_EPOCH_MS: Final = 1_577_836_800_000
+REVISIONS_PER_MS: Final = 100
+"""More than a cluster can write. Counted from 2020, a revision has 14 digits until 2051.
+
+Lua's JSON encoder rounds a longer number, so a client such as APISIX would watch from another one.
+"""
 
 
 async def stage_cluster(
@@ -46,11 +53,17 @@ async def stage_cluster(
         volume.create(scratch, ids, cluster)
     database = volume.database_of(scratch)
     if needs_bump:  # clients may have seen later revisions, and must resynchronize
-        amend.bump_revision_to(database, successor_revision(amend.read_revision(database)))
+        amend.bump_revision_to(database, _first_revision(amend.read_revision(database)))
     if pod.root_password:
         amend.enable_auth(database, pod.root_password)
     volume.move(scratch, staged)
     return ids
+
+
+def _first_revision(revision: int) -> int:
+    """Return a revision by the clock. Data that is ahead of it gets that of `kvorum restore`."""
+    now = (unix_ms() - REVISION_EPOCH_MS) * REVISIONS_PER_MS
+    return now if now > revision else successor_revision(revision)
 
 
 async def _run_restore(pod: PodSettings, command: Sequence[str], token: str) -> None:

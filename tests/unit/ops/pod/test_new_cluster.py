@@ -15,7 +15,7 @@ from tests.unit.ops.pod.model import release_in
 
 
 async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_path, monkeypatch):
-    monkeypatch.setattr("kvorum.ops.recovery.restore.unix_ms", itertools.count(10**12).__next__)
+    monkeypatch.setattr(new_cluster, "unix_ms", itertools.count(2 * 10**12).__next__)
     monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
     monkeypatch.setattr(new_cluster, "RESTORE_SECRET", tmp_path)
     directories, revisions = volume.Directories(tmp_path / "data"), [1]
@@ -38,4 +38,12 @@ async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_pa
             root = AuthStore(backend, has_newer_rules=True).user(b"root")
         assert is_password(name.encode(), root.password)
     assert revisions == sorted(set(revisions))
+    assert all(f"{one + 1:.14g}" == str(one + 1) for one in revisions)  # as lua-cjson writes it
     assert "SOURCE" not in os.environ
+
+
+def test_data_with_a_revision_in_microseconds_gets_a_later_one_each_time(monkeypatch):
+    clock = itertools.count(2 * 10**12).__next__
+    monkeypatch.setattr("kvorum.ops.recovery.restore.unix_ms", clock)
+    first, second = (new_cluster._first_revision(10**15) for _ in range(2))
+    assert 10**15 < first < second
