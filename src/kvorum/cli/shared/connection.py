@@ -32,7 +32,7 @@ def new_client(
     """Return a client for the settings; `on_failure` is called for each failed request.
 
     Raises:
-        CommandError: the TLS files are invalid.
+        CommandError: the TLS files or the credentials are invalid.
     """
     known_user = settings.user and settings.password
     try:
@@ -57,6 +57,8 @@ def new_client(
         )
     except ConfigError as error:
         raise bad_args(str(error)) from error
+    except UnicodeEncodeError:
+        raise CommandError(Exit.ERROR, "a name or password is not valid UTF-8") from None
 
 
 def _positive(value: NumberT, otherwise: NumberT) -> NumberT:

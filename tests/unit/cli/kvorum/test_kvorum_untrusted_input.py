@@ -104,3 +104,8 @@ def test_no_command_crashes_or_prints_control_characters(capfd: pytest.CaptureFi
                 check("keys", "rollback", prefix, "--to-revision=1", "--dry-run", *flags)
             for key in keys[:6]:
                 check("keys", "history", key, "--kubernetes")
+
+
+def test_password_of_random_bytes_is_an_error(capfd: pytest.CaptureFixture[str]) -> None:
+    assert run(["member", "list", "--endpoints=127.0.0.1:1", "--user=root:\udcff"]) == 1
+    assert "not valid UTF-8" in capfd.readouterr().err
