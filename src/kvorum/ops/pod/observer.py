@@ -38,10 +38,10 @@ class Observer:
             record=await self._ask_api(pod.release.read_record),
         )
         facts, quorum = await self._ask_cluster(facts)
-        if facts.record:
+        if record := facts.record:
             # After the members, or one that a scale-up has just added would seem surplus.
             facts = replace(facts, replicas=await self.read_replicas())
-            if pod.ordinal == 0 and not (facts.data or facts.record.cluster_id):
+            if pod.ordinal == 0 and not (facts.data or record.cluster_id):
                 facts = replace(facts, has_old_values=await asyncio.to_thread(pod.has_old_values))
         if needs_history(facts):
             # Last, or a voter that was promoted meanwhile would make the data seem old.
