@@ -6,6 +6,6 @@ from tests.compat.releases import FIRST_WITH_CHART
 
 
 @pytest.fixture(scope="session")
-def old_release(tmp_path_factory):
+def old_release():
     """The directory with the files of 0.4.0."""
-    return FIRST_WITH_CHART.extract(tmp_path_factory.mktemp("release")).folder
+    return FIRST_WITH_CHART.extract().folder
