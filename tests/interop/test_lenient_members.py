@@ -63,8 +63,8 @@ def test_write_that_unpatched_stock_acknowledges_is_denied_logged_and_counted():
         assert probe_member(ours.client_url, None).values[STRICT_METRIC] == 1
 
 
-def test_denied_write_in_the_wal_of_0_4_0_is_not_replayed(tmp_path):
-    release = next(one for one in RELEASES if one.commit.startswith("9cd7f6e8")).extract(tmp_path)
+def test_denied_write_in_the_wal_of_0_4_0_is_not_replayed():
+    release = next(one for one in RELEASES if one.commit.startswith("9cd7f6e8")).extract()
     with start_cluster(("stock3.5", "kvorum3.5"), flags=[CHEAP]) as cluster:
         stock, ours = cluster.members
         cluster.wait_version(1, "3.5")
