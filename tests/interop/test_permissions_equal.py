@@ -9,7 +9,7 @@ from __future__ import annotations
 import http.client
 import json
 from base64 import b64decode, b64encode
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from itertools import product
 from pathlib import Path
 from random import Random
@@ -34,6 +34,9 @@ ENDS = [*KEYS, *KEYS, *([b""] * 9), *([b"\0"] * 9)]
 class Gateway:
     def __init__(self, port: int) -> None:
         self._connection = http.client.HTTPConnection("127.0.0.1", port, timeout=20)
+
+    def close(self) -> None:
+        self._connection.close()
 
     def ask(self, path: str, token: str = "", **message: Any) -> tuple[int, dict[str, Any]]:
         headers = {"Authorization": token} if token else {}
@@ -77,8 +80,10 @@ def test_random_permissions_match_stock(version: str) -> None:
     required = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
     stock: Path = required[version]().etcd
     chance, permitted = Random(SEED), 0
-    with start_server(str(stock), extra_flags=["--bcrypt-cost=4"]) as server:
-        gateway = Gateway(server.client_port)
+    with (
+        start_server(str(stock), extra_flags=["--bcrypt-cost=4"]) as server,
+        closing(Gateway(server.client_port)) as gateway,
+    ):
         gateway.must("/auth/user/add", name="root", password="p")
         gateway.must("/auth/user/grant", user="root", role="root")
         users = {
