@@ -59,10 +59,12 @@ def _on_unraisable(unraisable: Any) -> None:
                 _leaks.extend(origin.format())
 
 
-def _accept_exempt(loop: Any, factory: Any, accepted: socket.socket, *more: Any) -> Any:
+def _accept_exempt(
+    loop: Any, factory: Any, accepted: socket.socket, *more: Any, **named: Any
+) -> Any:
     """A server of asyncio drops what it accepts just as it closes, which no test can prevent."""
     _exempt.add(os.readlink(f"/proc/self/fd/{accepted.fileno()}"))
-    return _accept_connection(loop, factory, accepted, *more)
+    return _accept_connection(loop, factory, accepted, *more, **named)
 
 
 @pytest.hookimpl(wrapper=True)
