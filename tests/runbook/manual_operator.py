@@ -73,7 +73,7 @@ class Operator:
         self.cluster = Cluster(root, [])
         self.places = {f"10.0.0.{number}": own_address() for number in MACHINES}
         """What the page says → what stands for it here."""
-        self.places["/root"] = str(self.home)
+        self.places["/srv/admin"] = str(self.home)
         self.variables = {"PATH": path, "XDG_STATE_HOME": f"{self.home}/.local/state"}
         self.use_endpoints(1, 2, 3)
         self.pending: list[Command] = []
