@@ -33,7 +33,7 @@ from kvorum.ops.backup.service.service import Service
 from kvorum.ops.backup.stores.store import DirectoryStore
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
-from kvorum.ops.verdict import Verdict
+from kvorum.ops.verify.verdict import Verdict
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
 from tests.interop.params import extended

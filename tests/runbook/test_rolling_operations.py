@@ -11,10 +11,10 @@ from contextlib import ExitStack
 import grpc
 import pytest
 
-from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.journal import open_journal
 from kvorum.ops.upgrade import turn
+from kvorum.ops.verify.baseline import ClusterBaseline
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
     DeleteRangeRequest,

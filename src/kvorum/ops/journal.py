@@ -15,11 +15,11 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.durable import replace_file
-from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import RefusedError
-from kvorum.ops.key_digest import KeyDigest
 from kvorum.ops.upgrade.target import Target
+from kvorum.ops.verify.baseline import ClusterBaseline
+from kvorum.ops.verify.key_digest import KeyDigest
 from kvorum.proto.versions import parse_version
 
 FORMAT: Final = 2

@@ -26,7 +26,7 @@ from kvorum.errors import (
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.implementation import KVORUM, STOCK, implementation_of
-from kvorum.ops.inventory import READ_S_MAX, has_auth_status
+from kvorum.ops.verify.inventory import READ_S_MAX, has_auth_status
 from kvorum.proto.rpc_pb2 import AuthenticateRequest
 from kvorum.proto.versions import Version, parse_version
 

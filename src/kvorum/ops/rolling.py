@@ -17,16 +17,16 @@ from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvorum.errors import CompactedError, WireError
-from kvorum.ops.baseline import HASH_S_MAX, ClusterBaseline, check_continuity, take_baseline
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.comparison import ATTEMPTS, compare_members
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
-from kvorum.ops.verdict import SAME, Verdict
+from kvorum.ops.verify.baseline import HASH_S_MAX, ClusterBaseline, check_continuity, take_baseline
+from kvorum.ops.verify.comparison import ATTEMPTS, compare_members
+from kvorum.ops.verify.verdict import SAME, Verdict
 
 DATA: Final = "data"
 DATA_LOSS: Final = "data-loss"

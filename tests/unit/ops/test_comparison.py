@@ -9,12 +9,12 @@ import pytest
 from kvorum.client import Client, ConnectDeadlineError
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
-from kvorum.ops import key_digest
-from kvorum.ops.baseline import check_continuity, take_baseline
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.comparison import compare_members
 from kvorum.ops.http_probes import probe_member
-from kvorum.ops.verdict import SAME, VerdictKind
+from kvorum.ops.verify import key_digest
+from kvorum.ops.verify.baseline import check_continuity, take_baseline
+from kvorum.ops.verify.comparison import compare_members
+from kvorum.ops.verify.verdict import SAME, VerdictKind
 from tests.cluster import start_cluster, start_member
 from tests.seeds import seeds
 

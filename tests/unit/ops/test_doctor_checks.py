@@ -10,12 +10,12 @@ import pytest
 
 from kvorum.clock import unix_ms
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.comparison import Comparison
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import Check, Severity, overall_verdict
 from kvorum.ops.http_probes import HttpProbe, parse_metrics, quantile_s
-from kvorum.ops.verdict import SAME, Verdict
+from kvorum.ops.verify.comparison import Comparison
+from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import AlarmMember, ResponseHeader, StatusResponse
 from tests.seeds import seeds
 

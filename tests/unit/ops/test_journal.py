@@ -2,12 +2,12 @@
 
 import pytest
 
-from kvorum.ops.baseline import ClusterBaseline
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.journal import RestartEntry, open_journal
-from kvorum.ops.key_digest import KeyDigest
 from kvorum.ops.upgrade.swaps import file_swap, resume_swap
 from kvorum.ops.upgrade.target import Target
+from kvorum.ops.verify.baseline import ClusterBaseline
+from kvorum.ops.verify.key_digest import KeyDigest
 from kvorum.proto.versions import Version
 
 URL = "http://10.0.0.1:2379"

@@ -12,12 +12,12 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
-from kvorum.ops.comparison import Comparison, compare_members
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
 from kvorum.ops.lenient_members import Lenient, exposed, find_lenient
 from kvorum.ops.member_reads import read_revision
+from kvorum.ops.verify.comparison import Comparison, compare_members
 
 NOT_REQUESTED = "not requested"
 PINGS_COUNT = 5

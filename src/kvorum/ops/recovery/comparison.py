@@ -23,7 +23,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.recovery.replay import replay_copy
 from kvorum.ops.recovery.survivor import Survivor
-from kvorum.ops.verdict import SAME, Item, Verdict, first_difference
+from kvorum.ops.verify.verdict import SAME, Item, Verdict, first_difference
 from kvorum.proto.auth_pb2 import Role, User
 from kvorum.proto.raftpb import Entry
 from kvorum.storage import buckets

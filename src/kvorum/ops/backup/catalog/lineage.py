@@ -22,7 +22,7 @@ from kvorum.mvcc.revision import first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.position import Position
-from kvorum.ops.verdict import SAME, Verdict
+from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile
 

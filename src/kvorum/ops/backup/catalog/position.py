@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.clock import monotonic_s
-from kvorum.ops.verdict import Verdict
+from kvorum.ops.verify.verdict import Verdict
 from kvorum.proto.rpc_pb2 import StatusResponse
 
 

@@ -69,7 +69,7 @@ from kvorum.ops.cluster_status import (
 )
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import implementation_of
-from kvorum.ops.verdict import SAME, Verdict
+from kvorum.ops.verify.verdict import SAME, Verdict
 from kvorum.proto.rpc_pb2 import HashKVResponse
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import DatabaseFile

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from kvorum.client import Client
 from kvorum.errors import Code, WireError, status_of
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.inventory import AUTH_STATUS_SINCE, has_auth_status
+from kvorum.ops.verify.inventory import AUTH_STATUS_SINCE, has_auth_status
 from kvorum.proto.versions import parse_version
 
 

@@ -26,7 +26,7 @@ from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.fanout import Work, run_on_stores, to_daemon_thread
 from kvorum.ops.backup.stores.store import Store, put_bytes, put_verified
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.verdict import SAME
+from kvorum.ops.verify.verdict import SAME
 
 
 class Chain:

@@ -19,10 +19,10 @@ from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import OperationError
-from kvorum.ops.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
-from kvorum.ops.key_digest import read_block, read_changes, read_digest, read_oldest
 from kvorum.ops.member_reads import read_revision
-from kvorum.ops.verdict import SAME, Verdict, first_difference
+from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
+from kvorum.ops.verify.key_digest import read_block, read_changes, read_digest, read_oldest
+from kvorum.ops.verify.verdict import SAME, Verdict, first_difference
 from kvorum.proto.versions import Version
 
 ATTEMPTS: Final = 4

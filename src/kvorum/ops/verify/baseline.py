@@ -12,10 +12,10 @@ from typing import Final
 from kvorum.client import Client
 from kvorum.errors import CompactedError
 from kvorum.ops.cluster_status import ClusterView, MemberView
-from kvorum.ops.comparison import Comparison, read_hash
-from kvorum.ops.inventory import AUTH_REVISION, LEASE
-from kvorum.ops.key_digest import KeyDigest, read_digest
-from kvorum.ops.verdict import SAME, Verdict
+from kvorum.ops.verify.comparison import Comparison, read_hash
+from kvorum.ops.verify.inventory import AUTH_REVISION, LEASE
+from kvorum.ops.verify.key_digest import KeyDigest, read_digest
+from kvorum.ops.verify.verdict import SAME, Verdict
 
 HASH_S_MAX: Final = 600.0
 

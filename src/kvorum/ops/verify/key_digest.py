@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.client import Client
 from kvorum.ops.cluster_status import MemberView, member_client
 from kvorum.ops.keys.reader import changes, oldest_revision, read
-from kvorum.ops.verdict import Item
+from kvorum.ops.verify.verdict import Item
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
 BLOCKS_MAX: Final = 4096
