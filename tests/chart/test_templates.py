@@ -12,9 +12,8 @@ import pytest
 import yaml
 
 from kvorum import __version__
-from kvorum.ops.deploy.alerts import alerts_text
 from kvorum.ops.deploy.containerfile import release_image_name
-from kvorum.ops.deploy.dashboard import dashboard_text
+from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 from tests.chart.cluster import write_parent_chart

@@ -12,8 +12,7 @@ import pytest
 import yaml
 
 from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
-from kvorum.ops.deploy.alerts import alerts_text
-from kvorum.ops.deploy.dashboard import dashboard_text
+from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from tests.cluster import start_cluster, start_member
 from tests.runbook.commands import get
 from tests.runbook.machine import ADDRESS, OUTPUT, Machine, start_machine

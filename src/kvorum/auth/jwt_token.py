@@ -22,6 +22,7 @@ from typing import TYPE_CHECKING, Any, Final, final
 from kvorum.auth.authorizer import AuthInfo
 from kvorum.auth.options import JwtOptions
 from kvorum.errors import Code, ConfigError, StatusError
+from kvorum.golang.text import NS_PER_S
 from kvorum.logs.logger import Logger
 from kvorum.proto.versions import Version
 
@@ -31,7 +32,6 @@ if TYPE_CHECKING:
 VERIFIED_MAX: Final = 10_000
 """The size of the cache of verified tokens. A signature check takes 30 to 300 µs."""
 IGNORES_IAT_SINCE: Final = Version(3, 6)
-_NS_PER_S: Final = 10**9
 _INT64_END: Final = 2**63
 _TOKEN: Final = re.compile(rb"(([\w-]*+)\.([\w-]*+))\.([\w-]*+)")
 
@@ -63,7 +63,7 @@ class JwtTokens:
         """
         if not self._keys.can_sign:
             raise StatusError(Code.UNKNOWN, "auth: token signing attempted with verify-only key")
-        end_s = (self._unix_ms() * 10**6 + self._options.ttl_ns) // _NS_PER_S
+        end_s = (self._unix_ms() * 10**6 + self._options.ttl_ns) // NS_PER_S
         header = {"alg": self._options.method, "typ": "JWT"}
         claims = {"exp": end_s, "revision": revision, "username": user.decode(errors="replace")}
         parts = (json.dumps(part, separators=(",", ":")).encode() for part in (header, claims))

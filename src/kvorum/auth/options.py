@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, NamedTuple
 
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.golang.values import GoParseError, parse_duration_ns
 from kvorum.option import Kind, Options, Section, option, part
 
@@ -23,7 +24,6 @@ METHODS: Final = {
 }
 """The key type of each `sign-method`."""
 _FORM: Final = "jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=5m"
-_NS_PER_S: Final = 10**9
 BCRYPT_COST_MAX: Final = 31
 
 
@@ -113,7 +113,7 @@ def parse_auth_token(text: str) -> JwtOptions | None:
         ttl_ns = parse_duration_ns(ttl)
     except GoParseError as error:
         raise ConfigError(f"--auth-token: ttl={ttl}: {error}") from None
-    if ttl_ns < _NS_PER_S:
+    if ttl_ns < NS_PER_S:
         raise ConfigError(f"--auth-token: ttl={ttl} is less than a second")
     pub_key, priv_key = given.pop("pub-key", ""), given.pop("priv-key", "")
     return JwtOptions(method, pub_key, priv_key, ttl_ns, tuple(given))

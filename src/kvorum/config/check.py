@@ -14,9 +14,8 @@ from kvorum.auth.options import check_auth
 from kvorum.cluster.urls import escaped, parse_url, split_url
 from kvorum.config.options import STOP_FORMATS
 from kvorum.config.tls import check_tls
-from kvorum.config.values import NS_PER_S
 from kvorum.errors import ConfigError
-from kvorum.golang.text import format_duration
+from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.logs.outputs import check_log_settings
 from kvorum.mvcc.retention import parse_retention
 from kvorum.option import OPTION, Option, Options, flag_name

@@ -27,13 +27,13 @@ from kvorum.config.flags import FLAGS
 from kvorum.config.go_yaml import load_yaml
 from kvorum.config.retired import flags_of
 from kvorum.config.values import (
-    NS_PER_S,
     check_no_space_beside_comma,
     parse_bool,
     parse_duration_ns,
 )
 from kvorum.errors import ConfigError
 from kvorum.golang.json_errors import describe_type_error
+from kvorum.golang.text import NS_PER_S
 from kvorum.option import Kind, Section, listed
 from kvorum.proto.flag_versions import is_file_key
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, Version, server_version

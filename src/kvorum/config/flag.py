@@ -13,7 +13,6 @@ from kvorum.cluster.urls import parse_urls
 from kvorum.config.check import not_supported
 from kvorum.config.gates import parse_gates
 from kvorum.config.values import (
-    NS_PER_S,
     PARSE_ERROR,
     RANGE_ERROR,
     check_no_space_beside_comma,
@@ -24,6 +23,7 @@ from kvorum.config.values import (
 )
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import quote
+from kvorum.golang.text import NS_PER_S
 from kvorum.option import Kind, Option, Section
 
 

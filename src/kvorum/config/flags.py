@@ -16,8 +16,7 @@ from kvorum.aliases import aliases_of
 from kvorum.config.config import Config
 from kvorum.config.flag import Flag
 from kvorum.config.gates import GATES
-from kvorum.config.values import NS_PER_S
-from kvorum.golang.text import format_duration
+from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.option import OPTION, Kind, Option, Section, Unsupported, flag_name
 
 IGNORED: Final = (

@@ -11,8 +11,6 @@ from kvorum.errors import ConfigError
 from kvorum.golang import values
 from kvorum.golang.values import GoParseError, GoRangeError
 
-NS_PER_S = 1_000_000_000
-
 PARSE_ERROR = "parse error"
 RANGE_ERROR = "value out of range"
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import math
 
-_NS_PER_S = 1_000_000_000
-_BELOW_A_SECOND = ((1_000, "ns"), (1_000_000, "µs"), (_NS_PER_S, "ms"))
+NS_PER_S = 1_000_000_000
+_BELOW_A_SECOND = ((1_000, "ns"), (1_000_000, "µs"), (NS_PER_S, "ms"))
 _EXPONENT_FROM = 1_000_000
 _SIZE_UNITS = ("B", "kB", "MB", "GB", "TB", "PB", "EB")
 _DIGITS_MAX = 40
@@ -23,15 +23,15 @@ def format_duration(duration_ns: int) -> str:
     for limit_ns, unit in _BELOW_A_SECOND:
         if left < limit_ns:
             return f"{sign}{_decimal(left, limit_ns // 1_000)}{unit}"
-    minutes, left = divmod(left, 60 * _NS_PER_S)
+    minutes, left = divmod(left, 60 * NS_PER_S)
     hours, minutes = divmod(minutes, 60)
     head = f"{hours}h{minutes}m" if hours else f"{minutes}m" if minutes else ""
-    return f"{sign}{head}{_decimal(left, _NS_PER_S)}s"
+    return f"{sign}{head}{_decimal(left, NS_PER_S)}s"
 
 
 def duration_text(duration_s: float) -> str:
     """Format seconds as a Go duration."""
-    return format_duration(round(duration_s * _NS_PER_S))
+    return format_duration(round(duration_s * NS_PER_S))
 
 
 def _decimal(value: int, unit: int) -> str:

@@ -20,6 +20,7 @@ from kvorum.client.calls.endpoint import parse_endpoint
 from kvorum.cluster.urls import split_host_port
 from kvorum.embed.open_files import client_connections_max, raise_file_limit
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Logger
 from kvorum.logs.outputs import early_logger
@@ -31,7 +32,6 @@ from kvorum.rpc.acceptor import Acceptor
 
 DEFAULT_ENDPOINTS: Final = ["127.0.0.1:2379"]
 DEFAULT_LISTEN: Final = "127.0.0.1:23790"
-NS_PER_S: Final = 1_000_000_000
 FILES_OF_A_CLIENT: Final = 2
 """One file descriptor for the client, and one for the member."""
 

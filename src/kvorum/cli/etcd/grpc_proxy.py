@@ -11,7 +11,6 @@ from pathlib import Path
 import uvloop
 
 from kvorum.cli import die_of, is_init
-from kvorum.cli.etcd.gateway import NS_PER_S
 from kvorum.cli.etcd.process import bind_to, cannot_start, notify_init_daemon
 from kvorum.cli.etcd.proxy_flags import add_flags
 from kvorum.cli.shared.cobra import Context, command
@@ -27,6 +26,7 @@ from kvorum.embed.open_files import (
     reserved_connections_max,
 )
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.logs.line_queue import flush_logs
 from kvorum.logs.logger import Level, Logger
 from kvorum.logs.outputs import early_logger

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from kvorum.cli.etcd.gateway import DEFAULT_ENDPOINTS, DEFAULT_LISTEN, NS_PER_S
+from kvorum.cli.etcd.gateway import DEFAULT_ENDPOINTS, DEFAULT_LISTEN
 from kvorum.cli.shared.cobra import Command
 from kvorum.cli.shared.pflag import (
     BOOL,
@@ -17,6 +17,7 @@ from kvorum.cli.shared.pflag import (
     Flag,
     Kind,
 )
+from kvorum.golang.text import NS_PER_S
 
 UINT32_MAX: Final = 2**32 - 1
 INT32_MAX: Final = 2**31 - 1

@@ -8,16 +8,19 @@ It appears after `DELAY_S` and is erased at the end, so that only the command's 
 
 from __future__ import annotations
 
+import os
 import sys
+from contextlib import suppress
 from time import monotonic
-from typing import TYPE_CHECKING, Final, Self
+from typing import Final, Self
 
-if TYPE_CHECKING:
-    from rich.progress import Progress as RichProgress
-    from rich.progress import TaskID
+from kvorum.golang.text import format_size
 
 DELAY_S: Final = 0.5
-"""Shorter work ends before a bar could be read, and rich takes 60 ms to import."""
+"""Shorter work ends before a bar could be read."""
+REDRAW_S: Final = 0.1
+BAR_COLUMNS: Final = 30
+_ERASE_LINE: Final = "\r\x1b[2K"
 
 
 class ProgressBar:
@@ -25,10 +28,10 @@ class ProgressBar:
 
     def __init__(self, title: str) -> None:
         self._title = title
-        self._begin_s = monotonic()
-        self._wanted = sys.stderr is not None and sys.stderr.isatty()
-        self._drawn: RichProgress | None = None
-        self._task: TaskID | None = None
+        self._due_s = monotonic() + DELAY_S
+        is_terminal = sys.stderr is not None and sys.stderr.isatty()
+        self._is_wanted = is_terminal and os.environ.get("TERM") != "dumb"
+        self._is_drawn = False
 
     def __enter__(self) -> Self:
         return self
@@ -38,39 +41,21 @@ class ProgressBar:
 
     def report(self, done_bytes: int, total_bytes: int) -> None:
         """Update the bar."""
-        if not self._wanted or monotonic() - self._begin_s < DELAY_S:
-            return
-        if self._drawn is None:
-            self._drawn = _new_bar()
-            self._task = self._drawn.add_task(self._title, total=total_bytes)
-            self._drawn.start()
-        assert self._task is not None
-        self._drawn.update(self._task, completed=done_bytes, total=total_bytes)
+        if self._is_wanted and monotonic() >= self._due_s:
+            self._due_s = monotonic() + REDRAW_S
+            bar = "#" * (BAR_COLUMNS * done_bytes // max(total_bytes, done_bytes, 1))
+            sizes = f"{format_size(done_bytes)} of {format_size(total_bytes)}"
+            self._draw(f"{self._title} [{bar:{BAR_COLUMNS}}] {sizes}")
 
     def clear(self) -> None:
-        """Erase the bar so that a line can be printed; the next report redraws it."""
-        if self._drawn is not None:
-            self._drawn.stop()
-            self._drawn = self._task = None
+        """Erase the bar so that a line can be printed; a later report redraws it."""
+        if self._is_drawn:
+            self._draw("")
 
-
-def _new_bar() -> RichProgress:
-    from rich.console import Console  # noqa: PLC0415 - only for work that is worth it
-    from rich.progress import (  # noqa: PLC0415
-        BarColumn,
-        DownloadColumn,
-        Progress,
-        TextColumn,
-        TimeRemainingColumn,
-        TransferSpeedColumn,
-    )
-
-    return Progress(
-        TextColumn("{task.description}"),
-        BarColumn(),
-        DownloadColumn(),
-        TransferSpeedColumn(),
-        TimeRemainingColumn(),
-        console=Console(stderr=True),
-        transient=True,
-    )
+    def _draw(self, line: str) -> None:
+        self._is_drawn = bool(line)
+        with suppress(OSError):  # the work goes on after a hangup
+            # A line that wraps could not be erased.
+            columns = os.get_terminal_size(sys.stderr.fileno()).columns or 80
+            sys.stderr.write(_ERASE_LINE + line[: columns - 1])
+            sys.stderr.flush()

@@ -1,1 +1,1 @@
-"""Verification of a running cluster: its members against each other, and against an earlier state."""
+"""Verification of running members: against each other, and against an earlier state."""

@@ -14,7 +14,6 @@ from tests.programs import run_program
 from tests.servers import server_environment
 
 WORK = """
-import sys
 from kvorum.cli.shared import progress
 from kvorum.cli.shared.console import console_logger
 from kvorum.cli.shared.progress import ProgressBar
@@ -27,7 +26,7 @@ with ProgressBar("Copying") as bar:
         now_s += {pause_s}
     log.info("half", done=1)
     bar.report(100 << 20, 100 << 20)
-print("rich" in sys.modules)
+print("done")
 """
 LONG_S, SHORT_S = DELAY_S / 3, 0.0
 
@@ -60,18 +59,18 @@ def test_progress_bar_is_drawn_on_terminal_and_erased() -> None:
     assert b"MB" in seen
     tail = seen[seen.rindex(b"Copying") :]
     assert b"\x1b[2K" in tail  # the line of the bar was erased
-    assert tail.endswith(b"True\r\n")
+    assert tail.endswith(b"done\r\n")
 
 
 def test_log_line_does_not_share_the_bars_line() -> None:
     (line,) = [part for part in on_terminal(LONG_S).split(b"\n") if b"\thalf\t" in part]
-    assert b"Copying" not in line
+    assert b"Copying" not in line.rpartition(b"\r\x1b[2K")[2]
 
 
 def test_progress_bar_is_omitted_for_short_work() -> None:
     seen = on_terminal(SHORT_S)
     assert b"Copying" not in seen
-    assert seen.endswith(b"False\r\n")
+    assert seen.endswith(b"done\r\n")
 
 
 @pytest.mark.parametrize("closed", [False, True])
@@ -87,6 +86,6 @@ def test_progress_bar_is_omitted_in_a_pipe(closed: bool) -> None:
         WORK.format(pause_s=LONG_S),
         text=False,
     )
-    assert (done.returncode, done.stdout) == (0, b"False\n")
+    assert (done.returncode, done.stdout) == (0, b"done\n")
     assert b"Copying" not in done.stderr
     assert (b"\thalf\t" in done.stderr) is not closed

@@ -15,13 +15,13 @@ from typing import Any
 import pytest
 import yaml
 
-from kvorum.ops.deploy.alerts import GROUPS, alerts_text
-from kvorum.ops.deploy.dashboard import dashboard_text
+from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 
 PROMTOOL = which("promtool")
 MINUTES = 70
 """More than any alert waits."""
-ALERTS = [one.name for group in GROUPS.values() for one in group]
+GROUPS = yaml.safe_load(alerts_text("etcd"))["groups"]
+ALERTS = [rule["alert"] for group in GROUPS for rule in group["rules"]]
 
 Series = dict[str, str]
 

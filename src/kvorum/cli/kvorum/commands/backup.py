@@ -24,6 +24,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal, interrupt_event
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.ops.backup.catalog.codec import Packer, Unpacker
 from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.listing import backup_document, catalog_document
@@ -41,7 +42,6 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.output import pluralize
 from kvorum.rules.schedule import Schedule
 
-SECOND_NS: Final = 10**9
 HEALTHY_PERIODS: Final = 6
 """The service is unhealthy when it lags by more than this many incremental intervals."""
 HEALTHY_S_MIN: Final = 30.0
@@ -76,7 +76,7 @@ and endpoints come from the provider's standard environment variables.
 @flag(
     "incremental-interval",
     DURATION,
-    5 * SECOND_NS,
+    5 * NS_PER_S,
     "interval between incremental segments  [default: 5s]",
     aliases=("changes-period",),
 )
@@ -90,7 +90,7 @@ and endpoints come from the provider's standard environment variables.
 @flag(
     "verify-interval",
     DURATION,
-    600 * SECOND_NS,
+    600 * NS_PER_S,
     "how often to verify the stored backup  [default: 10m]",
     aliases=("prove-interval",),
 )
@@ -162,7 +162,7 @@ async def _preview(operation: Operation, job: BackupJob, schedule: Schedule | No
         lines += [f"would remove {directory} from {url}" for directory in directories]
     document = {"member": member, "revision": revision, "would_remove": expired}
     if schedule is not None:
-        interval_s = operation.call.get_int("incremental-interval") / SECOND_NS
+        interval_s = operation.call.get_int("incremental-interval") / NS_PER_S
         document["next_full"] = due = f"{schedule.next(utc_now()):%Y-%m-%dT%H:%M:%SZ}"
         lines.append(f"would store an incremental segment every {interval_s:g} s")
         lines.append(f"would take the next full backup at {due}")
@@ -187,9 +187,9 @@ async def _once(operation: Operation) -> None:
 async def _serve(operation: Operation) -> None:
     call = operation.call
     pace = IncrementalOptions(
-        interval_s=call.get_int("incremental-interval") / SECOND_NS,
+        interval_s=call.get_int("incremental-interval") / NS_PER_S,
         size_bytes_max=call.get_int("incremental-max-bytes"),
-        verify_interval_s=call.get_int("verify-interval") / SECOND_NS,
+        verify_interval_s=call.get_int("verify-interval") / NS_PER_S,
     )
     if min(pace.interval_s, pace.size_bytes_max) <= 0:
         raise ConfigError("--incremental-interval and --incremental-max-bytes must be positive")

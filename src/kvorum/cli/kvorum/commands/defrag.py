@@ -23,6 +23,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import BOOL, DURATION, FLOAT, INT64, STRING, Flag, FlagError
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.ops.defrag import DefragOptions, MemberResult, Report, defragment
 from kvorum.ops.errors import OperationError
 from kvorum.ops.output import with_legacy_fields
@@ -30,7 +31,6 @@ from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.rules.defrag import Rule
 
 VARIABLES_PREFIX = "ETCD_DEFRAG_"
-NS = 1_000_000_000
 
 _MORE_CONNECTION_FLAGS = frozenset(
     {
@@ -45,7 +45,7 @@ _MORE_CONNECTION_FLAGS = frozenset(
 _TIMEOUT = Flag(
     name="command-timeout",
     kind=DURATION,
-    default=30 * NS,
+    default=30 * NS_PER_S,
     text="timeout per member  [default: 30s]",
 )
 
@@ -158,11 +158,11 @@ def _defrag_options(operation: Operation) -> DefragOptions:
         quota_bytes=call.get_int("etcd-storage-quota-bytes"),
         exclude_localhost=call.get_bool("exclude-localhost"),
         move_leader=call.get_bool("move-leader"),
-        wait_s=call.get_int("wait-between-defrags") / NS,
+        wait_s=call.get_int("wait-between-defrags") / NS_PER_S,
         check_cluster=not call.get_bool("skip-healthcheck-cluster-endpoints"),
         disarm=call.get_bool("auto-disalarm"),
         disarm_below=threshold,
-        timeout_s=call.get_int("command-timeout") / NS,
+        timeout_s=call.get_int("command-timeout") / NS_PER_S,
     )
 
 

@@ -21,6 +21,7 @@ from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.ops.doctor.bundle import write_bundle
 from kvorum.ops.doctor.checks import check_own_certificates, run_checks
 from kvorum.ops.doctor.directory import check_data_dir
@@ -36,8 +37,6 @@ from kvorum.ops.doctor.findings import (
 from kvorum.ops.doctor.node import check_node
 from kvorum.ops.output import pluralize
 from kvorum.ops.rolling import find_loss
-
-NS = 1_000_000_000
 
 
 @command(
@@ -66,11 +65,11 @@ Without a connection flag, the endpoint and certificates then come from the Pod'
     True,
     "compare the voting members' data; each reads all its data  [default: on]",
 )
-@flag("compare-timeout", DURATION, 60 * NS, "timeout for that comparison  [default: 1m]")
+@flag("compare-timeout", DURATION, 60 * NS_PER_S, "timeout for that comparison  [default: 1m]")
 @flag(
     "sample-time",
     DURATION,
-    NS // 2,
+    NS_PER_S // 2,
     "how long to sample requests for hot keys; 0: skip  [default: 500ms]",
     aliases=("busy-time",),
 )
@@ -99,8 +98,8 @@ async def _doctor(node: LocalNode, operation: Operation) -> None:
         operation.client,
         operation.tls,
         hashes=call.get_bool("compare-data"),
-        hash_s_max=call.get_int("compare-timeout") / NS,
-        busy_s=call.get_int("sample-time") / NS,
+        hash_s_max=call.get_int("compare-timeout") / NS_PER_S,
+        busy_s=call.get_int("sample-time") / NS_PER_S,
     )
     findings = [*run_checks(evidence), *check_own_certificates(operation.tls)]
     if loss := await find_loss(operation, evidence.view):

@@ -149,7 +149,7 @@ def test_containerfile_sources_build_a_wheel(
         names = file.namelist()
         (scripts,) = (name for name in names if name.endswith("entry_points.txt"))
         assert b"etcd = kvorum.cli.etcd:main" in file.read(scripts)
-    assert "kvorum/ops/deploy/alerts.py" in names
+    assert "kvorum/ops/deploy/alerts.yaml" in names
 
 
 def test_cron_job_mounts_only_needed_files(capfd: pytest.CaptureFixture[str]) -> None:

@@ -5,10 +5,7 @@ from __future__ import annotations
 from kvorum.cli.kvorum.commands.deploy.flags import emit_file, file_flags
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import STRING
-from kvorum.ops.deploy.alerts import alerts_text
-from kvorum.ops.deploy.dashboard import dashboard_text
-
-JOBS = ".*etcd.*"
+from kvorum.ops.deploy.monitoring import JOBS, alerts_text, dashboard_text
 
 _job_flag = flag(
     "job",

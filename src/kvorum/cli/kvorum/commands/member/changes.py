@@ -23,6 +23,7 @@ from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError, WireError
+from kvorum.golang.text import NS_PER_S
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.containerfile import image_name
@@ -45,8 +46,7 @@ from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
 
-NS = 1_000_000_000
-JOIN_NS = 1_800 * NS
+JOIN_NS = 1_800 * NS_PER_S
 STOCK_IMAGE = "registry.k8s.io/etcd"
 _EMULATED = "emulated-version"
 
@@ -262,7 +262,7 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                     "(--cert-file, --peer-cert-file and so on)."
                 )
 
-        join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS
+        join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS_PER_S
         view = await PlanExecutor(operation, view, steps, on_start_needed, join_s_max).execute()
         if operation.dry_run:
             preview = "".join(f"would {text}\n" for text in texts) or "there is nothing to do\n"
