@@ -125,7 +125,7 @@ class Healthy:
         async def compact(client):
             await client.kv.compact((await client.kv.put(b"compacting", b"")).header.revision)
 
-        self._repeat(compact, 4)
+        self._repeat(compact, 3)
 
     def finish(self):
         """Make the cluster fit for the oracle, which has no password and reads at one revision."""

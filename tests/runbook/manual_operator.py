@@ -18,6 +18,7 @@ import os
 import re
 import shlex
 import subprocess
+import sysconfig
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -74,6 +75,7 @@ class Operator:
         self.places = {f"10.0.0.{number}": own_address() for number in MACHINES}
         """What the page says → what stands for it here."""
         self.places["/srv/admin"] = str(self.home)
+        self.places["/opt/kvorum/bin"] = sysconfig.get_path("scripts")
         self.variables = {"PATH": path, "XDG_STATE_HOME": f"{self.home}/.local/state"}
         self.use_endpoints(1, 2, 3)
         self.pending: list[Command] = []

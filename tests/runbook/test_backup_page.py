@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import re
 import shutil
-import signal
 from datetime import UTC, datetime
 from pathlib import Path
 from urllib.request import urlopen
@@ -94,12 +93,7 @@ def restore_to(time: str, operator: Operator) -> None:
     member = operator.begin()
     member.wait_for("ready to serve client requests")
     assert operator.run() == "/config/app\nsecond\n"
-    mirror = operator.begin()
-    with Calls(operator.cluster.targets[0]) as calls:
-        wait_until(lambda: calls.get(b"/config/app").kvs[0].value == b"second", "it is copied")
-    operator.run()
-    mirror.process.send_signal(signal.SIGINT)
-    operator.finish(mirror, code=130)
+    operator.run_rest()
     member.process.terminate()
     operator.finish(member, code=143)
 

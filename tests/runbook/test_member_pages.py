@@ -97,10 +97,7 @@ def test_migrating_page(operator: Operator) -> None:
     if subprocess.run([*UNSHARE, "true"], capture_output=True, check=False).returncode:
         pytest.skip(NOT_HERE)
     cluster, programs = operator.cluster, sysconfig.get_path("scripts")
-    operator.places |= {
-        "/usr/bin/etcd": str(require_stock("3.6").etcd),
-        "/opt/kvorum/bin": programs,
-    }
+    operator.places["/usr/bin/etcd"] = str(require_stock("3.6").etcd)
     operator.variables["PATH"] = f"{programs}:{operator.variables['PATH']}"
     for number in (1, 2, 3):
         member = cluster.members[operator.add_member(number, "stock3.6")]

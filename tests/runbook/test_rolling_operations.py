@@ -4,20 +4,27 @@ import os
 import re
 import shlex
 import shutil
+import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from urllib.request import urlopen
 
 import grpc
 import pytest
 
+from kvorum.client import Client
+from kvorum.ops import rolling
+from kvorum.ops.checks import Checks
+from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import is_kvorum
-from kvorum.ops.journal import open_journal
+from kvorum.ops.errors import OperationError
+from kvorum.ops.invocation import Invocation
+from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.upgrade import turn
 from kvorum.ops.verify.baseline import ClusterBaseline
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
-    DeleteRangeRequest,
     LeaseGrantRequest,
     LeaseRevokeRequest,
 )
@@ -32,7 +39,6 @@ from tests.stock import require_stock
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.integration
-QUOTA_BYTES = 4_000_000
 
 
 def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
@@ -91,15 +97,122 @@ def test_doctor_reports_a_recorded_loss_beside_a_dead_member(monkeypatch):
     assert problems == {"member status", "data loss"}
 
 
-@pytest.fixture
-def nearly_full():
-    """A stock member with values of the size that takes most space in LMDB."""
-    with subject_of(["stock3.6"], [f"--quota-backend-bytes={QUOTA_BYTES}"]) as subject:
+def counter(endpoint, name):
+    with urlopen(f"{endpoint}/metrics") as response:
+        return float(re.search(rf"(?m)^{name} (\S+)", response.read().decode())[1])
+
+
+def test_witnesses_replace_the_read_of_the_keys_and_a_good_majority_is_not_removed():
+    with subject_of(["stock3.6"] * 3, proxied=False) as subject:
+        cluster, at = subject.cluster, f"--endpoints={','.join(subject.cluster.endpoints)}"
+        with Calls(cluster.targets[0]) as calls:
+            calls.put(b"large", b"sound" + bytes(500_000))
+        assert kvorum("defrag", "--compaction=false", at).returncode == DONE
+        sent = "etcd_network_client_grpc_sent_bytes_total"
+        assert sum(counter(endpoint, sent) for endpoint in cluster.endpoints) < 500_000
+
+        cluster.stop(0)
+        path = cluster.members[0].data_dir / "member/snap/db"
+        path.write_bytes(path.read_bytes().replace(b"sound", b"wrong"))
+        cluster.restart(0)
+        cluster.move_leader(0)
+        for line in ("scale 1", "remove m2"):
+            done = kvorum("member", *line.split(), at)
+            assert (done.returncode, "the key 'large'" in done.stderr) == (REFUSED, True), line
+        done = kvorum("member", "remove", "m1", at)
+        assert (done.returncode, "the key 'large'" in done.stderr) == (DONE, True), done.stderr
+
+
+async def test_no_step_is_taken_unless_the_voters_are_compared_and_still_healthy(monkeypatch):
+    with start_cluster(["stock3.6"] * 3) as cluster:
+        async with Client(cluster.endpoints) as client:
+
+            async def begin(*skipped):
+                invocation = Invocation(client, None, Checks(print, {*skipped}))
+                operation = rolling.RollingOperation(
+                    invocation, Journal(None), 0, ClusterView.find_problems
+                )
+                await operation.begin(view)
+                return operation
+
+            cluster.move_leader(0)
+            view = await fetch_cluster_status(client)
+            operation = await begin()
+            cluster.kill(2)
+            monkeypatch.setattr(rolling, "HASH_S_MAX", 0.1)
+            with pytest.raises(OperationError, match=r"before the step.*m3 is unreachable"):
+                await operation.step(view, "restart m2", lambda: pytest.fail("m3 is down"))
+            with pytest.raises(rolling.NotCheckedError, match="--skip-check=data"):
+                await begin()
+            await begin("data")
+
+
+def test_writes_during_a_step_are_verified_too(tmp_path):
+    with subject_of(["stock3.6"]) as subject, background_runs(tmp_path) as begin:
+        cluster, (endpoint,) = subject.cluster, subject.cluster.endpoints
+        member, at = cluster.members[0], f"--endpoints={endpoint}"
+        cluster.stop(0)
+        shutil.copytree(member.data_dir, tmp_path / "stale")
+        cluster.restart(0)
+        run = begin("migrate", at, f"--backup={tmp_path / 'backup.db'}")
+        assert run.wait_for_output("stop it"), run.text
+        subject.write(3)
+        polls = r'grpc_server_started_total{grpc_method="Alarm".*}'
+        before = counter(endpoint, polls)
+        wait_until(lambda: counter(endpoint, polls) > before + 2, "it has seen the writes")
+        run.process.send_signal(signal.SIGINT)
+        run.process.wait()
+        cluster.kill(0)
+        member.data_dir = tmp_path / "stale"
+        cluster.restart(0)
+        for _ in range(2):  # nor do new writes bring the lost ones back
+            done = migrate(subject, "--wait=5s")
+            assert (done.returncode, "back from 14 to 11" in done.stderr) == (REFUSED, True), (
+                done.stderr
+            )
+            assert "data directories" not in done.stderr
+            subject.write(5)
+
+
+def test_journal_does_not_take_a_recovery_for_a_loss(monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", STATE["XDG_STATE_HOME"])
+    with subject_of(["stock3.6"]) as subject:
+        header, endpoints = subject.headers[0], subject.cluster.endpoints
+        # A forced new cluster that has all keys; `recover-quorum` on a survivor that lagged.
+        for member_ids, revision in (({header.member_id, 2, 3}, 11), ({1, 2, 3}, 12)):
+            journal = open_journal("member", header.cluster_id, [])
+            counters = {"revision": revision, "hash": None, "auth_revision": 0, "raft_index": 999}
+            journal.baseline = ClusterBaseline(
+                cluster_id=header.cluster_id, member_ids=frozenset(member_ids), **counters
+            )
+            journal.save()
+            done = kvorum("member", "scale", "1", f"--endpoints={endpoints[0]}")
+            assert (done.returncode, journal.path.exists()) == (DONE, False), done.stderr
+
+
+def test_long_history_of_stock_is_replayed_only_on_request_and_pages_stay_small():
+    with subject_of(["stock3.6"], ["--quota-backend-bytes=36000000"]) as subject:
+        (endpoint,) = subject.cluster.endpoints
+        at, ranges = f"--endpoints={endpoint}", "etcd_mvcc_range_total"
         with Calls(subject.cluster.targets[0]) as calls:
-            for put in [calls.put_async(b"pod/%d" % n, os.urandom(4200)) for n in range(520)]:
+            for put in [calls.put_async(b"small/%d" % n, b"") for n in range(1000)]:
                 put.result()
-        assert kvorum("defrag", f"--endpoints={subject.cluster.endpoints[0]}").returncode == DONE
-        yield subject
+            for _ in range(20):
+                calls.put(b"large", bytes(1_000_000))
+        wait_until(lambda: subject.cluster.status(0).dbSizeInUse > 19e6, "it is committed")
+        assert migrate(subject, "--local", "--dry-run").returncode == DONE
+        before, top = counter(endpoint, ranges), answer_of("keys", "top", at)
+        assert counter(endpoint, ranges) > before + 1000 / 20
+        history = answer_of("keys", "history", "large", "--limit=2", at)
+        assert counter(endpoint, "etcd_debugging_mvcc_events_total") == 0
+        assert (top["has_history"], history["omitted"], history["unread_until"]) == (
+            False,
+            18,
+            1011,
+        )
+        for line in ("top --history", "undelete key/ --prefix", "history gone"):
+            done = kvorum("keys", *line.split(), at)
+            assert (done.returncode, done.stderr[:8]) == (DONE, "warning:"), line
 
 
 def migrate(subject, *flags):
@@ -108,42 +221,35 @@ def migrate(subject, *flags):
     return kvorum("migrate", at, backup, *flags)
 
 
-def test_migration_over_the_quota_is_refused_and_the_way_back_works_during_nospace(nearly_full):
-    subject = nearly_full
-    words = ("member", "add", "m2", "--peer-url=http://127.0.0.1:1", "--dry-run")
-    added = kvorum(*words, f"--endpoints={subject.cluster.endpoints[0]}")
-    assert "a Kvorum member needs --quota-backend-bytes=" in added.stderr
-    refused = migrate(subject, "--local")
-    assert (refused.returncode, "--skip-check=quota" in refused.stderr) == (REFUSED, True)
-    assert migrate(subject, "--local", "--skip-check=quota").returncode == DONE
-    estimate = int(re.search(r"(\d+)% of its quota", refused.stderr)[1]) / 100
-    assert subject.cluster.status(0).dbSize / QUOTA_BYTES == pytest.approx(estimate, rel=0.05)
-    assert kvorum("doctor", f"--endpoints={subject.cluster.endpoints[0]}").returncode == FAILED
-    with Calls(subject.cluster.targets[0]) as calls, pytest.raises(grpc.RpcError, match="space"):
-        calls.put(b"one more")
-
-    back = migrate(subject, "--local", "--to=etcd", f"--binary={require_stock('3.6').etcd}")
-    assert (back.returncode, "disarmed the NOSPACE alarm" in back.stderr) == (DONE, True), (
-        back.stderr
-    )
-    assert subject.flaw() == ""
-
-
 @pytest.mark.extended
-def test_member_that_outgrows_its_quota_during_the_migration_is_rolled_back(nearly_full, tmp_path):
-    """The estimate is right, but the new binary is given a smaller quota."""
-    subject, wrapper = nearly_full, tmp_path / "etcd"
-    with Calls(subject.cluster.targets[0]) as calls:
-        calls.delete_call(DeleteRangeRequest(key=b"pod/1", range_end=b"pod/3"))
-    assert kvorum("defrag", f"--endpoints={subject.cluster.endpoints[0]}").returncode == DONE
-    command = shlex.join(server_command())
-    wrapper.write_text(f'#!/bin/sh\nexec {command} "$@" --quota-backend-bytes={QUOTA_BYTES // 2}\n')
-    wrapper.chmod(0o755)
-    done = migrate(subject, "--local", f"--binary={wrapper}")
-    assert (done.returncode, "of its quota" in done.stderr) == (FAILED, True), done.stderr
-    assert "It was rolled back" in done.stderr
-    assert not is_kvorum(subject.process(0).args())
-    assert subject.flaw() == ""
+def test_migration_over_the_quota_is_rolled_back_and_the_way_back_works_during_nospace(tmp_path):
+    def binary(name, command, quota_bytes):
+        wrapper = tmp_path / name
+        wrapper.write_text(f'#!/bin/sh\nexec {command} "$@" --quota-backend-bytes={quota_bytes}\n')
+        wrapper.chmod(0o755)
+        return f"--binary={wrapper}"
+
+    with subject_of(["stock3.6"]) as subject:
+        with Calls(subject.cluster.targets[0]) as calls:
+            for put in [calls.put_async(b"pod/%d" % n, os.urandom(4200)) for n in range(200)]:
+                put.result()
+        small = binary("kvorum", shlex.join(server_command()), 500_000)
+        done = migrate(subject, "--local", small)
+        assert (done.returncode, "of its quota" in done.stderr) == (FAILED, True), done.stderr
+        assert "It was rolled back" in done.stderr
+        assert not is_kvorum(subject.process(0).args())
+
+        assert migrate(subject, "--local", small, "--skip-check=quota").returncode == DONE
+        with (
+            Calls(subject.cluster.targets[0]) as calls,
+            pytest.raises(grpc.RpcError, match="space"),
+        ):
+            calls.put(b"one more")
+        back = migrate(
+            subject, "--local", "--to=etcd", binary("stock", require_stock("3.6").etcd, 4_000_000)
+        )
+        assert (back.returncode, "disarmed the NOSPACE" in back.stderr) == (DONE, True), back.stderr
+        assert subject.flaw() == ""
 
 
 def test_members_out_of_reach_are_not_checked_and_the_quorum_works():

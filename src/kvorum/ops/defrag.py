@@ -128,10 +128,12 @@ async def defragment(invocation: Invocation, options: DefragOptions) -> Report:
         open_journal("defrag", view.id, view.client_urls),
         SETTLE_S_MAX,
         problems_of=partial(_problems, checked),
-        witnesses_of=lambda view: [m for m in view.voters if checked is None or m.id in checked],
+        voters_of=lambda view: [m for m in view.voters if checked is None or m.id in checked],
     )
     revision = view.revision - options.keep_revisions
     await rolling.begin(view)
+    if others := [one.label for one in view.voters if one not in rolling.voters_of(view)]:
+        report(f"note: only --endpoints are checked, and not {', '.join(others)}")
     if remaining and options.compaction and revision > 0:
         report(
             f"{'would ' * invocation.dry_run}compact up to revision {revision}; older revisions are"
@@ -151,7 +153,7 @@ async def defragment(invocation: Invocation, options: DefragOptions) -> Report:
         remaining.remove(member.id)
         results.append(await _plan(invocation, member, options))
         if results[-1].outcome == "due" and not invocation.dry_run:
-            view = await rolling.step(view, f"defragment {member.label}", take_turn)
+            view = await rolling.step(view, f"defragment {member.label}", take_turn, member.id)
         else:
             _report_result(results[-1], report)
         if results[-1].outcome == "failed" and not options.continue_on_error:
@@ -276,6 +278,7 @@ async def _defragment_member(
         if not await rolling.move_leader(view, member):
             return replace(due, outcome="failed", reason="it is still the leader")
         await asyncio.sleep(options.wait_s)
+        await rolling.wait(f"the cluster has not become healthy for {member.label}")
     rolling.invocation.report_progress(f"defragmenting {member.label} ({member.endpoint})")
     begin_s = monotonic()
     try:

@@ -25,3 +25,7 @@ class RefusedError(KvorumError):
     def __init__(self, reason: str, instead: str) -> None:
         super().__init__(f"{reason}; {instead}" if instead else reason)
         self.reason, self.instead = reason, instead
+
+
+class NotCheckedError(OperationError):
+    """An operation has stopped at a check that could not be made. No check has failed."""

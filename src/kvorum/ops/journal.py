@@ -14,7 +14,9 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
+from kvorum.clock import unix_ms
 from kvorum.durable import replace_file
+from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.upgrade.target import Target
@@ -57,12 +59,19 @@ class Journal:
     """A description of the data loss that a verification has found; empty if none has."""
     others: list[Journal] = field(default_factory=list)
     """The cluster's journals of other operations that record a loss."""
+    seen_revision: int = 0
+    """The highest revision that the cluster has reported during the step."""
+    begun_s: int = 0
+    """The Unix time at which the step began."""
 
     @property
-    def remedy(self) -> str:
-        """What to do about lost data."""
-        backup = f"{self.backup}, the snapshot from before the run" if self.backup else "a backup"
-        return f"start the members on their earlier data directories, or restore {backup}"
+    def age(self) -> str:
+        return format_duration(max(0, unix_ms() // 1000 - self.begun_s) * NS_PER_S)
+
+    @property
+    def snapshot(self) -> str:
+        """What to restore if data is lost."""
+        return f"{self.backup}, the snapshot from before the run" if self.backup else "a backup"
 
     @contextmanager
     def locked(self) -> Iterator[None]:
@@ -90,6 +99,7 @@ class Journal:
     ) -> None:
         """Save the state before a step."""
         self.cluster_id, self.baseline = view.id, baseline
+        self.begun_s = unix_ms() // 1000
         self.endpoints = [*dict.fromkeys([*endpoints, *view.client_urls])]
         self.save()
 
@@ -103,6 +113,8 @@ class Journal:
             "baseline": self.baseline and asdict(self.baseline),
             "backup": {"path": self.backup},
             "loss": self.loss,
+            "seen_revision": self.seen_revision,
+            "begun_s": self.begun_s,
             "members": [
                 vars(entry) | {"old": _target_json(entry.old), "new": _target_json(entry.new)}
                 for entry in self.entries
@@ -111,7 +123,7 @@ class Journal:
         replace_file(self.path, json.dumps(document, default=_plain).encode(), mode=0o600)
 
     def delete(self) -> None:
-        self.baseline, self.entries, self.loss = None, [], ""
+        self.baseline, self.entries, self.loss, self.seen_revision = None, [], "", 0
         if self.path is not None:
             self.path.unlink(missing_ok=True)
 
@@ -182,6 +194,8 @@ def _read(path: Path) -> Journal:
             [_entry(member) for member in document["members"]],
             document["backup"].get("path", ""),
             "in an earlier run" if document.get("has_lost_data") else document.get("loss", ""),
+            seen_revision=int(document.get("seen_revision", 0)),
+            begun_s=int(document.get("begun_s", path.stat().st_mtime)),
         )
     except FileNotFoundError:
         return Journal(path)

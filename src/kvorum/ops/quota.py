@@ -1,13 +1,13 @@
-"""The backend quota: a member's usage, its size after a conversion, and the NOSPACE alarm."""
+"""The backend quota: a member's usage, its size after an export, and the NOSPACE alarm."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import Final
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.keys.reader import changes, oldest_revision, read
@@ -16,12 +16,10 @@ from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import Sizes
 
-PAGE_BYTES: Final = 4096
-PAGE_HEADER_BYTES: Final = 16
 ROW_BYTES: Final = 36
-"""A row's revision, and its entry in a leaf page: about the same in LMDB and bbolt."""
-GROWTH_MAX: Final = 2.1
-"""No conversion takes more: a value just above a page takes two."""
+"""A row's revision, and its entry in a leaf page of bbolt. An export fills its pages."""
+GROWTH_MAX: Final = 1.5
+"""No export takes more: only the overhead of each row can grow."""
 USAGE_MAX: Final = 0.95
 """A conversion may not grow a database to this part of its quota."""
 ROOMY_USAGE: Final = 0.75
@@ -47,26 +45,10 @@ async def read_quota(invocation: Invocation, member: MemberView) -> int:
     return reported_quota(member.status, probe)
 
 
-def lmdb_bytes(value_bytes: int) -> float:
-    """Return the space of a row in LMDB.
+async def find_oversized(invocation: Invocation, members: Sequence[MemberView]) -> dict[str, Sizes]:
+    """Return, by label, the estimated sizes of members that an export would take to their quota.
 
-    Rows of up to half a page share pages. A larger value gets whole pages of its own.
-    """
-    usable = PAGE_BYTES - PAGE_HEADER_BYTES
-    if (per_page := usable // (value_bytes + ROW_BYTES)) >= 2:
-        return PAGE_BYTES / per_page
-    return ROW_BYTES + PAGE_BYTES * math.ceil((value_bytes + PAGE_HEADER_BYTES) / PAGE_BYTES)
-
-
-def bbolt_bytes(value_bytes: int) -> float:
-    """Return the space of a row in an exported bbolt file, whose pages are filled."""
-    return value_bytes + ROW_BYTES
-
-
-async def find_oversized(
-    invocation: Invocation, members: Sequence[MemberView], row_bytes: Callable[[int], float]
-) -> dict[str, Sizes]:
-    """Return, by label, the estimated sizes of members that a conversion would take to their quota.
+    They must be Kvorum members, which replay their history in small steps.
 
     Raises:
         WireError, OperationError: the data could not be read.
@@ -76,7 +58,9 @@ async def find_oversized(
         assert member.status is not None
         sizes = sizes_of(member.status, await read_quota(invocation, member))
         if (sizes.in_use or sizes.size) * GROWTH_MAX >= USAGE_MAX * sizes.quota:
-            estimate = estimate or await _estimate_size(invocation.client, row_bytes)
+            source = min(members, key=lambda member: member.is_learner)
+            async with member_client(invocation.client, source) as single:
+                estimate = estimate or await _estimate_size(single)
             if estimate >= USAGE_MAX * sizes.quota and estimate > sizes.size:
                 oversized[member.label] = Sizes(estimate, estimate, sizes.quota)
     return oversized
@@ -87,17 +71,17 @@ def quota_flag(sizes: Sizes) -> str:
     return f"--quota-backend-bytes={round(sizes.size / ROOMY_USAGE)}"
 
 
-async def _estimate_size(client: Client, row_bytes: Callable[[int], float]) -> int:
+async def _estimate_size(client: Client) -> int:
     """Return the size of a new database with the keys and their history, by reading them all."""
     everything = (b"\0", EVERYTHING_AFTER)
     oldest = await oldest_revision(client, everything)
     newest = (await client.kv.get(b"\0", count_only=True)).header.revision
-    size = 0.0
+    size = 0
     async for kv in read(client, everything, oldest):
-        size += row_bytes(kv.ByteSize())
+        size += kv.ByteSize() + ROW_BYTES
     async for event in changes(client, everything, oldest, newest):
-        size += row_bytes(event.kv.ByteSize())
-    return round(size)
+        size += event.kv.ByteSize() + ROW_BYTES
+    return size
 
 
 async def disarm_nospace(

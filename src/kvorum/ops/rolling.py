@@ -2,7 +2,10 @@
 
     rolling = RollingOperation(invocation, open_journal("defrag", …), problems_of=…)
     await rolling.begin(view)                   # preflight: equal data, earlier journals
-    view = await rolling.step(view, text, act)  # baseline, journal, act, wait, verify
+    view = await rolling.step(view, text, act)  # baseline, health, journal, act, wait, verify
+
+The voters agree before a step, so those that it does not touch are its witnesses: if all agree
+afterwards, and no counter has gone back, nothing is lost. Only without a witness are the keys read.
 
 A journal exists while a step is unverified, or a loss unacknowledged, and at no other time. So the
 next run can trust one that it finds, and a finished command leaves nothing behind.
@@ -12,26 +15,39 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Sequence, Set
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass, field, replace
-from typing import Final
+from functools import partial
+from typing import Final, TypeVar
 
-from kvorum.errors import CompactedError, WireError
+from kvorum.errors import WireError
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.errors import NotCheckedError, OperationError, RefusedError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
-from kvorum.ops.verify.baseline import HASH_S_MAX, ClusterBaseline, check_continuity, take_baseline
-from kvorum.ops.verify.comparison import ATTEMPTS, compare_members
+from kvorum.ops.verify.baseline import (
+    HASH_S_MAX,
+    ClusterBaseline,
+    compare_keys,
+    find_new_cluster,
+    find_regressions,
+    is_recovered,
+    take_baseline,
+    with_keys,
+)
+from kvorum.ops.verify.comparison import ATTEMPTS, Comparison, compare_members
 from kvorum.ops.verify.verdict import SAME, Verdict
 
 DATA: Final = "data"
 DATA_LOSS: Final = "data-loss"
 """The checks' names for --skip-check. Skipping `data-loss` accepts a recorded loss."""
 TRANSFER_S_MAX: Final = 10.0
+_IN_STEP: Final = "in the step"
+
+T = TypeVar("T")
 
 
 @dataclass
@@ -41,7 +57,7 @@ class RollingOperation:
     Attributes:
         wait_s: the timeout for the cluster to be healthy after a step.
         problems_of: returns what keeps a cluster from being healthy enough for the next step.
-        witnesses_of: returns the members whose data is verified.
+        voters_of: returns the voters whose data is verified.
         leaving: the members that the steps remove.
     """
 
@@ -49,46 +65,79 @@ class RollingOperation:
     journal: Journal
     wait_s: float
     problems_of: Callable[[ClusterView], list[str]]
-    witnesses_of: Callable[[ClusterView], Sequence[MemberView]] = lambda view: view.voters
+    voters_of: Callable[[ClusterView], Sequence[MemberView]] = lambda view: view.voters
     leaving: Set[int] = frozenset()
+    outliers: set[int] = field(default_factory=set, init=False)
+    """The minority whose data differs, if the steps remove it. It is not compared again."""
     _baseline: ClusterBaseline | None = field(default=None, init=False)
+    _compared: Sequence[MemberView] = field(default=(), init=False)
+    """The members that have agreed on the last baseline."""
     _is_verifying: bool = field(default=True, init=False)
 
     async def begin(self, view: ClusterView, *, needs_keys: bool = False) -> None:
         """Check that the members agree, and verify the steps that earlier runs left unverified.
 
         Such a step is checked against the baseline in its journal. If the baseline's revision has
-        been compacted since, its keys can no longer be compared, only counters such as the revision
-        and the Raft index. That normally gives a note. With `needs_keys`, it is a refusal.
+        been compacted since, its keys can no longer be compared, only the revisions. That normally
+        gives a note. With `needs_keys`, it is a refusal.
 
         Raises:
-            RefusedError: the members differ or cannot be compared, or data was lost.
+            RefusedError: the members differ, the user may not compare them, or data was lost.
+            NotCheckedError: they could not be compared.
         """
-        client, checks = self.invocation.client, self.invocation.checks
-        verdict = (await compare_members(client, view, self.witnesses_of(view), HASH_S_MAX)).verdict
-        if not verdict.is_same:
+        comparison = await self._compare(view)
+        while removable := self._find_removable(view, comparison):
+            self.invocation.report_progress(f"note: {_describe(comparison.verdict)}")
+            self.outliers |= removable
+            comparison = await self._compare(view)
+        if comparison.verdict.is_diverged or comparison.is_denied:
             instead = "`kvorum doctor` names the remedy"
-            if not verdict.is_diverged:
+            if comparison.is_denied:
                 instead = (
                     "run it again, with the --user or certificate of a user with the root role"
                 )
-            checks.refuse(DATA, _describe(verdict), instead)
+            self.invocation.checks.refuse(DATA, _describe(comparison.verdict), instead)
             self._is_verifying = False
+        else:
+            with self._checking("before any change"):
+                await self._take_baseline(view, comparison)
         for journal in (self.journal, *self.journal.others):
             if journal.baseline is not None:
                 await self._review(journal, view, needs_keys=needs_keys)
             if not self.invocation.dry_run:
                 journal.delete()
 
+    def _find_removable(self, view: ClusterView, comparison: Comparison) -> Set[int]:
+        """Return the minority that fails a comparison, if the steps cannot make matters worse."""
+        if not self.leaving or comparison.verdict.is_same or comparison.is_denied:
+            return frozenset()
+        if comparison.verdict.is_diverged:
+            odd = self.outliers.union(comparison.outliers)
+            is_safe = odd <= self.leaving or self.leaving <= odd
+        else:  # a member may be leaving because its data is unreadable
+            odd = self.outliers | {one.id for one in self.voters_of(view) if one.id in self.leaving}
+            is_safe = True
+        is_minority = 2 * len(odd) < len(self.voters_of(view))
+        return odd - self.outliers if is_safe and is_minority else frozenset()
+
     async def _review(self, journal: Journal, view: ClusterView, *, needs_keys: bool) -> None:
+        before, now = journal.baseline, self._baseline
+        assert before is not None
         verdict = Verdict.unknown("the members' data differs, or cannot be read")
-        if self._is_verifying:
-            verdict = await self._verify(view, journal.baseline)
+        if now is not None:
+            if is_recovered(before, now) and not journal.loss:
+                return  # the recovery has verified the survivor, and accepted what that lacked
+            losses = find_regressions(before, now, journal.seen_revision)
+            # A step that has split the cluster is not undone by the keys of one part.
+            is_split = len(now.member_ids) == 1 and now.member_ids < before.member_ids
+            if is_split and journal.loss.startswith(_IN_STEP):
+                losses += find_new_cluster(before, now)
+            with self._checking("before any change"):
+                verdict = await self._compare_keys(view, before, now)
+            verdict = _with_losses(verdict, losses)
+            if verdict.is_diverged and not journal.loss:
+                self._record_loss(journal, f"after an interrupted run: {verdict.reason}", now)
         reason = ""
-        if verdict.is_diverged and not journal.loss:
-            journal.loss = f"after an interrupted run: {verdict.reason}"
-            if not self.invocation.dry_run:
-                journal.save()
         if journal.loss and not verdict.is_same:
             reason = f"data was lost {journal.loss}"
             if not verdict.is_diverged:
@@ -96,38 +145,51 @@ class RollingOperation:
         elif needs_keys and not verdict.is_same:
             reason = f"the restart in an interrupted run cannot be verified: {verdict.reason}"
         if reason:
-            self.invocation.checks.refuse(DATA_LOSS, f"{reason} ({journal.path})", journal.remedy)
+            self.invocation.checks.refuse(
+                DATA_LOSS,
+                f"{reason} ({journal.path}, {journal.age} old)",
+                "this is expected if you have restored the cluster since. Otherwise check its data,"
+                f" and copy what it lacks from {journal.snapshot}",
+            )
         elif not verdict.is_same:
             self._report_unknown(verdict)
 
     async def step(
-        self, view: ClusterView, text: str, act: Callable[[], Awaitable[object]]
+        self, view: ClusterView, text: str, act: Callable[[], Awaitable[object]], touched: int = 0
     ) -> ClusterView:
         """Take a step, wait until the cluster is healthy, and return its verified status.
+
+        `touched` is the ID of the member whose data the step rewrites or removes, if there is one.
 
         Raises:
             OperationError: it is unhealthy or fails the verification. The journal then stays.
         """
-        journal = self.journal
-        if self._is_verifying and self._baseline is None:
-            await self._verify(view, None)
-        journal.record(view, self._baseline, self.invocation.client.endpoints)
+        journal, client = self.journal, self.invocation.client
+        before, witnesses = None, set[int]()
+        if self._is_verifying:
+            with self._checking(f"before the step '{text}'"):
+                before = self._baseline or await self._take_baseline(view)
+                if len(self._compared) > 1:
+                    witnesses = {member.id for member in self._compared} - {touched}
+                else:
+                    before = await _retry(partial(with_keys, client, self._compared[0], before))
+        view = await self.wait(f"before the step '{text}', the cluster has not become healthy")
+        journal.record(view, before, client.endpoints)
+        verdict = SAME
         with self.interruptible(text):
             await act()
             view = await self.wait(f"after the step '{text}', the cluster has not recovered")
-            try:
-                verdict = await self._verify(view, self._baseline) if self._is_verifying else SAME
-            except OperationError as error:
-                raise OperationError(
-                    f"after the step '{text}', {error}. See `kvorum doctor`, then run the same"
-                    " command again"
-                ) from None
+            if before is not None:
+                with self._checking(f"after the step '{text}'"):
+                    verdict = await self._verify(view, before, witnesses)
         if verdict.is_diverged:
-            journal.loss, journal.entries = f"in the step '{text}': {verdict.reason}", []
-            journal.save()
+            assert self._baseline is not None
+            journal.entries = []
+            self._record_loss(journal, f"{_IN_STEP} '{text}': {verdict.reason}", self._baseline)
             raise OperationError(
                 f"data is lost: {verdict.reason}. That was found after the step '{text}'. To"
-                f" recover, {journal.remedy}. To accept the loss, run the command again with"
+                " recover, start the members on their earlier data directories, or restore"
+                f" {journal.snapshot}. To accept the loss, run the command again with"
                 f" --skip-check={DATA_LOSS}"
             )
         if not verdict.is_same:
@@ -135,28 +197,84 @@ class RollingOperation:
         journal.delete()
         return view
 
-    async def _verify(self, view: ClusterView, before: ClusterBaseline | None) -> Verdict:
-        """Take a new baseline, and return whether it continues `before`.
+    async def finish(self, view: ClusterView) -> None:
+        """Compare the voters again if the last verification has left one out."""
+        self.outliers.clear()
+        left_out = {one.id for one in self.voters_of(view)} - {one.id for one in self._compared}
+        if left_out and self._is_verifying:
+            with self._checking("after the last step"):
+                await self._take_baseline(view)
+
+    async def _verify(
+        self, view: ClusterView, before: ClusterBaseline, witnesses: Set[int]
+    ) -> Verdict:
+        """Take a new baseline, and return whether it continues `before`."""
+        now = await self._take_baseline(view)
+        losses = find_regressions(before, now, self.journal.seen_revision)
+        losses += find_new_cluster(before, now)
+        if any(member.id in witnesses for member in self._compared):
+            return _with_losses(SAME, losses)
+        if witnesses and not losses:
+            raise NotCheckedError("no member that it has left untouched is healthy")
+        if now.revision == before.revision:
+            self._baseline = replace(now, keys=before.keys)  # the next step need not read them
+        return _with_losses(await self._compare_keys(view, before, now), losses)
+
+    def _members(self, view: ClusterView) -> list[MemberView]:
+        return [member for member in self.voters_of(view) if member.id not in self.outliers]
+
+    async def _compare(self, view: ClusterView) -> Comparison:
+        return await compare_members(self.invocation.client, view, self._members(view), HASH_S_MAX)
+
+    async def _compare_keys(
+        self, view: ClusterView, before: ClusterBaseline, now: ClusterBaseline
+    ) -> Verdict:
+        client, member = self.invocation.client, self._compared[0]
+        return await _retry(partial(compare_keys, client, view, member, before, now))
+
+    async def _take_baseline(
+        self, view: ClusterView, comparison: Comparison | None = None
+    ) -> ClusterBaseline:
+        """Return the state on which the members agree.
 
         Raises:
-            OperationError: the members differ, or cannot be read.
+            NotCheckedError: they cannot be read.
+            OperationError: they differ.
         """
-        client, members = self.invocation.client, self.witnesses_of(view)
-        for _ in range(ATTEMPTS):
-            comparison = await compare_members(client, view, members, HASH_S_MAX)
-            if not (verdict := comparison.verdict).is_same:
-                break
-            try:
-                now = await take_baseline(client, view, members, comparison)
-                self._baseline = replace(now, member_ids=now.member_ids - self.leaving)
-                if before is None:
-                    return SAME
-                return await check_continuity(client, view, members[0], before, now)
-            except WireError as error:
-                verdict = Verdict.unknown(reason_of(error))
-                if not isinstance(error, CompactedError):
-                    await asyncio.sleep(1)  # an election, perhaps
-        raise OperationError(_describe(verdict))
+        comparison = comparison or await self._compare(view)
+        if not (verdict := comparison.verdict).is_same:
+            raise (OperationError if verdict.is_diverged else NotCheckedError)(_describe(verdict))
+        members = self._members(view)
+        now = await _retry(
+            partial(take_baseline, self.invocation.client, view, members, comparison)
+        )
+        self._compared = members
+        self._baseline = replace(now, member_ids=now.member_ids - self.leaving)
+        return self._baseline
+
+    @contextmanager
+    def _checking(self, when: str) -> Iterator[None]:
+        """Complete the errors of a check. One that cannot be made may be skipped."""
+        advice = "See `kvorum doctor`, then run the same command again"
+        try:
+            yield
+        except NotCheckedError as error:
+            if DATA not in self.invocation.checks.skipped:
+                raise NotCheckedError(
+                    f"{when}, {error}. {advice}. To go on regardless, add --skip-check={DATA}"
+                ) from None
+            self.invocation.checks.report_skipped(DATA, str(error))
+            self._is_verifying = False
+        except OperationError as error:
+            raise OperationError(f"{when}, {error}. {advice}") from None
+
+    def _record_loss(self, journal: Journal, loss: str, now: ClusterBaseline) -> None:
+        journal.loss, before = loss, journal.baseline
+        if before and before.revision <= now.revision < journal.seen_revision:
+            # The lost writes came after the baseline, so that cannot show that they are back.
+            journal.baseline = replace(before, hash=None, keys=None)
+        if not self.invocation.dry_run:
+            journal.save()
 
     def _report_unknown(self, verdict: Verdict) -> None:
         self.invocation.report_progress(
@@ -169,10 +287,15 @@ class RollingOperation:
             view = await fetch_cluster_status(self.invocation.client)
         except WireError as error:  # the only endpoint may be a member that restarts
             return reason_of(error)
+        for member in (view.member(compared.id) for compared in self._compared):
+            if member and member.status:  # writes go on while a step waits
+                revision = member.status.header.revision
+                self.journal.seen_revision = max(self.journal.seen_revision, revision)
         return "; ".join(self.problems_of(view)) or view
 
     async def wait(self, failure: str) -> ClusterView:
         """Return the cluster's status once it is healthy. Raises OperationError at the timeout."""
+        self._baseline = None  # after a pause, another run may have changed a member
 
         def report(problems: str) -> None:
             self.invocation.report_progress(f"waiting, because {problems}")
@@ -190,7 +313,7 @@ class RollingOperation:
             False if that has failed.
         """
         client, report = self.invocation.client, self.invocation.report_progress
-        others = [other for other in view.healthy if other.id != member.id]
+        others = [other for other in view.healthy if other.id not in {member.id, *self.outliers}]
         if member.id != view.leader_id or not others:
             return True
         target = max(others, key=lambda other: other.applied_index)
@@ -210,7 +333,7 @@ class RollingOperation:
 
     @contextmanager
     def interruptible(self, text: str) -> Iterator[None]:
-        """Say what state Ctrl-C leaves."""
+        """Say what state Ctrl-C leaves, and keep the last seen revision for the next run."""
         try:
             yield
         except (KeyboardInterrupt, asyncio.CancelledError):
@@ -220,6 +343,9 @@ class RollingOperation:
                 " nothing verifies it or rolls it back until you run the same command again"
             )
             raise
+        finally:
+            with suppress(OSError):  # it must not hide the step's own error
+                self.journal.save()
 
 
 async def find_loss(invocation: Invocation, view: ClusterView) -> RefusedError | None:
@@ -233,6 +359,23 @@ async def find_loss(invocation: Invocation, view: ClusterView) -> RefusedError |
     except RefusedError as refusal:
         return refusal
     return None
+
+
+async def _retry(read: Callable[[], Awaitable[T]]) -> T:
+    """Repeat a read that an election may disturb. Raises NotCheckedError."""
+    reason = ""
+    for attempt in range(ATTEMPTS):
+        await asyncio.sleep(min(attempt, 1))
+        try:
+            return await read()
+        except WireError as error:
+            reason = reason_of(error)
+    raise NotCheckedError(_describe(Verdict.unknown(reason)))
+
+
+def _with_losses(keys: Verdict, losses: Sequence[str]) -> Verdict:
+    reasons = [*losses[:1], *([keys.reason] if keys.is_diverged else [])]
+    return Verdict.diverged("; ".join(reasons)) if reasons else keys
 
 
 def _describe(verdict: Verdict) -> str:

@@ -12,7 +12,13 @@ from kvorum.errors import CompactedError
 from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.http_probes import probe_member
 from kvorum.ops.verify import key_digest
-from kvorum.ops.verify.baseline import check_continuity, take_baseline
+from kvorum.ops.verify.baseline import (
+    compare_keys,
+    find_new_cluster,
+    find_regressions,
+    take_baseline,
+    with_keys,
+)
 from kvorum.ops.verify.comparison import compare_members
 from kvorum.ops.verify.verdict import SAME, VerdictKind
 from tests.cluster import start_cluster, start_member
@@ -31,7 +37,8 @@ async def compare(client, view):
 
 async def baseline_of(client):
     view = await fetch_cluster_status(client)
-    return view, await take_baseline(client, view, view.members, await compare(client, view))
+    baseline = await take_baseline(client, view, view.members, await compare(client, view))
+    return view, await with_keys(client, view.members[0], baseline)
 
 
 @pytest.fixture
@@ -87,6 +94,8 @@ async def test_each_kind_of_difference_is_named_and_its_repair_is_seen(twins, mo
             # One compaction ends the history that all have, and makes the members' HashKV differ.
             await clients[victim].kv.compact(revision)
             assert (await compare(clients[0], view)).verdict == SAME
+            for client in {*clients} - {clients[victim]}:
+                await client.kv.compact(revision)
 
 
 async def remove_all_but_the_keys(client):
@@ -115,9 +124,8 @@ async def test_baseline_holds_across_compactions_and_restarts(kind):
                         with suppress(CompactedError):
                             await client.kv.compact(before.revision, physical=True)
                     view, now = await baseline_of(client)
-                    assert (
-                        await check_continuity(client, view, view.members[0], before, now) == SAME
-                    )
+                    assert await compare_keys(client, view, view.members[0], before, now) == SAME
+                    assert find_regressions(before, now) == find_new_cluster(before, now) == []
                     before = now
 
 
@@ -132,13 +140,15 @@ async def test_changed_value_of_an_idle_compacted_member_is_named():
             path.write_bytes(path.read_bytes().replace(b"correct-value", b"damaged-value"))
             cluster.restart(0)
             view, now = await baseline_of(client)
-            verdict = await check_continuity(client, view, view.members[0], before, now)
+            verdict = await compare_keys(client, view, view.members[0], before, now)
             assert (verdict.outcome, "'balance'" in verdict.reason) == (VerdictKind.DIVERGED, True)
 
             await client.kv.compact((await client.kv.put(b"other", b"")).header.revision)
             view, now = await baseline_of(client)
-            verdict = await check_continuity(client, view, view.members[0], before, now)
+            verdict = await compare_keys(client, view, view.members[0], before, now)
             assert verdict.outcome is VerdictKind.UNKNOWN
+            overtaken = replace(before, keys=None)
+            assert await with_keys(client, view.members[0], overtaken) == overtaken
 
 
 async def test_request_for_one_member_is_not_sent_to_another():

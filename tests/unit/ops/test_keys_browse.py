@@ -18,7 +18,7 @@ from kvorum.console.values import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.keys import browse, pager, reader, throttle
-from kvorum.ops.keys.browse import Browser, Child, Pace, intersect, prefix_below
+from kvorum.ops.keys.browse import Browser, Child, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import read
@@ -73,7 +73,8 @@ class Keyspace:
 
 @pytest.fixture(autouse=True)
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(browse, "KVORUM_PACE", Pace(250, 0))
+    monkeypatch.setattr(browse, "KVORUM_PAUSE", 0)
+    monkeypatch.setattr(pager, "PAGE_KEYS", 250)
 
 
 def random_key(random: Random, longest: int = 6) -> bytes:
@@ -96,7 +97,6 @@ def skewed_keys(random: Random) -> list[bytes]:
 async def test_browse_matches_model_with_any_cached_state(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(reader, "PAGE_KEYS_MAX", 3)
     monkeypatch.setattr(browse, "SURVEY_BYTES", b"0ab")
     for seed in seeds(25):
         random = Random(seed)
@@ -106,7 +106,7 @@ async def test_browse_matches_model_with_any_cached_state(
             monkeypatch.setattr(browse, name, random.choice([1, 2, 7]))
         for module in (browse, reader):
             monkeypatch.setattr(module, "WINDOW_KEYS", random.choice([2, 9, 40]))
-        monkeypatch.setattr(browse, "KVORUM_PACE", Pace(random.choice([1, 2, 7]), 0))
+        monkeypatch.setattr(pager, "PAGE_KEYS", random.choice([1, 2, 7]))
         space = Keyspace([])
         space.lags = lambda: random.random() < 0.1  # noqa: B023
         browser = Browser(space.client)
@@ -208,7 +208,7 @@ async def test_scans_are_serialized_and_pause_in_proportion_to_work(
             pass
 
     await scan()
-    monkeypatch.setattr(browse, "KVORUM_PACE", Pace(250, 3))
+    monkeypatch.setattr(browse, "KVORUM_PAUSE", 3)
     monkeypatch.setattr(browse, "monotonic", lambda: sum(space.walks) / 1e6)
     monkeypatch.setattr(asyncio, "sleep", pause)
     space.walks = []

@@ -8,8 +8,9 @@ from typing import Any
 
 import pytest
 
-from kvorum.client import Client, prefix_range
+from kvorum.client import Client, op_put, prefix_range
 from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.keys.copy_back import Skip, copy_back
 from kvorum.ops.keys.reader import _has_reliable_progress
 from kvorum.ops.keys.rollback import (
     CHANGES_BYTES_MAX,
@@ -17,6 +18,8 @@ from kvorum.ops.keys.rollback import (
     plan_rollback,
     plan_undelete_revision,
 )
+from tests.cluster import start_member
+from tests.runbook.ops_cli import answer_of
 from tests.seeds import seeds
 from tests.servers import Server, start_server
 
@@ -155,3 +158,38 @@ async def check_rollback(client: Client, rng: random.Random, prefix: bytes) -> N
     else:
         assert not must_refuse
     assert {one.key: one.value for one in (await client.kv.get(*keys)).kvs} == expected
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("count", [300, pytest.param(50_000, marks=pytest.mark.extended)])
+async def test_rollback_from_copy_only_puts_and_spares_leases(client: Client, count: int) -> None:
+    copy, keys = client, prefix_range(b"/copy/")
+    await copy.kv.delete(*keys)
+    names = [b"/copy/%05d" % number for number in range(count)]
+    for at in range(0, count, 100):
+        await copy.kv.txn().then(*(op_put(name, b"old") for name in names[at : at + 100])).commit()
+    await copy.kv.put(b"/copy/old-lock", b"", lease=(await copy.leases.grant(600)).ID)
+    with start_member("stock3.6", "--max-txn-ops=100", "--unsafe-no-fsync") as member:
+        async with Client([member.client_url]) as live:
+            lease = (await live.leases.grant(600)).ID
+            kept = {
+                names[0]: (b"leader", lease),
+                b"/copy/lock": (b"", lease),
+                b"/copy/new": (b"", 0),
+            }
+            for key, (value, its_lease) in (kept | {names[1]: (b"mistake", 0)}).items():
+                await live.kv.put(key, value, lease=its_lease)
+            words = ["keys", "rollback", "/copy/", f"--from-copy={copy.endpoints[0]}"]
+            for flags in (["--dry-run"], []):
+                told = answer_of(*words, *flags, f"--endpoints={member.client_url}")
+                assert (told["created"], told["changed"], len(told["skipped"])) == (count - 2, 1, 2)
+            found = {kv.key: (kv.value, kv.lease) for kv in (await live.kv.get(*keys)).kvs}
+            assert found == dict.fromkeys(names, (b"old", 0)) | kept
+
+            await live.kv.delete(names[1], names[100])
+            batches = copy_back(live, copy, (names[0], names[100]), 0, dry_run=False)
+            assert (await anext(batches)).skip is Skip.LEASE  # the live keys have been read
+            await live.kv.compact((await live.kv.put(names[50], b"concurrent")).header.revision)
+            assert [one.changes[0].key async for one in batches if one.skip] == [names[50]]
+            values = [kv.value for kv in (await live.kv.get(names[1], names[100])).kvs]
+            assert values == [b"old"] * 49 + [b"concurrent"] + [b"old"] * 49

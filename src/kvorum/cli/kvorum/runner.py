@@ -10,7 +10,7 @@
         operation.result({"members": …}, text)
 
 Progress goes to stderr; the result goes to stdout, as text or as JSON. ConfigError exits with 2,
-RefusedError with 3, any other error with 1.
+RefusedError with 3, NotCheckedError with 4, any other error with 1.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ from kvorum.garbage import collecting_garbage
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.checks import Checks
 from kvorum.ops.connection_errors import explain
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.errors import NotCheckedError, RefusedError
 from kvorum.ops.invocation import Invocation
 
 FORMS = ("text", "json")
@@ -189,6 +189,8 @@ def run_operation(call: Context, work: Work) -> None:
     except RefusedError as error:
         instead = f"\nInstead: {error.instead}" if error.instead else ""
         raise CommandError(Outcome.REFUSED, f"refused: {error.reason}{instead}") from None
+    except NotCheckedError as error:
+        raise CommandError(Outcome.NOT_CHECKED, str(error)) from None
     except ConfigError as error:
         raise CommandError(Outcome.WRONG_USE, str(error)) from None
     except ConnectDeadlineError as error:

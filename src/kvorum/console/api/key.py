@@ -136,6 +136,7 @@ async def history(call: Call) -> Documents:
     yield {
         "versions": await asyncio.to_thread(_versions, found.versions),
         "omitted": found.omitted,
+        "unread_until": found.unread_until,
         "oldest_revision": found.oldest_revision,
         "is_compacted": found.oldest_revision > FIRST_REVISION,
         "mod_revision": current.mod_revision if current else 0,

@@ -14,12 +14,12 @@ from kvorum.console.previews import find
 from kvorum.errors import PermissionDeniedError, TooManyOpsError
 from kvorum.ops.keys.browse import Child, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
-from kvorum.ops.keys.pager import PAGE_KEYS_FIRST
-from kvorum.ops.keys.throttle import KEYS_PER_S, PAGE_KEYS
+from kvorum.ops.keys.throttle import KEYS_PER_S, WINDOW_COST_KEYS
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, from_key_range, prefix_range
 
 ROWS_MAX = 50
+REPEATS_MAX = 50
 BATCH_ROWS = 10
 """The values of this many are read in one transaction."""
 VALUES_BYTES_MAX = 8_000_000
@@ -60,7 +60,7 @@ async def table(call: Call) -> Documents:
 
 
 async def _scan(call: Call, prefix: bytes) -> AsyncGenerator[Child, None]:
-    """Yield children at the pace of a scan. One with more than a page of keys is skipped over."""
+    """Yield children at the pace of a scan. One with many keys is skipped over."""
     ranges, last = await call.ranges(), None
     while ranges:
         repeats = 0
@@ -71,7 +71,7 @@ async def _scan(call: Call, prefix: bytes) -> AsyncGenerator[Child, None]:
                 repeats = repeats + 1 if child == last else 1
                 if child != last:
                     yield (last := child)
-                elif repeats == PAGE_KEYS_FIRST:
+                elif repeats == REPEATS_MAX:
                     break
             else:
                 return
@@ -83,7 +83,7 @@ async def _scan(call: Call, prefix: bytes) -> AsyncGenerator[Child, None]:
 async def _pause(call: Call) -> None:
     """Wait between two scans or counts: the throttle never delays the first request of one."""
     if call.console.browser.throttle.is_active and not call.flag("fast"):
-        await asyncio.sleep(PAGE_KEYS / KEYS_PER_S)
+        await asyncio.sleep(WINDOW_COST_KEYS / KEYS_PER_S)
 
 
 async def _rows(call: Call, prefix: bytes, children: Sequence[Child]) -> list[Document]:

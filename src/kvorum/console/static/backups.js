@@ -138,7 +138,7 @@ function verdict({ store, backups, lineages, unusable, coverage }) {
   const doubt = isCompared
     ? !is_confirmed &&
       "That the cluster continues this lineage is judged by its ID, revision and Raft index: " +
-        "it no longer has a revision to compare."
+        "it has no recent revision to compare."
     : coverage && `The store cannot be compared with the cluster: ${error}.`;
   const [tone, title] = !isCompared
     ? coverage

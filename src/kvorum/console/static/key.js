@@ -114,6 +114,7 @@ async function history({ key, until = 0 }, signal) {
     versions.map(row),
   );
   list.classList.add("versions", "cards");
+  const earlier = href("keys", { key, tab: "history", until: found.unread_until });
   const older = href("keys", { key, tab: "history", until: versions.at(-1).revision });
   return [
     outdated,
@@ -126,6 +127,12 @@ async function history({ key, until = 0 }, signal) {
         " or ",
         h("code", "rollback --kubernetes"),
         ", or the API server may delete it again.",
+      ),
+    !omitted &&
+      found.unread_until > 0 &&
+      note(
+        h("a", { href: earlier }, "Look for a deleted key of this name"),
+        ". For that, stock etcd loads its whole history, and delays writes.",
       ),
     omitted ? note(h("a", { href: older }, `${number(omitted)} older`)) : compacted,
     changes,

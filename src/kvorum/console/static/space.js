@@ -45,6 +45,7 @@ export function space(main, params, signal) {
     history: action("Measure history", { paused: false }, { history: true }),
     again: action("Measure again", { paused: false, fast: false }, { reuse: false }),
   };
+  actions.history.title = "For this, stock etcd loads its whole history, and delays writes.";
   const draw = (isRunning) => {
     const { is_done, has_history, has_keys, throttled, scanned, total } = last;
     const isScanning = isRunning && !is_done && !pace.paused;

@@ -54,6 +54,8 @@ class MemberSpec:
     """Passed to `etcd` unchanged."""
     bin: str = BIN
     """The directory of the executable that a unit runs."""
+    program: str = "etcd"
+    """The executable of a command line."""
     user: str = USER
     """The user that runs a unit; empty for root."""
     image: str = ""
@@ -98,7 +100,7 @@ class MemberSpec:
         return [self.data_dir] if is_inside else [self.data_dir, str(wal_dir)]
 
     def _command(self) -> str:
-        return " \\\n  ".join(map(shlex.quote, self.args())) + "\n"
+        return " \\\n  ".join(map(shlex.quote, [self.program, *self.args()[1:]])) + "\n"
 
     def _unit(self) -> str:
         options = [

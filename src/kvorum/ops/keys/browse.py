@@ -15,7 +15,7 @@ from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOps
 from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
 from kvorum.ops.keys.sizes import key_prefix
-from kvorum.ops.keys.throttle import PAGE_KEYS, Throttle
+from kvorum.ops.keys.throttle import WINDOW_COST_KEYS, Throttle
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_end
@@ -26,7 +26,8 @@ WINDOW_KEYS = 4_000
 """Stock etcd walks over this many in about a millisecond."""
 PROBE_KEYS = 32
 """The page size of a listing. All but the first may be under one prefix, and then are wasted."""
-SCAN_BYTES = 128 * 1024
+STOCK_PAUSE, KVORUM_PAUSE = 3, 1
+"""The pause after a page, as a multiple of the member's work on it."""
 PAUSE_S_MAX = 0.01
 SURVEY_BYTES = range(ord("0"), ord("z") + 2)
 SURVEY_OPS = 16
@@ -91,20 +92,6 @@ class Child:
         return prefix_end(self.path) if self.is_prefix else self.path + b"\0"
 
 
-@dataclass(frozen=True, slots=True)
-class Pace:
-    """The page size of a scan, and its pauses as a multiple of the member's work on a page."""
-
-    keys: int
-    pause: float
-
-
-STOCK_PACE = Pace(600, 3)
-"""Writes wait while stock etcd counts a window, but not while it reads a page: so few requests."""
-KVORUM_PACE = Pace(100, 1)
-"""Writes wait while Kvorum reads a page, and counting is free: so small requests."""
-
-
 class Browser:
     """Reads for a person, so that the cluster's other clients hardly notice.
 
@@ -133,19 +120,19 @@ class Browser:
                 pager.skip_to(start)
 
     async def count(self, ranges: Sequence[Range], *, throttled: bool = False) -> int:
-        get: Get = partial(self._paced, await self._pace(), self._getter(keys_only=True))
-        get = self._throttled(get) if throttled else get
+        get: Get = partial(self._paced, await self._pause(), self._getter(keys_only=True))
+        get = self._throttled(get, WINDOW_COST_KEYS) if throttled else get
         return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
 
     async def scan(
         self, ranges: Sequence[Range], *, keys_only: bool = False, throttled: bool = False
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
-        pace = await self._pace()
-        get: Get = partial(self._paced, pace, self._getter(keys_only=keys_only))
+        pause = await self._pause()
+        get: Get = partial(self._paced, pause, self._getter(keys_only=keys_only))
         get = self._throttled(get) if throttled else get
         for keys in ranges:
-            async for page in (await self._pager(get, keys)).pages(pace.keys, SCAN_BYTES):
+            async for page in (await self._pager(get, keys)).pages():
                 for kv in page.kvs:
                     yield kv
 
@@ -164,25 +151,25 @@ class Browser:
 
         return get
 
-    def _throttled(self, get: Get) -> Get:
+    def _throttled(self, get: Get, keys_min: int = 0) -> Get:
         delay_s = 0.0
 
         async def throttled(key: bytes, end: bytes, limit: int) -> RangeResponse:
             nonlocal delay_s
             if delay_s:
                 await asyncio.sleep(delay_s)
-                limit = min(limit, PAGE_KEYS)
             page = await get(key, end, limit)
-            delay_s = self.throttle.delay_s(monotonic(), page.header.revision, len(page.kvs))
+            keys = max(len(page.kvs), keys_min) if page.kvs else 0
+            delay_s = self.throttle.delay_s(monotonic(), page.header.revision, keys)
             return page
 
         return throttled
 
-    async def _pace(self) -> Pace:
-        return STOCK_PACE if await implementation_of(self._client) == STOCK else KVORUM_PACE
+    async def _pause(self) -> int:
+        return STOCK_PAUSE if await implementation_of(self._client) == STOCK else KVORUM_PAUSE
 
     async def _paced(
-        self, pace: Pace, get: Get, key: bytes, end: bytes, limit: int
+        self, pause: int, get: Get, key: bytes, end: bytes, limit: int
     ) -> RangeResponse:
         """All scans take turns, so several cost the cluster no more than one."""
         async with self._scan_lock:
@@ -191,7 +178,7 @@ class Browser:
             took_s = monotonic() - begun_s
             self._round_trip_s = min(self._round_trip_s, took_s)
             if page.kvs:
-                await asyncio.sleep(min(pace.pause * (took_s - self._round_trip_s), PAUSE_S_MAX))
+                await asyncio.sleep(min(pause * (took_s - self._round_trip_s), PAUSE_S_MAX))
             return page
 
     async def _pager(self, get: Get, keys: Range) -> Pager:

@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections import deque
+from contextlib import aclosing
 from dataclasses import dataclass
 
 from kvorum.client import Client
 from kvorum.errors import CompactedError, ConfigError, FutureRevisionError
-from kvorum.ops.keys.reader import changes, oldest_revision
+from kvorum.ops.errors import ProgressCallback
+from kvorum.ops.keys.reader import changes, oldest_revision, read_versions
+from kvorum.ops.keys.replay_cost import is_replay_costly, warn_of_replay
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 
@@ -21,9 +24,13 @@ class KeyHistory:
     """The number of older versions that were omitted."""
     oldest_revision: int
     """Earlier revisions have been compacted."""
+    unread_until: int = 0
+    """If set, the key was created after this revision, and no earlier one was looked for."""
 
 
-async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -> KeyHistory:
+async def read_history(
+    client: Client, key: bytes, limit: int, until: int = 0, warn: ProgressCallback | None = None
+) -> KeyHistory:
     """Return the last `limit` versions of a key up to the revision `until` (0: the current one).
 
     Raises:
@@ -39,6 +46,10 @@ async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -
         raise ConfigError(f"there is no revision {until} yet") from None
     last = now.kvs[0].mod_revision if now.kvs else until or now.header.revision
     oldest = await oldest_revision(client, keys)
+    if now.kvs and await is_replay_costly(client, keys):
+        return await _read_since_creation(client, key, limit, max(last, oldest), oldest)
+    if not now.kvs:  # only a replay finds a deleted key
+        await warn_of_replay(client, keys, warn)
     first = await client.kv.get(*keys, revision=oldest)
     newest: deque[KeyValue] = deque(first.kvs, maxlen=limit)
     count = len(first.kvs)
@@ -47,3 +58,16 @@ async def read_history(client: Client, key: bytes, limit: int, until: int = 0) -
         newest.append(event.kv)
         count += 1
     return KeyHistory(tuple(newest), count - len(newest), oldest)
+
+
+async def _read_since_creation(
+    client: Client, key: bytes, limit: int, until: int, oldest: int
+) -> KeyHistory:
+    versions: deque[KeyValue] = deque()
+    async with aclosing(read_versions(client, key, until)) as kvs:
+        while len(versions) < limit and (kv := await anext(kvs, None)):
+            versions.appendleft(kv)
+    first = (await client.kv.get(key, revision=oldest, keys_only=True)).kvs
+    if (created := versions[0].create_revision) > oldest:
+        return KeyHistory(tuple(versions), versions[0].version - 1, oldest, created - 1)
+    return KeyHistory(tuple(versions), versions[0].version - first[0].version, oldest)

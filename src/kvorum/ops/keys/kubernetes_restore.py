@@ -14,12 +14,14 @@ Source: docs/facts/kubernetes.md, "Deletion".
 from __future__ import annotations
 
 from collections import defaultdict
+from contextlib import aclosing
 from dataclasses import replace
 from typing import Any, Final
 
 from kvorum.client import Client
 from kvorum.golang.quote import quote
-from kvorum.ops.errors import RefusedError
+from kvorum.ops.errors import ProgressCallback, RefusedError
+from kvorum.ops.keys.history import read_history
 from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
     has_unknown_fields,
@@ -30,7 +32,7 @@ from kvorum.ops.keys.kubernetes import (
     remove_deletion_mark,
 )
 from kvorum.ops.keys.kubernetes_schema import to_json
-from kvorum.ops.keys.reader import Difference, changes, oldest_revision, read
+from kvorum.ops.keys.reader import Difference, read, read_versions
 from kvorum.ops.keys.rollback import Plan
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
@@ -39,7 +41,9 @@ _DEFINITIONS: Final = b"apiextensions.k8s.io/customresourcedefinitions/"
 _BUILT_IN_GROUPS: Final = (b".apiextensions.k8s.io", b".apiregistration.k8s.io")
 
 
-async def adjust_for_kubernetes(client: Client, plan: Plan) -> Plan:
+async def adjust_for_kubernetes(
+    client: Client, plan: Plan, warn: ProgressCallback | None = None
+) -> Plan:
     """Return a plan whose objects will not be deleted again. Its notes list the adjustments.
 
     Raises:
@@ -51,7 +55,7 @@ async def adjust_for_kubernetes(client: Client, plan: Plan) -> Plan:
             await restore.choose_live_value(change.after)
     for restored in restore.values():
         for parent in _parent_keys(restored.key):
-            await restore.require_parent(parent, restored.key)
+            await restore.require_parent(parent, restored.key, warn)
     await restore.drop_missing_owners()
     return restore.adjusted_plan()
 
@@ -110,11 +114,12 @@ class _Restore:
         if document is None or not is_terminating(document):
             return
         live = None
-        for version in await self._versions(restored.key, restored.mod_revision):
-            if version.create_revision == restored.create_revision and not is_terminating(
-                parse_object(version.value)
-            ):
-                live = version
+        earlier = read_versions(self._client, restored.key, restored.mod_revision)
+        async with aclosing(earlier):
+            async for version in earlier:
+                if not is_terminating(parse_object(version.value)):
+                    live = version
+                    break
         if live is None:
             remove_deletion_mark(document)
             self._rewrite(restored, document)
@@ -125,7 +130,9 @@ class _Restore:
             text = f"it was terminating; this is its value of revision {live.mod_revision}"
             self._note(restored.key, text)
 
-    async def require_parent(self, parent: bytes, child: bytes) -> None:
+    async def require_parent(
+        self, parent: bytes, child: bytes, warn: ProgressCallback | None
+    ) -> None:
         """Restore the namespace or definition `parent` too, if it is gone."""
         if parent in self._checked_parents:
             return
@@ -139,7 +146,8 @@ class _Restore:
             return
         if parent in self._changes:
             raise RefusedError(f"{needs}, which the rollback deletes", "choose another revision")
-        if versions := await self._versions(parent, self._plan.revision):
+        history = await read_history(self._client, parent, 2, self._plan.revision, warn)
+        if versions := [kv for kv in history.versions if kv.version]:  # the last is its deletion
             self._changes[parent] = Difference(parent, None, versions[-1])
             self._note(parent, f"it is restored too, because {quote(child)} needs it")
             await self.choose_live_value(versions[-1])
@@ -214,17 +222,6 @@ class _Restore:
             return self._changes[key].after
         stored = (await self._client.kv.get(key, revision=self._plan.revision)).kvs
         return stored[0] if stored else None
-
-    async def _versions(self, key: bytes, until: int) -> list[KeyValue]:
-        """Return the uncompacted values of a key, oldest first."""
-        keys = (key, b"")
-        oldest = await oldest_revision(self._client, keys)
-        versions = list((await self._client.kv.get(key, revision=oldest)).kvs)
-        ends_there = until != self._plan.revision
-        async for event in changes(self._client, keys, oldest, until, ends_there=ends_there):
-            if event.kv.version:
-                versions.append(event.kv)
-        return versions
 
     def _parse(self, stored: KeyValue) -> dict[str, Any] | None:
         """Return an object that the restore relies on, or warn that it cannot be checked."""

@@ -20,8 +20,11 @@ from typing import NamedTuple
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import RangeResponse
 
-PAGE_KEYS_FIRST = 50
-"""Value sizes are known only after the first page."""
+PAGE_KEYS = 20
+"""Any value may have 1.5 MiB, and stock etcd needs a few times a response's size to send it.
+
+No page tells the size of the next one, and even `keys_only` loads the values.
+"""
 SLACK = 4
 """Keys are uneven, so windows aim at this many times fewer keys than they may hold."""
 SPANS_MAX = 20_000
@@ -167,12 +170,10 @@ class Pager:
                 total, self._next = total + page.count, self._after_window
         return total
 
-    async def pages(self, keys_max: int, size: int) -> AsyncGenerator[RangeResponse, None]:
-        """Yield the remaining pages, each of about `size` bytes."""
-        limit = min(PAGE_KEYS_FIRST, keys_max)
-        while page := await self.next_page(limit):
+    async def pages(self) -> AsyncGenerator[RangeResponse, None]:
+        """Yield the remaining pages."""
+        while page := await self.next_page(PAGE_KEYS):
             yield page
-            limit = max(1, min(size * len(page.kvs) // page.ByteSize(), 4 * limit, keys_max))
 
 
 def _scale_between(first: bytes, second: bytes) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import re
 from collections.abc import AsyncGenerator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
@@ -17,9 +18,7 @@ from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
-PAGE_KEYS_MAX = 5_000
-PAGE_BYTES = 1024 * 1024
-WINDOW_KEYS = 4 * PAGE_KEYS_MAX
+WINDOW_KEYS = 2_000
 PROGRESS_S = 0.5
 """The interval between watch progress requests."""
 SILENCE_S_MAX = 60.0
@@ -41,9 +40,17 @@ async def read(
         CompactedError: the revision has been compacted, possibly since the last page.
     """
     get = partial(client.kv.get, revision=revision, keys_only=keys_only)
-    async for page in Pager(get, keys, Shape(WINDOW_KEYS)).pages(PAGE_KEYS_MAX, PAGE_BYTES):
+    async for page in Pager(get, keys, Shape(WINDOW_KEYS)).pages():
         for kv in page.kvs:
             yield kv
+
+
+async def read_versions(client: Client, key: bytes, until: int) -> AsyncGenerator[KeyValue, None]:
+    """Yield a key's values from the revision `until` back to its creation or a compaction."""
+    with suppress(CompactedError):
+        while until and (kvs := (await client.kv.get(key, revision=until)).kvs):
+            yield kvs[0]
+            until = kvs[0].mod_revision - 1
 
 
 async def oldest_revision(client: Client, keys: Range) -> int:
@@ -81,7 +88,8 @@ async def changes(
 ) -> AsyncGenerator[Event, None]:
     """Yield the events of a range in the revisions `(since, until]`, in order.
 
-    Pass `ends_there` if one of the keys is known to have changed in the revision `until`.
+    Pass `ends_there` if one of the keys is known to have changed in the revision `until`. On
+    stock etcd this can be costly: see `replay_cost`.
 
     Raises:
         CompactedError: the revisions have been compacted.
@@ -158,11 +166,17 @@ class Difference:
     after: KeyValue | None
 
 
-async def differences(
+def differences(
     client: Client, keys: Range, before: int, after: int
 ) -> AsyncGenerator[Difference, None]:
     """Yield the keys whose value or lease differs between two revisions, in key order."""
-    old, new = read(client, keys, before), read(client, keys, after)
+    return compare_reads(read(client, keys, before), read(client, keys, after))
+
+
+async def compare_reads(
+    old: AsyncGenerator[KeyValue, None], new: AsyncGenerator[KeyValue, None]
+) -> AsyncGenerator[Difference, None]:
+    """Yield the keys whose value or lease differs between two results of `read`."""
     left, right = await anext(old, None), await anext(new, None)
     while left is not None or right is not None:
         if right is None or (left is not None and left.key < right.key):

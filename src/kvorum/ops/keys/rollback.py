@@ -193,11 +193,11 @@ async def apply_plan(client: Client, plan: Plan, *, guard_range: bool = True) ->
         OperationError: the plan was applied, but other keys were deleted concurrently.
     """
     if not guard_range and len(plan.changes) <= OPS_MAX:
-        return await _commit(client, list(map(_unchanged, plan.changes)), plan.changes)
+        return await _commit(client, list(map(guard_of, plan.changes)), plan.changes)
     first, end = plan.keys
     guards = [compare_mod(first, "<", plan.revision + 1, end)]
     guards += [
-        _unchanged(change) for change in plan.changes if not is_in_range(change.key, plan.keys)
+        guard_of(change) for change in plan.changes if not is_in_range(change.key, plan.keys)
     ]
     # A range comparison sees only keys that exist, and a transaction cannot compare a count. So the
     # keys are counted before it, and again at its revision.
@@ -232,7 +232,8 @@ async def _commit(client: Client, guards: list[Compare], changed: Sequence[Diffe
     return response.header.revision
 
 
-def _unchanged(change: Difference) -> Compare:
+def guard_of(change: Difference) -> Compare:
+    """Return the comparison that holds as long as nobody has written the key."""
     return compare_mod(change.key, "=", 0 if change.before is None else change.before.mod_revision)
 
 
@@ -298,7 +299,7 @@ async def _compacted_error(client: Client, keys: Range, what: str) -> RefusedErr
     oldest = await oldest_revision(client, keys)
     return RefusedError(
         f"no history of {what}: the oldest uncompacted revision is {oldest}",
-        "restore a backup into a separate cluster and copy the keys from there",
+        "restore a backup into a separate cluster, and use `kvorum keys rollback --from-copy`",
     )
 
 

@@ -8,10 +8,12 @@ from __future__ import annotations
 
 from math import inf
 
+from kvorum.ops.keys.pager import PAGE_KEYS
+
 KEYS_PER_S = 2_500
 BURST_KEYS = 10_000
-PAGE_KEYS = 100
-"""The page size while throttled, and the least that a page with keys counts as."""
+WINDOW_COST_KEYS = 100
+"""Counting a window costs about as much as reading this many keys."""
 WRITES_PER_S = 20
 """Up to this rate, a scan meets too few writes to be worth slowing down."""
 QUIET_S = 5.0

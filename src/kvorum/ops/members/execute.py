@@ -6,7 +6,7 @@ Each step is idempotent.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence, Set
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
@@ -110,7 +110,6 @@ class PlanExecutor:
     ) -> None:
         self._client, self._report_progress = invocation.client, invocation.report_progress
         self._steps, self._begin, self._join_s_max = steps, begin, join_s_max
-        # A member that leaves may be the one with the wrong data.
         leaving = {step.target.id for step in steps if isinstance(step.target, MemberView)}
         self._rolling = RollingOperation(
             invocation,
@@ -119,7 +118,7 @@ class PlanExecutor:
             problems_of=lambda view: (
                 [] if len(view.healthy) >= view.quorum else view.find_problems()
             ),
-            witnesses_of=partial(_staying, leaving),
+            voters_of=lambda view: view.healthy,
             leaving=leaving,
         )
 
@@ -127,7 +126,7 @@ class PlanExecutor:
         """Check the data, execute the steps unless it is a dry run, and return the status.
 
         Raises:
-            RefusedError: the members' data differs, or cannot be compared.
+            RefusedError: the members' data differs, and not only that of a minority that leaves.
             OperationError: a step timed out, has become unsafe or has failed the verification.
                 Running the command again resumes from there.
         """
@@ -137,7 +136,8 @@ class PlanExecutor:
             return view
         for step in self._steps:
             self._report_progress(step.text)
-            view = await self._rolling.step(view, step.text, partial(self._take, step))
+            touched = step.target.id if isinstance(step.target, MemberView) else 0
+            view = await self._rolling.step(view, step.text, partial(self._take, step), touched)
 
         async def look() -> str | None:
             nonlocal view
@@ -148,6 +148,7 @@ class PlanExecutor:
             await poll_until(look, SETTLE_S_MAX, "the cluster has not become healthy")
             finish_removals(view)
         check_outcome(view, self._steps)
+        await self._rolling.finish(view)
         return view
 
     async def _take(self, step: Step) -> None:
@@ -167,28 +168,33 @@ class PlanExecutor:
     async def _relieve_leaving_leader(self) -> None:
         """Transfer the leadership away from a member that is to be removed.
 
-        A new member gets its data from the leader. Leaving members are not part of the comparison,
-        because wrong data may be the reason to replace them, so none of them may be that source.
+        A new member gets its data from the leader, and wrong data may be the reason to replace one.
         """
 
         async def look() -> str | None:
             view = await fetch_cluster_status(self._client)
             leader = view.member(view.leader_id)
-            if leader is None or leader.id not in self._rolling.leaving:
+            if leader is None or leader.id not in {*self._rolling.leaving, *self._rolling.outliers}:
                 return None
             return None if await self._rolling.move_leader(view, leader) else "it still leads"
 
         await poll_until(look, CHANGE_S_MAX, "the old member has not handed over the leadership")
 
-    async def _remove(self, member: MemberView, step: Step) -> None:
+    async def _check_removal(self, member: MemberView) -> ClusterView:
         view = await fetch_cluster_status(self._client)
         try:
             if view.member(member.id) is not None:  # otherwise an earlier run has removed it
                 check_can_remove(view, [member])
         except RefusedError as error:
             raise OperationError(f"the cluster has changed meanwhile: {error}") from None
+        return view
+
+    async def _remove(self, member: MemberView, step: Step) -> None:
+        view = await self._check_removal(member)
+        if member.id == view.leader_id:
+            await self._rolling.move_leader(view, view.member(member.id) or member)
+            view = await self._check_removal(member)
         record_removal(view, member)
-        await self._rolling.move_leader(view, view.member(member.id) or member)
         # It may be the only endpoint that was given, and will stop responding.
         others = [other for other in view.members if other.endpoint and other.id != member.id]
         self._client.use_endpoints([str(other.endpoint) for other in others])
@@ -255,11 +261,6 @@ class PlanExecutor:
             ) from None
 
 
-def _staying(leaving: Set[int], view: ClusterView) -> Sequence[MemberView]:
-    """Return the healthy members that stay, or else those that they will get the data from."""
-    return [member for member in view.healthy if member.id not in leaving] or view.healthy
-
-
 def check_outcome(view: ClusterView, steps: Sequence[Step]) -> None:
     """Confirm by IDs and names that the steps took effect.
 
@@ -291,7 +292,7 @@ def _lag(view: ClusterView, new: NewMember) -> str | None:
         return "waiting for it to start"
     if joined.status is None:
         urls = ", ".join(joined.client_urls)
-        return f"it has started, but is not yet reachable at {urls}: {joined.error}"
+        return f"it has started; waiting for it to respond at {urls} (so far: {joined.error})"
     return "it is catching up" if view.problem_of(joined) else None
 
 

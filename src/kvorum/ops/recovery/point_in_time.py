@@ -184,6 +184,13 @@ def _describe_missing(
             for other in others
             if _covering_revision(other, wanted)
         ][-NAMED_MAX:]
+    else:  # after a restore, the state at that time is in the lineage of the earlier cluster
+        flags[:0] = [
+            f"--lineage={other.id} --to-time={format_time(wanted)}"
+            for other in others
+            if other.backups[0].time_ms <= wanted <= other.newest_ms
+            and other not in _searched_by_time(lineages, lineage, target)
+        ][-NAMED_MAX:]
     flags = flags or [f"--to-revision={lineage.newest}"]
     lines = [f"{text}. Nearest: {' or '.join(flags)}"]
     lines += [

@@ -76,8 +76,8 @@ class Migration(Rollout):
             elif target.implementation == KVORUM:
                 listing = await self.invocation.http_get(member.endpoint, "/v2/keys/")
                 findings += named("v2-data", check_v2_keys(listing))
-        if view.has_quorum:
-            findings += named(QUOTA, await self._check_quota(target, reached))
+        if view.has_quorum and target.implementation == STOCK:
+            findings += named(QUOTA, await self._check_quota(reached))
         if pending:
             findings += named(RBAC, await self._check_rbac(view, target, probes, program))
         return findings
@@ -99,13 +99,10 @@ class Migration(Rollout):
             for one in await exposed(client, view, lenient)
         ]
 
-    async def _check_quota(
-        self, target: Target, members: Sequence[MemberView]
-    ) -> list[PreflightFinding]:
-        """Find the members that a conversion would take to their quota, and so stop all writes."""
-        row_bytes = quota.lmdb_bytes if target.implementation == KVORUM else quota.bbolt_bytes
+    async def _check_quota(self, members: Sequence[MemberView]) -> list[PreflightFinding]:
+        """Find the members that an export would take to their quota, and so stop all writes."""
         try:
-            oversized = await quota.find_oversized(self.invocation, members, row_bytes)
+            oversized = await quota.find_oversized(self.invocation, members)
         except (WireError, OperationError) as error:
             problem = f"the size of a converted database is unknown: {error}"
             return [Unchecked("", problem, "It is checked after each restart")]

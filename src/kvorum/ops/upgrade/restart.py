@@ -75,7 +75,7 @@ class MemberRestart:
                 await self._roll_back()
 
         rolling.journal.entries = [entry]
-        after = await rolling.step(view, f"restart {entry.label}", act)
+        after = await rolling.step(view, f"restart {entry.label}", act, entry.id)
         if after.nospace_alarms and entry.new.implementation:  # a conversion may have caused it
             await disarm_nospace(rolling.invocation, after, after.members, USAGE_MAX)
             after = await self.status() or after
@@ -121,8 +121,9 @@ class MemberRestart:
         if not (self.entry.new.implementation and old and old.status and new and new.status):
             return
         invocation = self.rolling.invocation
-        sizes = sizes_of(new.status, await read_quota(invocation, new))
-        if sizes.usage >= USAGE_MAX and sizes.size > old.status.dbSize:
+        quota = await read_quota(invocation, new)
+        sizes, earlier = sizes_of(new.status, quota), old.status.dbSizeQuota or quota
+        if sizes.usage >= USAGE_MAX and sizes.usage > sizes_of(old.status, earlier).usage:
             reason = f"converted, the database of {new.label} takes {sizes.usage:.0%} of its quota"
             if QUOTA not in invocation.checks.skipped:
                 raise OperationError(f"{reason}; it needs a larger --quota-backend-bytes")

@@ -6,7 +6,7 @@ Members that agree with each other may all have lost their data. Only a baseline
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from kvorum.client import Client
@@ -35,7 +35,7 @@ class ClusterBaseline:
     raft_index: int
     """A restore starts a new Raft log, even if it keeps the IDs and the keys."""
     keys: KeyDigest | None = None
-    """A journal of 0.3.0 has none."""
+    """Only for a step that no other voter can witness."""
     accounts: Mapping[str, int] = field(default_factory=dict)
     """A hash of each user and role at `auth_revision`."""
 
@@ -45,15 +45,13 @@ async def take_baseline(
 ) -> ClusterBaseline:
     """Return the state in which a comparison has found `members`. Raises WireError."""
     statuses = [await client.maintenance.status(member.endpoint) for member in members]
-    source = min(members, key=lambda member: member.id == view.leader_id)
     return ClusterBaseline(
         cluster_id=view.id,
         member_ids=frozenset(member.id for member in view.members),
         revision=same.revision,
-        hash=same.hashes[source.id],
+        hash=same.hashes[members[0].id],
         auth_revision=same.inventory.get((AUTH_REVISION, ""), 0),
         raft_index=min(status.raftIndex for status in statuses),
-        keys=await read_digest(client, source, same.revision),
         accounts={
             f"{kind} {name!r}": value
             for (kind, name), value in same.inventory.items()
@@ -62,30 +60,45 @@ async def take_baseline(
     )
 
 
-async def check_continuity(
-    client: Client,
-    view: ClusterView,
-    member: MemberView,
-    before: ClusterBaseline,
-    now: ClusterBaseline,
-) -> Verdict:
-    """Return whether `now`, the state of `member`, continues `before`. Raises WireError."""
-    keys = await _compare_keys(client, view, member, before, now)
-    losses = [*_regressions(before, now)[:1], *([keys.reason] if keys.is_diverged else [])]
-    return Verdict.diverged("; ".join(losses)) if losses else keys
+async def with_keys(
+    client: Client, member: MemberView, baseline: ClusterBaseline
+) -> ClusterBaseline:
+    """Add the digest of the keys, unless a compaction overtakes their read. Raises WireError."""
+    try:
+        keys = baseline.keys or await read_digest(client, member, baseline.revision)
+    except CompactedError:
+        return baseline
+    return replace(baseline, keys=keys)
 
 
-def _regressions(before: ClusterBaseline, now: ClusterBaseline) -> list[str]:
+def find_new_cluster(before: ClusterBaseline, now: ClusterBaseline) -> list[str]:
+    """Return the signs that a new cluster has taken the old one's place.
+
+    A restore or a quorum recovery leaves the same signs, so they count only within one step.
+    """
     found = []
     if now.cluster_id != before.cluster_id:
         found.append(f"the cluster ID changed from {before.cluster_id:x} to {now.cluster_id:x}")
     if len(now.member_ids) == 1 < len(before.member_ids):
         count = len(before.member_ids)
         found.append(f"one of {count} members is left, as after --force-new-cluster")
+    if now.raft_index < before.raft_index:
+        found.append(f"the Raft index went back from {before.raft_index} to {now.raft_index}")
+    return found
+
+
+def is_recovered(before: ClusterBaseline, now: ClusterBaseline) -> bool:
+    """Return whether `recover-quorum` has run since: it keeps the cluster ID, but no member's."""
+    has_new_members = bool(before.member_ids) and before.member_ids.isdisjoint(now.member_ids)
+    return now.cluster_id == before.cluster_id and has_new_members
+
+
+def find_regressions(before: ClusterBaseline, now: ClusterBaseline, seen: int = 0) -> list[str]:
+    """Return the revisions, users and roles that are lost. `seen` is a later known revision."""
+    found = []
     counters = {
-        "revision": (before.revision, now.revision),
+        "revision": (max(before.revision, seen), now.revision),
         "auth revision": (before.auth_revision, now.auth_revision or before.auth_revision),
-        "Raft index": (before.raft_index, now.raft_index),
     }
     for name, (old, new) in counters.items():
         if new < old:
@@ -98,20 +111,23 @@ def _regressions(before: ClusterBaseline, now: ClusterBaseline) -> list[str]:
     return found
 
 
-async def _compare_keys(
+async def compare_keys(
     client: Client,
     view: ClusterView,
     member: MemberView,
     before: ClusterBaseline,
     now: ClusterBaseline,
 ) -> Verdict:
+    """Return whether `member`, in the state `now`, has the keys of `before`. Raises WireError."""
     # If the revision went back, the keys of today show what is missing.
     revision = min(before.revision, now.revision)
     value = await read_hash(client, view, member, revision, HASH_S_MAX)
     if value is not None and (revision, value) == (before.revision, before.hash):
         return SAME
     if before.keys is None:
-        return Verdict.unknown("the journal of an earlier release does not record the keys")
+        return Verdict.unknown(
+            f"the hash of revision {revision} has changed, as after a compaction"
+        )
     try:
         keys = await read_digest(client, member, revision, before.keys.block_keys)
     except CompactedError:

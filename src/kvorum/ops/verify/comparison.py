@@ -1,8 +1,8 @@
 """The comparison of running members, for `doctor`, the console and every rolling operation.
 
 Equal HashKVs show that the keys are the same. But healthy members can also have unequal ones
-(`key_digest` says why), so a mismatch is settled by reading the keys and their history. HashKV does
-not cover leases, users and roles, so those are always read.
+(`key_digest` says why), so a mismatch is settled by reading the keys. HashKV does not cover leases,
+users and roles, so those are always read.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections import Counter
 from collections.abc import Awaitable, Callable, Hashable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final, TypeVar
@@ -18,10 +19,9 @@ from kvorum.client import Client
 from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.connection_errors import is_auth_error, reason_of
-from kvorum.ops.errors import OperationError
 from kvorum.ops.member_reads import read_revision
 from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
-from kvorum.ops.verify.key_digest import read_block, read_changes, read_digest, read_oldest
+from kvorum.ops.verify.key_digest import read_block, read_digest, read_oldest
 from kvorum.ops.verify.verdict import SAME, Verdict, first_difference
 from kvorum.proto.versions import Version
 
@@ -29,6 +29,7 @@ ATTEMPTS: Final = 4
 PAUSE_S: Final = 0.5
 """The delay before the second attempt; it grows with each further one."""
 CONFIRMATIONS: Final = 3
+HASH_ROUNDS: Final = 3
 HASH_KV_SINCE: Final = Version(3, 3)
 
 T = TypeVar("T")
@@ -46,6 +47,8 @@ class Comparison:
     """Each member's HashKV at `revision`, if it has one."""
     inventory: Inventory = field(default_factory=dict)
     """That of the first member."""
+    is_denied: bool = False
+    """The verdict is unknown because the user lacks the root role."""
 
 
 async def compare_members(
@@ -62,10 +65,8 @@ async def compare_members(
                 except WireError as error:
                     reason = reason_of(error)
                     if is_auth_error(error):
-                        reason += "; this needs the root role"
-                        break
-                except OperationError as error:  # a watch has stalled
-                    reason = str(error)
+                        verdict = Verdict.unknown(f"{reason}; this needs the root role")
+                        return Comparison(verdict=verdict, is_denied=True)
     except TimeoutError:
         reason = f"it took longer than {timeout_s:g} s"
     return Comparison(verdict=Verdict.unknown(reason))
@@ -87,6 +88,10 @@ async def read_hash(
         raise
 
 
+def _are_equal(values: Mapping[int, int | None]) -> bool:
+    return len({*values.values()}) == 1 and None not in values.values()
+
+
 @dataclass(frozen=True, slots=True)
 class _Comparer:
     client: Client
@@ -96,23 +101,30 @@ class _Comparer:
 
     async def compare(self) -> Comparison:
         client, view = self.client, self.view
-        revisions = await self._revisions()
-        revision = min(revisions.values())
-        hashes = await self._each(
-            lambda one: read_hash(client, view, one, revision, self.timeout_s)
-        )
-        states = {(revisions[id_], value) for id_, value in hashes.items()}
-        is_equal = len(self.members) == 1 or (len(states) == 1 and None not in hashes.values())
-        if not is_equal and (
-            mismatch := await self._compare_keys(revisions) or await self._compare_history(revision)
-        ):
-            return mismatch
+        # A compaction between two members' hashes makes them differ. Another round is much cheaper
+        # than reading the keys.
+        for _ in range(HASH_ROUNDS):
+            revisions = await self._revisions()
+            revision = min(revisions.values())
+            hashes = await self._hashes(revision)
+            if len(self.members) == 1 or (_are_equal(revisions) and _are_equal(hashes)):
+                break
+        else:
+            if mismatch := (
+                await self._compare_keys(revisions) or await self._compare_history(revision)
+            ):
+                return mismatch
         inventories = await self._each(partial(read_inventory, client, view))
         return await self._compare_inventories(inventories) or Comparison(
             verdict=SAME,
             revision=revision,
             hashes=hashes,
             inventory=inventories[self.members[0].id],
+        )
+
+    async def _hashes(self, revision: int) -> dict[int, int | None]:
+        return await self._each(
+            lambda member: read_hash(self.client, self.view, member, revision, self.timeout_s)
         )
 
     async def _revisions(self) -> dict[int, int]:
@@ -129,7 +141,9 @@ class _Comparer:
         newest = max((await self._each(read)).values())
         return {id_: min(later, newest) for id_, later in (await self._each(read)).items()}
 
-    async def _compare_keys(self, revisions: Mapping[int, int]) -> Comparison | None:
+    async def _compare_keys(
+        self, revisions: Mapping[int, int], kind: str = "key"
+    ) -> Comparison | None:
         client, first = self.client, self.members[0]
         digests = {first.id: await read_digest(client, first, revisions[first.id])}
         size = digests[first.id].block_keys
@@ -144,24 +158,33 @@ class _Comparer:
                 )
             expected = await read_block(client, usual, revisions[usual.id], start, size)
             found = await read_block(client, odd, revisions[odd.id], start, size)
-            return first_difference("key", expected, found, (usual.label, odd.label)).reason
+            return first_difference(kind, expected, found, (usual.label, odd.label)).reason
 
         return await self._judge({id_: (revisions[id_], digests[id_]) for id_ in digests}, describe)
 
     async def _compare_history(self, revision: int) -> Comparison | None:
-        """Compare the old revisions that all members have. Watches and reads still serve them."""
-        since = max((await self._each(partial(read_oldest, self.client))).values())
-        if since >= revision:
-            return None
-        changes = await self._each(lambda one: read_changes(self.client, one, since, revision))
+        """Compare the keys at the oldest revision, and at the first whose hashes differ.
 
-        async def describe(usual: MemberView, odd: MemberView) -> str:
-            sides = changes[usual.id], changes[odd.id]
-            return first_difference("history of", *sides, (usual.label, odd.label)).reason
-
-        return await self._judge(changes, describe) or await self._compare_keys(
-            dict.fromkeys(changes, since)
-        )
+        Watches and reads still serve old revisions. Bisection finds a damaged one without a replay.
+        """
+        oldest = max((await self._each(partial(read_oldest, self.client))).values())
+        equal, unequal, probed = (
+            oldest,
+            revision,
+            oldest + 1,
+        )  # healthy members differ from the start
+        while unequal - equal > 1:
+            if _are_equal(await self._hashes(probed)):
+                equal = probed
+            else:
+                unequal = probed
+            probed = (equal + unequal) // 2
+        for old in (old for old in (unequal, oldest) if old < revision):
+            revisions = {member.id: old for member in self.members}
+            with suppress(CompactedError):  # then no member serves it any more
+                if mismatch := await self._compare_keys(revisions, "history of"):
+                    return mismatch
+        return None
 
     async def _compare_inventories(self, first: Mapping[int, Inventory]) -> Comparison | None:
         """Compare the leases, users and roles, which cannot be read at a revision.

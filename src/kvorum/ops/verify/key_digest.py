@@ -16,7 +16,7 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.ops.cluster_status import MemberView, member_client
-from kvorum.ops.keys.reader import changes, oldest_revision, read
+from kvorum.ops.keys.reader import oldest_revision, read
 from kvorum.ops.verify.verdict import Item
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
@@ -75,14 +75,3 @@ async def read_oldest(client: Client, member: MemberView) -> int:
     """Return the oldest revision that a member has not compacted."""
     async with member_client(client, member) as single:
         return await oldest_revision(single, _EVERYTHING)
-
-
-async def read_changes(
-    client: Client, member: MemberView, since: int, until: int
-) -> tuple[Item, ...]:
-    """Return each key that changed in the revisions `(since, until]`, with a CRC of its changes."""
-    crcs: dict[bytes, int] = {}
-    async with member_client(client, member) as single:
-        async for event in changes(single, _EVERYTHING, since, until, ends_there=True):
-            crcs[event.kv.key] = zlib.crc32(event.SerializeToString(), crcs.get(event.kv.key, 0))
-    return tuple(sorted(crcs.items()))

@@ -11,7 +11,10 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, inherited_flags
+from kvorum.ops.members.inherit import find_program, inherit_tls
+from kvorum.ops.members.plan import NewMember
 
 START = MemberSpec(
     name="m 4",
@@ -98,3 +101,26 @@ def test_new_member_inherits_the_shared_flags_that_all_members_agree_on() -> Non
     common = ["etcd", "--name=m", "--quota-backend-bytes", "-1"]
     lines = [[*common, "--max-txn-ops=1"], [*common, "--max-txn-ops=2"], []]
     assert inherited_flags(lines) == {"quota-backend-bytes": "-1"}
+
+
+@pytest.mark.parametrize("count", [1, 3])
+def test_new_member_inherits_the_program_and_the_tls_flags_with_its_own_files(count: int) -> None:
+    line = (
+        "python3 -I /opt/kvorum/bin/etcd --data-dir /etcd --client-cert-auth --key-file=/{0}"
+        " --cert-file /m1x/m{0}.crt --peer-cert-file=/10.0.0.{0}/peer.crt --trusted-ca-file=/ca.crt"
+    )
+    running = [
+        (MemberView(n, f"m{n}", (f"https://10.0.0.{n}:2380",), (), False), line.format(n).split())
+        for n in range(1, count + 1)
+    ]
+    new = NewMember("m4", ("https://10.0.0.4:2380",))
+    assert inherit_tls(running, new, ["key-file"])[0] == {
+        "client-cert-auth": "true",
+        "cert-file": "/m1x/m4.crt",
+        "peer-cert-file": "/10.0.0.4/peer.crt",
+        "trusted-ca-file": "/ca.crt",
+    }
+    assert inherit_tls(running, new, [])[1] == ["key-file"] * (count > 1)
+    lines = [line.split(), ["/usr/bin/etcd"]]
+    assert find_program(lines, of_kvorum=True) == "/opt/kvorum/bin/etcd"
+    assert find_program(lines, of_kvorum=False) == "/usr/bin/etcd"

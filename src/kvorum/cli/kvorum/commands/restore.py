@@ -158,7 +158,13 @@ def _restore(call: Context) -> None:
         with_legacy_fields(document | {"created": created}, created="made"),
         f"restored revision {revision} to {', '.join(created)}",
     )
-    if not kubernetes:  # its checklist has these steps
+    if kubernetes:  # its checklist has the next steps
+        return
+    if plan and len(created) == 1 and "," not in call.get_str("initial-cluster"):
+        report_progress(
+            "Next: start `etcd` on it. To copy keys back, see `kvorum keys rollback --help`."
+        )
+    else:
         start = f"restore every member with --{TOKEN}={fresh_token()}, start" if saved else "start"
         report_progress(f"Next: {start} all members, and run `kvorum doctor` with all endpoints.")
 

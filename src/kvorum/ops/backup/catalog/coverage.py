@@ -18,6 +18,7 @@ from kvorum.mvcc.revision import main_of, row_key
 from kvorum.ops.backup.catalog.lineage import Lineage, check_continuity
 from kvorum.ops.backup.catalog.position import Position
 from kvorum.ops.keys.reader import changes
+from kvorum.ops.keys.replay_cost import is_replay_costly
 from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.ranges import prefix_range
 
@@ -65,11 +66,13 @@ async def find_coverage(
 
 
 async def read_first_row(client: Client, revision: int) -> bytes | None:
-    """Return the first row of a revision as it is stored; None if it is gone. Raises WireError."""
+    """Return the first row of a revision; None if it is gone or too far back. Raises WireError."""
     everything = prefix_range(b"")
     with suppress(CompactedError, TimeoutError):
         # A compaction at exactly this revision may have removed some of its rows.
         await client.kv.get(everything[0], revision=revision - 1, count_only=True)
+        if await is_replay_costly(client, everything, revision - 1):
+            return None
         events = changes(client, everything, revision - 1, revision, ends_there=True)
         async with asyncio.timeout(ROW_S_MAX), aclosing(events):
             async for event in events:

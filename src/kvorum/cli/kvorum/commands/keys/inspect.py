@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from functools import partial
 
 from kvorum.cli.kvorum.commands.keys.key_format import (
@@ -23,7 +24,7 @@ from kvorum.cli.kvorum.commands.keys.object_format import (
 from kvorum.cli.kvorum.runner import Operation, connection_flags, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.pflag import BOOL, INT64, STRING
-from kvorum.errors import CompactedError, ConfigError
+from kvorum.errors import CompactedError, ConfigError, WireError
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.text import format_size
 from kvorum.ops.errors import OperationError
@@ -31,6 +32,7 @@ from kvorum.ops.keys.history import read_history
 from kvorum.ops.keys.kubernetes import object_prefix
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION, Difference, differences
+from kvorum.ops.keys.replay_cost import COST, is_replay_costly, warn_of_replay
 from kvorum.ops.keys.sizes import (
     PrefixNode,
     Usage,
@@ -67,7 +69,7 @@ yet; a high number points to a frequent writer. --depth=0 shows single keys.
 )
 @flag("depth", INT64, 2, "number of path components to group by  [default: 2]")
 @flag("limit", INT64, 10, "number of rows  [default: 10]")
-@flag("history", BOOL, True, "include old revisions  [default: on]")
+@flag("history", BOOL, True, "include old revisions  [default: on, unless that burdens stock etcd]")
 @separator_flag
 @kubernetes_flag
 @connection_flags
@@ -77,14 +79,19 @@ def top(call: Context) -> None:
 
 async def _top(operation: Operation) -> None:
     call = operation.call
-    usages = await _usages(operation, history=call.get_bool("history"))
+    has_history = await _reads_history(operation)
+    usages = await _usages(operation, history=has_history)
+    await _report_total(operation, sum(usage.bytes for usage in usages.values()))
     ranked = largest_first(usages)
     chosen = ranked[: _at_least(call, "limit", 1)]
     rows = [("KEYS", "SIZE", "REVISIONS", "HISTORY SIZE", "PREFIX")]
     rows += [
         (*_cells(usage), format_key(name) if name else "(no prefix)") for name, usage in chosen
     ]
+    if call.get_bool("history") and not has_history:
+        rows[1:] = [(keys, size, "-", "-", name) for keys, size, _, _, name in rows[1:]]
     document = {
+        "has_history": has_history,
         "prefixes": [_usage_document(name, usage) for name, usage in chosen],
         "omitted": len(ranked) - len(chosen),
     }
@@ -95,6 +102,28 @@ async def _top(operation: Operation) -> None:
             " see --limit"
         )
     operation.result(document, "\n".join(columns(rows)))
+
+
+async def _reads_history(operation: Operation) -> bool:
+    call, client = operation.call, operation.client
+    if not call.get_bool("history"):
+        return False
+    if "history" in call.flag_set.changed:
+        await warn_of_replay(client, prefix_of(call), operation.report_progress)
+    elif await is_replay_costly(client, prefix_of(call)):
+        operation.report_progress(f"note: the history is read only with --history, because {COST}")
+        return False
+    return True
+
+
+async def _report_total(operation: Operation, live_bytes: int) -> None:
+    text = f"{format_size(live_bytes)} of live data"
+    with suppress(WireError):  # Status may need the root role
+        status = await operation.client.maintenance.status()
+        text += f", in a database of {format_size(status.dbSize)}"
+        if status.dbSizeQuota > 0:  # reported since 3.6
+            text += f" with a quota of {format_size(status.dbSizeQuota)}"
+    operation.report_progress(text)
 
 
 @command(
@@ -210,7 +239,7 @@ async def _history(operation: Operation) -> None:
     if wants_yaml(operation.call):
         await _print_manifest(operation, key, until)
         return
-    key_history = await read_history(operation.client, key, limit, until)
+    key_history = await read_history(operation.client, key, limit, until, operation.report_progress)
     rows = [("REVISION", "VERSION", "LEASE", "VALUE")]
     rows += [
         (
@@ -225,6 +254,10 @@ async def _history(operation: Operation) -> None:
         operation.report_progress(
             f"{pluralize(key_history.omitted, 'older version')} omitted; see --limit"
         )
+    if key_history.unread_until:
+        operation.report_progress(
+            f"a deleted key of this name would show with --to-revision={key_history.unread_until}"
+        )
     if key_history.oldest_revision > FIRST_REVISION:
         operation.report_progress(
             f"revisions before {key_history.oldest_revision} have been compacted"
@@ -235,6 +268,7 @@ async def _history(operation: Operation) -> None:
             (objects.document_of if objects else key_document)(kv) for kv in key_history.versions
         ],
         "omitted": key_history.omitted,
+        "unread_until": key_history.unread_until,
         "oldest_revision": key_history.oldest_revision,
     }
     document = with_legacy_fields(document, omitted="left_out")
@@ -256,7 +290,7 @@ async def _print_manifest(operation: Operation, key: bytes, until: int) -> None:
     if "limit" in operation.call.flag_set.changed and operation.call.get_int("limit") != 1:
         raise ConfigError("--output=yaml prints one value: choose it with --to-revision")
     key_history = await read_history(
-        operation.client, key, 2, until
+        operation.client, key, 2, until, operation.report_progress
     )  # the last may be its deletion
     values = [kv for kv in key_history.versions if kv.version]
     if not values:

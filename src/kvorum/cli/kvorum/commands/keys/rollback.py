@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from kvorum.cli.kvorum.commands.keys.from_copy import roll_back_from_copy
 from kvorum.cli.kvorum.commands.keys.inspect import format_difference
 from kvorum.cli.kvorum.commands.keys.key_format import (
     key_document,
@@ -24,7 +25,7 @@ from kvorum.cli.kvorum.runner import (
 )
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
-from kvorum.cli.shared.pflag import BOOL, INT64
+from kvorum.cli.shared.pflag import BOOL, INT64, STRING
 from kvorum.errors import ConfigError
 from kvorum.golang.quote import to_bytes
 from kvorum.ops.cluster_status import fetch_cluster_status
@@ -32,6 +33,7 @@ from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.kubernetes_restore import adjust_for_kubernetes
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.reader import FIRST_REVISION
+from kvorum.ops.keys.replay_cost import warn_of_replay
 from kvorum.ops.keys.rollback import (
     OPS_MAX,
     Plan,
@@ -62,9 +64,15 @@ The rollback is one atomic transaction, which fails if the keys are written conc
 a new revision, so it can be rolled back in turn. --dry-run shows what would change.
 
   kvorum keys rollback /config/ --to-revision=1200 --dry-run
+
+--from-copy reads the old values from a member that runs on a restored backup, with the cluster's
+credentials. It writes any number of keys in batches, deletes none, and skips those with a lease.
+
+  kvorum keys rollback /config/ --from-copy=http://127.0.0.1:12379 --dry-run
 """,
 )
-@flag("to-revision", INT64, 0, "the revision to roll back to", required=True)
+@flag("to-revision", INT64, 0, "the revision to roll back to; required without --from-copy")
+@flag("from-copy", STRING, "", "the client URL of a restored copy to read the old values from")
 @flag("from-revision", INT64, 0, "undo only the changes up to this revision  [default: all]")
 @without_lease_flag
 @kubernetes_flag
@@ -80,8 +88,14 @@ async def _rollback(operation: Operation) -> None:
     if len(call.args) != 1:
         raise ConfigError('missing argument: `kvorum keys rollback PREFIX`; "" selects all keys')
     revision = call.get_int("to-revision")
-    if revision < 1:
+    if revision < 1 and "to-revision" in call.flag_set.changed:
         raise ConfigError("--to-revision must be at least 1")
+    if "from-copy" in call.flag_set.changed:
+        await _require_one_cluster(operation)
+        await roll_back_from_copy(operation)
+        return
+    if not revision:
+        raise ConfigError('required flag(s) "to-revision" not set')
     from_revision = call.get_int("from-revision")
     if "from-revision" in call.flag_set.changed and from_revision <= revision:
         raise ConfigError("--from-revision must be greater than --to-revision")
@@ -133,6 +147,7 @@ async def _undelete(operation: Operation) -> None:
     if revision:
         plan = await plan_undelete_revision(client, keys, revision, without_lease=without_lease)
     else:
+        await warn_of_replay(client, keys, operation.report_progress)
         plan = await plan_undelete(client, keys, without_lease=without_lease)
     await _finish(operation, plan, guard_range=False)
 
@@ -148,7 +163,7 @@ async def _finish(operation: Operation, plan: Plan, *, guard_range: bool) -> Non
     if call.get_bool("kubernetes"):
         objects = ObjectFormatter(call)
         to_json, show = objects.document_of, objects.difference
-        plan = await adjust_for_kubernetes(operation.client, plan)
+        plan = await adjust_for_kubernetes(operation.client, plan, operation.report_progress)
     elif any(
         change.after is not None and parse_object(change.after.value) for change in plan.changes
     ):

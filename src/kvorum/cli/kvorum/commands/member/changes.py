@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from pathlib import Path
 
 from kvorum.cli.kvorum.commands.member.list import cluster_document, format_cluster
@@ -22,7 +21,7 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import DURATION, PATH, STRING, STRINGS
 from kvorum.cluster.urls import check_urls
 from kvorum.durable import replace_file
-from kvorum.errors import ConfigError, WireError
+from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of, is_kvorum
@@ -31,6 +30,7 @@ from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url, inhe
 from kvorum.ops.deploy.systemd import BIN
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.execute import PlanExecutor
+from kvorum.ops.members.inherit import find_program, inherit_tls
 from kvorum.ops.members.plan import (
     NewMember,
     Step,
@@ -41,7 +41,6 @@ from kvorum.ops.members.plan import (
 )
 from kvorum.ops.members.removals import was_removed
 from kvorum.ops.output import pluralize
-from kvorum.ops.quota import find_oversized, lmdb_bytes, quota_flag
 from kvorum.ops.rolling import DATA, DATA_LOSS
 from kvorum.proto.capabilities import LEARNER
 from kvorum.proto.versions import Version, parse_version
@@ -56,7 +55,7 @@ To resume after an interruption, run the same command again.
 
 _START_HELP = """\
 The command prints how to start the new member and waits until it has started. Its data directory
-must be empty. Arguments after --, such as TLS flags, are added to its `etcd` flags.
+must be empty. It gets the other members' TLS flags, and any arguments after --.
 """
 
 
@@ -64,7 +63,7 @@ def _start_flags(owner: OwnerT) -> OwnerT:
     """Add the flags that describe how the new member is started."""
     for add in (
         flag("start", STRING, FORMS[0], "how to start it: command, systemd, pod", choices=FORMS),
-        flag("bin", PATH, BIN, f"directory of `etcd`, for a systemd unit  [default: {BIN}]"),
+        flag("bin", PATH, BIN, f"directory of `etcd`  [default: the members'; for a unit, {BIN}]"),
         flag("data-dir", PATH, "/var/lib/etcd", "its data directory  [default: /var/lib/etcd]"),
         flag(
             "image",
@@ -237,9 +236,6 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
             if isinstance(step.target, NewMember):
                 _member_spec(call, view, step.target, "", command_lines).text(call.get_str("start"))
 
-        if not all(map(is_kvorum, command_lines)):
-            await _warn_of_quota(operation, view)
-
         def on_start_needed(new: NewMember, initial_cluster: str) -> None:
             start = _member_spec(call, view, new, initial_cluster, command_lines)
             form = call.get_str("start")
@@ -256,7 +252,14 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                 operation.report_progress(
                     f"If its node cannot pull {start.image}, pass another with --image."
                 )
-            if start.lacks_certificates(form):
+            tls, unknown = _tls_flags(call, view, new, command_lines)
+            if files := sorted({path for name, path in tls.items() if name.endswith("-file")}):
+                operation.report_progress(f"Its machine needs {', '.join(files)}.")
+            if unknown:
+                operation.report_progress(
+                    f"The members differ in these flags, so add them: --{', --'.join(unknown)}."
+                )
+            elif start.lacks_certificates(form):
                 operation.report_progress(
                     "It uses TLS: add the certificate flags that the other members have "
                     "(--cert-file, --peer-cert-file and so on)."
@@ -280,16 +283,6 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
         run_operation(call, work)
 
 
-async def _warn_of_quota(operation: Operation, view: ClusterView) -> None:
-    """Warn if Kvorum could not store a stock cluster's data within that cluster's quota."""
-    with suppress(WireError, OperationError):  # the new member may well be stock etcd
-        for sizes in (await find_oversized(operation, view.healthy[:1], lmdb_bytes)).values():
-            operation.report_progress(
-                f"warning: a Kvorum member needs {quota_flag(sizes)}. With the others' quota, its"
-                f" database would take {sizes.usage:.0%} of it, and NOSPACE would stop all writes"
-            )
-
-
 def _versions(view: ClusterView) -> list[Version]:
     return [
         parse_version(member.status.version) for member in view.members if member.status is not None
@@ -305,6 +298,17 @@ def _starts_kvorum(call: Context, command_lines: Sequence[Sequence[str]]) -> boo
     return all(map(is_kvorum, command_lines))
 
 
+def _tls_flags(
+    call: Context, view: ClusterView, new: NewMember, command_lines: Sequence[Sequence[str]]
+) -> tuple[dict[str, str], list[str]]:
+    """Return the TLS flags that the new member inherits, and the names of those that it cannot."""
+    given = flags_of(call.passthrough_args)
+    # A Pod has kubeadm's flags, and whoever names a CA passes a whole set of their own.
+    if call.get_str("start") == "pod" or any(name.endswith("trusted-ca-file") for name in given):
+        return {}, []
+    return inherit_tls(zip(view.healthy, command_lines, strict=True), new, given)
+
+
 def _member_spec(
     call: Context,
     view: ClusterView,
@@ -313,13 +317,16 @@ def _member_spec(
     command_lines: Sequence[Sequence[str]],
 ) -> MemberSpec:
     versions = _versions(view)
-    inherited = inherited_flags(command_lines)
+    inherited = inherited_flags(command_lines) | _tls_flags(call, view, new, command_lines)[0]
     version, image = max(versions), f"{STOCK_IMAGE}:{max(versions)}-0"
     if _starts_kvorum(call, command_lines):
         version, image = min(versions), image_name(min(versions))
         inherited[_EMULATED] = version.short
     given = flags_of(call.passthrough_args)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
+    program = find_program(command_lines, of_kvorum=_EMULATED in inherited | given)
+    if "bin" in call.flag_set.changed:
+        program = str(Path(call.get_str("bin"), "etcd"))
     client_urls = call.flag_set.values.get("client-url")
     return MemberSpec(
         name=new.name,
@@ -329,6 +336,7 @@ def _member_spec(
         data_dir=call.get_str("data-dir"),
         extra_flags=(*flags, *call.passthrough_args),
         bin=call.get_str("bin"),
+        program=program,
         image=call.get_str("image") or image,
         is_36=version >= Version(3, 6),
     )
