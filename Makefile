@@ -124,7 +124,8 @@ coverage:  ## every tier on the image's Python, with a line coverage report in b
 		$(foreach tier,test test-integration test-extended,"$(MAKE) $(tier) PY=$(IMAGE_PY)")
 
 lowest: $(LOWEST)/.done  ## a smoke test with every dependency at its lowest declared version
-	$(LOWEST)/bin/python -c 'import adlfs, gcsfs, paramiko, s3fs'
+	$(LOWEST)/bin/python -m pytest -q --tier=soak --tier=integration tests/runbook/test_store_libraries.py \
+		'tests/runbook/test_remote_stores.py::test_remote_store_behaves_as_the_backups_assume[sftp]'
 	$(LOWEST)/bin/python -m pytest -q $(LOWEST_TESTS)
 
 interop: $(VENV)/.interop  ## install third-party clients, which enables their tests

@@ -94,7 +94,7 @@ def google_server(folder: Path) -> Iterator[ObjectStore]:
     port = free_port()
     env = {
         "STORAGE_EMULATOR_HOST": f"http://127.0.0.1:{port}",
-        "GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT": "false",  # it would ask Google
+        "NO_GCE_CHECK": "true",  # it would ask a metadata server for credentials
     }
     program = [sys.executable, "-m", "gcp_storage_emulator", "start"]
     flags = ["--host=127.0.0.1", f"--port={port}", "--in-memory", "--default-bucket=backups"]

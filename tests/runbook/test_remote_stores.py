@@ -86,11 +86,11 @@ def test_remote_store_behaves_as_the_backups_assume(
             source.write_bytes(content)
             put_verified(store, "a/file", source)
         put_bytes(store, "ab/marker")
-        assert (store.names(), store.names("a")) == (["a/file", "ab/marker"], ["a/file"])
+        assert (store.names(), store.names("a")) == (["a", "ab"], ["a/file"])
         assert digest_of(store, "ab/marker") == sha256(b"").hexdigest()
         for _ in range(2):
             store.remove("a/file")
-        assert (store.names(), store.uploads()) == (["ab/marker"], [])
+        assert (store.names(), store.uploads(["ab"])) == (["ab"], [])
         missing = url.replace("://backups/", "://mistyped/").replace("/store", "/mistyped")
         with pytest.raises(StoreError):
             open_store(missing).names()
@@ -107,7 +107,7 @@ def test_sftp_upload_of_a_killed_writer_is_listed_and_aborted(
         store, part = open_store(url), tmp_path / "store" / "a" / "full.db.zst.0.part"
         part.parent.mkdir()
         part.touch()
-        (upload,) = store.uploads()
+        (upload,) = store.uploads(["a"])
         assert (upload.name, upload.active_s) == ("a/full.db.zst.0.part", int(part.stat().st_mtime))
         store.abort(upload)
     assert not part.parent.exists()

@@ -114,9 +114,9 @@ def test_s3_listing_beyond_1000_objects_is_complete_despite_a_500(s3: FaultyS3) 
     s3.backend.put_object("backups", "of/etcd2/a/1", b"")
     store = open_store(URL)
     s3.fail("500", "continuation-token")
-    assert store.names() == names
-    assert not s3.faults
+    assert store.names() == ["a", "ab", "owner"]
     assert store.names("a") == names[:1100]
+    assert not s3.faults
     s3.requests.clear()
     assert (store.names("ab"), store.names("missing")) == (["ab/1"], [])
     assert len(s3.requests) == 2
@@ -137,8 +137,8 @@ def test_s3_retries_each_kind_of_request_after_a_500(s3: FaultyS3, tmp_path: Pat
 def test_s3_retries_after_a_timeout(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(remote, "S3_READ_TIMEOUT_S", 1.0)
-    monkeypatch.setattr(remote, "S3_CONNECT_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(remote, "READ_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(remote, "CONNECT_TIMEOUT_S", 1.0)
     store = open_store(URL)
     s3.fail("stall", "PUT")
     s3.fail("cut", "GET /backups/of/etcd/a/file")
@@ -152,7 +152,7 @@ def test_s3_multipart_upload_is_whole_or_absent(
     s3: FaultyS3, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("AWS_MAX_ATTEMPTS", "2")
-    content = random.Random(SEED).randbytes(2 * remote.S3_PART_BYTES + 1)
+    content = random.Random(SEED).randbytes(2 * remote.PART_BYTES + 1)
     store = open_store(URL)
     s3.fail("500", "partNumber=2", times=2)
     with pytest.raises(StoreError, match="Try again"):
@@ -175,7 +175,7 @@ def test_s3_store_that_is_down_when_opened_recovers(
         store.names()
     s3.faults.clear()
     put(store, "a/file", b"", tmp_path)
-    assert store.names() == ["a/file"]
+    assert store.names("a") == ["a/file"]
 
 
 def test_s3_store_reads_its_credentials_again_after_a_failure(
@@ -242,7 +242,7 @@ def test_s3_multipart_upload_of_a_killed_writer_is_listed_and_aborted(s3: Faulty
         place = {"Bucket": "backups", "Key": key}
         place["UploadId"] = files.call_s3("create_multipart_upload", **place)["UploadId"]
         files.call_s3("upload_part", PartNumber=1, Body=b"part", **place)
-    (upload,) = store.uploads()
+    (upload,) = store.uploads([])
     assert upload.name == "a/full.db.zst"
     store.abort(upload)
-    assert (store.uploads(), len(s3.backend.get_bucket("backups").multiparts)) == ([], 1)
+    assert (store.uploads([]), len(s3.backend.get_bucket("backups").multiparts)) == ([], 1)

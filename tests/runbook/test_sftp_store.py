@@ -84,7 +84,7 @@ def test_sftp_put_syncs_before_the_rename_and_keeps_one_connection(
     store.put("ab/file", tmp_path / "user.pub")
     assert (store.names("a"), store.names("missing")) == (["a/file"], [])
     store.remove("a/file")
-    assert store.names() == ["ab/file"]
+    assert store.names() == ["ab"]
     assert (tmp_path / "requests").read_text().count("session opened") == 1
 
 

@@ -41,7 +41,7 @@ def _lineage_lines(lineage: Lineage, *, is_newest: bool) -> Iterator[str]:
                 format_time(backup.time_ms),
                 backup.newest,
                 format_time(backup.newest_ms),
-                f"{len(backup.segments)}"
+                f"{backup.segment_count}"
                 + f" (and {len(backup.stranded)} after a gap)" * bool(backup.stranded),
             )
             for backup in lineage.backups

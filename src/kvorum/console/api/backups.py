@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from functools import partial
+from itertools import pairwise
 
 from kvorum.client import Client
 from kvorum.clock import unix_ms
@@ -12,35 +13,54 @@ from kvorum.console.api.call import Call, Document, Documents
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.coverage import find_coverage, read_first_row
-from kvorum.ops.backup.catalog.layout import Catalog, format_time, parse_time, read_catalog
+from kvorum.ops.backup.catalog.layout import (
+    format_time,
+    parse_time,
+    read_summaries,
+)
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
 from kvorum.ops.backup.catalog.listing import catalog_document
 from kvorum.ops.backup.catalog.position import read_position
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.stores.fanout import to_daemon_thread
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.cluster_status import fetch_cluster_status, member_client
 from kvorum.ops.connection_errors import reason_of
-from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
+from kvorum.ops.recovery.point_in_time import RestoreTarget, find_backups
 
 BACKUPS_MAX = 500
 """Older backups count towards the ranges, but are not listed."""
 TIMES_MAX = 200
 
 
-async def _read(call: Call) -> tuple[str, Catalog]:
+def _store_of(call: Call) -> tuple[str, Store]:
     store = call.console.store
     if store is None:
         raise ConfigError("the console was started without --store")
-    url = store.url if "://" in store.url else os.path.abspath(store.url)  # noqa: ASYNC240
-    return url, await to_daemon_thread(read_catalog, store)
+    url = store.url if "://" in store.url else os.path.abspath(store.url)
+    return url, store
 
 
 async def catalog(call: Call) -> Documents:
-    """Report the store; with `coverage`, then again with that: the cluster may be slow."""
+    """Report the store; with `coverage`, then again with that: the cluster may be slow.
+
+    With `recent`, the segments of old backups are not listed.
+    """
     wants_coverage = call.flag("coverage")
-    url, found = await _read(call)
+    url, store = _store_of(call)
+    found = await to_daemon_thread(read_recent, store)
+    if not (call.flag("recent") or all(backup.is_listed for backup in found.backups)):
+        found = await to_daemon_thread(read_summaries, store)
     document, lineages = catalog_document(found), group_lineages(found.backups)
+    for row, backup in zip(document["backups"], found.backups, strict=True):
+        row["is_listed"] = backup.is_listed
     for row, lineage in zip(document["lineages"], lineages, strict=True):
+        # Below this revision, the segments of unlisted chains may close what looks like a gap.
+        ends = (later.revision for one, later in pairwise(lineage.backups) if not one.is_listed)
+        listed_from = max(ends, default=0)
         row |= {
+            "listed_from": listed_from,
+            "gaps": [gap for gap in lineage.gaps if gap[0] > listed_from],
             "backups": len(lineage.backups),
             "newest_revision": lineage.newest,
             "newest_time": format_time(lineage.newest_ms),
@@ -92,10 +112,9 @@ async def restore_command(call: Call) -> Documents:
     point = "" if point.lower() == "latest" else point
     revision = int(point) if point.isdecimal() and len(point) < 20 else None
     time_ms = parse_time(point) if point and revision is None else None
-    url, found = await _read(call)
-    backup = choose_backups(
-        found, RestoreTarget(revision=revision, time_ms=time_ms, lineage=lineage)
-    )[0]
+    url, store = _store_of(call)
+    target = RestoreTarget(revision=revision, time_ms=time_ms, lineage=lineage)
+    _, (backup, *_) = await to_daemon_thread(find_backups, store, target)
     words = ["kvorum", "restore", f"--store={url}", f"--lineage={backup.lineage}"]
     if revision is not None:
         words.append(f"--to-revision={revision}")

@@ -85,7 +85,7 @@ export async function backups(main, _, signal) {
     while (document.hidden && !signal.aborted) await sleep(500);
     const late = drawn && setTimeout(withdraw, LATE_MS, new Error("The store is not responding."));
     try {
-      for await (const report of stream("backups", { coverage: true }, signal))
+      for await (const report of stream("backups", { coverage: true, recent: true }, signal))
         if (report.coverage || !drawn) draw(dated(report));
     } catch (error) {
       if (!signal.aborted) withdraw(error);
@@ -216,7 +216,8 @@ function lineageCard(id, signal) {
     rows,
   );
   element.update = (lineage, { backups, coverage }, isFirst) => {
-    const { cluster_id, ranges, gaps, times } = lineage;
+    const { cluster_id, ranges, gaps, times, listed_from } = lineage;
+    const listed = ranges.filter(([, to]) => to >= listed_from);
     const own = backups.filter((backup) => backup.lineage === id);
     const now = coverage?.lineage === id ? coverage.revision : 0;
     newest = lineage.newest_revision;
@@ -242,7 +243,9 @@ function lineageCard(id, signal) {
     patch(axis, ticks(points, missing && [now, "now"], place, axis.clientWidth));
     patch(
       legend,
-      h("span", h("span.swatch.restorable"), `Restorable: ${spans(ranges)}`),
+      h("span", h("span.swatch.restorable"), `Restorable: ${spans(listed)}`),
+      listed.length < ranges.length &&
+        h("span", prose(`Before ${number(listed[0][0])}: see \`kvorum backup --list\``)),
       h("span", h("span.swatch.gap"), `Gaps: ${spans(gaps)}`),
       missing && h("span", h("span.swatch.missing"), `Not backed up: ${spans([missing])}`),
       h("span", h("span.swatch.full"), "Full backup"),
@@ -293,9 +296,9 @@ function backupTable(backups) {
         [utc(backup.time), h("small.mono", backup.name)],
         point(backup.revision),
         size(backup.size_bytes),
-        number(backup.segments),
-        utc(backup.newest_time),
-        point(backup.newest_revision),
+        ...(backup.is_listed
+          ? [number(backup.segments), utc(backup.newest_time), point(backup.newest_revision)]
+          : [unknown(), unknown(), unknown()]),
       ]),
   );
 }

@@ -5,15 +5,24 @@ The result is exactly the requested point, or an error that names the nearest av
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from itertools import dropwhile
+from functools import partial
+from itertools import dropwhile, pairwise
 from typing import Final
 
 from kvorum.errors import ConfigError
-from kvorum.ops.backup.catalog.layout import Backup, Catalog, format_time, sequence_number
+from kvorum.ops.backup.catalog.layout import (
+    Backup,
+    Catalog,
+    format_time,
+    read_summaries,
+    sequence_number,
+)
 from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import conflicting_revisions, windows_at, windows_of
+from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import OperationError
 
 NAMED_MAX: Final = 5
@@ -29,6 +38,36 @@ class RestoreTarget:
     backup: str = ""
     lineage: str = ""
     """If neither `backup` nor `lineage` is set, the most recent lineage is used."""
+
+
+def find_backups(store: Store, target: RestoreTarget) -> tuple[Catalog, list[Backup]]:
+    """Like `choose_backups`, but list the chains near the target first. Also return the catalog."""
+    catalog = read_recent(store, partial(_indexes_near, target))
+    try:
+        return catalog, choose_backups(catalog, target)
+    except ConfigError:
+        is_point = target.revision is not None or target.time_ms is not None
+        if not is_point or all(backup.is_listed for backup in catalog.backups):
+            raise
+    # Only all chains together show that the store lacks it, and what is nearest.
+    found = {backup.directory for backup in choose_backups(read_summaries(store), target)}
+    catalog = read_recent(
+        store, lambda backups: (at for at, one in enumerate(backups) if one.directory in found)
+    )
+    return catalog, choose_backups(catalog, target)
+
+
+def _indexes_near(target: RestoreTarget, backups: Sequence[Backup]) -> Iterator[int]:
+    for at, (backup, following) in enumerate(pairwise(backups)):
+        is_near = backup.directory == target.backup
+        if target.revision is not None:
+            is_near |= backup.revision <= target.revision < following.revision
+        elif target.time_ms is not None:
+            # A clock that was set back may have shown the time more than once.
+            is_near |= following.time_ms < backup.time_ms
+            is_near |= backup.time_ms <= target.time_ms < following.time_ms
+        if is_near:
+            yield from (at, at + 1)
 
 
 def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:

@@ -16,7 +16,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.golang.text import duration_text
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.fetch import ChainReader, revisions_of
-from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time, read_catalog
+from kvorum.ops.backup.catalog.layout import Backup, Segment, format_time
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.timeline import windows_at
 from kvorum.ops.backup.stores.errors import StoreError
@@ -27,7 +27,7 @@ from kvorum.ops.output import pluralize
 from kvorum.ops.recovery.comparison import replay_survivors
 from kvorum.ops.recovery.point_in_time import (
     RestoreTarget,
-    choose_backups,
+    find_backups,
 )
 from kvorum.ops.recovery.survivor import read_survivors
 from kvorum.proto.alarms import alarm_name
@@ -55,8 +55,8 @@ class StoreSource:
         self, store: Store, target: RestoreTarget, unpacker: Unpacker, report: ProgressCallback
     ) -> None:
         self._store, self._unpacker, self._report = store, unpacker, report
-        catalog = read_catalog(store)
-        self._target, self._backups = target, choose_backups(catalog, target)
+        self._target = target
+        catalog, self._backups = find_backups(store, target)
         self.backup: Backup = self._backups[0]
         for unusable in catalog.unusable:
             report(f"skipped: {unusable.directory}: {unusable.reason}")
@@ -70,7 +70,7 @@ class StoreSource:
     def refresh(self) -> None:
         """Include what has been stored in the same lineage since."""
         target = replace(self._target, lineage=self.backup.lineage)
-        self._backups = choose_backups(read_catalog(self._store), target)
+        _, self._backups = find_backups(self._store, target)
 
     def snapshot(self, work_dir: Path) -> SourceSnapshot:
         """Build the snapshot from the first intact backup that has the target.

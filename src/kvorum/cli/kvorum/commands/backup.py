@@ -26,7 +26,7 @@ from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
 from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S
 from kvorum.ops.backup.catalog.codec import Packer, Unpacker
-from kvorum.ops.backup.catalog.layout import read_catalog
+from kvorum.ops.backup.catalog.layout import read_summaries
 from kvorum.ops.backup.catalog.listing import backup_document, catalog_document
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.catalog.verification import verify_store
@@ -117,7 +117,7 @@ def backup(call: Context) -> None:
         if call.get_strings("age-identity") and modes != ["verify"]:
             raise ConfigError("--age-identity is for --verify; a backup needs --age-recipient")
         if modes == ["list"]:
-            catalog = read_catalog(open_store(call.get_str("store")))
+            catalog = read_summaries(open_store(call.get_str("store")))
             show_result(call, catalog_document(catalog), catalog_text(catalog))
             return
         if modes == ["verify"]:
@@ -198,6 +198,11 @@ async def _serve(operation: Operation) -> None:
     schedule = Schedule(call.get_str("schedule"))
     metrics = ServiceMetrics(max(HEALTHY_PERIODS * pace.interval_s, HEALTHY_S_MIN), report_progress)
     with _job(operation, may_be_down=not operation.dry_run) as job:
+        if job.retention == Retention():
+            report_progress(
+                "warning: without --keep or --tiered-retention, the store grows until something"
+                " else deletes from it"
+            )
         if operation.dry_run:
             await _preview(operation, job, schedule)
             return

@@ -18,9 +18,10 @@ from __future__ import annotations
 import json
 import re
 import secrets
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from datetime import UTC, datetime, timedelta
+from itertools import zip_longest
 from typing import Final
 
 from kvorum.clock import unix_ms as now_ms
@@ -147,6 +148,14 @@ class Backup:
     segments: tuple[Segment, ...] = ()
     stranded: tuple[Segment, ...] = ()
     """Segments after a gap, which the chain does not reach."""
+    is_listed: bool = True
+    """False if its segments were not looked for; see `recent`."""
+    omitted_segments: int = 0
+    """The number of segments that `summary` has left out."""
+
+    @property
+    def segment_count(self) -> int:
+        return len(self.segments) + self.omitted_segments
 
     @property
     def owner(self) -> Owner:
@@ -186,6 +195,20 @@ class Backup:
         stranded = (*self.segments[at:], *self.stranded)
         return replace(self, segments=self.segments[:at], stranded=stranded)
 
+    def summary(self) -> Backup:
+        """Return the backup with only the segments that end its chain or border on a clock step.
+
+        It has the same revisions and times, but cannot be restored.
+        """
+        if self.format == 1:  # its lineage is inferred from all of them
+            return self
+        kept = tuple(
+            segment
+            for segment, following in zip_longest(self.segments, self.segments[1:])
+            if segment.step_ms or following is None or following.step_ms
+        )
+        return replace(self, segments=kept, omitted_segments=self.segment_count - len(kept))
+
     def manifest(self) -> bytes:
         """Return the content of manifest.json."""
         fields = {key: getattr(self, key) for key in _MANIFEST_FIELDS}
@@ -212,6 +235,12 @@ class Catalog:
 
     backups: Sequence[Backup]
     unusable: Sequence[Unusable] = ()
+    files: Mapping[str, list[str]] = field(default_factory=dict, compare=False)
+    """From `read_recent`: the files of each listed directory, which all incomplete ones are."""
+
+    @property
+    def directories(self) -> set[str]:
+        return {*self.files, *(backup.directory for backup in self.backups)}
 
 
 def format_time(unix_ms: int) -> str:
@@ -295,44 +324,59 @@ def removed_through(files: Iterable[str]) -> tuple[int, int]:
     return max(orders, default=(0, 0))
 
 
-def group_by_backup(names: Iterable[str]) -> dict[str, list[str]]:
-    """Group file names by backup directory, oldest first."""
-    files_by_backup: dict[str, list[str]] = {}
-    for name in names:
-        directory, _, file = name.partition("/")
-        if file and sequence_number(directory):
-            files_by_backup.setdefault(directory, []).append(file)
-    return dict(sorted(files_by_backup.items(), key=lambda one: (sequence_number(one[0]), one[0])))
+def list_backups(store: Store) -> list[str]:
+    """Return the directories of a store's backups, oldest first. Raises StoreError."""
+    return sorted(
+        filter(sequence_number, store.names()), key=lambda one: (sequence_number(one), one)
+    )
 
 
-def read_catalog(store: Store, names: Iterable[str] | None = None) -> Catalog:
-    """Read the manifests of a store, or only those of the directories in `names`.
+def list_files(store: Store, directory: str) -> list[str]:
+    return [name.partition("/")[2] for name in store.names(directory)]
 
-    Raises:
-        StoreError: the store cannot be listed.
-    """
+
+def read_catalog(store: Store, directories: Iterable[str] | None = None) -> Catalog:
+    """Read some backups with all their segments; by default, every backup. Raises StoreError."""
+    chosen = list_backups(store) if directories is None else directories
+    return catalog_of(read_backup(store, one, list_files(store, one)) for one in chosen)
+
+
+def read_summaries(store: Store) -> Catalog:
+    """List every chain, one at a time, and keep its `Backup.summary`. Raises StoreError."""
+    entries = (read_backup(store, one, list_files(store, one)) for one in list_backups(store))
+    return catalog_of(one.summary() if isinstance(one, Backup) else one for one in entries)
+
+
+def catalog_of(entries: Iterable[Backup | Unusable | None]) -> Catalog:
     backups: list[Backup] = []
     unusable = []
-    for directory, files in group_by_backup(store.names() if names is None else names).items():
-        segments = parse_segments(files)
-        if MANIFEST not in files and not segments:
-            continue  # still being written, or its writer was killed
-        try:
-            backup = _with_chain(_read_manifest(store, directory, files), segments, files)
-        except (StoreError, ValueError) as error:
-            newest_ms = max((segment.end_ms for segment in segments), default=0)
-            unusable.append(
-                Unusable(directory, str(error), newest_ms, isinstance(error, StoreError))
-            )
-        else:
-            backups.append(backup if backup.lineage else _with_lineage(backup, backups))
+    for entry in entries:
+        if isinstance(entry, Backup):
+            backups.append(entry if entry.lineage else _with_lineage(entry, backups))
+        elif entry:
+            unusable.append(entry)
     return Catalog(backups, unusable)
 
 
-def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup:
+def read_backup(store: Store, directory: str, files: Sequence[str]) -> Backup | Unusable | None:
+    """Read a listed directory. Return None if its writer is not done, or was killed."""
+    segments = parse_segments(files)
+    if MANIFEST not in files and not segments:
+        return None
+    try:
+        if MANIFEST not in files:
+            raise ValueError(f"{MANIFEST} is missing")
+        backup = read_manifest(store, directory)
+        if backup.file not in files:
+            raise ValueError(f"{backup.file} is missing")
+    except (StoreError, ValueError) as error:
+        newest_ms = max((segment.end_ms for segment in segments), default=0)
+        return Unusable(directory, str(error), newest_ms, isinstance(error, StoreError))
+    return _with_chain(backup, segments, files)
+
+
+def read_manifest(store: Store, directory: str) -> Backup:
     """Read and validate a manifest. Raises ValueError or StoreError."""
-    if MANIFEST not in files:
-        raise ValueError(f"{MANIFEST} is missing")
     name = f"{directory}/{MANIFEST}"
     with translate_store_errors(store.url, f"read {name}"), store.open(name) as file:
         content = file.read(MANIFEST_BYTES_MAX)
@@ -356,8 +400,6 @@ def _read_manifest(store: Store, directory: str, files: Sequence[str]) -> Backup
         raise ValueError(f"{MANIFEST} is corrupt: a witness is invalid")
     if any(type(revision) is not int for revision in backup.supersedes.values()):
         raise ValueError(f"{MANIFEST} is corrupt: the field supersedes is invalid")
-    if backup.file not in files:
-        raise ValueError(f"{backup.file} is missing")
     return backup
 
 

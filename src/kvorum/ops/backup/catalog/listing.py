@@ -29,7 +29,7 @@ def backup_document(backup: Backup) -> dict[str, object]:
         "size_bytes": backup.size_bytes,
         "sha256": backup.sha256,
         "hash_kv": backup.hash_kv,
-        "segments": len(backup.segments),
+        "segments": backup.segment_count,
         "stranded_segments": len(backup.stranded),
         "gap": backup.gap,
         "without_quorum": backup.without_quorum,

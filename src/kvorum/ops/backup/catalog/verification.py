@@ -8,7 +8,15 @@ from pathlib import Path
 from kvorum.errors import CorruptionError
 from kvorum.ops.backup.catalog.codec import Unpacker
 from kvorum.ops.backup.catalog.fetch import ChainReader
-from kvorum.ops.backup.catalog.layout import Backup, Catalog, Unusable, read_catalog
+from kvorum.ops.backup.catalog.layout import (
+    Backup,
+    Catalog,
+    Unusable,
+    catalog_of,
+    list_backups,
+    list_files,
+    read_backup,
+)
 from kvorum.ops.backup.stores.errors import StoreError
 from kvorum.ops.backup.stores.store import Store
 from kvorum.ops.errors import ProgressCallback
@@ -20,7 +28,7 @@ class VerificationResult:
     """The result of verifying a store."""
 
     catalog: Catalog
-    """The intact backups and segments."""
+    """The summaries of the intact backups."""
     damage: list[str]
     """Errors in segments. Corrupt full backups are in `catalog.unusable`."""
     not_decrypted: list[str]
@@ -49,24 +57,27 @@ def verify_store(
         StoreError: the store cannot be listed.
         ConfigError: a backup is encrypted for another key than the given ones.
     """
-    listed = read_catalog(store)
-    backups, unusable, damage = [], list(listed.unusable), list[str]()
-    for backup in listed.backups:
-        report_progress(
-            f"verifying {backup.directory} and {pluralize(len(backup.segments), 'segment')}"
-        )
+    directories, damage = list_backups(store), list[str]()
+
+    def verify(name: str) -> Backup | Unusable | None:
+        backup = read_backup(store, name, list_files(store, name))
+        if not isinstance(backup, Backup):
+            return backup
+        report_progress(f"verifying {name} and {pluralize(len(backup.segments), 'segment')}")
         reader = ChainReader(store, backup, unpacker if unpacker.can_try(backup.file) else None)
         try:
-            backups.append(_verify(reader, directory / "file", damage))
+            return _verify(reader, directory / "file", damage).summary()
         except (StoreError, CorruptionError) as error:
-            unusable.append(Unusable(backup.directory, str(error), backup.newest_ms))
-    not_decrypted = [backup.directory for backup in backups if not unpacker.can_try(backup.file)]
+            return Unusable(name, str(error), backup.newest_ms)
+
+    catalog = catalog_of(map(verify, directories))
+    not_decrypted = [one.directory for one in catalog.backups if not unpacker.can_try(one.file)]
     uploads = []
     try:
-        uploads = [upload.name for upload in store.uploads()]
+        uploads = [upload.name for upload in store.uploads(directories)]
     except StoreError as error:
         report_progress(f"warning: unfinished uploads were not listed: {error}")
-    return VerificationResult(Catalog(backups, unusable), damage, not_decrypted, uploads)
+    return VerificationResult(catalog, damage, not_decrypted, uploads)
 
 
 def _verify(reader: ChainReader, path: Path, damage: list[str]) -> Backup:

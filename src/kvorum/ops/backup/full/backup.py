@@ -37,7 +37,6 @@ from kvorum.ops.backup.catalog.layout import (
     Backup,
     Owner,
     new_directory_name,
-    read_catalog,
     sequence_number,
 )
 from kvorum.ops.backup.catalog.lineage import (
@@ -48,6 +47,7 @@ from kvorum.ops.backup.catalog.lineage import (
     witnesses_of,
 )
 from kvorum.ops.backup.catalog.position import Position, read_position
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import Timestamp, read_clock
 from kvorum.ops.backup.full.retention import Retention
 from kvorum.ops.backup.full.sources import (
@@ -176,14 +176,14 @@ async def take_backup(
 def _read_stores(
     stores: Sequence[Store], report_progress: ProgressCallback
 ) -> tuple[list[str], list[Lineage], set[Owner]]:
-    """Return the file names and the lineages of all stores together, and the primary's lineages."""
+    """Return the directories and the lineages of all stores, and the primary's lineages."""
     names: list[str] = []
     backups: dict[Store, Sequence[Backup]] = {}
 
     def read(store: Store) -> None:
-        own = store.names()
-        names.extend(own)
-        backups[store] = read_catalog(store, own).backups
+        catalog = read_recent(store)
+        names.extend(catalog.directories)
+        backups[store] = catalog.backups
 
     run_on_stores(stores, read, report_progress)
     merged = [backup for store in stores for backup in backups.get(store, ())]

@@ -7,6 +7,7 @@ from itertools import filterfalse
 
 from kvorum.errors import KvorumError
 from kvorum.ops.backup.catalog.layout import Owner
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, StoredBackup
 from kvorum.ops.backup.full.retention import Retention, is_abandoned, remove_expired
@@ -76,7 +77,10 @@ class StoreMaintenance:
         return has_room
 
     async def _remove(self, store: Store, taken: StoredBackup, in_use: set[str]) -> bool:
-        has_aborted = await to_daemon_thread(self._abort_uploads, store, store not in taken.stores)
+        catalog = await to_daemon_thread(read_recent, store)
+        has_aborted = await to_daemon_thread(
+            self._abort_uploads, store, catalog.files, store not in taken.stores
+        )
         if corrupt_members(await fetch_cluster_status(self._job.client)):
             self._report(f"retention skipped for {store.url}: the CORRUPT alarm is active")
             return has_aborted
@@ -88,15 +92,16 @@ class StoreMaintenance:
             in_use,
             utc_now(),
             taken.owners,
+            catalog,
         )
         for directory in expired:
             self._report(f"removed {directory} from {store.url}")
         return has_aborted or bool(expired)
 
-    def _abort_uploads(self, store: Store, needs_room: bool) -> bool:
+    def _abort_uploads(self, store: Store, directories: Iterable[str], needs_room: bool) -> bool:
         has_aborted = False
         try:
-            for upload in store.uploads():
+            for upload in store.uploads(directories):
                 if is_abandoned(upload, utc_now(), needs_room=needs_room):
                     store.abort(upload)
                     has_aborted = True

@@ -9,8 +9,9 @@ from functools import partial
 
 from kvorum.clock import unix_ms
 from kvorum.errors import KvorumError
-from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name, read_catalog
+from kvorum.ops.backup.catalog.layout import FORMAT, Backup, new_directory_name
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob, take_backup
 from kvorum.ops.backup.full.maintenance import StoreMaintenance
@@ -73,13 +74,13 @@ async def preview_backup(job: BackupJob) -> tuple[str, int, dict[str, list[str]]
 
 def _would_remove(store: Store, view: ClusterView, rules: Retention) -> list[str]:
     """Return the most that retention removes after the next backup; a new lineage removes less."""
-    names = store.names()
-    lineages = group_lineages(read_catalog(store, names).backups)
+    catalog = read_recent(store)
+    lineages = group_lineages(catalog.backups)
     own = [lineage for lineage in lineages if lineage.last.cluster_id == f"{view.id:x}"]
     if not own or corrupt_members(view):
         return []
     if own[-1].last.format == FORMAT and own[-1].newest_known <= view.revision:
-        directory = new_directory_name(names, unix_ms())
+        directory = new_directory_name(catalog.directories, unix_ms())
         coming = replace(own[-1].last, directory=directory, revision=view.revision, segments=())
         coming = replace(coming, without_quorum=False, is_for_auth=False)
         own[-1] = Lineage([*own[-1].backups, coming])

@@ -18,14 +18,14 @@ from kvorum.ops.backup.catalog.layout import (
     FULL,
     REMOVED,
     Backup,
+    Catalog,
     Owner,
-    group_by_backup,
     parse_segments,
-    read_catalog,
     sequence_number,
     time_of,
 )
 from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.recent import files_of, read_recent
 from kvorum.ops.backup.stores.errors import MANIFEST, StoreError, Upload
 from kvorum.ops.backup.stores.store import Store, put_bytes
 
@@ -63,8 +63,10 @@ def expired_backups(
         kept.update(directories[-ALWAYS_KEPT:])
         slots: set[tuple[timedelta, int]] = set()
         for directory in directories:
-            slot = _slot(time_of(directory), now)
-            if slot is not None and not (slot[0] and slot in slots):
+            if (slot := _slot(time_of(directory), now)) is None:
+                continue
+            keeps_all = not slot[0]
+            if keeps_all or slot not in slots:
                 slots.add(slot)
                 kept.add(directory)
     return [name for name in directories if name not in kept]
@@ -115,23 +117,23 @@ def remove_expired(
     in_use: Collection[str],
     now: datetime,
     owners: Collection[Owner] | None = None,
+    catalog: Catalog | None = None,
 ) -> list[str]:
     """Remove expired and abandoned partial backups. Return the expired ones.
 
     It covers the lineages of `newest`'s cluster ID; with `owners`, only those among them.
     """
-    names = store.names()
-    files = group_by_backup(names)
+    catalog = catalog or read_recent(store)
     own = [
         backup
-        for backup in (read_catalog(store, names).backups if retention != Retention() else ())
+        for backup in catalog.backups
         if backup.cluster_id == newest.cluster_id and (owners is None or backup.owner in owners)
     ]
     expired: list[str] = []
-    markers = []
+    markers, as_of = [], retention_time(own, now)
     for lineage in group_lineages(own):
-        directories = set(expired_in_lineage(lineage, retention, retention_time(own, now)))
-        removable = [one for one in lineage.backups if one.directory in directories - {*in_use}]
+        directories = set(expired_in_lineage(lineage, retention, as_of)) - {*in_use}
+        removable = [one for one in lineage.backups if one.directory in directories]
         if removable:
             if lineage.last.directory != newest.directory:  # it may be all that the lineage keeps
                 for name, sha256 in lineage.last.checksums.items():
@@ -144,7 +146,7 @@ def remove_expired(
     # lost only its manifest, which the secondary store may have.
     incomplete = [
         directory
-        for directory, left in files.items()
+        for directory, left in catalog.files.items()
         if MANIFEST not in left
         and not (parse_segments(left) and any(file.startswith(FULL) for file in left))
         and sequence_number(directory) < sequence_number(newest.directory)
@@ -155,10 +157,10 @@ def remove_expired(
             put_bytes(store, markers[-1])
             markers.pop()
     for directory in expired:
-        _remove_backup(store, directory, files[directory])
+        _remove_backup(store, directory, files_of(store, catalog, directory))
     with suppress(StoreError):  # a store without deletes is no reason to fail
         for directory in incomplete:
-            _remove_backup(store, directory, files[directory])
+            _remove_backup(store, directory, files_of(store, catalog, directory))
     for marker in markers:
         put_bytes(store, marker)
     return expired

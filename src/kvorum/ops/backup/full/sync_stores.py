@@ -5,7 +5,8 @@ Either may be shared with other clusters, so only the lineages of this one are c
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
+from functools import cache
 from itertools import permutations
 from pathlib import Path
 from tempfile import NamedTemporaryFile
@@ -17,13 +18,13 @@ from kvorum.ops.backup.catalog.layout import (
     CLOCK_STEP,
     REFUTED,
     Backup,
+    Catalog,
     Owner,
-    group_by_backup,
     parse_segments,
-    read_catalog,
     removed_through,
 )
-from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.catalog.lineage import Lineage, group_lineages
+from kvorum.ops.backup.catalog.recent import files_of, read_recent
 from kvorum.ops.backup.catalog.timeline import utc_now
 from kvorum.ops.backup.full.backup import BackupJob
 from kvorum.ops.backup.full.retention import expired_in_lineage, retention_time
@@ -36,13 +37,15 @@ class StoreSync:
     """Copies the files that one store has and another lacks.
 
     It never copies a corrupt file, a backup that retention has removed or would remove, or an
-    unencrypted one if the job encrypts.
+    unencrypted one if the job encrypts. An old backup that both have is not listed again.
     """
 
     def __init__(self, job: BackupJob) -> None:
         self._job, self._stores, self._report_progress = job, job.stores, job.report_progress
         self._skipped: set[tuple[Store, str]] = set()
         """The corrupt and the unencrypted files that have been reported."""
+        self._unsynced: set[str] = set()
+        """The directories that were recent at any run since the last one that succeeded."""
 
     def run(self, owners: Collection[Owner]) -> None:
         """Synchronize the lineages in `owners`.
@@ -53,11 +56,13 @@ class StoreSync:
         """
         if len(self._stores) == 1:
             return
-        files, backups = {}, dict[str, Backup]()
-        for store in self._stores:
-            names = store.names()
-            files[store] = group_by_backup(names)
-            for backup in read_catalog(store, names).backups:
+        catalogs, backups = (
+            {store: read_recent(store) for store in self._stores},
+            dict[str, Backup](),
+        )
+        for catalog in catalogs.values():
+            self._unsynced.update(catalog.files)
+            for backup in catalog.backups:
                 known = backups.get(backup.directory, backup)
                 if backup.owner in owners and backup.newest >= known.newest:
                     backups[backup.directory] = backup
@@ -68,17 +73,37 @@ class StoreSync:
             try:
                 for lineage in lineages:
                     expired = expired_in_lineage(lineage, self._job.retention, now)
-                    present = [files[target].get(one.directory, []) for one in lineage.backups]
-                    removed = max(map(removed_through, present))
-                    for backup, had in zip(lineage.backups, present, strict=True):
-                        is_wanted = backup.order > removed and backup.directory not in expired
-                        if is_wanted or MANIFEST in had:
-                            offered = files[source].get(backup.directory, [])
-                            errors += self._copy_backup(source, target, backup, offered, had)
+                    for backup, had in self._candidates(
+                        target, catalogs[target], lineage, {*expired}
+                    ):
+                        offered = files_of(source, catalogs[source], backup.directory)
+                        errors += self._copy_backup(source, target, backup, offered, had)
             except StoreError as error:  # a full store can still be the source
                 errors.append(error)
         if errors:
             raise errors[0]
+        self._unsynced.clear()
+
+    def _candidates(
+        self, target: Store, catalog: Catalog, lineage: Lineage, expired: Collection[str]
+    ) -> Iterator[tuple[Backup, list[str]]]:
+        """Yield the backups of which `target` may lack files, each with those that it has."""
+        present = catalog.directories
+
+        def files(directory: str) -> list[str]:
+            return files_of(target, catalog, directory) if directory in present else []
+
+        removed_in = cache(lambda directory: removed_through(files(directory)))
+
+        def was_removed(backup: Backup) -> bool:
+            later = (one for one in reversed(lineage.backups) if one.order >= backup.order)
+            return any(removed_in(one.directory) >= backup.order for one in later)
+
+        for backup in lineage.backups:
+            if backup.directory in self._unsynced or backup.directory not in present:
+                had = files(backup.directory)
+                if MANIFEST in had or not (backup.directory in expired or was_removed(backup)):
+                    yield backup, had
 
     def _copy_backup(
         self, source: Store, target: Store, backup: Backup, offered: list[str], had: list[str]

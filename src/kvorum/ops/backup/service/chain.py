@@ -90,7 +90,7 @@ class Chain:
         reached = self.reached
 
         def read(store: Store) -> None:
-            catalog = read_catalog(store, store.names(self.backup.directory))
+            catalog = read_catalog(store, [self.backup.directory])
             for unusable in catalog.unusable:
                 if unusable.is_unreadable:  # the store may have gone down after the listing
                     raise StoreError(unusable.reason)

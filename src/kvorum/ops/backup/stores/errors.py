@@ -14,6 +14,7 @@ PART: Final = ".part"
 """The suffix of a file that is still being written."""
 MANIFEST: Final = "manifest.json"
 """Written last into a backup's directory; it commits the backup."""
+REASON_CHARS_MAX: Final = 500
 
 
 class Upload(NamedTuple):
@@ -40,9 +41,19 @@ def translate_store_errors(url: StoreUrl, request: str) -> Iterator[None]:
     except (KvorumError, AssertionError, AttributeError, NameError):
         raise  # the last three are bugs, which retrying would hide forever
     except Exception as error:  # each library has errors of its own
-        reason = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
-        reason = url.mask(reason) or type(error).__name__
+        reason = url.mask(_one_line(error)) or type(error).__name__
         raise StoreError(f"the store {url}: cannot {request}: {reason}") from error
+
+
+def _one_line(error: Exception) -> str:
+    text = error.strerror if isinstance(error, OSError) and error.strerror else str(error)
+    if code := getattr(error, "error_code", None):  # Azure's, whose other lines have the response
+        text = text.partition("\n")[0] + f" ({getattr(code, 'value', code)})"
+    elif isinstance(error, FileNotFoundError) and not error.strerror:  # it may be only a path
+        text = f"not found: {text}"
+    elif isinstance(error, TimeoutError):
+        text = text or "timed out"
+    return " ".join(text.split())[:REASON_CHARS_MAX]
 
 
 def temp_name(name: str) -> str:

@@ -134,7 +134,7 @@ class StoreLock:
     def _list(self) -> set[str]:
         """Find the locks by a listing: S3 may answer 403 for a key that does not exist."""
         own = ["owner", *self._scope]
-        paths = (name.split("-") for name in self.store.names() if "/" not in name)
+        paths = (name.split("-") for name in self.store.names())
         return {"-".join(path) for path in paths if path[: len(own)] == own[: len(path)]}
 
     def _read_others(self, objects: set[str]) -> list[str]:

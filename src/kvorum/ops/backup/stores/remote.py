@@ -3,14 +3,16 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 import os
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import contextmanager, suppress
 from datetime import datetime
 from pathlib import Path
 from typing import Any, BinaryIO, Final, cast
 
 from kvorum.errors import ConfigError
+from kvorum.ops.backup.stores import azure
 from kvorum.ops.backup.stores.errors import (
     PART,
     StoreError,
@@ -28,11 +30,11 @@ OBJECT_STORES: Final = frozenset({*S3, *GCS, *AZURE, "adl", "memory"})
 """Protocols whose objects appear atomically."""
 _EXTRAS: Final = {"backup-s3": S3, "backup-gcs": GCS, "backup-azure": AZURE}
 
-S3_CONNECT_TIMEOUT_S: Final = 10.0
-S3_READ_TIMEOUT_S: Final = 20.0
-S3_BYTES_PER_S_MIN: Final = 32 << 10
+CONNECT_TIMEOUT_S: Final = 10.0
+READ_TIMEOUT_S: Final = 20.0
+BYTES_PER_S_MIN: Final = 32 << 10
 """A slower upload of one part counts as stalled."""
-S3_PART_BYTES: Final = 8 << 20
+PART_BYTES: Final = 8 << 20
 S3_PARTS_IN_FLIGHT: Final = 4
 """s3fs would hold ten parts of 50 MiB in memory."""
 S3_PARTS_MAX: Final = 10_000
@@ -41,20 +43,31 @@ S3FS_ATTEMPTS: Final = 2
 """s3fs retries a truncated response, which botocore cannot. Their attempts multiply."""
 
 
+def _deadline_s(size_bytes: int) -> float:
+    """Return the time for one request. The libraries' read timeouts miss a stalled upload."""
+    return CONNECT_TIMEOUT_S + READ_TIMEOUT_S + size_bytes / BYTES_PER_S_MIN
+
+
 def library_options(url: str) -> dict[str, Any]:
     """Return the arguments for the fsspec file system of a URL."""
     protocol = url.partition("://")[0]
     options: dict[str, Any] = {"use_listings_cache": False, "skip_instance_cache": True}
     if protocol in S3:
-        options["default_block_size"] = S3_PART_BYTES
+        options["default_block_size"] = PART_BYTES
         options["max_concurrency"] = S3_PARTS_IN_FLIGHT
         options["config_kwargs"] = {
-            "connect_timeout": S3_CONNECT_TIMEOUT_S,
-            "read_timeout": S3_READ_TIMEOUT_S,
+            "connect_timeout": CONNECT_TIMEOUT_S,
+            "read_timeout": READ_TIMEOUT_S,
             "http_session_cls": _s3_http_session(),
             # Only botocore retries a 5xx status: three attempts, or AWS_MAX_ATTEMPTS.
             "retries": {"mode": os.environ.get("AWS_RETRY_MODE") or "standard"},
         }
+    if protocol in GCS:
+        from aiohttp import ClientTimeout  # noqa: PLC0415 - an extra
+
+        options["requests_timeout"] = ClientTimeout(
+            total=_deadline_s(PART_BYTES), sock_connect=CONNECT_TIMEOUT_S, sock_read=READ_TIMEOUT_S
+        )
     has_account = os.environ.get("AZURE_STORAGE_ACCOUNT_NAME") or ".core.windows.net" in url
     if protocol in AZURE and not has_account:
         # These are the names of Azure's CLI; adlfs reads only its own.
@@ -64,7 +77,7 @@ def library_options(url: str) -> dict[str, Any]:
 
 
 def _s3_http_session() -> type:
-    """Add a deadline to aiobotocore's requests: its read timeout misses a stalled upload."""
+    """Add a deadline to aiobotocore's requests."""
     from aiobotocore.httpsession import AIOHTTPSession  # noqa: PLC0415 - an extra
     from botocore.exceptions import ReadTimeoutError  # noqa: PLC0415 - an extra
 
@@ -72,9 +85,8 @@ def _s3_http_session() -> type:
         async def send(self, request: Any) -> Any:
             headers = request.headers
             size = headers.get("Content-Length") or headers.get("X-Amz-Decoded-Content-Length") or 0
-            upload_s = int(size) / S3_BYTES_PER_S_MIN
             try:
-                async with asyncio.timeout(S3_CONNECT_TIMEOUT_S + S3_READ_TIMEOUT_S + upload_s):
+                async with asyncio.timeout(_deadline_s(int(size))):
                     return await super().send(request)
             except TimeoutError:
                 raise ReadTimeoutError(endpoint_url=request.url) from None  # botocore retries it
@@ -92,6 +104,37 @@ def _part_times(files: Any, **upload: Any) -> Iterator[datetime]:
         upload["PartNumberMarker"] = page["NextPartNumberMarker"]
 
 
+def _list_s3(files: Any, bucket: str, prefix: str) -> Iterator[str]:
+    query = {"Bucket": bucket, "Prefix": prefix, "Delimiter": "/", **files.req_kw}
+    while True:
+        page = files.call_s3("list_objects_v2", **query)
+        yield from (entry["Key"] for entry in page.get("Contents", ()))
+        yield from (entry["Prefix"] for entry in page.get("CommonPrefixes", ()))
+        if not page.get("IsTruncated"):
+            return
+        query["ContinuationToken"] = page["NextContinuationToken"]
+
+
+def _list_gcs(files: Any, bucket: str, prefix: str) -> Iterator[str]:
+    query = {"prefix": prefix or None, "delimiter": "/"}
+    while True:
+        try:
+            page = files.call("GET", "b/{}/o", bucket, json_out=True, **query)
+        except FileNotFoundError:
+            raise OSError("the bucket does not exist") from None
+        yield from (entry["name"] for entry in page.get("items", ()))
+        yield from page.get("prefixes", ())
+        if not page.get("nextPageToken"):
+            return
+        query["pageToken"] = page["nextPageToken"]
+
+
+def _call_azure(files: Any, request: Any, *arguments: object) -> Any:
+    return asyncio.run_coroutine_threadsafe(
+        request(files.service_client, *arguments), files.loop
+    ).result()
+
+
 class RemoteStore:
     """A `Store` on an fsspec file system. Credentials and endpoints come from the environment.
 
@@ -104,6 +147,10 @@ class RemoteStore:
     def __init__(self, url: str, *, may_be_down: bool = False) -> None:
         self.url = url = StoreUrl(url)
         self._protocol = url.partition("://")[0]
+        if self._protocol in GCS:
+            # Otherwise gcsfs also calls the Storage Control API, over gRPC.
+            os.environ.setdefault("GCSFS_EXPERIMENTAL_ZB_HNS_SUPPORT", "false")
+            logging.getLogger("gcsfs").setLevel(logging.CRITICAL)  # it logs what it raises
         try:
             import fsspec  # noqa: PLC0415 - an extra
 
@@ -127,29 +174,39 @@ class RemoteStore:
 
     def names(self, directory: str = "") -> list[str]:
         with self._session(f"list {directory}/") as (files, root):
+            entries = self._list(files, f"{root}/{directory}" if directory else root)
+        # An empty entry is a web console's marker of this directory.
+        names = (name for name in entries if name and not name.endswith(PART))
+        return sorted(f"{directory}/{name}" if directory else name for name in names)
+
+    def _list(self, files: Any, path: str) -> set[str]:
+        # For an empty path, the libraries' `ls` also asks for its parent or its bucket, which the
+        # credentials may not allow. And it takes a missing bucket for an empty one.
+        bucket, _, prefix = f"{path}/".partition("/")
+        if self._protocol in S3:
+            keys = _list_s3(files, bucket, prefix)
+        elif self._protocol in GCS:
+            keys = _list_gcs(files, bucket, prefix)
+        elif self._protocol in AZURE:
+            keys = _call_azure(files, azure.list_level, bucket, prefix)
+        else:
             files.invalidate_cache()
-            path = f"{root}/{directory}" if directory else root
-            if self._protocol in S3:
-                # For an empty path s3fs would also ask for the object of that name, which
-                # credentials for one prefix may not.
-                bucket, _, prefix = f"{path}/".partition("/")
-                paths = files.find(bucket, prefix=prefix)
-            else:
-                paths = files.find(path)
-            # adlfs lists a missing container as an empty one.
-            if not paths and self._protocol in AZURE and not files.exists(root.partition("/")[0]):
-                raise StoreError(f"the store {self.url}: the container does not exist")
-        skipped = len(root.strip("/")) + 1
-        names = (path.lstrip("/")[skipped:] for path in paths)
-        # Neither is a file: the root, which older s3fs lists, and a web console's directory marker.
-        return sorted(name for name in names if name and not name.endswith((PART, "/")))
+            with suppress(FileNotFoundError):
+                return {one.rstrip("/").rpartition("/")[2] for one in files.ls(path, detail=False)}
+            return set()
+        return {key.removeprefix(prefix).partition("/")[0] for key in keys}
 
     def put(self, name: str, source: Path) -> None:
         with self._session(f"write {name}") as (files, root):
             final = f"{root}/{name}"
             if self._protocol in S3:
-                part_bytes = max(S3_PART_BYTES, source.stat().st_size // S3_PARTS_MAX + 1)
+                part_bytes = max(PART_BYTES, source.stat().st_size // S3_PARTS_MAX + 1)
                 files.put_file(os.fspath(source), final, chunksize=part_bytes)
+            elif self._protocol in GCS:
+                files.put_file(os.fspath(source), final, chunksize=PART_BYTES)
+            elif self._protocol in AZURE:
+                with source.open("rb") as file:
+                    _call_azure(files, azure.upload, final, file, _deadline_s)
             elif self._protocol in OBJECT_STORES:
                 files.put_file(os.fspath(source), final)
             else:
@@ -160,7 +217,9 @@ class RemoteStore:
 
     def open(self, name: str) -> BinaryIO:
         with self._session(f"read {name}") as (files, root):
-            return cast(BinaryIO, files.open(f"{root}/{name}", "rb"))
+            bounded = {"block_size": PART_BYTES, "cache_type": "readahead"}
+            options = bounded if self._protocol in (*GCS, *AZURE) else {}
+            return cast(BinaryIO, files.open(f"{root}/{name}", "rb", **options))
 
     def read_head(self, name: str, size_bytes: int) -> bytes:
         """Return a file's first bytes in one request, as it may be replaced; none if it is gone."""
@@ -171,9 +230,12 @@ class RemoteStore:
 
     def remove(self, name: str) -> None:
         with self._session(f"delete {name}") as (files, root), suppress(FileNotFoundError):
-            files.rm_file(f"{root}/{name}")
+            if self._protocol in AZURE:
+                _call_azure(files, azure.delete, f"{root}/{name}")
+            else:
+                files.rm_file(f"{root}/{name}")
 
-    def uploads(self) -> list[Upload]:
+    def uploads(self, directories: Iterable[str]) -> list[Upload]:
         """Return S3's multipart uploads. GCS and Azure discard theirs after a week."""
         if self._protocol not in S3:
             return []
@@ -208,8 +270,9 @@ class RemoteStore:
                 client = self._client = self._client or self._connect()
                 yield client
         except StoreError as error:
-            # The libraries look for credentials once, and never again if they found none.
-            if not isinstance(error.__cause__, FileNotFoundError):
+            # The libraries look for credentials once, and never again if they found none. Azure's
+            # does look again, and adlfs never frees a client.
+            if self._protocol not in AZURE and not isinstance(error.__cause__, FileNotFoundError):
                 self._client = None
             raise
 

@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import shutil
-import stat
 import weakref
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from posixpath import dirname, join
@@ -68,9 +67,11 @@ class SftpStore:
     def names(self, directory: str = "") -> list[str]:
         return sorted(name for name in self._list(directory) if not name.endswith(PART))
 
-    def uploads(self) -> list[Upload]:
-        names, uploads = [name for name in self._list("") if name.endswith(PART)], []
-        for name in names:
+    def uploads(self, directories: Iterable[str]) -> list[Upload]:
+        uploads = []
+        for name in (
+            name for one in directories for name in self._list(one) if name.endswith(PART)
+        ):
             with self._session("list uploads") as ftp, suppress(FileNotFoundError):
                 uploads.append(Upload(name, ftp.stat(join(self._root, name)).st_mtime))
         return uploads
@@ -81,16 +82,13 @@ class SftpStore:
     def _list(self, directory: str) -> list[str]:
         with self._session(f"list {directory}/") as ftp:
             try:
-                if directory:
-                    names = self._list_directory(ftp, directory)
-                else:
-                    entries = ftp.listdir_attr(self._root)
-                    names = [entry.filename for entry in entries if not _is_directory(entry)]
-                    for entry in filter(_is_directory, entries):
-                        names += self._list_directory(ftp, entry.filename)
+                return (
+                    self._list_directory(ftp, directory)
+                    if directory
+                    else [*ftp.listdir(self._root)]
+                )
             except FileNotFoundError:
                 raise StoreError(f"the store {self.url}: no such directory") from None
-        return names
 
     def _list_directory(self, ftp: Any, directory: str) -> list[str]:
         try:
@@ -236,7 +234,3 @@ class _RemoteFile:
 
     def __exit__(self, *_: object) -> None:
         self.close()
-
-
-def _is_directory(entry: Any) -> bool:
-    return stat.S_ISDIR(entry.st_mode)

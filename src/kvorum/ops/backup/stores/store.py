@@ -10,7 +10,7 @@ import fcntl
 import os
 import shutil
 import socket
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from hashlib import file_digest, sha256
 from pathlib import Path
@@ -40,7 +40,7 @@ class Store(Protocol):
     url: StoreUrl
 
     def names(self, directory: str = "") -> list[str]:
-        """Return the names of all complete files, or of those in one directory.
+        """List one level: the complete files of a directory, or the top level's entries.
 
         An unreadable directory is listed with only its manifest, so that opening it fails.
         """
@@ -56,8 +56,11 @@ class Store(Protocol):
         """Remove a file if it exists."""
         ...
 
-    def uploads(self) -> list[Upload]:
-        """Return the unfinished uploads that the store does not expire by itself."""
+    def uploads(self, directories: Iterable[str]) -> list[Upload]:
+        """Return the unfinished uploads that the store does not expire by itself.
+
+        A store that has to list files to find them looks only in `directories`.
+        """
         ...
 
     def abort(self, upload: Upload) -> None: ...
@@ -158,12 +161,12 @@ class DirectoryStore:
     def names(self, directory: str = "") -> list[str]:
         return sorted(name for name in self._list(directory) if not name.endswith(PART))
 
-    def uploads(self) -> list[Upload]:
+    def uploads(self, directories: Iterable[str]) -> list[Upload]:
         uploads = []
         with translate_store_errors(self.url, "list uploads"):
-            for name in self._list(""):
+            for name in (name for directory in directories for name in self._list(directory)):
                 path = self.directory / name
-                if "/" in name and name.endswith(PART) and not path.parent.is_symlink():
+                if name.endswith(PART) and not path.parent.is_symlink():
                     with suppress(FileNotFoundError):  # it has just been finished
                         uploads.append(Upload(name, path.stat().st_mtime, _is_locked(path)))
         return uploads
@@ -178,17 +181,15 @@ class DirectoryStore:
     def _list(self, directory: str) -> list[str]:
         with translate_store_errors(self.url, f"list {directory}/"):
             self.check_present()
-            names = []
-            for entry in [directory] if directory else os.listdir(self.directory):
-                try:
-                    names += [f"{entry}/{file}" for file in os.listdir(self.directory / entry)]
-                except NotADirectoryError:
-                    names.append(entry)
-                except PermissionError:
-                    names.append(f"{entry}/{MANIFEST}")
-                except FileNotFoundError:
-                    self.check_present()  # otherwise the entry was just removed concurrently
-        return [name for name in names if not name.startswith(".")]
+            if not directory:
+                return [name for name in os.listdir(self.directory) if not name.startswith(".")]
+            try:
+                return [f"{directory}/{file}" for file in os.listdir(self.directory / directory)]
+            except PermissionError:
+                return [f"{directory}/{MANIFEST}"]
+            except (FileNotFoundError, NotADirectoryError):
+                self.check_present()  # otherwise it was just removed concurrently
+                return []
 
     def put(self, name: str, source: Path) -> None:
         final = self.directory / name
@@ -226,9 +227,9 @@ class DirectoryStore:
                 path.parent.unlink()  # its target is outside the store
             path.unlink(missing_ok=True)
             if path.parent != self.directory:
-                left = list(path.parent.glob("*")) if path.parent.is_dir() else []
-                if all(path.suffix == PART for path in left):
-                    shutil.rmtree(path.parent, ignore_errors=True)
+                with suppress(OSError), os.scandir(path.parent) as left:
+                    if all(entry.name.endswith(PART) for entry in left):  # stops at the first file
+                        shutil.rmtree(path.parent, ignore_errors=True)
 
 
 def _is_locked(path: Path) -> bool | None:

@@ -228,7 +228,7 @@ def test_directory_upload_is_alive_while_it_is_written(
 ) -> None:
     store, seen = DirectoryStore(tmp_path), list[Upload]()
     (tmp_path / "source").touch()
-    monkeypatch.setattr("shutil.copyfileobj", lambda *_: seen.extend(store.uploads()))
+    monkeypatch.setattr("shutil.copyfileobj", lambda *_: seen.extend(store.uploads(store.names())))
     store.put("a/file", tmp_path / "source")
     (tmp_path / "a" / "killed.part").touch()
-    assert [upload.is_alive for upload in (*seen, *store.uploads())] == [True, False]
+    assert [upload.is_alive for upload in (*seen, *store.uploads(store.names()))] == [True, False]

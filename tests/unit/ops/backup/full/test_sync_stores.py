@@ -1,11 +1,13 @@
 from __future__ import annotations
 
+import shutil
 from dataclasses import replace
 from pathlib import Path
 from random import Random
 
 import pytest
 
+from kvorum.ops.backup.catalog import recent
 from kvorum.ops.backup.catalog.codec import Packer
 from kvorum.ops.backup.catalog.layout import Backup, read_catalog
 from kvorum.ops.backup.full.backup import BackupJob
@@ -15,6 +17,7 @@ from kvorum.ops.backup.stores.errors import MANIFEST
 from kvorum.ops.backup.stores.store import DirectoryStore
 from tests.seeds import seeds
 from tests.unit.ops.backup.full.test_retention import HOUR, NOW, directory, stored
+from tests.unit.ops.backup.large_store import fill_store
 
 OWNERS = [("1", "production"), ("1", "same flags"), ("2", "test")]
 
@@ -91,3 +94,17 @@ def test_sync_replaces_a_snapshot_that_was_never_read_back(tmp_path: Path) -> No
     sync_of(stores, Retention(), tmp_path, [], False).run({OWNERS[0]})
     assert (tmp_path / "b" / name / backup.file).read_bytes() == b""
     assert content(stores[1]) == content(stores[0])
+
+
+def test_sync_completes_a_store_after_an_outage_longer_than_the_listed_chains(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(recent, "FILES_MAX", 0)
+    stores = [new_store(tmp_path / name) for name in ("primary", "secondary")]
+    fill_store(stores[0].directory, 9, 2)
+    for name in stores[0].names()[1:5]:
+        shutil.copytree(tmp_path / "primary" / name, tmp_path / "secondary" / name)
+    stores[1].remove(stores[1].names(name)[1])
+    (tmp_path / "secondary" / stores[1].names()[0] / "removed-through-1-1").touch()
+    sync_of(stores, Retention(), tmp_path, [], False).run([("c", "a")])
+    assert read_catalog(stores[1]).backups == read_catalog(stores[0]).backups[1:]

@@ -253,17 +253,7 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                     f"If its node cannot pull {start.image}, pass another with --image."
                 )
             tls, unknown = _tls_flags(call, view, new, command_lines)
-            if files := sorted({path for name, path in tls.items() if name.endswith("-file")}):
-                operation.report_progress(f"Its machine needs {', '.join(files)}.")
-            if unknown:
-                operation.report_progress(
-                    f"The members differ in these flags, so add them: --{', --'.join(unknown)}."
-                )
-            elif start.lacks_certificates(form):
-                operation.report_progress(
-                    "It uses TLS: add the certificate flags that the other members have "
-                    "(--cert-file, --peer-cert-file and so on)."
-                )
+            _report_tls(operation, start, tls, unknown)
 
         join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS_PER_S
         view = await PlanExecutor(operation, view, steps, on_start_needed, join_s_max).execute()
@@ -281,6 +271,22 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
 
     with cleanup_on_signal():
         run_operation(call, work)
+
+
+def _report_tls(
+    operation: Operation, start: MemberSpec, tls: dict[str, str], unknown: list[str]
+) -> None:
+    if files := sorted({path for name, path in tls.items() if name.endswith("-file")}):
+        operation.report_progress(f"Its machine needs {', '.join(files)}.")
+    if unknown:
+        operation.report_progress(
+            f"The members differ in these flags, so add them: --{', --'.join(unknown)}."
+        )
+    elif start.lacks_certificates(operation.call.get_str("start")):
+        operation.report_progress(
+            "It uses TLS: add the certificate flags that the other members have "
+            "(--cert-file, --peer-cert-file and so on)."
+        )
 
 
 def _versions(view: ClusterView) -> list[Version]:

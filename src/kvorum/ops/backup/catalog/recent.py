@@ -1,0 +1,78 @@
+"""A catalog whose cost depends on the number of backups, and not on their segments.
+
+A service ends a chain where its next one begins. So the latest state of a lineage is in its last
+chains, however many backups of `--once` have followed them, and older chains need not be listed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from kvorum.ops.backup.catalog.layout import (
+    Backup,
+    Catalog,
+    Unusable,
+    catalog_of,
+    list_backups,
+    list_files,
+    read_backup,
+    read_manifest,
+)
+from kvorum.ops.backup.catalog.lineage import group_lineages
+from kvorum.ops.backup.stores.errors import StoreError
+from kvorum.ops.backup.stores.store import Store
+
+FILES_MAX: Final = 2_000
+"""The newest directories are listed until they have this many files, so a small store is whole."""
+CHAINS: Final = 2
+"""A chain goes on while the next full backup is taken, so two can have the same revision."""
+
+Anchors = Callable[[Sequence[Backup]], Iterable[int]]
+"""Returns the indexes in a lineage's backups at which chains are needed too."""
+
+
+def read_recent(store: Store, anchors: Anchors = lambda _: ()) -> Catalog:
+    """Read all manifests, and list the last chains of each lineage. Raises StoreError."""
+    entries: dict[str, Backup | Unusable | None] = dict.fromkeys(list_backups(store))
+    files: dict[str, list[str]] = {}
+
+    def list_chain(directory: str) -> bool:
+        if directory not in files:
+            files[directory] = list_files(store, directory)
+            entries[directory] = read_backup(store, directory, files[directory])
+        return isinstance(entry := entries[directory], Backup) and bool(entry.segments)
+
+    count = 0
+    for directory in reversed(entries):
+        if count >= FILES_MAX and (backup := _read_unlisted(store, directory)):
+            entries[directory] = backup
+        else:
+            list_chain(directory)
+            count += len(files[directory])
+    for lineage in group_lineages(catalog_of(entries.values()).backups):
+        for anchor in (len(lineage.backups) - 1, *anchors(lineage.backups)):
+            chains = 0
+            for backup in lineage.backups[anchor::-1]:
+                chains += list_chain(backup.directory)
+                if chains == CHAINS:
+                    break
+    return replace(catalog_of(entries.values()), files=files)
+
+
+def files_of(store: Store, catalog: Catalog, directory: str) -> list[str]:
+    """Return a directory's files, listing it unless the catalog has them."""
+    return catalog.files[directory] if directory in catalog.files else list_files(store, directory)
+
+
+def _read_unlisted(store: Store, directory: str) -> Backup | None:
+    """Return None if it takes a listing to tell what the directory holds."""
+    with suppress(StoreError, ValueError):
+        backup = read_manifest(store, directory)
+        # Retention must not keep a backup without a snapshot in place of a good one.
+        store.open(f"{directory}/{backup.file}").close()
+        if backup.lineage:  # format 1 has none
+            return replace(backup, is_listed=False)
+    return None
