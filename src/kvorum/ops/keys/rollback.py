@@ -299,7 +299,7 @@ async def _compacted_error(client: Client, keys: Range, what: str) -> RefusedErr
     oldest = await oldest_revision(client, keys)
     return RefusedError(
         f"no history of {what}: the oldest uncompacted revision is {oldest}",
-        "restore a backup into a separate cluster, and use `kvorum keys rollback --from-copy`",
+        "restore a backup into a separate cluster, and see `kvorum keys rollback --help`",
     )
 
 
