@@ -84,6 +84,15 @@ class ConnectDeadlineError(DeadlineExceededError):
         return told if reason == self.text else f"{told}: {reason}"
 
 
+class LeaderDeadlineError(DeadlineExceededError):
+    """The request timed out while the members refused it for lack of a leader."""
+
+    maybe_done: ClassVar[bool] = False
+
+    def __str__(self) -> str:
+        return f"{self.message}: no reachable member has a leader"
+
+
 class ClientClosedError(RequestError):
     """The client was closed before or during the call."""
 

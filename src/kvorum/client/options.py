@@ -63,8 +63,9 @@ class ClientOptions:
     Keep-alives ignore it. Watches have their own `require_leader` argument.
     """
     refused_attempts_max: int = 3
-    """Maximum attempts when members respond UNAVAILABLE (such as "no leader") and a retry on the
-    next endpoint is safe.
+    """Maximum attempts when members respond UNAVAILABLE and a retry on the next endpoint is safe.
+
+    With several endpoints, "no leader" counts only under `require_leader`.
     """
     lost_attempts_max: int = 100
     """Maximum attempts of a read whose connection is lost before the response.

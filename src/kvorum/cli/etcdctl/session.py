@@ -24,7 +24,7 @@ from kvorum.cli.shared.output_version import V3_6, is_since
 from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.client import Client, Failure, describe
-from kvorum.errors import WireError
+from kvorum.errors import NoLeaderError, WireError
 from kvorum.garbage import collecting_garbage
 
 Body = Callable[["Session"], Awaitable[None]]
@@ -141,7 +141,8 @@ def make_client(
     target = endpoints[0].partition("://")[2] or endpoints[0]
 
     def log_failure(failure: Failure) -> None:
-        if _IS_QUIET.get():
+        # With several endpoints the client asks each for a leader, where stock's waits in silence.
+        if _IS_QUIET.get() or (len(endpoints) > 1 and isinstance(failure.error, NoLeaderError)):
             return
         line = LogLine("warn", stamp, logger=logger, caller="v3/retry_interceptor.go:62")
         line.add("msg", "retrying of unary invoker failed")

@@ -48,9 +48,10 @@ def run_unary(settings: Settings, rpc: Rpc, fields: Mapping[str, int | bytes], s
         return
     timeout_s, started_s = settings.command_timeout_s, monotonic()
     patience_s = READ_ATTEMPT_S if rpc.is_read and len(endpoints) > 1 else None
+    asks = (("hasleader", "true"),) if not rpc.is_read and len(endpoints) > 1 else ()
     try:
         try:
-            response = rpc.decode(connection.call(rpc.path, request, (), timeout_s, patience_s))
+            response = rpc.decode(connection.call(rpc.path, request, asks, timeout_s, patience_s))
         except (WireError, SilenceError) as error:
             failure = connection.endpoint, error
         else:

@@ -24,6 +24,7 @@ from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.calls.stream import decode
+from kvorum.client.calls.token import REQUIRE_LEADER
 from kvorum.client.calls.transport import FirstAttempt, Transport
 from kvorum.errors import WireError
 
@@ -73,7 +74,7 @@ class DirectCalls:
         deadline, first = Deadline(timeout_s), None
         if endpoint is None and len(self._on_loop) < BATCHED_CALLS and self._lock.acquire(False):
             try:
-                outcome = self._attempt(method, request.SerializeToString(), deadline)
+                outcome = self._attempt(method, request, deadline)
             finally:
                 self._lock.release()
             if not isinstance(outcome, FirstAttempt):
@@ -102,21 +103,22 @@ class DirectCalls:
                 self._lock.release()
 
     def _attempt(
-        self, method: Method[RequestT, ResponseT], request: bytes, deadline: Deadline
+        self, method: Method[RequestT, ResponseT], request: RequestT, deadline: Deadline
     ) -> ResponseT | FirstAttempt:
         transport, options = self._transport, self.options
         endpoint = transport.balancer.choose(self._loop, transport.ring.next())
-        token = transport.cached_token
-        if token is None or len(request) > options.send_bytes_max:
+        token, message = transport.cached_token, request.SerializeToString()
+        if token is None or len(message) > options.send_bytes_max:
             return FirstAttempt(endpoint)
         try:
             connection = self._connection_to(endpoint)
             if connection is None or transport.closed:
                 return FirstAttempt(endpoint)
-            metadata = (*token, *transport.unary_metadata)
+            seeks_leader = transport.seeks_leader(method, request, transport.ring)
+            metadata = (*token, *(REQUIRE_LEADER if seeks_leader else transport.unary_metadata))
             left_s = deadline.left_s()
             patience_s = transport.patience_s(method, transport.ring, left_s)
-            response = connection.call(method.path, request, metadata, left_s, patience_s)
+            response = connection.call(method.path, message, metadata, left_s, patience_s)
             return decode(method, response)
         except WireError as error:
             return FirstAttempt(endpoint, error, token)

@@ -8,7 +8,7 @@ Source: docs/facts/client.md, "Methods".
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from google.protobuf.message import Message
 
@@ -177,3 +177,20 @@ ROLE_REVOKE_PERMISSION = Method(
     rpc.AuthRoleRevokePermissionRequest,
     rpc.AuthRoleRevokePermissionResponse,
 )
+
+
+_REPLICATED = ("/etcdserverpb.KV/", "/etcdserverpb.Lease/", "/etcdserverpb.Auth/", ALARM.path)
+
+
+def needs_leader(method: Method[Any, Any], request: Any) -> bool:
+    """Return whether a member without a leader could only keep this request waiting.
+
+    Changes of the membership do not count: such a member rejects them with a more useful error.
+    """
+    if method is RANGE:
+        return not request.serializable
+    if method is TXN_READ:
+        return not all(op.request_range.serializable for op in (*request.success, *request.failure))
+    if method.is_read:
+        return method is AUTHENTICATE or method is LEASE_TIME_TO_LIVE
+    return method.path.startswith(_REPLICATED)

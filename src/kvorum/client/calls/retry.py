@@ -17,15 +17,21 @@ from kvorum.client.errors import (
     ConnectDeadlineError,
     ConnectionFailedError,
     DeadlineExceededError,
+    LeaderDeadlineError,
     TransportError,
 )
 from kvorum.client.options import ClientOptions
-from kvorum.errors import UnavailableError, WireError
+from kvorum.errors import NoLeaderError, UnavailableError, WireError
 
 T = TypeVar("T")
 
 OLD_REVISION_ATTEMPTS_MAX = 100
 """The deadline usually comes first. Source: etcd client/v3 (defaultUnaryMaxRetries)."""
+LEADER_WAIT_S = 7.0
+"""How long a request without a deadline looks for a leader: as long as a member would keep it.
+
+Source: etcd server/config/config.go (ReqTimeout, with the default election timeout).
+"""
 WARN_AFTER_S = 5.0
 """How long an unlimited retry loop fails before its first warning. Elections take less."""
 WARN_INTERVAL_S = 60.0
@@ -128,18 +134,24 @@ class Backoff:
 
 
 class Retry:
-    """The retry state of one request. `is_read` means that it may be applied twice."""
+    """The retry state of one request.
+
+    `is_read` means that it may be applied twice. With `seeks_leader`, "no leader" is the answer to
+    the client's own question, so it is retried until the deadline.
+    """
 
     __slots__ = (
         "_backoff",
         "_connection_error",
         "_deadline",
         "_is_read",
+        "_leader_wait",
         "_lost_count",
         "_old_revision_count",
         "_options",
         "_refused_count",
         "_ring",
+        "_seeks_leader",
         "_token",
         "_token_renewed",
     )
@@ -152,9 +164,12 @@ class Retry:
         deadline: Deadline,
         *,
         is_read: bool,
+        seeks_leader: bool = False,
     ) -> None:
         self._options, self._ring, self._deadline = options, ring, deadline
-        self._is_read = is_read
+        self._is_read, self._seeks_leader = is_read, seeks_leader
+        self._leader_wait: Deadline | None = None
+        """Starts when the first member says that it has no leader."""
         self._lost_count = self._refused_count = self._old_revision_count = 0
         self._backoff = Backoff(options, ring)
         self._token, self._token_renewed = token, False
@@ -186,11 +201,17 @@ class Retry:
             await asyncio.sleep(delay_s)
             return None
         await asyncio.sleep(left_s)
+        if self._leader_wait is not None and not may_be_applied(error):
+            return LeaderDeadlineError(endpoint.text)
         if isinstance(error, ConnectionFailedError):
             return ConnectDeadlineError(error)
         return error
 
     def _is_retryable(self, error: WireError) -> bool:
+        if self._seeks_leader and isinstance(error, NoLeaderError):
+            self._refused_count = 0  # a learner refuses in each round of the search
+            self._leader_wait = self._leader_wait or Deadline(LEADER_WAIT_S)
+            return self._deadline.left_s() is not None or not self._leader_wait.passed
         kind = kind_of(error)
         if kind is Kind.OLD_REVISION:  # even without a token: the user may come from a certificate
             if self._token.is_forwarded:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from copy import copy
 from dataclasses import dataclass, replace
@@ -26,6 +26,7 @@ from kvorum.client.calls.methods import (
     Method,
     RequestT,
     ResponseT,
+    needs_leader,
 )
 from kvorum.client.calls.retry import Backoff, Deadline, Retry
 from kvorum.client.calls.stream import Stream, decode
@@ -80,6 +81,7 @@ class Transport:
 
     __slots__ = (
         "_channels",
+        "_may_seek_leader",
         "_on_failure",
         "_token",
         "balancer",
@@ -107,6 +109,7 @@ class Transport:
         self._on_failure = on_failure
         self.unary_metadata = REQUIRE_LEADER if options.require_leader else ()
         """The metadata of every unary call."""
+        self._may_seek_leader = not options.require_leader
 
     @property
     def closed(self) -> bool:
@@ -131,7 +134,12 @@ class Transport:
         other._token = TokenSource(None, None, self._authenticate, token)
         other._token.is_forwarded = token is not None
         other.unary_metadata = REQUIRE_LEADER if require_leader else ()
+        other._may_seek_leader = False  # the caller has its own timeout and retries
         return other
+
+    def seeks_leader(self, method: Method[Any, Any], request: object, ring: EndpointRing) -> bool:
+        """Return whether a member without a leader should refuse, so that another is tried."""
+        return len(ring.endpoints) > 1 and self._may_seek_leader and needs_leader(method, request)
 
     def next_endpoint(self, ring: EndpointRing) -> Endpoint:
         """Return the endpoint for a unary request. `ring` is ours, or has a single endpoint."""
@@ -174,6 +182,8 @@ class Transport:
         deadline = Deadline(timeout_s)
         search = deadline if search_s is None else Deadline(search_s)
         retry: Retry | None = None
+        seeks_leader = self.seeks_leader(method, request, ring)
+        asks = REQUIRE_LEADER if seeks_leader else self.unary_metadata
         while True:
             target = self.next_endpoint(ring) if first is None else first.endpoint
             try:
@@ -184,15 +194,15 @@ class Transport:
                 if len(ring.endpoints) > 1:
                     target = await self.balancer.connect(target, deadline)
                 patience_s = self.patience_s(method, ring, timeout_s, silent_count)
-                return await self._attempt(target, method, message, deadline, patience_s)
+                return await self._attempt(target, method, message, deadline, patience_s, asks)
             except SilenceError as silence:
                 slow = silence.call
                 break
             except WireError as error:
                 first = None
                 self._redial_if_partitioned(target, error)
-                if retry is None:
-                    retry = self.retry(ring, search, is_read=method.is_read or method.is_repeatable)
+                is_read = method.is_read or method.is_repeatable
+                retry = retry or self.retry(ring, search, is_read=is_read, seeks=seeks_leader)
                 raised = await retry.after(target, error)
                 if report and (not isinstance(error, TransportError) or raised is not None):
                     self._report_failure(method, target, raised or error)
@@ -200,8 +210,20 @@ class Transport:
                 raise raised
         ring.failed(target)
         again = partial(self.unary, method, request, report=False, silent_count=silent_count + 1)
+        others = again(timeout_s=deadline.left_s(), endpoint=endpoint, search_s=search.left_s())
+        return await self._race(method, target, slow, others, report=report)
+
+    async def _race(
+        self,
+        method: Method[RequestT, ResponseT],
+        target: Endpoint,
+        slow: CallState,
+        others: Awaitable[ResponseT],
+        *,
+        report: bool,
+    ) -> ResponseT:
+        """Return the first response to the silent attempt at `target`, or to the later ones."""
         try:
-            others = again(timeout_s=deadline.left_s(), endpoint=endpoint, search_s=search.left_s())
             return await race(_response(method, slow), others)
         except WireError as error:
             if report:
@@ -229,9 +251,11 @@ class Transport:
             return min(patience_s, left_s / (count - silent_count))  # every member gets a turn
         return patience_s * 2.0**silent_count
 
-    def retry(self, ring: EndpointRing, deadline: Deadline, *, is_read: bool) -> Retry:
-        """Create the retry state for one request."""
-        return Retry(self.options, ring, self._token, deadline, is_read=is_read)
+    def retry(
+        self, ring: EndpointRing, deadline: Deadline, *, is_read: bool, seeks: bool = False
+    ) -> Retry:
+        """Create the retry state for one request, which `seeks` a leader or not."""
+        return Retry(self.options, ring, self._token, deadline, is_read=is_read, seeks_leader=seeks)
 
     async def _attempt(
         self,
@@ -240,8 +264,9 @@ class Transport:
         request: bytes,
         deadline: Deadline,
         patience_s: float | None,
+        asks: Metadata,
     ) -> ResponseT:
-        """Make one attempt.
+        """Make one attempt, with the metadata `asks` beside the token.
 
         Raises:
             SilenceError: Nothing has arrived for `patience_s`.
@@ -250,7 +275,7 @@ class Transport:
         if method is not AUTHENTICATE:
             metadata = await self._metadata_for(endpoint, deadline)
         call = await self._channels.start(
-            endpoint, method.path, request, (*metadata, *self.unary_metadata), deadline, patience_s
+            endpoint, method.path, request, (*metadata, *asks), deadline, patience_s
         )
         try:
             return decode(method, await call.read_only())
@@ -283,7 +308,13 @@ class Transport:
         connection = await self._channels.connect(endpoint, deadline)
         if not connection.member_ids:
             ask = partial(
-                self._attempt, replace(endpoint, member_id=0), STATUS, b"", deadline, None
+                self._attempt,
+                replace(endpoint, member_id=0),
+                STATUS,
+                b"",
+                deadline,
+                None,
+                self.unary_metadata,
             )
             connection.member_ids = {(await ask()).header.member_id, (await ask()).header.member_id}
 

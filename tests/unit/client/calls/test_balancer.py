@@ -6,8 +6,8 @@ The dial timeouts are an hour, so a request that waited for a dial would never e
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import asynccontextmanager, suppress
 
 import pytest
 
@@ -15,8 +15,9 @@ from kvorum import Etcd
 from kvorum.client import Client, ClientOptions, DeadlineExceededError
 from kvorum.client.calls import balancer, direct
 from kvorum.client.calls.methods import PUT
-from kvorum.errors import NoLeaderError, NotSupportedForLearnerError
+from kvorum.errors import NoLeaderError, NotSupportedForLearnerError, StatusError
 from tests.dns import Zone, black_hole
+from tests.programs import run_python
 from tests.unit.client.calls.h2_server import ECHO, EchoServer
 from tests.unit.client.calls.test_transport_failover import HOUR_S, answering, refusing
 from tests.unit.client.fakes import FakeMember, Proxy, serving
@@ -129,3 +130,62 @@ async def test_election_does_not_make_a_request_wait_for_a_dead_member() -> None
         async with Client([dead.endpoint, member.endpoint], options=PATIENT) as client:
             await client.kv.put(b"k")
     assert len(member.calls) == 2
+
+
+async def test_only_requests_that_need_a_leader_ask_for_one(monkeypatch) -> None:
+    async def asks(call: Awaitable[object]) -> bool:
+        with suppress(StatusError):  # the fake lacks the method
+            await call
+        return "hasleader" in member.metadata.pop()
+
+    monkeypatch.setattr(direct, "CALLS_BEFORE_DIAL", 0)
+    async with serving(answering()) as member, Client([member.endpoint] * 2) as client:
+        assert await asks(client.kv.get(b"k"))
+        assert not await asks(client.kv.get(b"k", serializable=True))
+        assert not await asks(client.maintenance.status())
+        assert not await asks(client.cluster.member_list())
+        proxied = client.transport.as_caller(None, require_leader=False)
+        assert not await asks(proxied.unary(PUT, PUT.request(), timeout_s=30))
+        with Etcd(client.endpoints, options=PATIENT) as etcd:
+            for _ in range(10):  # the later ones are direct
+                assert await asks(asyncio.to_thread(etcd.put, "k", "v"))
+
+
+@pytest.mark.parametrize("other", [NoLeaderError, NotSupportedForLearnerError])
+async def test_write_outlasts_an_election(other: type) -> None:
+    options = ClientOptions(timeout_s=30, retry_delay_s=0)
+    async with (
+        serving(refusing(*(kind() for kind in [NoLeaderError, other] * 5))) as member,
+        Client([member.endpoint] * 2, options=options) as client,
+    ):
+        await client.kv.put(b"k")
+    assert len(member.calls) == 11
+
+
+@pytest.mark.slow
+async def test_etcdctl_looks_for_a_leader_in_silence() -> None:
+    async with serving(refusing(NoLeaderError())) as member:
+        flags = f"--endpoints={member.endpoint},{member.endpoint}", "--command-timeout=60s"
+        command = "-m", "kvorum.cli.etcdctl", *flags, "put", "k", "v"
+        done = await asyncio.to_thread(run_python, *command)
+    assert (done.stdout, done.stderr) == ("OK\n", "")
+    assert [metadata.get("hasleader") for metadata in member.metadata] == ["true"] * 2
+
+
+async def test_search_for_a_leader_ends(monkeypatch, clock) -> None:
+    monkeypatch.setattr("kvorum.client.calls.retry.LEADER_WAIT_S", 0)
+    options = ClientOptions(retry_delay_s=HOUR_S, keepalive_time_s=HOUR_S)
+    async with (
+        serving(refusing(*(NoLeaderError() for _ in range(9)))) as member,
+        Client([member.endpoint] * 2, options=options) as client,
+    ):
+        with pytest.raises(NoLeaderError):
+            await client.kv.put(b"k", timeout_s=None)
+        refused = []
+        client.transport.ring.on_failed.add(refused.append)
+        put = asyncio.create_task(client.kv.put(b"k", timeout_s=60))
+        await async_wait_until(lambda: len(refused) == 2)
+        clock.advance(60)
+        with pytest.raises(DeadlineExceededError, match="has a leader") as caught:
+            await put
+    assert not caught.value.maybe_done
