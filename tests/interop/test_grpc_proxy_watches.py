@@ -8,6 +8,8 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
+from kvorum.client.calls.methods import WATCH
+from kvorum.proto.rpc_pb2 import WatchRequest
 from tests.interop.proxy_processes import start_proxy
 from tests.interop.test_grpc_proxy import DEADLINE_S
 from tests.seeds import seeds
@@ -43,3 +45,13 @@ async def test_watches_that_start_together_get_their_own_events(server: Server, 
                     await client.kv.put(key)
                 seen = [(await anext(watchers[key])).events[0].kv.key for key in keys]
                 assert seen == keys
+
+
+async def test_proxy_responds_to_new_watches_in_order(server: Server) -> None:
+    """A rejection has no ID, so a client with several requests in flight goes by its position."""
+    with start_proxy("grpc-proxy", f"--endpoints={server.target}") as proxy:
+        async with asyncio.timeout(DEADLINE_S), Client(proxy.target) as client:
+            stream, ends = await client.transport.open_stream(WATCH), [b"z", b"a"] * 20
+            for end in ends:
+                await stream.send(WatchRequest(create_request={"key": b"k", "range_end": end}))
+            assert [(await stream.receive()).canceled for _ in ends] == [False, True] * 20

@@ -1,12 +1,13 @@
 """Multiplexes watches over one gRPC stream, and resumes them when it breaks.
 
-One task reads the stream and one writes it. As in the Go client, one create request is in flight at
-a time, because nothing else matches a "created" response to its watcher. Stock's gRPC proxy
-responds out of order, it and members before 3.4 assign their own IDs, and a rejection has ID -1.
+One task reads the stream and one writes it. Create requests go out one at a time, until a response
+has the watch ID that the client chose, and from then on together. Stock's gRPC proxy never passes
+that test, because it counts from 0 and the client from 1. It also responds out of order, so nothing
+could match its responses to several requests. A rejection has ID -1, and is for the oldest request.
 
 A watcher is in at most one of these, and in none once it is done:
 
-    _pending   its create request is queued or in flight
+    _pending   its create request is queued or in flight, keyed by the ID in that request
     _running   it is active on the member, keyed by watch ID
     _paused    its consumer is slow; it resumes when the buffer is drained (see WatchLimits)
 
@@ -18,7 +19,7 @@ the history, and soon tries again.
 from __future__ import annotations
 
 import asyncio
-from collections import deque
+from collections import OrderedDict, deque
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -82,7 +83,7 @@ class WatchStream:
         self._transport = transport
         self._limits = limits
         self.require_leader = require_leader
-        self._pending: deque[Watcher] = deque()
+        self._pending: OrderedDict[int, Watcher] = OrderedDict()
         self._running: dict[int, Watcher] = {}
         self._paused: set[Watcher] = set()
         self._outbox: deque[WatchRequest] = deque()
@@ -96,7 +97,13 @@ class WatchStream:
         """Streams closed for lack of a leader since a watch was last created."""
         self._ignored_count = 0
         """Streams left since a watch was last created, because they ignored a create request."""
-        self._is_receiving = self._is_creating = self._has_created = False
+        self._is_receiving = self._has_created = False
+        self._is_creating = False
+        """Whether the next create request must wait for a response."""
+        self._takes_ids = False
+        """Whether this connection's peer has used an ID that the client chose."""
+        self.started_s = 0.0
+        """The loop's time when a watch was last created for the first time."""
         self._asks_for_leader = require_leader
         self._last_id = self._member_id = 0
         self._progress = Progress()
@@ -189,7 +196,7 @@ class WatchStream:
 
     def _recreate_all(self) -> None:
         """Queue all watches of the lost stream for resumption."""
-        watchers = [w for w in (*self._running.values(), *self._pending) if not w.is_done]
+        watchers = [w for w in (*self._running.values(), *self._pending.values()) if not w.is_done]
         self._running.clear()
         self._pending.clear()
         self._reset_connection()
@@ -197,7 +204,7 @@ class WatchStream:
             self._create(watcher)
 
     def _fail_all(self, error: WireError) -> None:
-        watchers = [*self._pending, *self._running.values(), *self._paused]
+        watchers = [*self._pending.values(), *self._running.values(), *self._paused]
         self._pending.clear()
         self._running.clear()
         self._paused.clear()
@@ -207,7 +214,7 @@ class WatchStream:
 
     def _reset_connection(self) -> None:
         self._outbox.clear()
-        self._is_creating = False
+        self._is_creating = self._takes_ids = False
         self._progress = Progress()
         self._confirmed = None
 
@@ -239,13 +246,37 @@ class WatchStream:
             if response.canceled and status_of(error := cancel_error(response)) is Code.UNAVAILABLE:
                 # A gRPC proxy checks the permission with a read, and its member has failed.
                 raise wire_error(Code.UNAVAILABLE, error.message, stream.endpoint.text)
-            if response.canceled and await self._has_stale_token(stream, response):
-                self._renew_token()
+            request_id = self._request_id_of(stream, response)
+            watcher = self._pending[request_id]
+            if response.canceled and await self._has_stale_token(stream, watcher, response):
+                self._renew_token(request_id)
             else:
-                await self._check_history(self._pending[0], response.header)
-                self._on_created(self._pending.popleft(), response)
+                await self._check_history(watcher, response.header)
+                self._on_created(self._pending.pop(request_id), response)
+            self._takes_ids |= response.watch_id == request_id
             self._is_creating = False
             self._outgoing.set()
+
+    def _request_id_of(self, stream: _Stream, created: WatchResponse) -> int:
+        """Return the key in `_pending` of the watcher that a "created" response is for."""
+        has_id = self._takes_ids and not created.canceled
+        request_id = created.watch_id if has_id else next(iter(self._pending), 0)
+        if request_id not in self._pending:
+            raise ConnectionLostError("a response for an unknown watch", stream.endpoint.text)
+        return request_id
+
+    def _next_request(self) -> WatchRequest | None:
+        """Take the next request from the outbox, unless it must wait."""
+        while self._outbox and self._outbox[0].HasField("create_request"):
+            if self._is_creating:
+                return None
+            request_id = self._outbox[0].create_request.watch_id
+            # The last one is sent even if cancelled: only a response lets the reader end.
+            if not self._pending[request_id].is_done or len(self._pending) == 1:
+                self._is_creating = not self._takes_ids
+                break
+            del self._pending[request_id], self._outbox[0]
+        return self._outbox.popleft() if self._outbox else None
 
     async def _write(self, stream: _Stream) -> None:
         """Send the requests. Raise `ConnectionLostError` if the member ignores a new watch."""
@@ -253,12 +284,8 @@ class WatchStream:
         loop, due_s = asyncio.get_running_loop(), None
         while True:
             with suppress(TransportError):  # the reader learns why
-                while self._outbox:
-                    if self._outbox[0].HasField("create_request"):
-                        if self._is_creating:
-                            break
-                        self._is_creating = True
-                    await stream.send(self._outbox.popleft())
+                while (request := self._next_request()) is not None:
+                    await stream.send(request)
             self._outgoing.clear()
             patience_s = self._transport.options.read_attempt_s * 2**self._ignored_count
             patience_s *= SAME_ENDPOINT_FACTOR if len(self._transport.ring) == 1 else 1
@@ -328,21 +355,22 @@ class WatchStream:
             return False
         return True
 
-    async def _has_stale_token(self, stream: _Stream, rejection: WatchResponse) -> bool:
+    async def _has_stale_token(
+        self, stream: _Stream, watcher: Watcher, rejection: WatchResponse
+    ) -> bool:
         """Return whether a watch was rejected only because the stream's token is stale."""
         if self._renewals_count >= self._transport.options.refused_attempts_max:
             return False
-        keys = self._pending[0].keys
-        return await self._transport.has_new_token(stream, cancel_error(rejection), *keys)
+        return await self._transport.has_new_token(stream, cancel_error(rejection), *watcher.keys)
 
-    def _renew_token(self) -> None:
+    def _renew_token(self, request_id: int) -> None:
         """Retry the rejected watch on a stream with a new token.
 
         Running watches stay: their revisions may have been compacted, so they could not resume.
         """
         if not self._running or self._hand_over is None:
             raise InvalidAuthTokenError
-        watcher = self._pending.popleft()
+        watcher = self._pending.pop(request_id)
         if not watcher.is_done:
             self._hand_over(self, watcher)
 
@@ -408,6 +436,8 @@ class WatchStream:
         if response.canceled:
             watcher.on_cancelled(response)
             return
+        if watcher.first_response is None:
+            self.started_s = asyncio.get_running_loop().time()
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
         watcher.history.add(response.header, has_leader=self._asks_for_leader)
@@ -430,7 +460,7 @@ class WatchStream:
 
     def _create(self, watcher: Watcher) -> None:
         self._last_id += 1
-        self._pending.append(watcher)
+        self._pending[self._last_id] = watcher
         watcher.progress_requests_count = self._progress.requests_count
         self._send(WatchRequest(create_request=watcher.create_request(self._last_id)))
 

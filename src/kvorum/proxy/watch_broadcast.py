@@ -157,8 +157,9 @@ class Feed:
                 await self.watcher.wait_created()
             except WireError as error:
                 drop_tracebacks(error)
-                if self.watcher.first_response is None:
-                    raise  # otherwise "created" and the buffered events precede the error
+                if self.watcher.first_response is None:  # otherwise its responses come first
+                    self._end(error)  # at once: clients match a rejection to its watch by order
+                    return
             if self.receivers:
                 self._begin()
             while self.receivers:
