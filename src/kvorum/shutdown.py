@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import sys
 from collections.abc import Awaitable
+from contextlib import AbstractContextManager, nullcontext
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -20,9 +22,16 @@ async def run_to_completion(work: Awaitable[T]) -> T:
     cancellation: asyncio.CancelledError | None = None
     while not task.done():
         try:
-            await asyncio.wait([task])
+            with nullcontext() if cancellation is None else _shield_from_anyio():
+                await asyncio.wait([task])
         except asyncio.CancelledError as error:
             cancellation = cancellation or error
     if cancellation is not None:
         raise cancellation from (None if task.cancelled() else task.exception())
     return task.result()
+
+
+def _shield_from_anyio() -> AbstractContextManager[object]:
+    """Keep anyio, if it is in use, from cancelling the task in every iteration of the loop."""
+    anyio = sys.modules.get("anyio")
+    return nullcontext() if anyio is None else anyio.CancelScope(shield=True)

@@ -6,10 +6,12 @@ import asyncio
 from collections.abc import AsyncIterator
 from itertools import count
 
+import anyio
 import pytest
 
 from kvorum import AsyncEtcd, ClientClosedError, ClientOptions, Etcd, UnavailableError
 from kvorum.client import Client, PrefixCache
+from kvorum.shutdown import run_to_completion
 from tests.cancelling import is_cancelled_at
 from tests.servers import free_port
 from tests.unit.rounds import slow
@@ -156,3 +158,14 @@ async def test_watcher_whose_start_was_cancelled_cannot_be_entered(client: Async
     assert await is_cancelled_at(watcher.__aenter__(), 1, "once")
     with pytest.raises(RuntimeError, match="was cancelled"):
         await watcher.__aenter__()
+
+
+async def test_shutdown_under_anyio_is_cancelled_only_once() -> None:
+    async def count_cancellations(caller: asyncio.Task) -> None:
+        await asyncio.sleep(0.02)
+        counts.append(caller.cancelling())
+
+    counts: list[int] = []
+    with anyio.move_on_after(0) as scope:
+        await run_to_completion(count_cancellations(asyncio.current_task()))
+    assert (counts, scope.cancelled_caught) == ([1], True)
