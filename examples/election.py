@@ -23,8 +23,11 @@ def lead(etcd: Etcd, hold: Hold, name: str) -> None:
     """Do the leader's work. The guard rejects the writes of a leader that was deposed."""
     print(name, "leads", flush=True)
     while hold.is_held:
-        etcd.put("last-run", f"{name} at {time.ctime()}", guard=hold)
-        time.sleep(1)
+        try:
+            etcd.put("last-run", f"{name} at {time.ctime()}", guard=hold)
+        except UnavailableError as error:  # the hold may well outlast it
+            print(name, "could not write:", error, flush=True)
+        hold.wait_lost(timeout_s=1)
 
 
 def main(name: str, *endpoints: str) -> None:

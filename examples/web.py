@@ -2,12 +2,13 @@
 
     python examples/web.py PORT [ENDPOINT...]
 
-The application's lifespan owns the client, a cache and a lease. It needs Starlette and uvicorn;
-FastAPI takes the same lifespan.
+The application's lifespan owns the client, a cache and the registration. It needs Starlette and
+uvicorn; FastAPI takes the same lifespan.
 """
 
 from __future__ import annotations
 
+import asyncio
 import os
 import sys
 from collections.abc import AsyncIterator
@@ -19,14 +20,26 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from kvorum import AsyncEtcd
+from kvorum import AsyncEtcd, LeaseNotFoundError, UnavailableError
 
 ENDPOINTS = os.environ.get("ETCDCTL_ENDPOINTS", "127.0.0.1:2379,127.0.0.1:22379,127.0.0.1:32379")
+TTL_S = 5
 
 
 async def show_flags(request: Request) -> JSONResponse:
     """Answer from the cache, so also while etcd is down."""
     return JSONResponse(request.state.flags.snapshot())
+
+
+async def stay_registered(etcd: AsyncEtcd, port: str) -> None:
+    """Register again whenever the lease is lost, as after a stall of this process or of etcd."""
+    while True:
+        try:
+            async with etcd.lease(ttl_s=TTL_S) as lease:
+                await etcd.put(f"servers/{port}", f"127.0.0.1:{port}", lease=lease)
+                await lease.wait_lost()
+        except (LeaseNotFoundError, UnavailableError):
+            await asyncio.sleep(1)
 
 
 def main(port: str, *endpoints: str) -> None:
@@ -35,10 +48,11 @@ def main(port: str, *endpoints: str) -> None:
         async with (
             AsyncEtcd(endpoints or ENDPOINTS) as etcd,
             etcd.cache("flags/") as flags,
-            etcd.lease(ttl_s=10) as lease,
+            asyncio.TaskGroup() as tasks,
         ):
-            await etcd.put(f"servers/{port}", f"127.0.0.1:{port}", lease=lease)
+            registration = tasks.create_task(stay_registered(etcd, port))
             yield {"etcd": etcd, "flags": flags}  # becomes `request.state`
+            registration.cancel()
 
     app = Starlette(routes=[Route("/", show_flags)], lifespan=lifespan)
     uvicorn.run(app, host="127.0.0.1", port=int(port))

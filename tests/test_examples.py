@@ -166,7 +166,11 @@ def test_web_example_follows_flags_and_deregisters(server: Server) -> None:
     with Etcd(server.target) as etcd, started("web.py", str(port), server.target) as program:
         while "running on" not in program.line():
             pass
-        assert (flags(), etcd.get_keys("servers/")) == ({}, [f"servers/{port}"])
+        assert flags() == {}
+        wait_until(lambda: etcd.count("servers/"))
+        lease = etcd.get_entry(f"servers/{port}").lease
+        etcd.call(lambda client: client.leases.revoke(lease))
+        wait_until(lambda: etcd.get_keys("servers/") == [f"servers/{port}"])
         etcd.put("flags/dark", "on")
         wait_until(lambda: flags() == {"flags/dark": "on"})
         program.process.terminate()

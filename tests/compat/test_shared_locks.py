@@ -1,7 +1,7 @@
 """Programs that share a lock object run with the release they were written for, and today.
 
 In 0.2.0 the hold belongs to the object. In 0.3.0 a caller whose `acquire()` has failed cannot end
-or use the hold that it lost to.
+or use another's hold. In 0.4.0 `acquire()` returns the hold.
 """
 
 from __future__ import annotations
@@ -149,7 +149,82 @@ for program in (give_up_through_wait_for, give_up_in_a_session, share_a_thread_o
     asyncio.run(program())
 """
 
-PROGRAMS = {"6b488ab": HOLD_BELONGS_TO_THE_OBJECT, "a2564b0": LOSER_SPARES_THE_HOLD}
+CONTENTION = """
+import time
+lock, inside, holds, timeouts = etcd.lock("busy", timeout_s=0.01), threading.Lock(), [], []
+
+def work(guard):
+    assert inside.acquire(blocking=False)
+    time.sleep(0.015)
+    holds.append(etcd.put("a", "", guard=guard))
+    inside.release()
+
+def contend(form):
+    def serve(_):
+        try:
+            while min(len(holds), len(timeouts)) < 15 and not has_ended.is_set():
+                if raises(LockTimeoutError, form):
+                    timeouts.append(1)
+        finally:
+            has_ended.set()
+
+    has_ended, holds[:], timeouts[:] = threading.Event(), [], []
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(serve, range(4)))
+"""
+
+CONTENDED_BLOCK = """
+@contend
+def block():
+    with lock:
+        work(lock)
+"""
+
+CONTENDED_FINALLY = """
+@contend
+def release_if_held():
+    try:
+        lock.acquire()
+        work(lock)
+    except LockTimeoutError:
+        time.sleep(0.02)  # the lock changes hands
+        raise
+    finally:
+        if lock.is_held:
+            lock.release()
+        assert raises(RuntimeError, lock.release)
+
+async def share_a_mutex():
+    async def serve(timeout_s):
+        for _ in range(5):
+            if not await fails(TimeoutError, asyncio.wait_for(mutex.acquire(), timeout_s)):
+                created = mutex.created
+                await asyncio.sleep(0.015)
+                assert (await client.kv.get(mutex.key)).kvs[0].create_revision == created
+            for _ in range(2):
+                await mutex.release()
+                await asyncio.sleep(0.005)
+
+    async with Client(sys.argv[1]) as client, client.session() as session:
+        mutex = session.lock(b"busy")
+        await asyncio.gather(*map(serve, (0.01, 0.01, None, None)))
+
+asyncio.run(share_a_mutex())
+"""
+
+CONTENDED_HOLD = """
+@contend
+def block_of_a_hold():
+    with lock.acquire() as hold:
+        work(hold)
+    hold.release()
+"""
+
+PROGRAMS = {
+    "6b488ab": HOLD_BELONGS_TO_THE_OBJECT + CONTENTION + CONTENDED_BLOCK,
+    "a2564b0": LOSER_SPARES_THE_HOLD + CONTENTION + CONTENDED_FINALLY,
+    "9cd7f6e": CONTENTION + CONTENDED_HOLD,
+}
 
 
 @pytest.fixture(scope="module")

@@ -52,6 +52,7 @@ class Watcher:
         "_error",
         "_fragments",
         "_request",
+        "_requests_count",
         "_responses",
         "_size_bytes",
         "closed",
@@ -70,6 +71,7 @@ class Watcher:
     def __init__(self, stream: WatchStream, request: WatchCreateRequest) -> None:
         self.stream = stream
         self._request = request
+        self._requests_count = 0
         self._responses: deque[WatchResponse] = deque()
         self._size_bytes = 0
         self._fragments: WatchResponse | None = None
@@ -80,7 +82,7 @@ class Watcher:
         self.next_revision = request.start_revision
         self.history = KnownHistory()
         self.on_resumed: Callable[[], None] | None = None
-        """Called when the watch has been created again, before any further response."""
+        """Called when a repeated request has created the watch, before any further response."""
         self.overlap = 0
         """How many revisions before `next_revision` the watch resumes. Their events are dropped."""
         self.take: Callable[[WatchResponse], bool] | None = None
@@ -185,6 +187,7 @@ class Watcher:
     def create_request(self, watch_id: int) -> WatchCreateRequest:
         """Build the request that creates the watch, or resumes it at `next_revision`."""
         self._fragments = None
+        self._requests_count += 1
         request = WatchCreateRequest()
         request.CopyFrom(self._request)
         request.start_revision = self.next_revision - self.overlap
@@ -194,7 +197,7 @@ class Watcher:
 
     def on_created(self, response: WatchResponse) -> None:
         """Handle the "created" response."""
-        if self.first_response is not None and self.on_resumed is not None:
+        if self._requests_count > 1 and self.on_resumed is not None:
             self.on_resumed()
         self.first_response = response
         if self.next_revision == 0:

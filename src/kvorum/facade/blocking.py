@@ -16,6 +16,7 @@ from copy import copy
 from functools import partial
 from typing import Any, ClassVar, Final, Generic, ParamSpec, Protocol, Self, TypeVar, cast, overload
 
+from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import Deadline
@@ -106,12 +107,33 @@ class BlockingResource(Blocking[ResourceT]):
 class BlockingLock(Blocking[AsyncLock]):
     """The base of `Lock`."""
 
-    def _enter(self) -> None:
-        self._acquire(is_block=True)
+    @property
+    def _twin(self) -> AsyncLock:
+        # Every use comes through here, in the caller's thread. The caller must be neither a task of
+        # the loop, nor one that this thread has inherited with its context.
+        note_caller()
+        return super()._twin
 
-    def _acquire(self, *, is_block: bool = False) -> AsyncHold:
-        note_caller()  # here, so that it is this thread and not a task of the loop
-        return run(partial(self._twin._acquire, is_block=is_block), undo=self._twin._abandon)
+    def _enter(self) -> None:
+        self._acquire(DEFAULT, is_block=True)
+
+    def _acquire(self, timeout_s: Timeout, *, is_block: bool = False) -> AsyncHold:
+        twin = self._twin
+        return run(partial(twin._acquire, timeout_s, is_block=is_block), undo=twin._abandon)
+
+
+class BlockingHold(Blocking[AsyncHold]):
+    """The base of `Hold`."""
+
+    _survives_fork = False
+
+    def __init__(self, twin: AsyncHold, lock: BlockingLock) -> None:
+        super().__init__(lambda: twin)
+        self._lock = lock
+        """Keeps the client alive: one that is collected during a hold is never closed."""
+
+    def _enter(self) -> None:
+        result_now(self._twin.__aenter__())
 
 
 class BlockingClient(Blocking[AsyncEtcd[T]]):
@@ -283,7 +305,7 @@ class BlockingWatch(BlockingResource[AsyncWatch[T]]):
         is_behind = False
         try:
             while not is_behind and not twin._has_ended:
-                twin._started(twin._watcher).take = partial(self._take, twin)
+                twin._watcher.take = partial(self._take, twin)
                 events = await twin._next_events()
                 is_behind = bool(twin._events)
                 twin._events.extend(events)
@@ -291,7 +313,7 @@ class BlockingWatch(BlockingResource[AsyncWatch[T]]):
         except (WireError, UnicodeError):
             pass  # `_fill` raises it again, once the caller has taken the events
         finally:
-            twin._started(twin._watcher).take = None
+            twin._watcher.take = None
             self._is_reading_ahead = False
             self._wake()
 
@@ -301,7 +323,7 @@ class BlockingWatch(BlockingResource[AsyncWatch[T]]):
         if self._ahead_count >= READ_AHEAD_MAX:
             return False
         try:
-            twin._events.extend(twin._convert(response))
+            twin._events.extend(twin._feed.convert(response))
         except UnicodeError:  # must not end the other watches of the stream
             return False
         self._wake()

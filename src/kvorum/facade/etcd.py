@@ -13,6 +13,7 @@ from kvorum.client.concurrency.queue import first_request, is_waiter
 from kvorum.client.pages import read_range
 from kvorum.errors import WireError
 from kvorum.facade.cache import AsyncCache
+from kvorum.facade.feeds import LeaderFeed, range_feed
 from kvorum.facade.lease import AsyncLease, checked_ttl
 from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, claim_of
 from kvorum.facade.resource import Context, R
@@ -149,15 +150,17 @@ class AsyncEtcd(Generic[T]):
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> dict[T, T]:
         """Return the keys with a prefix and their values, in key order and at one revision.
 
-        With `limit`, only the first so many are returned.
+        With `limit`, only the first so many are returned. For the next page, pass the last key as
+        `after`: only greater keys are returned.
         """
-        kvs, _ = await self._read(prefix, limit, revision, timeout_s)
+        kvs, _ = await self._read(prefix, after, limit, revision, timeout_s)
         decode = self._codec.decode
         return {decode(kv.key): decode(kv.value) for kv in kvs}
 
@@ -165,24 +168,26 @@ class AsyncEtcd(Generic[T]):
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> Entries[T]:
         """Like `get_prefix`, with the metadata of each key and the revision of the list."""
-        kvs, revision = await self._read(prefix, limit, revision, timeout_s)
+        kvs, revision = await self._read(prefix, after, limit, revision, timeout_s)
         return Entries(map(self._codec.entry, kvs), revision)
 
     async def get_keys(
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> list[T]:
         """Like `get_prefix`, without transferring the values."""
-        kvs, _ = await self._read(prefix, limit, revision, timeout_s, keys_only=True)
+        kvs, _ = await self._read(prefix, after, limit, revision, timeout_s, keys_only=True)
         return [self._codec.decode(kv.key) for kv in kvs]
 
     async def count(self, prefix: Data, *, revision: int = 0, timeout_s: Timeout = DEFAULT) -> int:
@@ -331,6 +336,17 @@ class AsyncEtcd(Generic[T]):
         kvs = (await self.client.kv.range(first_request(name), timeout_s=timeout_s)).kvs
         return self._codec.decode(kvs[0].value) if kvs and is_waiter(name, kvs[0]) else None
 
+    def watch_leader(
+        self, name: Data, *, callback: Callable[[Event[T]], object] | None = None
+    ) -> AsyncWatch[T]:
+        """Watch an election as if it were the key `name`, with `initial=True`.
+
+        There is an event for the current leader, for each new one and for each `proclaim`. It is
+        `deleted` if no candidate is left.
+        """
+        feed = LeaderFeed(self._context, self._codec.encode(name))
+        return AsyncWatch(self._context, feed, callback)
+
     def watch(
         self,
         key: Data,
@@ -342,7 +358,8 @@ class AsyncEtcd(Generic[T]):
     ) -> AsyncWatch[T]:
         """Watch one key. The options are those of `watch_prefix`."""
         keys = self._codec.encode(key), b""
-        return AsyncWatch(self._context, keys, initial, start_revision, prev_value, callback)
+        feed = range_feed(self._context, keys, initial, start_revision, prev_value)
+        return AsyncWatch(self._context, feed, callback)
 
     def watch_prefix(
         self,
@@ -364,7 +381,8 @@ class AsyncEtcd(Generic[T]):
             callback: Pass each event to this function, one at a time. Its exceptions are logged.
         """
         keys = prefix_range(self._codec.encode(prefix))
-        return AsyncWatch(self._context, keys, initial, start_revision, prev_value, callback)
+        feed = range_feed(self._context, keys, initial, start_revision, prev_value)
+        return AsyncWatch(self._context, feed, callback)
 
     def cache(
         self, prefix: Data, *, callback: Callable[[Event[T]], object] | None = None
@@ -396,6 +414,7 @@ class AsyncEtcd(Generic[T]):
     async def _read(
         self,
         prefix: Data,
+        after: Data | None,
         limit: int | None,
         revision: int,
         timeout_s: Timeout,
@@ -405,10 +424,13 @@ class AsyncEtcd(Generic[T]):
         """Return the keys with a prefix, and the revision at which they were read."""
         if limit is not None and limit < 1:  # to etcd, 0 would mean all keys
             raise ValueError(f"limit must be a positive integer, not {limit!r}")
-        keys = prefix_range(self._codec.encode(prefix))
+        start, end = prefix_range(self._codec.encode(prefix))
+        if after is not None:
+            start = max(start, self._codec.encode(after) + b"\0")
         kvs, header = await read_range(
             self.client,
-            *keys,
+            start,
+            end,
             revision=revision,
             limit=limit or 0,
             keys_only=keys_only,

@@ -7,7 +7,7 @@ from typing import Any
 
 from kvorum.client import KeepAlive
 from kvorum.client.owned_lease import OwnedLease
-from kvorum.facade.resource import Context, Resource, log
+from kvorum.facade.resource import Context, Resource, log, wait_at_most
 
 
 class AsyncLease(Resource):
@@ -32,9 +32,10 @@ class AsyncLease(Resource):
         """Ask the cluster for the remaining seconds: -1 if the lease has ended."""
         return (await self._context.client.leases.time_to_live(self.id)).TTL
 
-    async def wait_lost(self) -> None:
-        """Wait until the lease has expired or was revoked."""
-        await self._started(self._keep_alive).wait_done()
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until the lease expires or is revoked. Return False if `timeout_s` passes first."""
+        await wait_at_most(self._started(self._keep_alive).wait_done, timeout_s)
+        return not self.is_alive
 
     async def revoke(self) -> None:
         """Revoke the lease and delete its keys. If no member is reachable, it expires instead."""

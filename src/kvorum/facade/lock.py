@@ -7,25 +7,20 @@ an acquisition at any stage, even if its put is still in flight.
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from typing import Any, Self
 from weakref import WeakSet
 
 from kvorum.client import op_put
 from kvorum.client.background import PerLoop
-from kvorum.client.calls.call import DEFAULT
+from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.callers import (
-    Caller,
-    competing,
-    current_caller,
-    has_lost_to,
-    notes_caller,
-)
+from kvorum.client.concurrency.callers import Caller, Competitors, current_caller, notes_caller
 from kvorum.client.concurrency.claims import Claim
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
-from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
+from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError, UnavailableError
 from kvorum.facade.lease import AsyncLease, checked_ttl
-from kvorum.facade.resource import Context
+from kvorum.facade.resource import Context, wait_at_most
 from kvorum.facade.values import Data
 from kvorum.proto.rpc_pb2 import TxnRequest
 
@@ -42,6 +37,7 @@ class AsyncHold:
 
     def __init__(self, context: Context[Any], claim: Claim, turn: asyncio.Lock) -> None:
         self._context, self._claim, self._turn = context, claim, turn
+        self._is_released = False
 
     async def __aenter__(self) -> Self:
         if self._claim.is_releasing:
@@ -75,8 +71,11 @@ class AsyncHold:
         Raises:
             LockLostError: It had been lost, so another may have held the lock meanwhile.
         """
-        if self._claim.is_releasing:
+        if self._is_released:
             return
+        self._is_released = True
+        if self._claim.is_releasing:  # a later `acquire()` has found it lost
+            raise LockLostError
         try:
             await self._claim.release()
         finally:
@@ -84,9 +83,10 @@ class AsyncHold:
         if self._claim.take_loss():
             raise LockLostError
 
-    async def wait_lost(self) -> None:
-        """Wait until the hold is lost or released."""
-        await self._claim.wait_lost()
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until the hold is lost or released. Return False if `timeout_s` passes first."""
+        await wait_at_most(self._claim.wait_lost, timeout_s)
+        return not self.is_held
 
     async def proclaim(self, value: Data) -> None:
         """Publish a new value as the leader, without another election.
@@ -98,6 +98,12 @@ class AsyncHold:
         put.request_put.ignore_lease = True
         await self._claim.commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)
 
+    def _abandon(self) -> None:
+        """Release the hold in the background."""
+        if not self._claim.is_releasing:
+            self._claim.start_release()
+            self._turn.release()
+
 
 class AsyncLock:
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
@@ -106,10 +112,10 @@ class AsyncLock:
     `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
     thread or task has acquired it.
 
-    Two callers are kept from using another's hold that way: one whose `acquire()` failed during
-    that hold, and one that is still in its `with` block after its own hold was released. For them
-    `is_held` is False and the others raise. Otherwise a `finally: lock.release()` after a timeout
-    would end the holder's critical section.
+    But a caller that has itself called `acquire()` cannot use the hold of another that is still
+    running: `release`, `token` and `guard=lock` raise. So a release after a timeout, or a second
+    one, cannot end another's critical section. `is_held` is False for a caller whose `acquire()`
+    has failed, or whose hold was released inside its `with` block.
     """
 
     def __init__(
@@ -130,6 +136,7 @@ class AsyncLock:
         # first caller's `guard=lock` would pass on the strength of the second one's key.
         self._turns = PerLoop(asyncio.Lock)
         self._last: AsyncHold | None = None
+        self._competitors = Competitors()
         self._in_block: WeakSet[Caller] = WeakSet()
         """The callers that are inside a `with` block of this lock.
 
@@ -145,25 +152,30 @@ class AsyncLock:
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._in_block.discard(current_caller())
         hold = self._held(RuntimeError)
-        self._in_block.discard(hold._claim.caller)  # another thread or task may end its block
+        if (owner := hold._claim.caller) in self._in_block:
+            # Another thread ends its block. They are a pool's, and may swap roles the next time.
+            self._in_block.discard(owner)
+            self._competitors.discard(owner)
         await hold.__aexit__(kind)
 
     @notes_caller
-    async def acquire(self) -> AsyncHold:
+    async def acquire(self, *, timeout_s: Timeout = DEFAULT) -> AsyncHold:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
+
+        `timeout_s` replaces that of the lock. The caller's own hold is released once it is lost.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.
             LockLostError: The lease ended during the wait.
             ConnectDeadlineError: No member could be reached to begin with.
         """
-        return await self._acquire()
+        return await self._acquire(timeout_s)
 
     @property
     def is_held(self) -> bool:
         """Whether the lock is held as far as this client knows. Sends no request."""
         claim = self._current()
-        return claim is not None and claim.is_intact and not has_lost_to(claim)
+        return claim is not None and claim.is_intact and self._competitors.may_see(claim)
 
     @property
     def token(self) -> int:
@@ -175,36 +187,50 @@ class AsyncLock:
 
         Raises:
             LockLostError: The lock had been lost, so another may have held it meanwhile.
-            RuntimeError: The lock was not acquired.
+            RuntimeError: The lock was not acquired, or the hold is another caller's.
         """
         await self._held(RuntimeError).release()
 
-    async def wait_lost(self) -> None:
-        """Wait until the current hold is lost or released."""
-        await self._held().wait_lost()
+    async def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Like `wait_lost` of the current hold. Raises `LockLostError` if there is none."""
+        return await self._held(only_looks=True).wait_lost(timeout_s)
 
-    async def _acquire(self, *, is_block: bool = False) -> AsyncHold:
-        deadline, turn = Deadline(self._timeout_s), self._turns.get()
-        with competing(self._current):
+    async def _acquire(self, timeout_s: Timeout = DEFAULT, *, is_block: bool = False) -> AsyncHold:
+        with self._competitors.attempt(self._current):
+            timeout_s = self._timeout_s if timeout_s is DEFAULT else checked_timeout(timeout_s)
+            deadline, turn = Deadline(timeout_s), self._turns.get()
             async with self._context.until_closed():
+                await self._release_own_once_lost(turn, deadline)
                 try:
                     async with asyncio.timeout(deadline.left_s()):
                         await turn.acquire()
                 except TimeoutError:
-                    raise self._timeout_error() from None
+                    raise self._timeout_error(timeout_s) from None
                 try:
-                    self._last = AsyncHold(self._context, await self._queue(deadline), turn)
+                    claim = await self._queue(deadline, timeout_s)
                 except BaseException as error:
                     turn.release()
                     if isinstance(error, (SessionExpiredError, LeaseNotFoundError)):
                         raise LockLostError from error
                     raise
-        self._last._claim.losers.update(self._in_block)
+        claim.losers.update(self._in_block)
         if is_block:
-            self._in_block.add(self._last._claim.caller)
+            self._in_block.add(claim.caller)
+        self._last = AsyncHold(self._context, claim, turn)
         return self._last
 
-    async def _queue(self, deadline: Deadline) -> Claim:
+    async def _release_own_once_lost(self, turn: asyncio.Lock, deadline: Deadline) -> None:
+        """Free the turn that the caller itself has, which it cannot do while it waits for it."""
+        hold = self._last
+        if hold is None or hold._turn is not turn or hold._claim.caller is not current_caller():
+            return
+        if hold.is_held and not await hold.wait_lost(deadline.left_s()):
+            with suppress(UnavailableError):  # the wait may have been too short for a response
+                await hold._claim.confirm(timeout_s=DEFAULT)
+        if not hold.is_held:
+            hold._abandon()
+
+    async def _queue(self, deadline: Deadline, timeout_s: float | None) -> Claim:
         client = self._context.client
         lease = await client.transport.backoff().persist(
             "the start of a lock",
@@ -234,41 +260,42 @@ class AsyncLock:
             if not (isinstance(error, TimeoutError) and limit.expired()):
                 raise
         if is_queued:
-            raise self._timeout_error()
+            raise self._timeout_error(timeout_s)
         raise DeadlineExceededError(",".join(client.endpoints))
 
-    def _timeout_error(self) -> LockTimeoutError:
+    def _timeout_error(self, timeout_s: float | None) -> LockTimeoutError:
         name = self._context.codec.decode(self._name)
-        return LockTimeoutError(f"{name!r} is still held after {self._timeout_s} s")
+        return LockTimeoutError(f"{name!r} is still held after {timeout_s} s")
 
     def _current(self) -> Claim | None:
         hold = self._last
         return None if hold is None or hold._claim.is_releasing else hold._claim
 
-    def _held(self, kind: type[Exception] = LockLostError) -> AsyncHold:
+    def _held(
+        self, kind: type[Exception] = LockLostError, *, only_looks: bool = False
+    ) -> AsyncHold:
         """Return the current hold, or raise `kind` if the caller has none to use."""
         hold = self._last
-        if hold is not None and not hold._claim.is_releasing and not has_lost_to(hold._claim):
+        permits = self._competitors.may_see if only_looks else self._competitors.may_use
+        if hold is not None and not hold._claim.is_releasing and permits(hold._claim):
             return hold
-        raise kind(
-            "the lock was not acquired, is released, or has a holder that this caller lost to"
-        )
+        raise kind("the lock was not acquired, is released, or is held by another thread or task")
 
     def _abandon(self) -> None:
         """Release, in the background, a lock whose caller was interrupted as it got it."""
         if (hold := self._last) is not None and not hold._claim.is_releasing:
             self._in_block.discard(hold._claim.caller)
-            hold._claim.start_release()
-            hold._turn.release()
+            self._competitors.add_failed(hold._claim.caller)
+            hold._abandon()
 
 
 class AsyncElection(AsyncLock):
     """A candidacy in an election, which is a lock whose holder publishes a value."""
 
     @notes_caller
-    async def campaign(self) -> AsyncHold:
+    async def campaign(self, *, timeout_s: Timeout = DEFAULT) -> AsyncHold:
         """Wait until this candidate is the leader. The same as `acquire`."""
-        return await self._acquire()
+        return await self._acquire(timeout_s)
 
     async def proclaim(self, value: Data) -> None:
         """Publish a new value with the current hold, or raise `LockLostError`."""

@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 import inspect
 import logging
-from collections.abc import AsyncIterator, Callable, Generator
+from collections.abc import AsyncIterator, Awaitable, Callable, Generator
 from contextlib import asynccontextmanager
 from typing import Any, Generic, Self, TypeVar
 
-from kvorum.client import Client, ClientClosedError, DeadlineExceededError
+from kvorum.client import Client, ClientClosedError
 from kvorum.client.background import PerLoop, result_of
 from kvorum.client.calls.process import process_key
+from kvorum.client.calls.retry import checked_timeout
 from kvorum.errors import WireError
 from kvorum.facade.values import Codec, T
 
@@ -57,18 +58,6 @@ class Context(Generic[T]):
             if not self.is_closed:
                 raise
             raise ClientClosedError from None
-
-    @asynccontextmanager
-    async def time_limit(self) -> AsyncIterator[None]:
-        """Apply the default request timeout to the block."""
-        limit = asyncio.timeout(self.client.transport.options.timeout_s)
-        try:
-            async with limit:
-                yield
-        except TimeoutError:
-            if not limit.expired():
-                raise
-            raise DeadlineExceededError(",".join(self.client.endpoints)) from None
 
 
 class Resource:
@@ -127,6 +116,17 @@ class Resource:
     def _stop(self) -> asyncio.Task[None] | None:
         """Undo a start, however far it got. Return the clean-up, if some of that takes time."""
         raise NotImplementedError
+
+
+async def wait_at_most(wait: Callable[[], Awaitable[object]], timeout_s: float | None) -> None:
+    """Run `wait`, and cancel it after `timeout_s`."""
+    limit = asyncio.timeout(checked_timeout(timeout_s))
+    try:
+        async with limit:
+            await wait()
+    except TimeoutError:
+        if not limit.expired():
+            raise
 
 
 def check_callback(callback: object) -> None:

@@ -8,9 +8,9 @@ from typing import Any, Self, Unpack, overload
 from kvorum.client import Client
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.facade.blocking import (
-    Blocking,
     BlockingCache,
     BlockingClient,
+    BlockingHold,
     BlockingLock,
     BlockingResource,
     BlockingWatch,
@@ -18,7 +18,7 @@ from kvorum.facade.blocking import (
     twin_of,
 )
 from kvorum.facade.lease import AsyncLease
-from kvorum.facade.lock import AsyncElection, AsyncHold
+from kvorum.facade.lock import AsyncElection
 from kvorum.facade.loop import in_caller, in_thread
 from kvorum.facade.resource import R
 from kvorum.facade.settings import (
@@ -51,9 +51,9 @@ class Lease(BlockingResource[AsyncLease]):
         """Ask the cluster for the remaining seconds: -1 if the lease has ended."""
         return self._call(self._twin.remaining_ttl_s)
 
-    def wait_lost(self) -> None:
-        """Wait until the lease has expired or was revoked."""
-        self._call(self._twin.wait_lost)
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until the lease expires or is revoked. Return False if `timeout_s` passes first."""
+        return self._call(self._twin.wait_lost, timeout_s)
 
     def revoke(self) -> None:
         """Revoke the lease and delete its keys. If no member is reachable, it expires instead."""
@@ -62,7 +62,7 @@ class Lease(BlockingResource[AsyncLease]):
     _survives_fork = False
 
 
-class Hold(Blocking[AsyncHold]):
+class Hold(BlockingHold):
     """One acquisition of a lock or an election. The end of its block releases it.
 
     Pass it as the `guard` of writes. Any thread or task may use and release it.
@@ -90,9 +90,9 @@ class Hold(Blocking[AsyncHold]):
         """
         self._call(self._twin.release)
 
-    def wait_lost(self) -> None:
-        """Wait until the hold is lost or released."""
-        self._call(self._twin.wait_lost)
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Wait until the hold is lost or released. Return False if `timeout_s` passes first."""
+        return self._call(self._twin.wait_lost, timeout_s)
 
     def proclaim(self, value: Data) -> None:
         """Publish a new value as the leader, without another election.
@@ -102,11 +102,6 @@ class Hold(Blocking[AsyncHold]):
         """
         self._call(self._twin.proclaim, value)
 
-    _survives_fork = False
-
-    def _enter(self) -> None:
-        result_now(self._twin.__aenter__())
-
 
 class Lock(BlockingLock):
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
@@ -115,22 +110,23 @@ class Lock(BlockingLock):
     `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
     thread or task has acquired it.
 
-    Two callers are kept from using another's hold that way: one whose `acquire()` failed during
-    that hold, and one that is still in its `with` block after its own hold was released. For them
-    `is_held` is False and the others raise. Otherwise a `finally: lock.release()` after a timeout
-    would end the holder's critical section.
+    But a caller that has itself called `acquire()` cannot use the hold of another that is still
+    running: `release`, `token` and `guard=lock` raise. So a release after a timeout, or a second
+    one, cannot end another's critical section. `is_held` is False for a caller whose `acquire()`
+    has failed, or whose hold was released inside its `with` block.
     """
 
-    def acquire(self) -> Hold:
+    def acquire(self, *, timeout_s: Timeout = DEFAULT) -> Hold:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
+
+        `timeout_s` replaces that of the lock. The caller's own hold is released once it is lost.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.
             LockLostError: The lease ended during the wait.
             ConnectDeadlineError: No member could be reached to begin with.
         """
-        hold = self._acquire()
-        return Hold(lambda: hold)
+        return Hold(self._acquire(timeout_s), self)
 
     @property
     def is_held(self) -> bool:
@@ -147,21 +143,21 @@ class Lock(BlockingLock):
 
         Raises:
             LockLostError: The lock had been lost, so another may have held it meanwhile.
-            RuntimeError: The lock was not acquired.
+            RuntimeError: The lock was not acquired, or the hold is another caller's.
         """
         self._call(self._twin.release)
 
-    def wait_lost(self) -> None:
-        """Wait until the current hold is lost or released."""
-        self._call(self._twin.wait_lost)
+    def wait_lost(self, timeout_s: float | None = None) -> bool:
+        """Like `wait_lost` of the current hold. Raises `LockLostError` if there is none."""
+        return self._call(self._twin.wait_lost, timeout_s)
 
 
 class Election(Lock):
     """A candidacy in an election, which is a lock whose holder publishes a value."""
 
-    def campaign(self) -> Hold:
+    def campaign(self, *, timeout_s: Timeout = DEFAULT) -> Hold:
         """Wait until this candidate is the leader. The same as `acquire`."""
-        return self.acquire()
+        return self.acquire(timeout_s=timeout_s)
 
     def proclaim(self, value: Data) -> None:
         """Publish a new value with the current hold, or raise `LockLostError`."""
@@ -331,42 +327,52 @@ class Etcd(BlockingClient[T]):
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> dict[T, T]:
         """Return the keys with a prefix and their values, in key order and at one revision.
 
-        With `limit`, only the first so many are returned.
+        With `limit`, only the first so many are returned. For the next page, pass the last key as
+        `after`: only greater keys are returned.
         """
         return result_now(
-            self._inline().get_prefix(prefix, limit=limit, revision=revision, timeout_s=timeout_s)
+            self._inline().get_prefix(
+                prefix, after=after, limit=limit, revision=revision, timeout_s=timeout_s
+            )
         )
 
     def get_entries(
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> Entries[T]:
         """Like `get_prefix`, with the metadata of each key and the revision of the list."""
         return result_now(
-            self._inline().get_entries(prefix, limit=limit, revision=revision, timeout_s=timeout_s)
+            self._inline().get_entries(
+                prefix, after=after, limit=limit, revision=revision, timeout_s=timeout_s
+            )
         )
 
     def get_keys(
         self,
         prefix: Data,
         *,
+        after: Data | None = None,
         limit: int | None = None,
         revision: int = 0,
         timeout_s: Timeout = DEFAULT,
     ) -> list[T]:
         """Like `get_prefix`, without transferring the values."""
         return result_now(
-            self._inline().get_keys(prefix, limit=limit, revision=revision, timeout_s=timeout_s)
+            self._inline().get_keys(
+                prefix, after=after, limit=limit, revision=revision, timeout_s=timeout_s
+            )
         )
 
     def count(self, prefix: Data, *, revision: int = 0, timeout_s: Timeout = DEFAULT) -> int:
@@ -508,6 +514,18 @@ class Etcd(BlockingClient[T]):
     def leader(self, name: Data, *, timeout_s: Timeout = DEFAULT) -> T | None:
         """Return the value of an election's leader, or None if there is no candidate."""
         return result_now(self._inline().leader(name, timeout_s=timeout_s))
+
+    def watch_leader(
+        self, name: Data, *, callback: Callable[[Event[T]], object] | None = None
+    ) -> Watch[T]:
+        """Watch an election as if it were the key `name`, with `initial=True`.
+
+        There is an event for the current leader, for each new one and for each `proclaim`. It is
+        `deleted` if no candidate is left.
+        """
+        return Watch[T](
+            lambda: self._open().watch_leader(name, callback=in_thread(callback))
+        ).__enter__()
 
     def watch(
         self,

@@ -11,6 +11,7 @@ from typing import Any
 
 import pytest
 
+from kvorum import AsyncEtcd
 from kvorum.client import (
     Change,
     Client,
@@ -24,15 +25,19 @@ from kvorum.client.calls.methods import RANGE, STATUS, WATCH
 from kvorum.client.watch_progress import is_reliable_version
 from kvorum.embed import Member
 from kvorum.errors import NoLeaderError, PermissionDeniedError
+from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import (
+    RangeRequest,
     RangeResponse,
     ResponseHeader,
     StatusResponse,
+    WatchCreateRequest,
     WatchRequest,
     WatchResponse,
 )
 from tests.interop.test_client_auth import ann, member_with_users, next_value
 from tests.servers import Server, free_port, start_server
+from tests.unit.client.conftest import Clock
 from tests.unit.client.fakes import Proxy, fail, serving
 from tests.unit.client.watch_member import WatchMember, revisions
 from tests.unit.embed.test_member import config_of
@@ -247,6 +252,75 @@ async def test_cache_follows_a_restore(tmp_path: Path, writes_count: int) -> Non
         (b"p/lost", True),
         (b"p/new", False),
     ]
+
+
+@pytest.mark.parametrize("is_created", [True, False])
+@pytest.mark.parametrize("revision", [2, 4], ids=["older than another key", "same revision"])
+async def test_lists_notice_a_restored_value(revision: int, is_created: bool) -> None:
+    async def read(request: RangeRequest, _: object) -> RangeResponse:
+        shown = [max(kvs, key=lambda kv: kv.mod_revision)] if request.limit == 1 else kvs
+        return RangeResponse(header=member._header(50), kvs=shown, count=2)
+
+    kvs = [KeyValue(key=b"a", value=b"undone", mod_revision=4), KeyValue(key=b"b", mod_revision=3)]
+    member, seen = HistoryMember(), []
+    member.unary[RANGE.path] = read
+    member.refusal = None if is_created else WatchResponse(watch_id=99)  # as good as silence
+    async with (
+        serving(member),
+        Proxy(member.endpoint) as proxy,
+        AsyncEtcd(proxy.endpoint, options=QUICK) as etcd,
+        etcd.cache("") as cache,
+    ):
+        watch = etcd.watch_prefix("", initial=True, callback=lambda event: seen.append(event.value))
+        start = asyncio.ensure_future(watch)
+        await (start if is_created else async_wait_until(lambda: watch._events and member.created))
+        kvs[0], member.refusal = KeyValue(key=b"a", value=b"restored", mod_revision=revision), None
+        proxy.cut()
+        await start
+        await async_wait_until(lambda: len(seen) == 3 and cache["a"] == "restored")
+        assert seen == ["undone", "", "restored"]
+
+
+async def test_watches_start_and_resume_together_after_the_first() -> None:
+    def confirm(request: WatchCreateRequest) -> None:
+        member.outgoing.put_nowait(WatchResponse(created=True, watch_id=request.watch_id))
+
+    member = WatchMember()
+    member._answer = lambda _: None
+    async with serving(member), Client(member.endpoint) as client:
+        watchers = {key: client.watch(key) for key in (b"a", b"b", b"cancelled", b"c", b"d")}
+        watchers.pop(b"cancelled").cancel()
+        for _ in range(2):
+            await async_wait_until(lambda: member.created)
+            confirm(*member.created)
+            await async_wait_until(lambda: len(member.created) == 4)
+            for request in reversed(member.created[1:]):
+                confirm(request)
+            await async_wait_until(
+                lambda: all(watchers[one.key].watch_id == one.watch_id for one in member.created)
+            )
+            member.requests.clear()
+            member.outgoing.put_nowait(NoLeaderError())
+
+
+async def test_wait_behind_other_watches_does_not_count_as_a_timeout(clock: Clock) -> None:
+    member, options = (
+        WatchMember(),
+        ClientOptions(
+            timeout_s=100, read_attempt_s=1e4, keepalive_time_s=1e4, watch_progress_interval_s=1e4
+        ),
+    )
+    member._answer = lambda _: None
+    async with serving(member), AsyncEtcd(member.endpoint, options=options) as etcd:
+        starts = [asyncio.ensure_future(etcd.watch(key)) for key in "abcd"]
+        for number in range(3):  # the IDs of stock's proxy
+            await async_wait_until(lambda number=number: len(member.created) == number + 1)
+            clock.advance(60)
+            member.outgoing.put_nowait(WatchResponse(created=True, watch_id=number))
+            await starts[number]
+        clock.advance(100)
+        with pytest.raises(TimeoutError):
+            await starts[3]
 
 
 async def test_observer_continues_after_a_compaction(server: Server) -> None:

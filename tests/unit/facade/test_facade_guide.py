@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import re
 from pathlib import Path
+from typing import Any
 
 import pytest
+
+from kvorum import DeadlineExceededError, Hold
 
 PAGE = Path(__file__).parents[3] / "docs" / "guide.md"
 
@@ -16,4 +19,21 @@ def test_guide_examples_run(endpoint: str, monkeypatch: pytest.MonkeyPatch) -> N
     names: dict = {}
     for example in re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL):
         exec(example, names)
-    names["etcd"].close()
+    with names["etcd"] as etcd:
+        calls = []
+
+        def put(*_: str, **options: Any) -> None:
+            calls.append(options)
+            if len(calls) % 2 == 0:
+                raise EOFError  # ends the loop
+            if "lease" not in options:
+                raise DeadlineExceededError
+            options["lease"].revoke()
+
+        monkeypatch.setattr(etcd, "put", put)
+        monkeypatch.setattr(Hold, "wait_lost", lambda *_, **__: False)  # the leader's pause
+        for loop in ("serve", "stay_registered"):
+            with pytest.raises(EOFError):
+                names[loop]()
+    assert calls[0]["guard"] is calls[1]["guard"]
+    assert calls[2]["lease"] is not calls[3]["lease"]

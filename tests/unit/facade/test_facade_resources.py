@@ -29,7 +29,8 @@ def test_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
         etcd.replace("a", "1", "2")
         etcd.update("a", lambda old: old + "3")
         assert (etcd.get_entry("a").lease, lease.is_alive) == (lease.id, True)
-    lease.wait_lost()
+        assert not lease.wait_lost(0.01)
+    assert lease.wait_lost()
     assert (etcd.get("a"), lease.is_alive, lease.remaining_ttl_s()) == (None, False, -1)
     etcd.put_if_not_exists("b", "1", ttl_s=77)
     lease_id = etcd.get_entry("b").lease
@@ -62,14 +63,13 @@ def test_close_releases_leases_locks_and_watches(etcd: Etcd, endpoint: str) -> N
 
 
 def test_collected_client_is_closed_unless_it_holds_resources(etcd: Etcd, endpoint: str) -> None:
-    async def own(client: object) -> object:
-        return client
-
     holder = Etcd(endpoint)
     holder.lock("job").acquire()
     twin = holder._twin
-    client = Etcd(endpoint).call(own)
-    del holder
+    with Etcd(endpoint).lock("other").acquire() as hold:
+        gc.collect()
+        client = hold._twin._context.client
+    del holder, hold
     gc.collect()
     with pytest.raises(ClientClosedError):
         wait_until(lambda: not loop.run(lambda: client.kv.get(b"a")))

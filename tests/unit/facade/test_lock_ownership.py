@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, suppress
@@ -14,7 +13,6 @@ import pytest
 from kvorum import AsyncEtcd, AsyncHold, Etcd, LockLostError, LockTimeoutError
 from kvorum.client import ClientClosedError
 from kvorum.errors import NotElectionLeaderError
-from tests.seeds import seeds
 from tests.waiting import async_wait_until, wait_until
 
 
@@ -26,35 +24,28 @@ def outcome(call: Callable[[], Any]) -> type | None:
     return None
 
 
-def test_threads_that_share_a_lock_match_a_model(etcd: Etcd) -> None:
-    for seed in seeds(2):
-        rng, shared = random.Random(seed), etcd.election(f"job{seed}", "", timeout_s=0)
-        uses = (
-            lambda shared=shared: etcd.put("a", "", guard=shared),
-            lambda shared=shared: shared.proclaim("value"),
-            lambda shared=shared: shared.token,
-        )
-        with ExitStack() as stack:
-            threads = [stack.enter_context(ThreadPoolExecutor(1)) for _ in range(3)]
-            holder, losers = None, set()
-            for _ in range(80):
-                thread, action = rng.choice(threads), rng.choice(["acquire", "release", "use"])
-                has_hold = holder is not None and thread not in losers
-                if action == "acquire":
-                    call, expected = shared.acquire, LockTimeoutError if holder else None
-                    holder = holder or thread
-                    losers |= {thread} - {holder}
-                elif action == "release":
-                    call, expected = shared.release, None if has_hold else RuntimeError
-                    holder, losers = (None, set()) if has_hold else (holder, losers)
-                elif shared._twin._last is not None:
-                    call, expected = rng.choice(uses), None if has_hold else LockLostError
-                else:
-                    continue
-                assert thread.submit(outcome, call).result() is expected
-                is_held = thread.submit(getattr, shared, "is_held").result()
-                assert is_held == (holder is not None and thread not in losers)
-                assert len(etcd.get_prefix(f"job{seed}/")) == bool(holder)
+def test_caller_waits_for_its_own_hold_only_until_that_is_lost(etcd: Etcd) -> None:
+    lock = etcd.lock("job", timeout_s=0)
+    with ThreadPoolExecutor(1) as holder:
+        first = holder.submit(lock.acquire).result()
+        second = holder.submit(lock.acquire, timeout_s=60)
+        assert not lock.wait_lost(0.05)
+        assert not second.done()
+        etcd.delete_prefix("job/")
+        assert second.result(30).is_held
+    assert [outcome(first.release), outcome(first.release)] == [LockLostError, None]
+    assert lock.is_held
+
+
+def test_finished_thread_hands_over_except_to_a_caller_that_lost_to_it(etcd: Etcd) -> None:
+    lock = etcd.lock("job", timeout_s=0)
+    for has_lost in (True, False):
+        with ThreadPoolExecutor(1) as other:
+            hold = other.submit(lock.acquire).result()
+        if has_lost:
+            assert outcome(lock.acquire) is LockTimeoutError
+        assert outcome(lock.release) is (RuntimeError if has_lost else None)
+        hold.release()
 
 
 def test_hold_is_one_acquisition_in_any_thread(etcd: Etcd) -> None:
@@ -93,6 +84,7 @@ async def test_block_of_a_lost_hold_raises_and_frees_the_lock(endpoint: str) -> 
 
 async def test_hold_may_pass_through_the_threads_of_a_pool(etcd: Etcd) -> None:
     lock, pools = etcd.lock("job"), [ThreadPoolExecutor(1) for _ in range(2)]
+    lock.acquire().release()  # the threads inherit this context, but are other callers
     for order in ((0, 0, 0), (1, 0, 0), (0, 1, 1)):
         steps = lock.acquire, lambda: etcd.put("a", "1", guard=lock), lock.release
         for index, step in zip(order, steps, strict=True):
@@ -125,19 +117,26 @@ async def test_task_whose_acquire_failed_has_no_hold(endpoint: str, in_task: boo
 
 
 @pytest.mark.usefixtures("etcd")
-async def test_failed_candidate_cannot_proclaim_for_the_leader(endpoint: str) -> None:
+@pytest.mark.parametrize("has_led", [False, True])
+async def test_former_candidate_cannot_act_for_the_leader(endpoint: str, has_led: bool) -> None:
     async with AsyncEtcd(endpoint, timeout_s=30) as etcd, etcd.client.session() as session:
-        election = session.election(b"boss")
-        await election.campaign(b"a")
+        election, turns = session.election(b"boss"), asyncio.Barrier(2)
 
         async def compete() -> None:
             with suppress(TimeoutError):
-                async with asyncio.timeout(0):
+                async with asyncio.timeout(None if has_led else 0):
                     await election.campaign(b"b")
+                await election.resign()
+            await turns.wait()
+            await turns.wait()
             with pytest.raises(NotElectionLeaderError):
                 await election.proclaim(b"b")
+            await election.resign()
 
-        await asyncio.create_task(compete())
+        former = asyncio.create_task(compete())
+        await turns.wait()
+        await election.campaign(b"a")
+        await asyncio.gather(turns.wait(), former)
         assert await etcd.leader("boss") == "a"
 
 

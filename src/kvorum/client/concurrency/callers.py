@@ -1,9 +1,11 @@
 """Tells apart the threads and tasks that share a lock or an election object.
 
-Any of them may release the object's current hold, whoever has acquired it. But a caller whose own
-attempt has failed typically runs `finally: lock.release()` next, which would end the holder's
-critical section. So a failed attempt records its caller as a *loser* of the current claim, and a
-loser can neither release nor use that claim.
+One that has never tried to acquire acts for the holder, as a helper task or a pool's thread does.
+One that has tried is a competitor: its `finally: lock.release()` after a timeout, or a second
+release, would end another's critical section. So it can neither release nor use
+
+- the claim of another caller that is still running. One that has finished has handed it over.
+- a claim that it has lost to, because that was current when its attempt failed.
 
 The caller is kept in a context variable, so it stays the same in the tasks that `asyncio.wait_for`
 and `asyncio.gather` create for it, and in the task that runs its blocking call.
@@ -20,7 +22,7 @@ from contextlib import contextmanager
 from contextvars import ContextVar
 from functools import update_wrapper
 from typing import TYPE_CHECKING, Any, TypeVar, cast
-from weakref import WeakSet, ref
+from weakref import WeakKeyDictionary, ref
 
 if TYPE_CHECKING:
     from kvorum.client.concurrency.claims import Claim
@@ -35,8 +37,11 @@ class Caller:
         self.origin = ref(origin)
 
     @property
-    def is_running_task(self) -> bool:
-        return isinstance(task := self.origin(), asyncio.Task) and not task.done()
+    def is_running(self) -> bool:
+        origin = self.origin()
+        if isinstance(origin, asyncio.Task):
+            return not origin.done()
+        return origin in threading.enumerate()  # `is_alive` may raise for a greenlet's stand-in
 
 
 _caller: ContextVar[Caller | None] = ContextVar("caller", default=None)
@@ -79,30 +84,44 @@ def notes_caller(method: FunctionT) -> FunctionT:
     return cast("FunctionT", update_wrapper(call, method))
 
 
-@contextmanager
-def competing(current: Callable[[], Claim | None]) -> Iterator[None]:
-    """If the block fails to acquire, record that the caller has lost to the current claim."""
-    caller = current_caller()
-    try:
-        yield
-    except BaseException:
-        if (claim := current()) is not None:
-            claim.losers.add(caller)
-        raise
+class Competitors:
+    """The callers that have tried to acquire through one object. Any thread may ask about them."""
+
+    def __init__(self) -> None:
+        self._has_failed: WeakKeyDictionary[Caller, bool] = WeakKeyDictionary()
+
+    @contextmanager
+    def attempt(self, current: Callable[[], Claim | None]) -> Iterator[None]:
+        """Record the caller, and whether the block fails to acquire."""
+        caller = current_caller()
+        self._has_failed.setdefault(caller, False)
+        try:
+            yield
+        except BaseException:
+            if (claim := current()) is not None:
+                claim.losers.add(caller)
+            self._has_failed[caller] = claim is None or claim.caller is not caller
+            raise
+        self._has_failed[caller] = False
+
+    def add_failed(self, caller: Caller) -> None:
+        self._has_failed[caller] = True
+
+    def discard(self, caller: Caller) -> None:
+        self._has_failed.pop(caller, None)
+
+    def may_use(self, claim: Claim) -> bool:
+        """Return whether the caller may release `claim`, and write under it."""
+        caller = _caller.get()
+        return caller is None or _permits(claim, caller, caller in self._has_failed)
+
+    def may_see(self, claim: Claim) -> bool:
+        """Like `may_use`, but also true for a former holder, which may be showing a status."""
+        caller = _caller.get()
+        return caller is None or _permits(claim, caller, self._has_failed.get(caller, False))
 
 
-def has_lost_to(claim: Claim) -> bool:
-    caller = _caller.get()
-    return caller is not claim.caller and caller in claim.losers
-
-
-def spares(claim: Claim, competitors: WeakSet[Caller]) -> bool:
-    """Return whether a release of a `Mutex` or an `Election` by this caller leaves `claim` alone.
-
-    It does if the caller has lost to the claim. These two classes also allow a repeated release, by
-    which time the next task may hold the lock. So a caller that has competed for the lock also
-    spares the claim of any other task that is still running.
-    """
-    caller, owner = _caller.get(), claim.caller
-    is_anothers = owner is not caller and owner.is_running_task
-    return has_lost_to(claim) or (is_anothers and caller in competitors)
+def _permits(claim: Claim, caller: Caller, is_rival: bool) -> bool:
+    if caller is claim.caller:
+        return True
+    return caller not in claim.losers and not (is_rival and claim.caller.is_running)

@@ -7,16 +7,8 @@ import logging
 from collections.abc import AsyncGenerator
 from contextlib import aclosing, suppress
 from typing import TYPE_CHECKING
-from weakref import WeakSet
 
-from kvorum.client.concurrency.callers import (
-    Caller,
-    competing,
-    current_caller,
-    has_lost_to,
-    notes_caller,
-    spares,
-)
+from kvorum.client.concurrency.callers import Competitors, current_caller, notes_caller
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import first_in, key_of, queue_prefix
 from kvorum.client.errors import DeadlineExceededError
@@ -46,7 +38,7 @@ class Election:
         self._lease_id = lease_id
         self._name = name
         self._claims = client.claims.of_lease(lease_id)
-        self._competitors: WeakSet[Caller] = WeakSet()
+        self._competitors = Competitors()
         self.key = key_of(name, lease_id)
         self.created = 0
         """Create revision of this session's key, or 0 if it is not a candidate."""
@@ -63,7 +55,6 @@ class Election:
             SessionExpiredError: The session expired while waiting.
         """
         claim, caller = self._current(), current_caller()
-        self._competitors.add(caller)
         is_own = claim is not None and claim.created == self.created and claim.caller is caller
         held = claim if claim and is_own and claim.is_held and not claim.is_releasing else None
         created = 0
@@ -73,7 +64,7 @@ class Election:
             self.created = created = claim.created
 
         try:
-            with competing(self._current):
+            with self._competitors.attempt(self._current):
                 await self._claims.acquire(self._name, value, on_queued, held)
         except BaseException:
             self._forget(created)
@@ -86,13 +77,13 @@ class Election:
         """Announce a new value without another election.
 
         Raises:
-            NotElectionLeaderError: This session is no longer a candidate, or the caller's own
-                campaign failed while another task of the session was the leader.
+            NotElectionLeaderError: This session is no longer a candidate, or another of its tasks
+                is, and the caller's own campaign has failed or ended.
         """
         created = self.created
         if created == 0:
             raise NotElectionLeaderError  # comparing with 0 would succeed for a missing key
-        if (claim := self._current()) is not None and has_lost_to(claim):
+        if (claim := self._current()) is not None and not self._competitors.may_use(claim):
             raise NotElectionLeaderError
         response = (
             await self._client.kv.txn()
@@ -110,7 +101,7 @@ class Election:
 
         A repeated call, or one after a failed campaign, does not end another task's leadership.
         """
-        if (claim := self._current()) is not None and spares(claim, self._competitors):
+        if (claim := self._current()) is not None and not self._competitors.may_use(claim):
             return
         try:
             async with asyncio.timeout(timeout_s):

@@ -5,15 +5,8 @@ from __future__ import annotations
 import asyncio
 import logging
 from typing import TYPE_CHECKING, Any, Self
-from weakref import WeakSet
 
-from kvorum.client.concurrency.callers import (
-    Caller,
-    competing,
-    current_caller,
-    notes_caller,
-    spares,
-)
+from kvorum.client.concurrency.callers import Competitors, current_caller, notes_caller
 from kvorum.client.concurrency.claims import CLEAN_UP_TIMEOUT_S, Claim
 from kvorum.client.concurrency.queue import key_of
 from kvorum.client.errors import LockLostError
@@ -41,7 +34,7 @@ class Mutex:
         self._name = name
         self._claim: Claim | None = None
         self._is_used = False
-        self._competitors: WeakSet[Caller] = WeakSet()
+        self._competitors = Competitors()
         self._blocks: list[tuple[asyncio.Task[Any] | None, Claim | None, bool]] = []
         """For each open `async with`: its task, its claim, and whether it is nested."""
         self.key = key_of(name, lease_id)
@@ -101,8 +94,7 @@ class Mutex:
             SessionExpiredError: The session expired while waiting.
         """
         self._is_used = True
-        self._competitors.add(current_caller())
-        with competing(self._current):
+        with self._competitors.attempt(self._current):
             self._claim = claim = await self._claims.acquire(self._name, b"")
         self.created, self.revision = claim.created, claim.header.revision
 
@@ -119,7 +111,7 @@ class Mutex:
         if claim is None:
             if not self._is_used:  # the Lock service may have put the key
                 await (await self._claims.reserve(self._name)).release()
-        elif claim.is_held and not spares(claim, self._competitors):
+        elif claim.is_held and self._competitors.may_use(claim):
             is_own_task = claim.task is caller.origin()
             if caller in claim.losers and not is_own_task:
                 claim.losers.remove(caller)  # of its several attempts, this ends the failed one

@@ -3,16 +3,14 @@
 from __future__ import annotations
 
 import random
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from kvorum import AsyncEtcd, CompactedError, Etcd, Event
 from kvorum.client import pages
 from kvorum.errors import NoLeaderError
-from kvorum.facade.listing import Listing
 from kvorum.facade.loop import run
-from kvorum.facade.values import Codec
-from kvorum.proto.kv_pb2 import KeyValue
 from tests.seeds import seeds
 from tests.waiting import async_wait_until, wait_until
 
@@ -24,6 +22,7 @@ def compact(etcd: Etcd) -> None:
 
 def test_prefix_is_read_in_every_form(etcd: Etcd, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(pages, "PAGE_KEYS", 1)
+    etcd.put("outside", "")
     then = [etcd.put(f"p/{key}", key) for key in "abc"][-1]
     etcd.delete("p/a")
     now = etcd.put("p/b", "new")
@@ -33,6 +32,9 @@ def test_prefix_is_read_in_every_form(etcd: Etcd, monkeypatch: pytest.MonkeyPatc
     assert etcd.get_prefix("p/", limit=1) == {"p/b": "new"}
     assert etcd.get_prefix("p/", revision=then) == {"p/a": "a", "p/b": "b", "p/c": "c"}
     assert etcd.get_keys("p/", revision=then, limit=2) == ["p/a", "p/b"]
+    for after, keys in (("", ["p/b", "p/c"]), ("p/b", ["p/c"]), ("p/c", []), ("z", [])):
+        assert etcd.get_keys("p/", after=after) == [*etcd.get_prefix("p/", after=after)] == keys
+    assert [e.value for e in etcd.get_entries("", after="p/a", limit=1, revision=then)] == ["b"]
     assert etcd.get_entries("p/", revision=then).revision == then
     assert (etcd.get("p/a", revision=then), etcd.count("p/", revision=then)) == ("a", 3)
     assert etcd.get_entry("p/b", revision=then).version == 1
@@ -135,9 +137,23 @@ async def test_deletion_at_the_compacted_revision_is_complete(
         assert await watch.poll(30) == Event("k/a", "", True, revision, "old")
 
 
-def test_other_value_at_the_same_revision_is_a_change() -> None:
-    listing = Listing(Codec("utf-8"), keeps_values=False)
-    for value, expected in ((b"1", [Event("a", "1", False, 2)]), (b"1", [])):
-        assert listing.replace([KeyValue(key=b"a", value=value, mod_revision=2)], 2) == expected
-    restored = [KeyValue(key=b"a", value=b"2", mod_revision=2)]
-    assert listing.replace(restored, 2) == [Event("a", "2", False, 2)]
+def test_leader_is_followed_through_handovers_and_a_compaction(etcd: Etcd) -> None:
+    def next_leader() -> str | None:
+        event = watch.poll(30)
+        assert event.key == "boss"
+        return None if event.deleted else event.value
+
+    first = etcd.election("boss", "a").campaign()
+    with etcd.watch_leader("boss") as watch, ThreadPoolExecutor() as pool:
+        second = pool.submit(etcd.election("boss", "b").campaign)
+        wait_until(lambda: etcd.count("boss/") == 2)
+        first.proclaim("a2")
+        first.release()
+        second.result(30).release()
+        assert [next_leader() for _ in range(4)] == ["a", "a2", "b", None]
+        outage = Outage(watch._twin)
+        run(outage.begin)
+        etcd.election("boss", "c").campaign()
+        compact(etcd)
+        run(outage.end)
+        assert next_leader() == "c"
