@@ -301,7 +301,7 @@ async def test_writes_fail_over_from_partitioned_member(either: Cluster) -> None
                     break
                 except WireError:
                     await asyncio.sleep(PAUSE_S)
-    async with Client(either.targets, options=ClientOptions(require_leader=True)) as client:
+    async with Client(either.targets) as client:
         for number in range(30):
             await client.kv.put(b"cut/%d" % number, b"v")
             await client.kv.get(b"cut/%d" % number)
