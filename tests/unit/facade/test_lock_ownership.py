@@ -34,7 +34,8 @@ def test_caller_waits_for_its_own_hold_only_until_that_is_lost(etcd: Etcd) -> No
         etcd.delete_prefix("job/")
         assert second.result(30).is_held
     assert [outcome(first.release), outcome(first.release)] == [LockLostError, None]
-    assert lock.is_held
+    etcd.delete_prefix("job/")
+    assert outcome(lock.acquire) is LockTimeoutError  # the second hold still has the turn
 
 
 def test_finished_thread_hands_over_except_to_a_caller_that_lost_to_it(etcd: Etcd) -> None:

@@ -44,6 +44,39 @@ async def test_release_after_a_timeout_spares_the_holder(
         assert not await keys_of(client, b"x/")
 
 
+@both_kinds
+async def test_second_release_spares_the_holder(
+    client: Client, session: Session, kind: str
+) -> None:
+    (acquire, release), turns = methods(session, kind), asyncio.Barrier(2)
+
+    async def hold() -> None:
+        await acquire()
+        await turns.wait()
+        await turns.wait()
+
+    async with asyncio.timeout(DEADLINE_S), asyncio.TaskGroup() as tasks:
+        await acquire()
+        await release()
+        tasks.create_task(hold())
+        await turns.wait()
+        await release()
+        assert await keys_of(client, b"x/")
+        await turns.wait()
+
+
+@both_kinds
+async def test_cancelled_release_completes(client: Client, session: Session, kind: str) -> None:
+    acquire, release = methods(session, kind)
+    await acquire()
+    (claim,) = session._claims.current.values()
+    with pytest.raises(TimeoutError):
+        async with asyncio.timeout(0):
+            await release()
+    await claim.start_release()  # the task that the call has left behind
+    assert not await keys_of(client, b"x/")
+
+
 async def test_leaving_a_released_block_spares_the_next_holder(
     client: Client, session: Session
 ) -> None:
