@@ -30,6 +30,7 @@ HISTORIES = {"240 MB of 4 kB values": (60_000, 4_000), "50 MB of 200 B values": 
 """Puts, and the bytes of each."""
 PUTS_PER_TXN, KEYS, WRITERS = 50, 5_000, 8
 WRITES_PER_S = 250
+SPARSE_WATCHES = 1_000
 DEADLINE_S = 600
 
 
@@ -79,6 +80,23 @@ async def resume(server: Server, client: Client, starts: list[int], kind: str) -
         return {"time, s": time.monotonic() - began_s, "CPU, s": cpu_s(server)[0] - began_cpu_s}
 
 
+async def catch_up(server: Server, events: int) -> Figures:
+    """Watch single keys from the first revision, until each has had its share of the history."""
+
+    async def read(watcher: Watcher) -> None:
+        left = events
+        async for response in await stack.enter_async_context(watcher):
+            if (left := left - len(response.events)) <= 0:
+                return
+
+    keys = map(busy_key, range(0, KEYS, KEYS // SPARSE_WATCHES))
+    async with Client([server.target]) as watching, AsyncExitStack() as stack:
+        began_s, began_cpu_s = time.monotonic(), cpu_s(server)[0]
+        watchers = (watching.watch(key, start_revision=1) for key in keys)
+        await in_time(asyncio.gather(*map(read, watchers)), DEADLINE_S)
+        return {"time, s": time.monotonic() - began_s, "CPU, s": cpu_s(server)[0] - began_cpu_s}
+
+
 async def run_history(server: Server, puts: int, value: bytes, watches: int) -> Figures:
     figures: Figures = {}
     async with Client([server.target]) as client:
@@ -90,6 +108,8 @@ async def run_history(server: Server, puts: int, value: bytes, watches: int) -> 
             for kind in ("keys", "prefixes"):
                 found = await resume(server, client, starts, kind)
                 figures |= {f"{kind}: {figure}": number for figure, number in found.items()}
+            found = await catch_up(server, puts // KEYS)
+            figures |= {f"sparse: {figure}": number for figure, number in found.items()}
             writer.cancel()
     return figures
 

@@ -34,6 +34,38 @@ def read_history(
         yield [row for row in chunk if row[1]]  # `restore --bump-revision` writes an empty row
 
 
+def read_range_history(
+    store: Store, key: bytes, end: bytes, start: int, count_max: int
+) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
+    """Find a watch's rows in the key index; see `History.rows_of_range`."""
+    # Of the compact revision itself, the index may have dropped rows that a sweep would still find.
+    if start <= store.compact_revision:
+        return None, 0
+    index, keys = store.index, [key]
+    if end:
+        end = b"" if end == b"\0" else end
+        if index.count(key, end) + index.count_dead(key, end) >= count_max:
+            return None, 0
+        keys, _ = index.known_keys(key, end, count_max)
+    rows: list[bytes] = []
+    bound = first_row(start)
+    for one in keys:
+        found = index.rows_since(one, bound, count_max - len(keys) - len(rows))
+        if found is None:
+            return None, len(keys) + len(rows)
+        rows += found
+    rows.sort()
+    return _with_values(store, rows), len(keys) + len(rows)
+
+
+def _with_values(store: Store, rows: list[bytes]) -> Iterator[list[tuple[bytes, bytes]]]:
+    done = 0
+    while part := rows[done : done + HISTORY_CHUNK_ROWS]:
+        values = store.first_values(part, READ_BYTES)
+        done += len(values)
+        yield [row for row in zip(part, values, strict=False) if row[1]]
+
+
 def event_of(row: bytes, stored: bytes) -> Event:
     """Decode a row of `read_history`."""
     main = main_of(row)

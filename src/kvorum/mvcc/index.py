@@ -366,6 +366,21 @@ class KeyIndex:
         count = count_before(older, bound)
         return row_of(older, count - 1) if count else None
 
+    def rows_since(self, key: bytes, bound: bytes, count_max: int) -> list[bytes] | None:
+        """Return a key's rows from `bound` on, or None if they are more than `count_max`."""
+        record = self.records.get(key)
+        if record is None and self.packed.chunks:
+            record = self.packed.get(key)  # `record` would unpack hundreds of neighbors
+        if record is None or record < bound:
+            return []
+        older = self._older(key, record)
+        first, count = count_before(older, bound), len(older) // OLDER_BYTES
+        if count - first >= count_max:
+            return None
+        rows = [row_of(older, position) for position in range(first, count)]
+        rows.append(row_of(as_older(record), 0))
+        return rows
+
     def _older(self, key: bytes, record: bytes) -> bytes | bytearray:
         older = record[OLDER_AT:]
         return self.histories[key] if older == ELSEWHERE else older

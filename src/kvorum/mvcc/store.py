@@ -25,7 +25,7 @@ from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.compaction_hash import CompactionHashes, CompactionHashing
 from kvorum.mvcc.events import Event
 from kvorum.mvcc.hashing import HashKV
-from kvorum.mvcc.history import HISTORY_CHUNK_ROWS, read_history
+from kvorum.mvcc.history import HISTORY_CHUNK_ROWS, read_history, read_range_history
 from kvorum.mvcc.pins import Pins
 from kvorum.mvcc.restore import StoredIndex, build_index, compact_revisions
 from kvorum.mvcc.revision import PUT_ROW_BYTES, row_key
@@ -270,6 +270,12 @@ class Store:
         if start < self.compact_revision:
             raise CompactedError
         return read_history(self, start, end, chunk_rows)
+
+    def rows_of_range(
+        self, key: bytes, end: bytes, start: int, count_max: int
+    ) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
+        """See `History.rows_of_range`."""
+        return read_range_history(self, key, end, start, count_max)
 
     # Compaction.
 

@@ -12,6 +12,7 @@ from random import Random
 
 from kvorum.errors import CompactedError
 from kvorum.mvcc.history import event_of, read_history
+from kvorum.mvcc.revision import first_row
 from kvorum.mvcc.watch.hub import WatchHub
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.server.apply.state import State
@@ -24,6 +25,7 @@ def _draw_limits(rng: Random) -> WatchLimits:
     limits = {name: int(2 ** rng.uniform(6, 12)) for name in sizes}
     limits |= {
         "rows_per_round_max": int(2 ** rng.uniform(0, 4.5)),
+        "revisions_per_lookup_row": 1,
         "work_per_round_max": rng.randint(1, 99),
     }
     return WatchLimits(**{name: one for name, one in limits.items() if rng.random() < 0.5})
@@ -39,7 +41,7 @@ class Replay:
     def __init__(self, state: State, rng: Random) -> None:
         store, self._rng = state.store, rng
         self.backend, self.kv_at = store.backend, store.kv_at
-        self.newest = store.revision
+        self._store, self.newest = store, store.revision
         self.oldest = max(1, store.compact_revision, self.newest - REVISIONS_MAX)
         self.revision = rng.randint(self.oldest, self.newest)
         self.compact_revision = store.compact_revision
@@ -50,6 +52,13 @@ class Replay:
         if start < self.compact_revision:
             raise CompactedError
         return read_history(self, start, min(end, self.revision), self._chunk_rows)
+
+    def rows_of_range(self, key: bytes, end: bytes, start: int, count_max: int) -> tuple:
+        chunks, visited = self._store.rows_of_range(key, end, start, count_max)
+        if chunks is None or start <= self.compact_revision:
+            return None, visited
+        bound = first_row(self.revision + 1)
+        return ([row for row in rows if row[0] < bound] for rows in chunks), visited
 
     def write(self) -> None:
         if self.revision < self.newest:

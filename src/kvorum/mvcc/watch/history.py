@@ -22,7 +22,7 @@ from kvorum.mvcc.watch.index import FRAGMENT, NO_DELETE, NO_PUT, PREV_KV
 from kvorum.mvcc.watch.response import EventResponse
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator, Sequence
+    from collections.abc import Iterable, Iterator, Sequence
 
     from kvorum.mvcc.events import Event
     from kvorum.mvcc.watch.cohorts import Cohort, CohortQueue
@@ -110,8 +110,8 @@ class HistoryWindow:
         "_size",
         "events",
         "is_large",
-        "is_short",
         "last_revision",
+        "share",
         "work",
     )
 
@@ -122,7 +122,7 @@ class HistoryWindow:
         self.events: dict[WatchGroup, GroupEvents] = {}
         self.last_revision = history.revision
         self.is_large = False  # it has taken more than one round
-        self.is_short = False  # it has read at most a quarter of what a round may
+        self.share = 0.0  # how much it has read of what a round may
         self.work = 0  # in this round; see `WatchLimits.work_per_round_max`
         self._is_index_crowded = False
         self._size = 0  # the bytes of this round's events
@@ -141,13 +141,16 @@ class HistoryWindow:
             if not part.is_complete or part.response.size_bytes > self._limits.response_bytes_max
         }
 
-    def read(self, index: WatchIndex, queue: CohortQueue) -> Iterator[bool]:
-        """Collect the events, absorbing the cohorts on the way. Yields between rounds."""
+    def read(
+        self, chunks: Iterable[list[tuple[bytes, bytes]]], index: WatchIndex, queue: CohortQueue
+    ) -> Iterator[bool]:
+        """Collect the rows' events, absorbing the cohorts on the way. Yields between rounds."""
         cohort, limits = self._cohort, self._limits
         rows_left, bytes_left = limits.rows_per_round_max, limits.read_bytes_max
         last, is_full = 0, False  # the last revision is known once a round has been full
         ahead = first_row(queue.first_from(cohort.revision))
-        for chunk in self._history.rows_between(cohort.revision, self.last_revision):
+        self.share = 1.0
+        for chunk in chunks:
             for row, stored in chunk:
                 if last and main_of(row) != last:
                     self.last_revision = main_of(row) - 1
@@ -173,9 +176,8 @@ class HistoryWindow:
                     or bytes_left <= 0
                 ):
                     last, is_full = main_of(row), True
-        self.is_short = (
-            4 * rows_left >= 3 * limits.rows_per_round_max
-            and 4 * bytes_left >= 3 * limits.read_bytes_max
+        self.share = 1 - min(
+            rows_left / limits.rows_per_round_max, bytes_left / limits.read_bytes_max
         )
 
     def _own_groups(self, key: bytes) -> Sequence[WatchGroup]:

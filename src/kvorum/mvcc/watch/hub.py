@@ -7,7 +7,8 @@ Each watcher gets its events once and in order. It is only sent revisions from `
 which never decreases. While it is synced, `notify` sends it each revision. If it starts in the past
 or its stream's sink is full, it is unsynced: `notify` skips it, and sync rounds read history from
 `min_revision` until they reach the current revision. It becomes synced in that same call, and
-nothing can intervene on a single thread. `lanes` and `cohorts` decide whose history a round reads.
+nothing can intervene on a single thread. `lookups`, `lanes` and `cohorts` decide whose history a
+round reads.
 
 A full sink only marks the stream; each watcher becomes unsynced at the first event that it misses.
 Beyond what its sink holds, a slow client costs one number, `min_revision`, while its events stay in
@@ -16,8 +17,8 @@ the store. If compaction overtakes it, the watcher is cancelled.
 Invariants
     I1  a watcher in group.synced has been sent all events up to the hub's current revision,
         or has a `min_revision` above it
-    I2  a watcher is in stream.unsynced exactly if it is in a cohort, which is queued or held by a
-        sweep, in its connection's lane
+    I2  a watcher is in stream.unsynced exactly if it waits for a lookup, or is in a cohort, which
+        is queued or held by a sweep, in its connection's lane
 
 Source: docs/facts/client.md, "Watches".
 """
@@ -30,11 +31,12 @@ from typing import TYPE_CHECKING, Final, final
 
 from kvorum.clock import monotonic_s
 from kvorum.mvcc.watch import response
-from kvorum.mvcc.watch.cohorts import Cohort, Sweep
+from kvorum.mvcc.watch.cohorts import Cohort, CohortQueue, Sweep
 from kvorum.mvcc.watch.history import HistoryWindow, frame_with_prev, new_response
 from kvorum.mvcc.watch.index import FRAGMENT, PREV_KV, WatchIndex
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.mvcc.watch.lanes import LANE_ROUNDS, Connection, Lane, next_lane
+from kvorum.mvcc.watch.lookups import LookupQueue, lookup_budget
 from kvorum.mvcc.watch.stream import WatchAuthorizer, Watcher, WatchStream, permit
 
 if TYPE_CHECKING:
@@ -46,6 +48,9 @@ if TYPE_CHECKING:
 
 WATCHER_WORK: Final = 10
 """The cost of a response to a watcher, or of moving it; see `WatchLimits.work_per_round_max`."""
+LOOKUP_WORK: Final = 100
+LOOKUP_ROW_WORK: Final = 10
+"""The cost of a lookup, and of each key or row that it visits."""
 
 
 def _ignore() -> None:
@@ -109,6 +114,8 @@ class WatchHub:
         self._quiet_since = history.revision  # at the round before that
         self._events_total = 0
         self._lanes = [Lane(rounds_max) for rounds_max in LANE_ROUNDS]
+        self._lookups = LookupQueue()
+        self._was_lookup_round = False
         self._connections: dict[object, Connection] = {}
         self._has_spare_round = False  # the last step has synced a cohort, with few rows
 
@@ -175,7 +182,7 @@ class WatchHub:
 
         Call it after each `wake`, and again while it returns True.
         """
-        lane = next_lane(self._lanes)
+        lane = None if self._run_lookups() else next_lane(self._lanes)
         if lane is not None:
             sweep, started_s = lane.next_sweep(), self._clock()
             self._step(lane, sweep)
@@ -189,7 +196,9 @@ class WatchHub:
         for stream in tuple(self._progress_requests):
             self._send_requested_progress(stream)
         self._send_due_progress()
-        return bool(self._progress_due) or any(one.has_work() for one in self._lanes)
+        if self._progress_due or self._lookups.waiting:
+            return True
+        return any(one.has_work() for one in self._lanes)
 
     def progress_round(self) -> None:
         """Schedule progress notifications for watchers without an event since the last round.
@@ -345,13 +354,57 @@ class WatchHub:
     def _fall_behind(self, watcher: Watcher, next_revision: int) -> None:
         stream = watcher.stream
         stream.connection.dequeue(watcher)
+        self._lookups.discard(watcher)
         watcher.min_revision = next_revision
         if stream.is_blocked:
             watcher.move(stream.stalled)
         else:
             watcher.move(stream.unsynced)
-            stream.connection.enqueue(watcher)
+            newest = self._history.revision
+            if not watcher.is_dense and lookup_budget(next_revision, newest, self.limits):
+                self._lookups.add(watcher)
+            else:
+                stream.connection.enqueue(watcher)
             self._wake()
+
+    def _run_lookups(self) -> bool:
+        """Serve lookups, unless they had the last round. Returns whether they have used this up."""
+        work, work_max = 0, self.limits.work_per_round_max
+        is_their_turn = not (self._was_lookup_round and any(one.has_work() for one in self._lanes))
+        while is_their_turn and self._lookups.waiting and work < work_max:
+            watcher = self._lookups.take()
+            if watcher.is_dense or watcher.stream.is_blocked:
+                self._fall_behind(watcher, watcher.min_revision)
+                work += WATCHER_WORK
+            else:
+                work += self._look_up(watcher)
+        self._was_lookup_round = work >= work_max
+        return self._was_lookup_round
+
+    def _look_up(self, watcher: Watcher) -> int:
+        """Send a watcher a window of its own rows, if they are few. Returns the work."""
+        history, group, start = self._history, watcher.group, watcher.min_revision
+        budget = lookup_budget(start, history.revision, self.limits, group.count)
+        if not budget:
+            self._lookups.give_up(watcher)
+            return WATCHER_WORK
+        chunks, visited = history.rows_of_range(group.key, group.end, start, budget)
+        alone = Cohort(start)
+        alone.groups[group] = {}
+        window = HistoryWindow(history, alone, self.limits)
+        # Only a sweep can spread a large revision over several rounds.
+        if chunks is None or next(window.read(chunks, self.index, CohortQueue()), False):
+            self._lookups.give_up(watcher)
+        else:
+            unsynced = watcher.stream.unsynced
+            while watcher.home is unsynced and window.has_events(watcher):
+                self._send_part(window, watcher)
+            if watcher.home is unsynced and window.last_revision == history.revision:
+                self._become_synced(watcher, window.last_revision + 1)
+            elif watcher.home is unsynced:
+                self._fall_behind(watcher, window.last_revision + 1)
+        read_work = int(window.share * self.limits.work_per_round_max)
+        return LOOKUP_WORK + window.work + max(read_work, visited * LOOKUP_ROW_WORK)
 
     def _step(self, lane: Lane, sweep: Sweep) -> None:
         """Begin a sweep's next window, or continue one that takes several rounds."""
@@ -376,7 +429,8 @@ class WatchHub:
             self._drop_compacted(cohort)
             return
         window = HistoryWindow(self._history, cohort, self.limits)
-        yield from window.read(self.index, lane.queue)
+        chunks = self._history.rows_between(cohort.revision, window.last_revision)
+        yield from window.read(chunks, self.index, lane.queue)
         is_last = window.last_revision == self._history.revision and not window.is_large
         groups = list(cohort.groups) if is_last else list(window.events)
         work_of: dict[Connection, int] = {}
@@ -402,12 +456,12 @@ class WatchHub:
                     return
             work_of[connection] = work
         cohort.revision = window.last_revision + 1
-        self._has_spare_round = is_last and window.is_short and not window.is_round_over()
+        self._has_spare_round = is_last and window.share <= 0.25 and not window.is_round_over()
 
     def _become_synced(self, watcher: Watcher, next_revision: int) -> None:
         connection = watcher.stream.connection
         connection.dequeue(watcher)
-        watcher.min_revision = next_revision
+        watcher.min_revision, watcher.is_dense = next_revision, False
         watcher.move(watcher.group.synced)
         if not connection.unsynced:
             connection.move_to(self._lanes[0])
@@ -452,6 +506,7 @@ class WatchHub:
 
     def _retire(self, watcher: Watcher) -> None:
         watcher.stream.connection.dequeue(watcher)
+        self._lookups.discard(watcher)
         watcher.move(None)
         watcher.stream.future.pop(watcher, None)
         self._progress_watchers.pop(watcher, None)

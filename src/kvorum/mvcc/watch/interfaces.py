@@ -28,6 +28,16 @@ class History(Protocol):
     def rows_between(self, start: int, end: int) -> Iterable[list[tuple[bytes, bytes]]]:
         """Yield the row keys and stored values of the revisions `[start, end]`, in chunks."""
 
+    def rows_of_range(
+        self, key: bytes, end: bytes, start: int, count_max: int
+    ) -> tuple[Iterable[list[tuple[bytes, bytes]]] | None, int]:
+        """Like `rows_between`, from `start` to the current revision, but only of a watch's keys.
+
+        Returns:
+            The chunks, to be read before the next write, or None if the range has more than
+                `count_max` keys and rows; and how many of those were visited.
+        """
+
     def kv_at(self, key: bytes, revision: int) -> bytes | None:
         """Return the encoded KeyValue of `key` at `revision`, or None."""
 
@@ -75,6 +85,9 @@ class WatchLimits:
     read_bytes_max: int = MIB
     rows_per_round_max: int = 1_000
     """It also stops at these bytes or rows, including those that no watcher wants."""
+
+    revisions_per_lookup_row: int = 4
+    """A key or row of a lookup costs about as much as sweeping this many revisions."""
 
     work_per_round_max: int = 10_000
     """A sync round ends at this work: one for each event matched to a group, and per KiB copied."""

@@ -6,7 +6,7 @@ client's requests to `handle`.
 A watcher is always in one of four places (`Watcher.home`):
 
     group.synced      gets live events
-    stream.unsynced   behind, and in a cohort, for which the next sync rounds read history
+    stream.unsynced   behind, and waiting for a lookup, or in a cohort for which history is read
     stream.stalled    behind, and the stream's sink is full; waits for `writable()`
     None              compacted; as in stock, its ID stays in use until the client cancels
 
@@ -64,6 +64,7 @@ class Watcher:
         "group",
         "home",
         "id_part",
+        "is_dense",
         "is_quiet",
         "min_revision",
         "stream",
@@ -80,6 +81,7 @@ class Watcher:
         self.min_revision = min_revision
         self.home: MutableMapping[Watcher, None] | None = None
         self.cohort: Cohort | None = None
+        self.is_dense = False  # a lookup has failed since it was last synced
         self.is_quiet = True  # no event from history since the last progress notification
 
     def next_revision(self) -> int:

@@ -1,13 +1,18 @@
 from __future__ import annotations
 
+from itertools import chain
+from random import Random
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
 
 from kvorum.mvcc import history
+from kvorum.mvcc.keyvalue import key_of
+from kvorum.mvcc.watch.index import WatchGroup
 from kvorum.mvcc.watch.interfaces import WatchLimits
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
+from tests.seeds import SEED
 from tests.unit.mvcc.watch.hubs import TO_LAST_KEY, Member, member
 
 
@@ -107,3 +112,25 @@ def test_compacted_prev_kv_is_omitted() -> None:
         m.compact(3)
         watch = {"key": b"k", "prev_kv": True, "start_revision": 3}
         assert first_round(m, watch) == [["0: +k@3 +k@4<2 at 4"]]
+
+
+@pytest.mark.parametrize("loose_max", [0, 1000])
+def test_rows_found_in_the_index_are_those_of_a_scan(loose_max: int) -> None:
+    rng, keys = Random(SEED), [b"a", b"b", b"ba", b"bb", b"c"]
+    with member() as m:
+        store, store.index.loose_max = m.store, loose_max
+        for _ in range(400):
+            key, end = rng.choice(keys), rng.choice([b"", b"\0", b"d"])
+            changes = [(rng.choice(keys), bytes(rng.choice([0, 9, 4_500]))), (key, b"c", "delete")]
+            m.txn(rng.sample(changes, 2) if rng.random() < 0.2 else changes[:1])
+            start = rng.randint(max(1, store.compact_revision + 1), store.revision)
+            scanned = chain.from_iterable(store.rows_between(start, store.revision))
+            wanted = [row for row in scanned if WatchGroup(key, end, 0).contains(key_of(row[1]))]
+            chunks, visited = store.rows_of_range(key, end, start, 30)
+            assert visited <= 30
+            if chunks is None:
+                assert len(wanted) > 30 - len(keys)
+            else:
+                assert list(chain.from_iterable(chunks)) == wanted
+            if rng.random() < 0.03:
+                m.compact(start)

@@ -21,6 +21,7 @@ pytestmark = pytest.mark.pure
 
 PREFIXES = 50
 LIMITS = WatchLimits(rows_per_round_max=200, read_bytes_max=256 * 1024)
+ONLY_SWEEPS = replace(LIMITS, revisions_per_lookup_row=10**9)
 SHAPES = {"small values": (12_000, 1, 10), "large values": (100, 12, 8_000)}
 """Revisions, their rows, and the bytes of a value. A pass takes at most `PASS_ROUNDS`."""
 PASS_ROUNDS = 70
@@ -108,13 +109,43 @@ def has_caught_up(client: Client) -> Callable[[], bool]:
 
 @pytest.fixture(params=["large values", *slow("small values")])
 def run(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Run]:
-    with member(LIMITS) as m:
+    with member(ONLY_SWEEPS) as m:
         run = Run(m, SHAPES[request.param])
         monkeypatch.setattr(type(m.store.backend), "scan", run.counting_scan)
         yield run
 
 
-def test_catch_up_from_many_positions_reads_history_about_once(run: Run) -> None:
+with_and_without_lookups = pytest.mark.parametrize("limits", [LIMITS, ONLY_SWEEPS], ids="+-")
+
+
+def test_sparse_watchers_need_no_sweep_and_get_one_response_each(run: Run) -> None:
+    run.m.hub.limits = LIMITS
+    names = [b"%02d/%d" % (number, number % 10) for number in range(PREFIXES)]
+    clients = [run.watch(2, name) for name in (*names, b"quiet/")]
+    run.m.catch_up()
+    assert run.rows_read == 0
+    assert max(sum(bool(r.events) for r in client.responses) for client in clients) == 1
+    run.check_events()
+
+
+def test_lookups_of_one_connection_starve_neither_sweeps_nor_other_lookups(run: Run) -> None:
+    def arrive() -> None:
+        for _ in range(15):
+            greedy.create(b"quiet%d" % run.random.getrandbits(64), start_revision=2)
+
+    run.m.hub.limits, greedy = replace(LIMITS, work_per_round_max=1_000), run.m.client()
+    for _ in range(50):
+        arrive()
+    run.until(has_caught_up(run.watch(2, run.any_key())), 2, arrive)
+    dense = run.m.client()
+    dense.create(b"0", b"1", start_revision=2)
+    run.until(has_caught_up(dense), 3 * PASS_ROUNDS, arrive)
+    assert greedy.stream.unsynced
+
+
+@with_and_without_lookups
+def test_catch_up_from_many_positions_reads_history_about_once(run: Run, limits) -> None:
+    run.m.hub.limits = limits
     for number in range(1_500):
         name = (run.any_key(), run.any_key()[:3])[number % 2] if number < 200 else b"q%d" % number
         run.watch(run.anywhere(), name)

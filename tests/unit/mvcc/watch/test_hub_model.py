@@ -21,6 +21,7 @@ LIMITS = WatchLimits(
     response_bytes_max=80,
     window_bytes_max=200,
     progress_per_round_max=2,
+    revisions_per_lookup_row=1,
 )
 
 keys = st.sampled_from([b"a", b"b", b"ba", b"bb", b"c"])
