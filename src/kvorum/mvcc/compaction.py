@@ -7,13 +7,16 @@ enabled. Then it sweeps the key index, which knows every row to delete, so no va
 Reads and writes continue between steps. A key's rows are deleted oldest first, so the database is
 valid after a crash at any point, and a restart simply begins again.
 
+LMDB copies each page that a commit changes, and the file grows by those copies. In key order nearly
+every delete would hit another page, so the rows are collected first and deleted in revision order.
+
 Source: docs/facts/disk.md, "Compaction".
 """
 
 from __future__ import annotations
 
-from collections import deque
 from collections.abc import Callable, Iterable
+from heapq import heapify, heappop, heappush
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
@@ -29,6 +32,8 @@ STEP_ROWS: Final = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
 STEP_SWEEPS: Final = 6
 """The most batches of the index that a step sweeps."""
+SORTED_ROWS_MAX: Final = 250_000
+"""The rows that are collected before any is deleted: 16 MB."""
 
 
 class Compaction:
@@ -43,6 +48,7 @@ class Compaction:
         "_blocked_s",
         "_dropped",
         "_hashing",
+        "_is_deleting",
         "_started_s",
         "_store",
         "_sweep",
@@ -70,8 +76,10 @@ class Compaction:
             known: rows to delete that the index has dropped already.
         """
         self._store = store
-        self._dropped = deque(known)
-        """Rows that the index has dropped, and the backend still has."""
+        self._dropped = list(known)
+        """A heap of the rows that the index has dropped, and the backend still has."""
+        heapify(self._dropped)
+        self._is_deleting = False
         keeps = store.rules.keep_tombstone_at_compact
         self._sweep = store.index.sweep(revision, keeps_tombstone=keeps)
         self._started_s = monotonic()
@@ -106,7 +114,7 @@ class Compaction:
             store.counters.compaction_pauses_ms.observe((monotonic() - step_s) * 1000)
             return self.is_hashing
         is_last = self._drop_more(rows_max)
-        has_deleted = self.delete_dropped(rows_max)
+        has_deleted = self._is_deleting and self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
         if has_deleted or not is_last:
@@ -126,7 +134,7 @@ class Compaction:
         dropped, backend = self._dropped, self._store.backend
         count = min(rows_max, len(dropped))
         for _ in range(count):
-            backend.delete(KEY, dropped.popleft())
+            backend.delete(KEY, heappop(dropped))
         self.rows_removed += count
         self._store.counters.rows_compacted += count
         return count > 0
@@ -150,14 +158,24 @@ class Compaction:
         return self._hashing is None
 
     def _drop_more(self, rows_max: int) -> bool:
-        """Drop rows from the index until a batch awaits deletion. Returns whether that was all."""
+        """Drop about a batch of rows from the index, unless it is the turn of the deletes.
+
+        Returns whether the sweep has ended.
+        """
+        dropped = self._dropped
+        if self._is_deleting and dropped:
+            return False
+        enough = len(dropped) + max(rows_max, STEP_ROWS)
         for _ in range(STEP_SWEEPS):
-            if len(self._dropped) >= rows_max:
-                break
             rows = next(self._sweep, None)
             if rows is None:
+                self._is_deleting = True
                 return True
-            self._dropped += rows
+            for row in rows:
+                heappush(dropped, row)
+            if len(dropped) >= enough:
+                break
+        self._is_deleting = len(dropped) >= SORTED_ROWS_MAX
         return False
 
     def abandon(self) -> None:

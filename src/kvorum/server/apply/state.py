@@ -290,9 +290,12 @@ class State:
         if not self.backend.is_behind or batch != self._compacted_batch:
             self._compacted_batch = batch
             has_run = store.step_compaction(options.compaction_batch_limit)
+        has_deleted = store.counters.rows_compacted > removed
+        if has_deleted:
+            self.backend.expedite()  # the fewer pages a commit copies, the less the file grows
         self.backend.maybe_commit_nowait()
         pause_s = 0.0 if has_run else COMPACTION_POLL_S
-        if store.counters.rows_compacted > removed:  # the interval is between batches of deletes
+        if has_deleted:  # the interval is between batches of deletes
             pause_s = options.compaction_sleep_interval_s - (monotonic_s() - started_s)
         self.schedule_compaction_step(pause_s)
 

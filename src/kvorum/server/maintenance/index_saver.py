@@ -32,6 +32,7 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.time_budget import Background, next_turn
+from kvorum.server.workers.pool import wait_committed
 from kvorum.shutdown import run_to_completion
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, LOGOUT_PREFIX, MARKS
@@ -143,6 +144,8 @@ class IndexSaver:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
         while settle_compaction(store):
+            if store.backend.is_behind and not is_last:  # or backpressure would block the loop
+                await wait_committed(store.backend, lambda: False)
             await self._next_turn()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
