@@ -18,7 +18,10 @@ import pytest
 
 from kvorum.client import Client, from_key_range, op_put, prefix_range
 from kvorum.proto.auth_pb2 import Permission
-from tests.compat.releases import DEADLINE_S, TODAY, Release
+from kvorum.storage.layouts import SPLIT, WHOLE
+from kvorum.storage.lmdb_file import LmdbFile
+from tests.cluster import start_cluster
+from tests.compat.releases import DEADLINE_S, RELEASES, TODAY, Release
 from tests.servers import free_port, is_healthy, server_environment, start_server
 from tests.waiting import in_time, wait_until
 
@@ -201,6 +204,81 @@ def test_data_directory_after_a_clean_stop_opens_whole(written: Written) -> None
 
 def test_data_directory_after_kill_9_opens_whole(written: Written) -> None:
     check_served(written.folder / "killed", written.release, written.at_kill)
+
+
+def layout_of(data_dir: Path) -> int:
+    with LmdbFile.open(data_dir / "member/snap/db") as database:
+        return database.layout
+
+
+def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
+    release: Release, tmp_path: Path
+) -> None:
+    old, database = replace(release, has_auth=False), tmp_path / "data/member/snap/db"
+    with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
+        data_dir = f"--data-dir={server.data_dir}"
+
+        def serve_with(one: Release) -> Contents:
+            server.env = one.variables
+            server.restart()
+            return contents_at(server.target, old)
+
+        asyncio.run(write_first(server.target, old, 100))
+        asyncio.run(write_history(server.target, old, b"old"))
+        server.terminate()
+        serve_with(TODAY)
+        asyncio.run(write_history(server.target, old, b"first"))
+        TODAY.run("etcdctl", f"--endpoints={server.target}", "defrag", "--command-timeout=60s")
+        expected = contents_at(server.target, old)
+        server.terminate()
+        TODAY.run("etcdutl", "defrag", data_dir)
+        assert serve_with(release) == expected
+        server.terminate()
+
+        for form in ("etcd", "kvorum"):  # the manual's conversion
+            TODAY.run("etcdutl", "migrate", data_dir, f"--format={form}")
+        assert layout_of(server.data_dir) == SPLIT
+        before = database.read_bytes()
+        for command in (
+            ("etcd", *server.flags()),
+            ("etcdutl", "defrag", data_dir),
+            ("etcdutl", "migrate", data_dir, "--format=stock"),
+            ("etcdutl", "snapshot", "status", database),
+        ):
+            with pytest.raises(AssertionError, match=r"MDB_INCOMPATIBLE|row with flags 0x0"):
+                release.run(*command)
+            assert database.read_bytes() == before
+        assert serve_with(TODAY) == expected
+        server.terminate()
+
+        TODAY.run("etcdutl", "migrate", data_dir, "--format=etcd")  # and its way back
+        assert serve_with(release) == expected
+
+
+def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
+    release = RELEASES[-1].extract()
+    old = replace(release, has_auth=False)
+    with start_cluster((), wait=False) as cluster:
+        for one in (TODAY, TODAY, release):
+            cluster.members[cluster.add_server("kvorum", flags=FLAGS)].env = one.variables
+        cluster.start()
+        cluster.wait_healthy()
+        for leader, lagging, runs in ((0, 2, release), (1, 2, TODAY), (2, 0, TODAY)):
+            cluster.move_leader(leader)
+            member = cluster.members[lagging]
+            cluster.stop(lagging)
+            for prefix in (b"a", b"b"):
+                asyncio.run(write_history(cluster.targets[leader], old, prefix))
+            count, member.env = member.log_text().count("applied snapshot"), runs.variables
+            cluster.restart(lagging)
+            wait_until(
+                lambda one=member, count=count: one.log_text().count("applied snapshot") > count,
+                member.log_text,
+            )
+            cluster.wait_equal_hashes()
+        for index in range(3):
+            cluster.kill(index)
+        assert [layout_of(one.data_dir) for one in cluster.members] == [SPLIT, SPLIT, WHOLE]
 
 
 def test_snapshot_file_restores_whole(written: Written, tmp_path: Path) -> None:

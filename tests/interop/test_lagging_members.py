@@ -36,7 +36,7 @@ KVORUM_BEHIND = 500
 BIG_VALUE = 100_000
 BIG_COUNT = 200
 PASS_S = 60.0
-SNAPSHOT_PATHS = ("/raft/snapshot", "/kvorum/snapshot/lmdb1")
+SNAPSHOT_PATHS = ("/raft/snapshot", "/kvorum/snapshot/lmdb2")
 SLOW_BYTES_PER_S = 3_000_000
 """So that sending the big database takes 7 s."""
 

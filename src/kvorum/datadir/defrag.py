@@ -40,7 +40,7 @@ class DefragResult:
 
 
 def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
-    """Defragment the database in `data_dir`, keeping its format (LMDB or bbolt).
+    """Defragment the database in `data_dir`, keeping its format (LMDB or bbolt) and layout.
 
     Raises:
         ConfigError: There is no database, it is in use, or there is no disk space for the copy.
@@ -56,8 +56,10 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
         try:
             with member.open_database() as source:
                 _check(source)
-                if source.kind == "lmdb":
-                    copy_database(source, temporary, progress=progress, takes_place=True)
+                if isinstance(source, LmdbFile):
+                    copy_database(
+                        source, temporary, progress=progress, takes_place=True, layout=source.layout
+                    )
                 else:
                     _rewrite(source, temporary, progress)
             os.rename(temporary, path)
@@ -97,7 +99,7 @@ def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> 
     try:
         # There are no writers yet, so the file can be read directly.
         with LmdbFile.open(backend.path) as source:
-            copy_database(source, copy, takes_place=True)
+            copy_database(source, copy, takes_place=True, layout=source.layout)
     except OSError as error:
         log.error("failed to defragment", path=str(backend.path), error=error)
         discard(copy)

@@ -3,9 +3,9 @@
     u64 length, raftpb.Message (MsgSnap)
     the database in bbolt format, to the end of the body
 
-Kvorum members use `LMDB_PATH` and their own format, which saves two conversions. A GET there tells
-whether the receiver has it. The path differs so that stock, which would install any file, cannot be
-sent one by mistake.
+Kvorum members use `LMDB_PATHS` and their own format, which saves two conversions. A GET there tells
+whether the receiver has it. Each format and layout has its own path, because stock and Kvorum 0.4.0
+would take any file at the paths that they know.
 
 Source: docs/facts/peer.md, "Sending a snapshot".
 """
@@ -31,9 +31,10 @@ from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import PeerError, RaftHandler, SnapshotBytes
 from kvorum.server.metrics.families import TRANSFER_SECONDS
 from kvorum.server.snapshots.receiver import TEMPORARY_PREFIX
+from kvorum.storage.layouts import LAYOUTS
 
 SNAPSHOT_PATH: Final = "/raft/snapshot"
-LMDB_PATH: Final = "/kvorum/snapshot/lmdb1"
+LMDB_PATHS: Final = {layout: f"/kvorum/snapshot/lmdb{layout}" for layout in LAYOUTS}
 HEAD_BYTES_MAX: Final = 64 * 1024 * 1024
 """The limit of the Raft message, which holds the membership."""
 STUCK_S_MAX: Final = 60.0
@@ -133,11 +134,12 @@ async def send_snapshot(
         url, options, io_timeout_s=STUCK_S_MAX, response_timeout_s=RESPONSE_TIMEOUT_S
     )
     try:
-        lmdb = offers_lmdb and await _takes_lmdb(url, options)
+        lmdb_path = LMDB_PATHS[port.database_layout()]
+        lmdb = offers_lmdb and await _has_path(url, lmdb_path, options)
         async with port.snapshot_bytes(message, lmdb=lmdb) as database:
             response = await connection.request(
                 "POST",
-                LMDB_PATH if lmdb else SNAPSHOT_PATH,
+                lmdb_path if lmdb else SNAPSHOT_PATH,
                 [
                     *request_headers(options),
                     ("Content-Type", "application/octet-stream"),
@@ -154,9 +156,9 @@ async def send_snapshot(
         connection.close()
 
 
-async def _takes_lmdb(url: str, options: PeerOptions) -> bool:
+async def _has_path(url: str, path: str, options: PeerOptions) -> bool:
     with closing(connection_to(url, options)) as connection:
-        return (await connection.request("GET", LMDB_PATH, request_headers(options))).status == 204
+        return (await connection.request("GET", path, request_headers(options))).status == 204
 
 
 async def _body(database: SnapshotBytes) -> AsyncIterator[bytes]:

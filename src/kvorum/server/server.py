@@ -140,6 +140,7 @@ class EtcdServer:
             opened.wal,
             self._replace_state,
             workers=self._workers,
+            layout=opened.backend.layout,
         )
         self._apply_loop = ApplyLoop(
             self.state,

@@ -16,7 +16,6 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Callable, Iterator, Sequence
-from itertools import repeat
 from pathlib import Path
 from typing import Final
 
@@ -37,7 +36,7 @@ from kvorum.storage.environment import (
     Row,
     lock_table,
 )
-from kvorum.storage.lmdb_open import HAS_TWO_ENGINES, is_format_3, translate_error
+from kvorum.storage.lmdb_open import HAS_TWO_ENGINES, is_format_3
 from kvorum.storage.online_defrag import Rewrite
 
 BATCH_INTERVAL_S: Final = 0.1
@@ -174,21 +173,17 @@ class Backend:
     def revisions_within(self, keys: Sequence[bytes], room_bytes: int) -> list[bytes]:
         """Return values of the bucket `key`, until they reach `room_bytes` or one is missing."""
         batches = self._rows[KEY.index], self._sealed.rows[KEY.index]
-        is_written = all(not rows or rows.keys().isdisjoint(keys) for rows in batches)
-        found = (
-            self._environment.revisions(keys) if is_written else map(self.get, repeat(KEY), keys)
-        )
+        if all(not rows or rows.keys().isdisjoint(keys) for rows in batches):
+            return self._environment.revisions_within(keys, room_bytes)
         values = []
-        try:
-            for value in found:
-                if value is None:
-                    break
-                values.append(value)
-                room_bytes -= len(value)
-                if room_bytes <= 0:
-                    break
-        except lmdb.Error as error:
-            raise translate_error(self.path, error) from error
+        for key in keys:
+            value = self.get(KEY, key)
+            if value is None:
+                break
+            values.append(value)
+            room_bytes -= len(value)
+            if room_bytes <= 0:
+                break
         return values
 
     def range(self, bucket: Bucket, start: bytes, end: bytes | None, limit: int = 0) -> list[Row]:
@@ -459,6 +454,11 @@ class Backend:
     def path(self) -> Path:
         """The database file."""
         return self._environment.path
+
+    @property
+    def layout(self) -> int:
+        """See `layouts`. It never changes."""
+        return self._environment.layout
 
     def forget_dead_readers(self) -> None:
         """Release the read transactions of killed processes."""

@@ -24,7 +24,6 @@ from kvorum.storage.dirlock import FileLock
 from kvorum.storage.environment import (
     GIB,
     KEY_BYTES_MAX,
-    LONG_KEYS_TABLE,
     MAP_BYTES_DEFAULT,
     MIB,
     lock_table,
@@ -32,7 +31,9 @@ from kvorum.storage.environment import (
     split_long_row,
 )
 from kvorum.storage.files import DatabaseFile, Progress, Row
+from kvorum.storage.layouts import SPLIT, WHOLE
 from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
+from kvorum.storage.tables import LONG_KEYS_TABLE, TABLES_COUNT, Tables
 
 COMMIT_BYTES: Final = 32 * MIB
 COMMIT_ROWS: Final = 200_000
@@ -52,13 +53,16 @@ class BulkWriter:
     Args:
         path: the file, which must not exist.
         map_bytes: the initial map size; it grows as needed.
+        layout: see `layouts`.
 
     Raises:
         ConfigError: the file exists.
         OSError: disk or address space ran out, or another system error.
     """
 
-    def __init__(self, path: Path, *, map_bytes: int = MAP_BYTES_DEFAULT) -> None:
+    def __init__(
+        self, path: Path, *, map_bytes: int = MAP_BYTES_DEFAULT, layout: int = SPLIT
+    ) -> None:
         self.path = path
         map_bytes = max(map_bytes, MAP_BYTES_MIN)
         try:
@@ -71,14 +75,12 @@ class BulkWriter:
             self._env = open_lmdb(
                 path,
                 map_bytes,
-                max_dbs=len(TABLES) + 1,
+                max_dbs=TABLES_COUNT,
                 lock=False,  # no other process knows the file yet
                 sync=False,
                 metasync=False,
             )
-            with self._env.begin(write=True) as txn:
-                self._tables = [self._env.open_db(bucket.name, txn=txn) for bucket in TABLES]
-                self._long_table = self._env.open_db(LONG_KEYS_TABLE, txn=txn)
+            self._tables = Tables(path, self._env, layout)
             self._begin()
         except lmdb.Error as error:
             self._discard()
@@ -109,11 +111,9 @@ class BulkWriter:
         long_rows = [row for row in rows if len(row[0]) > KEY_BYTES_MAX]
         if long_rows:
             for key, value in long_rows:
-                self._txn.put(*long_row(bucket, key, value), db=self._long_table)
+                self._txn.put(*long_row(bucket, key, value), db=self._tables.long_keys)
             rows = [row for row in rows if len(row[0]) <= KEY_BYTES_MAX]
-        with self._txn.cursor(self._tables[bucket.index]) as cursor:
-            _, count = cursor.putmulti(rows, append=True)
-        assert count == len(rows), f"rows of {bucket} are not in order"
+        self._tables.append(self._txn, bucket, rows)
 
     def finish(self) -> None:
         """Fsync the file and its directory."""
@@ -206,6 +206,7 @@ def copy_database(
     progress: Progress | None = None,
     map_bytes: int = MAP_BYTES_DEFAULT,
     takes_place: bool = False,
+    layout: int = SPLIT,
 ) -> None:
     """Copy all rows of `source` into a new LMDB file.
 
@@ -215,6 +216,7 @@ def copy_database(
         progress: called with the bytes of the source that are done.
         map_bytes: see `BulkWriter`.
         takes_place: the copy will replace `source`, so keep its saved index valid.
+        layout: see `layouts`. An existing member keeps its own.
 
     Raises:
         ConfigError: `source` has a bucket unknown to etcd, or `path` exists.
@@ -229,7 +231,7 @@ def copy_database(
             " etcd does not have, so it is not etcd's database"
         )
     meter = ProgressMeter(source.size_bytes, progress)
-    with BulkWriter(path, map_bytes=map_bytes) as writer:
+    with BulkWriter(path, map_bytes=map_bytes, layout=layout) as writer:
         for name in source.bucket_names():
             for rows in source.rows(name):
                 writer.add(buckets[name], rows)
@@ -248,8 +250,9 @@ def make_database(path: Path, lock: FileLock) -> FileLock:
     """
     beside = path.with_name(f"{path.name}.tmp.new")
     beside.unlink(missing_ok=True)
-    with BulkWriter(beside) as writer:
-        if path.stat().st_size:
+    is_new = path.stat().st_size == 0
+    with BulkWriter(beside, layout=SPLIT if is_new else WHOLE) as writer:
+        if not is_new:
             _copy_format_3(path, writer)
             lock_table(path).unlink(missing_ok=True)  # its layout differs between the formats
         writer.finish()

@@ -32,7 +32,7 @@ from __future__ import annotations
 
 import os
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from hashlib import sha256
 from operator import itemgetter
 from pathlib import Path
@@ -46,7 +46,9 @@ from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage.batch import Batch, Rows
 from kvorum.storage.buckets import KEY, TABLES, Bucket
+from kvorum.storage.layouts import SPLIT, GetTail
 from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
+from kvorum.storage.tables import TABLES_COUNT, Tables
 
 MIB: Final = 1 << 20
 GIB: Final = 1 << 30
@@ -57,7 +59,6 @@ MAP_BYTES_DEFAULT: Final = 16 * GIB
 MAP_GROWTH_FACTOR: Final = 2
 
 KEY_BYTES_MAX: Final = 511
-LONG_KEYS_TABLE: Final = b"kvorum.longKeys"
 READERS_MAX: Final = 126
 
 CHUNK_BYTES_MAX: Final = 8 * MIB  # a scan's chunk ends at this size
@@ -99,7 +100,7 @@ class Environment:
             map_bytes: the initial map size.
 
         Raises:
-            ConfigError: the file is a bbolt database.
+            ConfigError: the file is a bbolt database, or has the layout of a later release.
             CorruptionError: the file is not an LMDB database, or is corrupt.
             OSError: a system call failed.
         """
@@ -112,7 +113,7 @@ class Environment:
         self._env = open_lmdb(
             path,
             map_bytes,
-            max_dbs=len(TABLES) + 1,
+            max_dbs=TABLES_COUNT,
             max_readers=READERS_MAX,
             max_spare_txns=1,
             sync=fsync,
@@ -146,9 +147,9 @@ class Environment:
         self._page_bytes = env.stat()["psize"]
         self._extend_short_file()
         self.forget_dead_readers()
-        with env.begin(write=True) as txn:
-            self._tables = [env.open_db(bucket.name, txn=txn) for bucket in TABLES]
-            self._long_table = env.open_db(LONG_KEYS_TABLE, txn=txn)
+        self._tables = Tables(self.path, env, SPLIT)
+        self._splitter = self._tables.splitter
+        self.layout = self._tables.layout
         self._long_keys: list[list[bytes]] = [[] for _ in TABLES]
         self._begin()
         self._load_long_keys()
@@ -167,8 +168,10 @@ class Environment:
     # Reading: the owner's thread.
 
     def _begin(self) -> None:
-        self._txn = self._env.begin(db=self._tables[KEY.index])
+        self._txn = self._env.begin(db=self._tables.buckets[KEY.index])
         self._cursors: list[lmdb.Cursor[bytes] | None] = [None] * len(TABLES)
+        # A cursor finds a key of its current page without a search from the root.
+        self._tails: list[GetTail] = [self._txn.cursor(table).get for table in self._tables.tails]
         self.size_bytes = (self._env.info()["last_pgno"] + 1) * self._page_bytes
 
     def refresh(self) -> None:
@@ -187,25 +190,47 @@ class Environment:
         try:
             if not 0 < len(key) <= KEY_BYTES_MAX:
                 return self._get_long(bucket, key)
-            return self._txn.get(key, None, self._tables[bucket.index])
+            value = self._txn.get(key, None, self._tables.buckets[bucket.index])
+            if value is not None and bucket is KEY and len(value) >= self._splitter.head_bytes_min:
+                return self._splitter.join(key, value, self._tails)
+            return value
         except lmdb.Error as error:
             raise translate_error(self.path, error) from error
+
+    def revisions_within(self, keys: Sequence[bytes], room_bytes: int) -> list[bytes]:
+        """Return values of the bucket `key`, until they reach `room_bytes` or one is missing.
+
+        `cursor.getmulti` is slower, since it copies the keys too.
+        """
+        values: list[bytes] = []
+        splitter, head_bytes_min = self._splitter, self._splitter.head_bytes_min
+        try:
+            for value in map(self._txn.get, keys):
+                if value is None:
+                    break
+                if len(value) >= head_bytes_min:
+                    value = splitter.join(keys[len(values)], value, self._tails)  # noqa: PLW2901
+                values.append(value)
+                room_bytes -= len(value)
+                if room_bytes <= 0:
+                    break
+        except lmdb.Error as error:
+            raise translate_error(self.path, error) from error
+        return values
 
     def get_many(self, bucket: Bucket, keys: Sequence[bytes]) -> list[bytes | None]:
-        """Return each row's value, or None. Keys have at most `KEY_BYTES_MAX` bytes.
-
-        Cost: 0.25 to 0.35 µs a row; `cursor.getmulti` takes 0.45, since it copies the keys too.
-        """
-        try:
-            if bucket is KEY:
-                return list(map(self._txn.get, keys))
+        """Return each row's value, or None. Keys have at most `KEY_BYTES_MAX` bytes."""
+        if bucket is not KEY:
             return [self.get(bucket, key) for key in keys]
+        splitter, head_bytes_min = self._splitter, self._splitter.head_bytes_min
+        try:
+            values: list[bytes | None] = list(map(self._txn.get, keys))
+            for place, value in enumerate(values):
+                if value is not None and len(value) >= head_bytes_min:
+                    values[place] = splitter.join(keys[place], value, self._tails)
         except lmdb.Error as error:
             raise translate_error(self.path, error) from error
-
-    def revisions(self, keys: Sequence[bytes]) -> Iterator[bytes | None]:
-        """Read values of the bucket `key` lazily. Raises `lmdb.Error`."""
-        return map(self._txn.get, keys)
+        return values
 
     def chunk(
         self,
@@ -236,15 +261,18 @@ class Environment:
     ) -> tuple[list[Row], bool]:
         cursor = self._cursors[bucket.index]
         if cursor is None:
-            cursor = self._txn.cursor(self._tables[bucket.index])
+            cursor = self._txn.cursor(self._tables.buckets[bucket.index])
             self._cursors[bucket.index] = cursor
         if not _move_to(cursor, start):
             return [], True
         rows: list[Row] = []
         size = 0
+        head_bytes_min = self._splitter.head_bytes_min
         for row in cursor.iternext():
             if end is not None and row[0] >= end:
                 break
+            if len(row[1]) >= head_bytes_min and bucket is KEY:
+                row = row[0], self._splitter.join(row[0], row[1], self._tails)  # noqa: PLW2901
             rows.append(row)
             size += len(row[1])
             if size >= bytes_max or len(rows) >= rows_max:
@@ -253,11 +281,11 @@ class Environment:
 
     def count(self, bucket: Bucket) -> int:
         """Return the number of rows in a bucket without long keys."""
-        return int(self._txn.stat(self._tables[bucket.index])["entries"])
+        return int(self._txn.stat(self._tables.buckets[bucket.index])["entries"])
 
     def last_key(self, bucket: Bucket) -> bytes:
         """Return the highest key of a bucket without long keys, or b"" if it is empty."""
-        with self._txn.cursor(self._tables[bucket.index]) as cursor:
+        with self._txn.cursor(self._tables.buckets[bucket.index]) as cursor:
             return cursor.key() if cursor.last() else b""
 
     def size_in_use_bytes(self) -> int:
@@ -265,8 +293,8 @@ class Environment:
 
         The few pages of the freelist are not counted, since LMDB does not report them.
         """
-        txn = self._txn
-        stats = [txn.stat(table) for table in (*self._tables, self._long_table)]
+        txn, tables = self._txn, self._tables
+        stats = [txn.stat(table) for table in (*tables.buckets, *tables.tails, tables.long_keys)]
         stats.append(self._env.stat())
         pages = META_PAGES
         for stat in stats:
@@ -295,21 +323,12 @@ class Environment:
                 if len(key) > KEY_BYTES_MAX:
                     self._write_long(txn, bucket, key, rows[key])
             keys = [key for key in keys if len(key) <= KEY_BYTES_MAX]
-        table = self._tables[bucket.index]
-        with txn.cursor(table) as cursor:
-            newest = cursor.key() if cursor.last() else b""
-            split = bisect_right(keys, newest)
-            for key in keys[:split]:
-                value = rows[key]
-                if value is None:
-                    txn.delete(key, db=table)
-                else:
-                    txn.put(key, value, db=table)
-            # Appended rows, such as new revisions, need no search and fill their pages.
-            added = [(key, value) for key in keys[split:] if (value := rows[key]) is not None]
-            if added:
-                _, count = cursor.putmulti(added, append=True)
-                assert count == len(added), (count, len(added))
+        with txn.cursor(self._tables.buckets[bucket.index]) as cursor:
+            old_count = bisect_right(keys, cursor.key()) if cursor.last() else 0
+        if old_count:
+            self._tables.change(txn, bucket, keys[:old_count], rows)
+        added = [(key, value) for key in keys[old_count:] if (value := rows[key]) is not None]
+        self._tables.append(txn, bucket, added)
 
     def sync(self) -> None:
         """Make everything committed so far durable."""
@@ -357,7 +376,7 @@ class Environment:
     # Long keys.
 
     def _load_long_keys(self) -> None:
-        for stored, value in self._txn.cursor(self._long_table):
+        for stored, value in self._txn.cursor(self._tables.long_keys):
             key, _ = split_long_row(value)
             index = stored[0]
             if not key or index >= len(TABLES):
@@ -397,16 +416,16 @@ class Environment:
         return rows
 
     def _get_long(self, bucket: Bucket, key: bytes) -> bytes | None:
-        value = self._txn.get(_long_name(bucket, key), None, self._long_table)
+        value = self._txn.get(_long_name(bucket, key), None, self._tables.long_keys)
         return None if value is None else value[_KEY_LENGTH.size + len(key) :]
 
     def _write_long(
         self, txn: lmdb.Transaction[bytes], bucket: Bucket, key: bytes, value: bytes | None
     ) -> None:
         if value is None:
-            txn.delete(_long_name(bucket, key), db=self._long_table)
+            txn.delete(_long_name(bucket, key), db=self._tables.long_keys)
         else:
-            txn.put(*long_row(bucket, key, value), db=self._long_table)
+            txn.put(*long_row(bucket, key, value), db=self._tables.long_keys)
 
 
 def _move_to(cursor: lmdb.Cursor[bytes], start: bytes) -> bool:

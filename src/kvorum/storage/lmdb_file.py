@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterator
+from functools import partial
 from itertools import chain
 from pathlib import Path
 from typing import Final, Literal, NamedTuple, Self
@@ -20,17 +21,26 @@ import lmdb
 
 from kvorum.errors import ConfigError, CorruptionError, DecodeError
 from kvorum.storage import lmdb_pages
-from kvorum.storage.buckets import BUCKETS, MARKS, parse_revision_key
+from kvorum.storage.buckets import BUCKETS, KEY, MARKS, parse_revision_key
 from kvorum.storage.environment import (
-    LONG_KEYS_TABLE,
     MAP_BYTES_DEFAULT,
     MIB,
     READERS_MAX,
     Row,
     split_long_row,
 )
+from kvorum.storage.layouts import (
+    HEADS_TABLE,
+    SPLIT,
+    TAIL_TABLES,
+    WHOLE,
+    GetTail,
+    Splitter,
+    layout_of,
+)
 from kvorum.storage.lmdb_open import open_lmdb
-from kvorum.storage.lmdb_pages import Pages, Table
+from kvorum.storage.lmdb_pages import ForwardCursor, Pages, Table
+from kvorum.storage.tables import LONG_KEYS_TABLE
 
 LIST_BYTES: Final = MIB
 """A chunk of rows ends with the page that reaches this size."""
@@ -84,6 +94,7 @@ class LmdbFile:
         self._pages = pages
         self._reader = reader
         self._tables = self._read_tables()
+        self._splitter = Splitter(path, self.layout, pages.page_bytes)
         self._long = self._read_long_keys()
 
     @classmethod
@@ -130,17 +141,20 @@ class LmdbFile:
         long_rows = self._long.get(_INDEXES.get(bucket, -1))
         yield from _merged(found, long_rows, start) if long_rows else found
 
-    def leaves(self, bucket: bytes) -> Iterator[int]:
-        """Yield the numbers of a bucket's leaf pages, in key order."""
-        table = self._tables.get(bucket)
-        return iter(()) if table is None else self._pages.leaves(table)
+    def revision_leaves(self) -> Iterator[int]:
+        """Yield the leaf pages of the bucket `key` in key order, those of its tails first."""
+        for table in (*self._tail_tables, self._tables.get(KEY.name)):
+            if table is not None:
+                yield from self._pages.leaves(table)
 
     def _stored_rows(self, table: Table, start: bytes) -> Iterator[list[Row]]:
         pages = self._pages
         rows: list[Row] = []
         size, previous = 0, b""
+        cursors, is_whole_table = self._tail_cursors(table), not start
+        tails: list[GetTail] = [cursor.get for cursor in cursors]
         for number in pages.leaves(table, start):
-            part = pages.leaf(number, previous)
+            part = self._leaf(number, previous, tails)
             previous = part[-1][0]
             if start:
                 del part[: bisect_left(part, (start,))]
@@ -152,6 +166,21 @@ class LmdbFile:
                 rows, size = [], 0
         if rows:
             yield rows
+        for cursor, tail_table in zip(cursors, self._tail_tables, strict=False):
+            if is_whole_table and cursor.found_count != tail_table.entries:
+                pages.damaged(0, f"{cursor.found_count} tails, but {tail_table.entries} noted")
+
+    def _tail_cursors(self, table: Table) -> list[ForwardCursor]:
+        if table is not self._tables.get(KEY.name):
+            return []
+        pages = self._pages
+        return [ForwardCursor(pages, partial(pages.leaves, one)) for one in self._tail_tables]
+
+    def _leaf(self, number: int, previous: bytes, tails: list[GetTail]) -> list[Row]:
+        rows = self._pages.leaf(number, previous)
+        if tails:
+            self._splitter.join_rows(rows, tails)
+        return rows
 
     def get(self, bucket: bytes, key: bytes) -> bytes | None:
         rows = next(self.rows(bucket, key), None)
@@ -164,7 +193,8 @@ class LmdbFile:
         candidates = list((self._long.get(_INDEXES.get(bucket, -1)) or [])[-1:])
         number = self._pages.last_leaf(table)
         if number is not None:
-            candidates.append(self._pages.leaf(number, b"")[-1])
+            tails: list[GetTail] = [cursor.get for cursor in self._tail_cursors(table)]
+            candidates.append(self._leaf(number, b"", tails)[-1])
         return max(candidates, default=None)
 
     def check(self) -> list[str]:
@@ -198,15 +228,25 @@ class LmdbFile:
         self.close()
 
     def _read_tables(self) -> dict[bytes, Table]:
-        """Return each bucket's table, ordered by name, and record that of the long keys."""
+        """Return each bucket's table, ordered by name. Record the layout and the other tables."""
         pages, tables, previous = self._pages, {}, b""
+        self.layout = WHOLE
         for number in pages.leaves(pages.main):
             rows = pages.leaf(number, previous, lmdb_pages.SUB_TABLE)
             previous = rows[-1][0]
             for name, raw in rows:
-                tables[name] = pages.table(raw, number, 0)
+                if name == KEY.name:
+                    self.layout = layout_of(self.path, raw)
+                if name != KEY.name or self.layout == WHOLE:
+                    tables[name] = pages.table(raw, number, 0)
         self._long_table = tables.pop(LONG_KEYS_TABLE, None)
-        return tables
+        self._tail_tables = []
+        if self.layout == SPLIT:
+            for name in sorted({HEADS_TABLE, *TAIL_TABLES} - tables.keys()):
+                pages.damaged(0, f"the table {name.decode()} is missing")
+            self._tail_tables = [tables.pop(name) for name in TAIL_TABLES]
+            tables[KEY.name] = tables.pop(HEADS_TABLE)
+        return dict(sorted(tables.items()))
 
     def _read_long_keys(self) -> dict[int, list[Row]]:
         """Return the sorted long-key rows, by bucket number."""

@@ -22,7 +22,7 @@ from __future__ import annotations
 
 import mmap
 import os
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from functools import lru_cache
 from pathlib import Path
 from struct import Struct
@@ -230,7 +230,7 @@ class Pages:
         return keys, pages
 
     def leaf(self, number: int, previous: bytes, node_flag: int = 0) -> list[tuple[bytes, bytes]]:
-        """Return a leaf page's rows. Nodes must have `node_flag`, or BIG_VALUE.
+        """Return a leaf page's rows. In the main table, pass `SUB_TABLE` as `node_flag`.
 
         Raises:
             CorruptionError: the page is corrupt, or its first key does not follow `previous`.
@@ -243,7 +243,7 @@ class Pages:
             start = pointer + NODE_BYTES
             value_at = start + key_bytes
             key = page[start:value_at]
-            if flags == node_flag:
+            if not flags or flags == node_flag:
                 end = value_at + low + (high << 16)
                 if end > size:
                     self.damaged(number * size, f"page {number} has a value that is too long")
@@ -308,3 +308,31 @@ class Pages:
         for _ in range(table.depth - 1):
             number = self.children(number)[1][-1]
         return number
+
+
+class ForwardCursor:
+    """Looks up ascending keys in a table, reading each leaf once.
+
+    Args:
+        pages: the file. It may be replaced with a longer map of the same file.
+        leaves_from: returns the table's leaves, from one that is not after a key.
+    """
+
+    def __init__(self, pages: Pages, leaves_from: Callable[[bytes], Iterator[int]]) -> None:
+        self.pages = pages
+        self._leaves_from = leaves_from
+        self._leaves: Iterator[int] | None = None
+        self._rows: dict[bytes, bytes] = {}
+        self._last = b""
+        self.found_count = 0
+
+    def get(self, key: bytes) -> bytes | None:
+        if self._leaves is None:
+            self._leaves = self._leaves_from(key)
+        while key > self._last and (number := next(self._leaves, 0)):
+            rows = self.pages.leaf(number, self._last)
+            self._rows, self._last = dict(rows), rows[-1][0]
+        value = self._rows.get(key)
+        if value is not None:
+            self.found_count += 1
+        return value

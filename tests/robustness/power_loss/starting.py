@@ -18,7 +18,7 @@ from tests.robustness.power_loss.small_segments import use_small_segments
 from tests.waiting import async_wait_until
 
 START_S = 60.0
-FILLING = (0, 10, 300, 3000, 9000)
+FILLING = (0, 10, 300, 2200, 3000, 6300, 9000)  # whole, and with one or two tails
 ANY_PORT = ("http://127.0.0.1:0",)
 
 

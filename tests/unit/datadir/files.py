@@ -53,7 +53,7 @@ def make_database(path: Path, *, keys: int = 50) -> Path:
         client.put(b"key%03d" % n, b"again", lease=7)
     client.delete(b"key001", b"key009")
     client.compact(keys // 2)
-    client.put(b"key002", b"born again")
+    client.put(b"key002", b"born again" * 620)  # a head and two tails
     backend.put(LEASE, lease_key(7), Lease(ID=7, TTL=100).SerializeToString())
     backend.put(ALARM, AlarmMember(memberID=0xABC, alarm=1).SerializeToString(), b"")
     for name in (b"ann", LONG_NAME):

@@ -96,6 +96,9 @@ class RecordingHandler:
     def retaining_log(self, index: int) -> contextlib.AbstractContextManager[None]:
         return contextlib.nullcontext()
 
+    def database_layout(self) -> int:
+        return 2
+
     def snapshot_dir(self) -> str:
         return self.folder
 

@@ -10,8 +10,9 @@ import pytest
 from kvorum.errors import ConfigError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import AUTH_ROLES, KEY, MARKS
-from kvorum.storage.environment import LONG_KEYS_TABLE, long_row
+from kvorum.storage.environment import long_row
 from kvorum.storage.files import open_database
+from kvorum.storage.tables import LONG_KEYS_TABLE
 from tests.programs import run_python
 from tests.rows import revision_key
 

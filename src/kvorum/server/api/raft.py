@@ -136,6 +136,9 @@ class RaftApi:
 
     # Snapshots.
 
+    def database_layout(self) -> int:
+        return self._installer.layout
+
     def snapshot_dir(self) -> str:
         return str(self._installer.directory)
 

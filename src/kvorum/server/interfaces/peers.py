@@ -116,6 +116,10 @@ class RaftHandler(Protocol):
         """Open the database for a MsgSnap, in bbolt or LMDB format."""
         ...
 
+    def database_layout(self) -> int:
+        """Return the layout of the member's database; see `storage.layouts`."""
+        ...
+
     def indexing_snapshot(self, path: str) -> AbstractContextManager[None]:
         """Index an LMDB database while it is downloaded to `path`, for `receive_snapshot`."""
         ...

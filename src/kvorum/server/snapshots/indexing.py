@@ -2,16 +2,18 @@
 
 LMDB's compacting copy writes each table depth first: a leaf follows its overflow pages, and the
 leaves of a table are in key order. But no leaf names its table, and the root comes last. So every
-leaf that starts with a revision is taken for one of the bucket `key`, and the index is only used if
-the finished tree has exactly those leaves.
+leaf that starts with a revision is taken for one of the bucket `key`, and likewise for the tails
+before them (`storage.layouts`). The index is only used if the finished trees have exactly those
+leaves.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Generator, Iterator
+from array import array
+from collections.abc import Generator, Iterable, Iterator
 from contextlib import closing
-from itertools import zip_longest
+from itertools import chain, zip_longest
 from pathlib import Path
 from typing import Final, TypeVar
 
@@ -27,9 +29,9 @@ from kvorum.mvcc.restore import (
 )
 from kvorum.mvcc.revision import NEVER_COMPACTED, is_row
 from kvorum.server.scheduling.time_budget import Background, next_turn
-from kvorum.storage.buckets import KEY
+from kvorum.storage.layouts import TAIL_TABLES, GetTail, Splitter, tail_table_of
 from kvorum.storage.lmdb_file import LIST_BYTES, LmdbFile
-from kvorum.storage.lmdb_pages import META_PAGES, Pages
+from kvorum.storage.lmdb_pages import META_PAGES, ForwardCursor, Pages
 
 T = TypeVar("T")
 
@@ -53,14 +55,21 @@ def free_in_background(index: KeyIndex) -> None:
     asyncio.get_running_loop().run_in_executor(None, free_incrementally, index)
 
 
+def _cursor_over(pages: Pages, leaves: Iterable[int]) -> ForwardCursor:
+    return ForwardCursor(pages, lambda _: iter(leaves))
+
+
 class DownloadIndexer:
     """Indexes the file `path` as it grows. Always `close` it."""
 
-    def __init__(self, path: Path) -> None:
+    def __init__(self, path: Path, layout: int) -> None:
         self._path = path
+        self._layout = layout
+        self._tail_leaves = [array("q") for _ in TAIL_TABLES]
+        self._tail_cursors: list[ForwardCursor] = []
         # The compact revision is in a later table.
         self._restorer: Restorer | None = Restorer(KeyIndex(), {}, NEVER_COMPACTED)
-        self._leaves: list[int] = []
+        self._leaves = array("q")
         self._next_page = META_PAGES
         self._last_row = b""
         self._is_complete = False
@@ -109,10 +118,15 @@ class DownloadIndexer:
     def _add_leaves(self, restorer: Restorer, pages: Pages) -> Generator[None, None, None]:
         rows_count, step_page = 0, self._next_page
         step_pages = 2 * LIST_BYTES // pages.page_bytes
+        splitter, tails = Splitter(self._path, self._layout, pages.page_bytes), self._tails(pages)
         while self._next_page < pages.present_count:
             number, self._next_page = pages.next_leaf(self._next_page, step_pages)
-            if number and is_row(pages.first_key(number)):
+            first_key = pages.first_key(number) if number else b""
+            if (table := tail_table_of(first_key)) is not None:
+                self._tail_leaves[table].append(number)
+            elif is_row(first_key):
                 rows = pages.leaf(number, self._last_row)
+                splitter.join_rows(rows, tails)
                 restorer.add(rows)
                 self._leaves.append(number)
                 self._last_row = rows[-1][0]
@@ -121,9 +135,17 @@ class DownloadIndexer:
                 yield
                 rows_count, step_page = 0, self._next_page
 
+    def _tails(self, pages: Pages) -> list[GetTail]:
+        """Return the lookups of tails, which continue where those in the previous map ended."""
+        if not self._tail_cursors:
+            self._tail_cursors = [_cursor_over(pages, leaves) for leaves in self._tail_leaves]
+        for cursor in self._tail_cursors:
+            cursor.pages = pages
+        return [cursor.get for cursor in self._tail_cursors]
+
     def _has_leaves(self, database: LmdbFile) -> Generator[None, None, bool]:
         pairs: Iterator[tuple[int | None, int | None]]
-        pairs = zip_longest(database.leaves(KEY.name), self._leaves)
+        pairs = zip_longest(database.revision_leaves(), chain(*self._tail_leaves, self._leaves))
         for count, (expected, actual) in enumerate(pairs):
             if expected != actual:
                 return False

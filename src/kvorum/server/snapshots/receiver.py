@@ -1,8 +1,9 @@
 """Receives and installs a leader's snapshot.
 
 A follower that is too far behind gets the whole database, and serves its old state meanwhile. The
-slow parts come first: a process converts a bbolt file to LMDB, and the key index is built in steps,
-for an LMDB file during the download (`indexing`). The swap then takes one event loop iteration.
+slow parts come first: a process converts the file to LMDB in the member's own layout, and the key
+index is built in steps, during the download if the file needs no conversion (`indexing`). The swap
+then takes one event loop iteration.
 
 Crash safety needs this order:
 
@@ -30,6 +31,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stored_state import encode_conf_state
 from kvorum.durable import discard, fsync_directory, fsync_file
+from kvorum.errors import CorruptionError
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.restore import StoredIndex, read_index
 from kvorum.proto.raftpb import Snapshot
@@ -122,6 +124,15 @@ def remove_unfinished(directory: Path, newest_index: int) -> None:
             fsync_directory(directory)
 
 
+def _layout_of(received: Path) -> int | None:
+    """Return the layout of an LMDB file, or None for any other."""
+    with received.open("rb") as file:
+        if not is_lmdb(file.read(MAGIC_OFFSET + len(MAGIC))):
+            return None
+    with LmdbFile.open(received) as database:
+        return database.layout
+
+
 Replaced = Callable[[Path, Snapshot, StoredIndex | None], KeyIndex]
 """Installs a database, given its snapshot and, if built, its key index. Returns the old index."""
 
@@ -132,6 +143,7 @@ class SnapshotInstaller:
     Args:
         directory: `member/snap`.
         replaced: replaces the member's database and reloads the state. Called on the loop.
+        layout: that of the member's database. It stays, so that its release can be rolled back.
     """
 
     def __init__(
@@ -142,7 +154,9 @@ class SnapshotInstaller:
         replaced: Replaced,
         *,
         workers: DatabaseWorkers,
+        layout: int,
     ) -> None:
+        self.layout = layout
         self.directory = directory
         self._files = files
         self._wal = wal
@@ -155,7 +169,7 @@ class SnapshotInstaller:
     @contextmanager
     def indexing(self, received: Path) -> Iterator[None]:
         """Index an LMDB file while it is downloaded. `take` it before the block ends."""
-        with closing(DownloadIndexer(received)) as self._downloads[received]:
+        with closing(DownloadIndexer(received, self.layout)) as self._downloads[received]:
             try:
                 yield
             finally:
@@ -174,13 +188,11 @@ class SnapshotInstaller:
         work = self.directory / f"{index:016x}.{os.getpid()}.snap.db.tmp"
         work.unlink(missing_ok=True)
         try:
-            with received.open("rb") as file:
-                head = file.read(MAGIC_OFFSET + len(MAGIC))
-            if is_lmdb(head):
+            if _layout_of(received) == self.layout:
                 work = received
             else:
                 await self._workers.run_beside(
-                    _CONVERSION_WORKER, *map(os.fspath, (received, work))
+                    _CONVERSION_WORKER, *map(os.fspath, (received, work)), str(self.layout)
                 )
             synced = asyncio.get_running_loop().run_in_executor(None, fsync_file, work)
             try:
@@ -190,6 +202,9 @@ class SnapshotInstaller:
             os.replace(work, target)
             await asyncio.to_thread(fsync_directory, self.directory)
             self._indexes[index] = stored
+        except CorruptionError:
+            discard(received)
+            raise
         finally:
             work.unlink(missing_ok=True)
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Final
 
@@ -29,8 +30,9 @@ def main(arguments: list[str]) -> int:
 
 def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
     check()  # a killed member may have restarted and cleaned up already
-    with BulkWriter(copy) as writer:
+    with ExitStack() as stack:
         with LmdbFile.open(used, live=True) as source:
+            writer = stack.enter_context(BulkWriter(copy, layout=source.layout))
             signal_ready()
             _check_disk_space(source)
             newest = _copy_all(source, writer, check)

@@ -15,6 +15,7 @@ from kvorum.server.snapshots import indexing
 from kvorum.server.snapshots.indexing import DownloadIndexer
 from kvorum.server.workers.snapshot import Format
 from kvorum.storage.buckets import AUTH_USERS, LEASE, MEMBERS
+from kvorum.storage.layouts import SPLIT
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.seeds import SEED, seeds
 from tests.unit.mvcc.stores import Client, open_client
@@ -64,7 +65,7 @@ async def arrive(path: Path, content: bytes, rng: Random) -> None:
 async def indexed(content: bytes, folder: Path, rng: Random) -> StoredIndex | None:
     path = folder / "download"
     path.write_bytes(b"")
-    indexer = DownloadIndexer(path)
+    indexer = DownloadIndexer(path, SPLIT)
     try:
         await arrive(path, content, rng)
         with LmdbFile.open(path) as database:
@@ -101,7 +102,7 @@ async def test_indexing_starts_before_the_end_and_stops_with_the_download(tmp_pa
         fill(client, rng, 600)
         content = copy_of(client, tmp_path)
     path.write_bytes(content[: len(content) // 2])
-    indexer = DownloadIndexer(path)
+    indexer = DownloadIndexer(path, SPLIT)
     records = indexer._restorer.index.records
     await async_wait_until(lambda: records)
     indexer.close()
