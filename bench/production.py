@@ -1,13 +1,15 @@
 """Three members with mTLS under the load of three API servers: `python -m bench.production`.
 
 The servers alternate, each round on new directories. The table has the medians over the rounds, and
-the median ratio to the first server within a round.
+the median and the range of the ratio to the first server within a round.
 """
 
 from __future__ import annotations
 
 import argparse
 import json
+import operator
+import os
 import shlex
 import statistics
 import sys
@@ -114,11 +116,13 @@ def three_members(
 
 def under_load(program: Path, members: Members, rate: int, seconds: float) -> Figures:
     targets = ",".join(server.target for server in members.servers)
-    before = members.thread_cpu_us()
+    before, times_before = members.thread_cpu_us(), os.times()
     report = load(
         program, "kubernetes", targets, rate=rate, seconds=seconds, **members.client_flags
     )
     after = members.thread_cpu_us()
+    # The load generator is the only child process that has exited meanwhile.
+    _, _, user_s, system_s, elapsed_s = map(operator.sub, os.times(), times_before)
     extra = report["extra"]
     if extra["events_missing"]:
         raise LoadError(f"{extra['events_missing']:.0f} watch events were not delivered")
@@ -132,6 +136,7 @@ def under_load(program: Path, members: Members, rate: int, seconds: float) -> Fi
         "CPU per request, µs": sum(spent.values()),
         "CPU of the busiest member, µs": max(by_member),
         "CPU of the busiest thread, µs": max(spent.values()),
+        "cores that the load generator takes": (user_s + system_s) / elapsed_s,
         "resident memory, MiB": statistics.mean(s.memory_bytes() for s in members.servers) / 2**20,
     }
     for name in ("write_p50", "write_p99", "read_p50", "read_p99", "event_p99"):
@@ -173,16 +178,21 @@ def measure(
     return figures
 
 
+def median_and_range(ratios: list[float]) -> str:
+    median = ratio(statistics.median(ratios))
+    return f"{median}, {ratio(min(ratios))} to {ratio(max(ratios))}" if len(ratios) > 1 else median
+
+
 def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
-    """Return Markdown: each server's median, and its median ratio to the first that has one."""
+    """Return Markdown: each server's median, and its ratio to the first that has one."""
     lines = [["", *names], ["---", *["---:"] * len(names)]]
     for figure in max(rounds[0].values(), key=len):
         first, *_ = measured = [name for name in names if figure in rounds[0][name]]
         cells = dict.fromkeys(names, "")
         for name in measured:
             value = number(statistics.median(one[name][figure] for one in rounds))
-            share = statistics.median(one[name][figure] / one[first][figure] for one in rounds)
-            cells[name] = value if name == first else f"{value} ({ratio(share)})"
+            shares = [one[name][figure] / one[first][figure] for one in rounds]
+            cells[name] = value if name == first else f"{value} ({median_and_range(shares)})"
         lines.append([figure, *cells.values()])
     return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
