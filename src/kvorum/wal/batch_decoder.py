@@ -3,8 +3,8 @@
 Concatenated protobuf messages parse as one message with repeated fields. So one call decodes a run
 of records and another their entries. Every CRC is still checked.
 
-It only accepts valid entry and state records. `reader` handles everything else record by record,
-and reports errors.
+It only accepts valid entry and state records, and ends a run before a snapshot record. `reader`
+handles everything else record by record, and reports errors.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.wal_pb2 import EntryColumns, RecordColumns
-from kvorum.wal.records import ENTRY, LENGTH_BYTES, PADDING_FLAG, STATE, extend_crc
+from kvorum.wal.records import ENTRY, LENGTH_BYTES, PADDING_FLAG, SNAPSHOT, STATE, extend_crc
 from kvorum.wal.torn_write import Data
 
 RUN_BYTES: Final = 64 * 1024
@@ -55,7 +55,12 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
     records, ends = _records(data, offset)
     try:
         found = RecordColumns.FromString(b"".join(records))
-        kinds, bodies = bytes(found.types[:]), found.data[:]
+        kinds = bytes(found.types[:])
+        if (before := kinds.find(SNAPSHOT)) >= 0:
+            del records[before:], ends[before:]
+            found = RecordColumns.FromString(b"".join(records))
+            kinds = bytes(found.types[:])
+        bodies = found.data[:]
         entries = list(compress(bodies, kinds.translate(_IS_ENTRY)))
         columns = EntryColumns.FromString(b"".join(entries))
     except (ProtobufDecodeError, ValueError):

@@ -354,6 +354,7 @@ def _read_segment(
                 if run is not None and take_run(run):
                     flushed = run.flushed or (flushed if offset == entries_end else entries_end)
                     offset, crc, entries_end = run.end, run.crc, run.entries_end
+                    runs_from = offset + 1  # the next record may be the one that has ended the run
                     continue
                 runs_from = offset + RUN_BYTES
             (field,) = LENGTH.unpack_from(data, offset)
