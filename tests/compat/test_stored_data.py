@@ -211,9 +211,15 @@ def layout_of(data_dir: Path) -> int:
         return database.layout
 
 
+@pytest.mark.parametrize(
+    "release",
+    [*(pytest.param(one, marks=pytest.mark.extended) for one in RELEASES[:-1]), RELEASES[-1]],
+    ids=lambda release: release.commit[:7],
+)
 def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
     release: Release, tmp_path: Path
 ) -> None:
+    release = release.extract()
     old, database = replace(release, has_auth=False), tmp_path / "data/member/snap/db"
     with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
         data_dir = f"--data-dir={server.data_dir}"
@@ -235,9 +241,10 @@ def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
         assert serve_with(release) == expected
         server.terminate()
 
-        for form in ("etcd", "kvorum"):  # the manual's conversion
-            TODAY.run("etcdutl", "migrate", data_dir, f"--format={form}")
-        assert layout_of(server.data_dir) == SPLIT
+        TODAY.run("etcdutl", "migrate", data_dir, "--format=etcd")  # the manual's conversion
+        assert serve_with(TODAY) == expected
+        server.wait_log('"layout":2')
+        server.terminate()
         before = database.read_bytes()
         for command in (
             ("etcd", *server.flags()),
@@ -248,8 +255,6 @@ def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
             with pytest.raises(AssertionError, match=r"MDB_INCOMPATIBLE|row with flags 0x0"):
                 release.run(*command)
             assert database.read_bytes() == before
-        assert serve_with(TODAY) == expected
-        server.terminate()
 
         TODAY.run("etcdutl", "migrate", data_dir, "--format=etcd")  # and its way back
         assert serve_with(release) == expected

@@ -173,7 +173,7 @@ def _prepare_backend(
     """Install or delete the databases received from a leader, and defragment."""
     _use_received(backend, options.snap_path, snapshot, log)
     remove_received(options.snap_path)
-    log.info("opened backend db", path=str(backend.path))
+    log.info("opened backend db", path=str(backend.path), layout=backend.layout)
     defragment_at_start(backend, options.bootstrap_defrag_threshold_mb * MIB, log)
 
 
