@@ -98,6 +98,11 @@ class Compaction:
         """Whether the compaction hash is still being computed."""
         return self._hashing is not None
 
+    @property
+    def has_dropped(self) -> bool:
+        """Whether the backend still has rows that the index has dropped."""
+        return bool(self._dropped)
+
     def step(self, rows_max: int | None = None) -> bool:
         """Delete a batch of rows. Returns False if there is nothing to do right now.
 

@@ -32,7 +32,6 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.time_budget import Background, next_turn
-from kvorum.server.workers.pool import wait_committed
 from kvorum.shutdown import run_to_completion
 from kvorum.storage import CommitFailedError
 from kvorum.storage.buckets import KEY, LOGOUT_PREFIX, MARKS
@@ -124,6 +123,10 @@ class IndexSaver:
             await self._save(is_last=True)
 
     async def _run(self) -> None:
+        store = self._store
+        # A save would delete these rows itself, without the compaction's pauses and small commits.
+        while store.compactions and store.compactions[0].has_dropped:  # noqa: ASYNC110
+            await asyncio.sleep(COMMIT_POLL_S)
         started_s, self._waited_s = monotonic_s(), 0.0
         try:
             await self._save()
@@ -144,8 +147,6 @@ class IndexSaver:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
         while settle_compaction(store):
-            if store.backend.is_behind and not is_last:  # or backpressure would block the loop
-                await wait_committed(store.backend, lambda: False)
             await self._next_turn()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")

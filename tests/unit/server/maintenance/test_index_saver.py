@@ -123,6 +123,21 @@ async def test_compaction_beyond_saved_index_triggers_save(tmp_path: Path) -> No
         await async_wait_until(lambda: store.saved_revision == store.revision)
 
 
+async def test_only_the_save_at_stop_hurries_a_compaction(tmp_path: Path) -> None:
+    async with running(tmp_path, compaction_batch_limit=7, compaction_sleep_interval_s=999) as one:
+        store = one.state.store
+        for _ in range(2):
+            await put_many(one, 120)
+        one.state.backend.commit()
+        store.compact(store.revision).step(7)
+        one.maintenance.index_saver.round()
+        await put(one, b"later", b"")
+        assert store.counters.rows_compacted <= 14
+    async with running(tmp_path) as server:
+        assert server.state.store.saved_revision == store.revision
+        assert is_equal_to_its_rows(server)
+
+
 async def test_stop_while_the_file_is_created_closes_and_removes_it(tmp_path, monkeypatch) -> None:
     create, files, loop = index_saver._create, {}, asyncio.get_running_loop()
 
