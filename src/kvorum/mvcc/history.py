@@ -35,7 +35,7 @@ def read_history(
 
 
 def read_range_history(
-    store: Store, key: bytes, end: bytes, start: int, count_max: int
+    store: Store, key: bytes, end: bytes, start: int, count_max: int, keys_max: int
 ) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
     """Find a watch's rows in the key index; see `History.rows_of_range`."""
     # Of the compact revision itself, the index may have dropped rows that a sweep would still find.
@@ -44,7 +44,7 @@ def read_range_history(
     index, keys = store.index, [key]
     if end:
         end = b"" if end == b"\0" else end
-        if index.count(key, end) + index.count_dead(key, end) >= count_max:
+        if index.count(key, end) + index.count_dead(key, end) >= min(count_max, keys_max):
             return None, 0
         keys, _ = index.known_keys(key, end, count_max)
     rows: list[bytes] = []

@@ -272,10 +272,10 @@ class Store:
         return read_history(self, start, end, chunk_rows)
 
     def rows_of_range(
-        self, key: bytes, end: bytes, start: int, count_max: int
+        self, key: bytes, end: bytes, start: int, count_max: int, keys_max: int
     ) -> tuple[Iterator[list[tuple[bytes, bytes]]] | None, int]:
         """See `History.rows_of_range`."""
-        return read_range_history(self, key, end, start, count_max)
+        return read_range_history(self, key, end, start, count_max, keys_max)
 
     # Compaction.
 

@@ -53,8 +53,8 @@ class Replay:
             raise CompactedError
         return read_history(self, start, min(end, self.revision), self._chunk_rows)
 
-    def rows_of_range(self, key: bytes, end: bytes, start: int, count_max: int) -> tuple:
-        chunks, visited = self._store.rows_of_range(key, end, start, count_max)
+    def rows_of_range(self, key: bytes, end: bytes, start: int, *limits: int) -> tuple:
+        chunks, visited = self._store.rows_of_range(key, end, start, *limits)
         if chunks is None or start <= self.compact_revision:
             return None, visited
         bound = first_row(self.revision + 1)

@@ -388,7 +388,10 @@ class WatchHub:
         if not budget:
             self._lookups.give_up(watcher)
             return WATCHER_WORK
-        chunks, visited = history.rows_of_range(group.key, group.end, start, budget)
+        # Keys cost time even if unchanged, and one sweep would serve all who wait.
+        keys_share = lookup_budget(start, history.revision, self.limits, self._lookups.count + 1)
+        keys_max = keys_share + LOOKUP_WORK // LOOKUP_ROW_WORK
+        chunks, visited = history.rows_of_range(group.key, group.end, start, budget, keys_max)
         alone = Cohort(start)
         alone.groups[group] = {}
         window = HistoryWindow(history, alone, self.limits)

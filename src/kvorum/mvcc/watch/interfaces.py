@@ -29,13 +29,13 @@ class History(Protocol):
         """Yield the row keys and stored values of the revisions `[start, end]`, in chunks."""
 
     def rows_of_range(
-        self, key: bytes, end: bytes, start: int, count_max: int
+        self, key: bytes, end: bytes, start: int, count_max: int, keys_max: int
     ) -> tuple[Iterable[list[tuple[bytes, bytes]]] | None, int]:
         """Like `rows_between`, from `start` to the current revision, but only of a watch's keys.
 
         Returns:
             The chunks, to be read before the next write, or None if the range has more than
-                `count_max` keys and rows; and how many of those were visited.
+                `count_max` keys and rows, or reaches `keys_max` keys; and how many were visited.
         """
 
     def kv_at(self, key: bytes, revision: int) -> bytes | None:

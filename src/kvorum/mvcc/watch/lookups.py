@@ -29,16 +29,18 @@ def lookup_budget(start: int, newest: int, limits: WatchLimits, sharing: int = 1
 class LookupQueue:
     """Watchers in order of arrival, with their connections taking turns."""
 
-    __slots__ = ("waiting",)
+    __slots__ = ("count", "waiting")
 
     def __init__(self) -> None:
         self.waiting: OrderedDict[Connection, OrderedDict[Watcher, None]] = OrderedDict()
+        self.count = 0
 
     def add(self, watcher: Watcher) -> None:
         connection = watcher.stream.connection
         if connection not in self.waiting:
             self.waiting[connection] = OrderedDict()
         self.waiting[connection][watcher] = None
+        self.count += 1
 
     def give_up(self, watcher: Watcher) -> None:
         """Leave a watcher to a sweep, after the lookups of those that have arrived with it.
@@ -52,6 +54,7 @@ class LookupQueue:
         watchers = self.waiting.get(watcher.stream.connection)
         if watchers is not None and watcher in watchers:
             del watchers[watcher]
+            self.count -= 1
             if not watchers:
                 del self.waiting[watcher.stream.connection]
 

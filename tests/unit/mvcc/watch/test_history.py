@@ -126,7 +126,7 @@ def test_rows_found_in_the_index_are_those_of_a_scan(loose_max: int) -> None:
             start = rng.randint(max(1, store.compact_revision + 1), store.revision)
             scanned = chain.from_iterable(store.rows_between(start, store.revision))
             wanted = [row for row in scanned if WatchGroup(key, end, 0).contains(key_of(row[1]))]
-            chunks, visited = store.rows_of_range(key, end, start, 30)
+            chunks, visited = store.rows_of_range(key, end, start, 30, 30)
             assert visited <= 30
             if chunks is None:
                 assert len(wanted) > 30 - len(keys)

@@ -128,6 +128,18 @@ def test_sparse_watchers_need_no_sweep_and_get_one_response_each(run: Run) -> No
     run.check_events()
 
 
+def test_watchers_of_many_unchanged_keys_share_a_sweep() -> None:
+    with member(replace(LIMITS, work_per_round_max=2_000)) as m:
+        for prefix in range(40):
+            start = m.txn([(b"%02d/%d" % (prefix, number), b"") for number in range(90)]) + 1
+        for _ in range(400):
+            m.txn([(b"other", b"")])
+        client = m.client()
+        for prefix in range(40):
+            client.create(*prefix_range(b"%02d/" % prefix), start_revision=start)
+        assert not all(m.hub.sync_round() for _ in range(8))
+
+
 def test_lookups_of_one_connection_starve_neither_sweeps_nor_other_lookups(run: Run) -> None:
     def arrive() -> None:
         for _ in range(15):
