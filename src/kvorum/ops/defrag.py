@@ -30,6 +30,7 @@ from kvorum.ops.cluster_status import (
 )
 from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import open_journal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
@@ -42,6 +43,8 @@ SETTLE_S_MAX = 120.0
 """The timeout for the cluster to become healthy again after each member."""
 COMPACTED_S_MAX = 30.0
 """The timeout for the members to free compacted space."""
+LARGE_BYTES = 100_000_000
+"""Stock etcd takes about a second or more to defragment this much."""
 SIZE_IN_USE_SINCE = Version(3, 4)
 
 
@@ -262,6 +265,12 @@ async def _plan(invocation: Invocation, member: MemberView, options: DefragOptio
     quota = options.quota_bytes or await read_quota(invocation, member)
     if not options.rule.holds(sizes_of(member.status, quota)):
         return result(outcome="skipped", reason="the rule does not match")
+    is_large = (member.status.dbSizeInUse or size) > LARGE_BYTES
+    if is_large and await implementation_of(invocation.client, member.endpoint) == STOCK:
+        invocation.report_progress(
+            f"warning: {member.label} runs stock etcd, which needs more memory and serves no"
+            " requests while it is defragmented"
+        )
     return result(outcome="due")
 
 
