@@ -66,7 +66,7 @@ class Run:
         """The command line that it prints for a new member."""
         assert self.wait_for_output(f"Start {name}"), self.text
         assert self.wait_for_output("--initial-cluster-state=existing"), self.text
-        (found,) = re.findall(rf"(etcd \\\n  --name={name} (?:.*\\\n)*.*\n)", self.text)
+        (found,) = re.findall(rf"(\S*etcd \\\n  --name={name} (?:.*\\\n)*.*\n)", self.text)
         return shlex.split(found.replace("\\\n", ""))
 
 

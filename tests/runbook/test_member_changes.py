@@ -17,7 +17,7 @@ from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
 from tests.runbook.writer import Writer
-from tests.servers import free_port, server_command
+from tests.servers import free_port
 
 KINDS = {
     "ours": ["kvorum"] * 3,
@@ -140,13 +140,11 @@ def test_member_add_works_with_tls(tmp_path: Path) -> None:
         peer, client = (f"https://127.0.0.1:{port}" for port in ports[2:])
         urls = (f"--peer-url={peer}", f"--client-url={client}", f"--data-dir={tmp_path / 'm2'}")
         run = begin(
-            *("member", "add", "m2", *urls, f"--endpoints={cluster.endpoints[0]}", "--"),
-            *cluster.certificates.member_flags(),
+            *("member", "add", "m2", *urls, f"--endpoints={cluster.endpoints[0]}"),
             env=cluster.client_variables,
         )
         with (tmp_path / "m2.log").open("wb") as log:
-            command = [*server_command(), *run.command_of("m2")[1:]]
-            process = subprocess.Popen(command, stdout=log, stderr=log)
+            process = subprocess.Popen(run.command_of("m2"), stdout=log, stderr=log)
         try:
             run.wait_done()
         finally:
