@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from kvorum import __version__
-from kvorum.ops.deploy.containerfile import release_image_name
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.ops.pod.release import REPLICAS_MAX
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION

@@ -1,4 +1,4 @@
-"""The real kubeadm's etcd phases of `init`, `join --control-plane` and `upgrade`, on Kvorum.
+"""The real kubeadm's etcd phases of `init`, `join --control-plane`, `upgrade` and `reset`.
 
 kubeadm insists on fixed ports and paths, and on an address other than 127.0.0.1. So each node is a
 network namespace without a route to anywhere else, and a directory for `kubeadm --rootfs`. The test
@@ -14,6 +14,7 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 from typing import Any
@@ -21,7 +22,7 @@ from typing import Any
 import pytest
 import yaml
 
-from kvorum.ops.deploy.containerfile import image_name, version_of_image
+from kvorum.ops.deploy.image_names import kubeadm_keys, release_image_name, version_in
 from kvorum.proto.versions import server_version
 from tests.cluster import command_of
 from tests.kubernetes.control_plane import WAIT_S, wait_for_kubernetes
@@ -33,7 +34,24 @@ from tests.stock import require_kubernetes
 
 API_VERSION = "kubeadm.k8s.io/v1beta4"
 SHARED_FILES = ("ca", "front-proxy-ca", "etcd/ca", "sa")
-STOCK_IMAGE = "registry.k8s.io/etcd:3.5.1-0"
+STOCK_IMAGE = "registry.k8s.io/etcd:3.5.36-0"
+# The nodes share their processes, so hide those of the other network namespaces from --local.
+OWN_PROCESSES = """
+import contextlib
+from kvorum.ops.upgrade import process_lookup
+
+def wal_header(process, read=process_lookup._wal_header):
+    with contextlib.suppress(OSError):
+        if (process.directory / "ns/net").samefile("/proc/self/ns/net"):
+            return read(process)
+    return b""
+
+process_lookup._wal_header = wal_header
+"""
+UPGRADE = "upgrade node phase control-plane --certificate-renewal=false"
+# All are below the member's version, so kubeadm leaves it alone if it can parse them.
+TAGS = "v3.1.0 3.1.0-0.5.0 3.1.0-0a.b-c_01.x 3.1.0_a 3.1 3.1.0.1 3.01.0 3.1.0-01 3.1.0-a..b"
+TAGS += f" 3.1.0-a_b_c 3.1.0-0@sha256:{'0' * 64} latest"
 
 
 class Node:
@@ -64,14 +82,16 @@ class Node:
         text = yaml.safe_dump_all({"apiVersion": API_VERSION} | one for one in documents)
         (self.root / "kubeadm.yaml").write_text(text)
 
-    def kubeadm(self, words: str, *nodes: Node) -> str:
+    def kubeadm(self, words: str, *nodes: Node, code: int = 0) -> str:
         """Run kubeadm, and the kubelets of `nodes` meanwhile."""
-        command = [self.bin / "kubeadm", f"--rootfs={self.root}", *words.split()]
-        return self._run(command, {"PATH": os.defpath}, nodes, 0)
+        named = ["unshare", "--mount", "--uts", "sh", "-c", 'hostname "$0" && exec "$@"', self.name]
+        command = [*named, self.bin / "kubeadm", f"--rootfs={self.root}", *words.split()]
+        return self._run(command, {"PATH": os.defpath}, nodes, code)
 
     def kvorum(self, words: str, code: int = DONE) -> str:
         """Run `kvorum` without a connection flag or KUBECONFIG, and the kubelet meanwhile."""
-        command = [*KVORUM_ON_NODE, self.manifest, *words.split()]
+        *python, program = KVORUM_ON_NODE
+        command = [*python, OWN_PROCESSES + program, self.manifest, *words.split()]
         command = ["env", f"PATH={self.bin}", *command]  # a real crictl is never found
         env = {"HOME": str(self.root), "XDG_STATE_HOME": str(self.root), "KUBECONFIG": ""}
         return self._run(command, server_environment() | env, [self], code)
@@ -85,6 +105,12 @@ class Node:
     def cluster_configuration(self) -> Any:
         config = json.loads(self.kubectl("get", "configmap", "kubeadm-config", "-ojson").stdout)
         return yaml.safe_load(config["data"]["ClusterConfiguration"])
+
+    def set_image_keys(self, keys: dict[str, str]) -> None:
+        cluster = self.cluster_configuration()
+        cluster["etcd"]["local"] |= keys
+        patch = json.dumps({"data": {"ClusterConfiguration": yaml.safe_dump(cluster)}})
+        self.kubectl("patch", "configmap", "kubeadm-config", f"--patch={patch}").check_returncode()
 
     def _run(
         self, command: list[Any], env: dict[str, str], nodes: Sequence[Node], code: int
@@ -178,7 +204,7 @@ class Node:
         ]
         program, env = [str(self.bin / name)], {"PATH": os.defpath}
         if container["image"] == STOCK_IMAGE:
-            program = command_of("stock3.5.1")[0]
+            program = command_of("stock3.5")[0]
         elif name == "etcd":
             program, env = server_command(), server_environment(variables_of(container["image"]))
         with (self.root / f"{name}.log").open("ab") as log:
@@ -207,7 +233,7 @@ class Node:
 
 def variables_of(image: str) -> dict[str, str]:
     """The `ETCD_*` of the Containerfile that says to give its image this name."""
-    version = version_of_image(image)
+    version = version_in(image)
     assert version is not None
     text = kvorum("deploy", "Containerfile", f"--emulated-version={version.short}").stdout
     assert f"--tag {image} " in text
@@ -215,8 +241,7 @@ def variables_of(image: str) -> dict[str, str]:
 
 
 def local_etcd(minor: str) -> dict[str, str]:
-    repository, tag = image_name(server_version(minor)).split("/etcd:")
-    return {"imageRepository": repository, "imageTag": tag}
+    return kubeadm_keys(release_image_name(server_version(minor)))
 
 
 @pytest.fixture
@@ -224,11 +249,11 @@ def nodes(tmp_path: Path) -> Iterator[list[Node]]:
     require_kubernetes()
     if reason := why_not():
         pytest.skip(reason)
-    with closing(Network(2)) as network, ExitStack() as stack:
-        yield [stack.enter_context(closing(Node(tmp_path, network, index))) for index in range(2)]
+    with closing(Network(3)) as network, ExitStack() as stack:
+        yield [stack.enter_context(closing(Node(tmp_path, network, index))) for index in range(3)]
 
 
-def init(node: Node, minor: str = "3.5") -> None:
+def init(node: Node, minor: str = "3.5", *, is_stock: bool = False) -> None:
     version = subprocess.check_output([node.bin / "kubeadm", "version", "-o", "short"], text=True)
     node.configure(
         {
@@ -241,7 +266,7 @@ def init(node: Node, minor: str = "3.5") -> None:
             "kubernetesVersion": re.match(r"v[\d.]+", version)[0],
             "controlPlaneEndpoint": f"{node.address}:6443",
             "encryptionAlgorithm": "ECDSA-P256",
-            "etcd": {"local": local_etcd(minor)},
+            "etcd": {"local": kubeadm_keys(STOCK_IMAGE) if is_stock else local_etcd(minor)},
         },
     )
     for phase in ("certs all", "kubeconfig all", "etcd local", "control-plane all"):
@@ -281,13 +306,13 @@ def join(node: Node, first: Node) -> None:
 def migrate_to_stock_and_back(node: Node, image: str) -> None:
     node.leave_rootfs()
     before = node.cluster_configuration()
-    assert re.search("kubeadm-config .* OK", node.kvorum("doctor"))
+    assert "comes with etcd 3.6, but imageTag" in " ".join(node.kvorum("doctor").split())
     back = f"migrate --local --yes --to=etcd --image={STOCK_IMAGE}"
     plan = node.kvorum(f"{back} --dry-run", NOT_CHECKED)  # there is no crictl
-    assert "imageRepository: unset, etcd.local.imageTag: 3.5.1-0" in plan
+    assert "imageRepository: unset, etcd.local.imageTag: 3.5.36-0" in plan
     assert node.cluster_configuration() == before
     node.kvorum(back)
-    local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.1-0"}  # not kubeadm's own version
+    local = {"dataDir": "/var/lib/etcd", "imageTag": "3.5.36-0"}  # not kubeadm's own version
     assert node.cluster_configuration() == before | {"etcd": {"local": local}}
 
     # The same state as after a kill between the last member and the ConfigMap.
@@ -297,36 +322,72 @@ def migrate_to_stock_and_back(node: Node, image: str) -> None:
     assert node.cluster_configuration() == before
 
 
+def migrate_at_once(nodes: list[Node], image: str) -> None:
+    words = f"migrate --local --yes --image={image}"
+    with ThreadPoolExecutor() as pool:
+        outputs = [*pool.map(lambda node: node.kvorum(words), nodes)]
+    assert sum("All members run Kvorum" in text for text in outputs) == 1
+    assert all("if kubespray, Cluster API or a file" in text for text in outputs)
+    assert kubeadm_keys(image).items() <= nodes[0].cluster_configuration()["etcd"]["local"].items()
+
+
+def upgrade(node: Node, minor: str) -> None:
+    node.set_image_keys(local_etcd(minor))
+    assert 'Component "etcd" upgraded successfully' in node.kubeadm(UPGRADE, node)
+    assert_runs(node, minor)
+
+
+def assert_runs(node: Node, minor: str) -> None:
+    assert node.container()["image"] == release_image_name(server_version(minor))
+    wait_for_kubernetes(lambda: node.sync_pods() and node.probe_etcd(), "a probe fails")
+    assert node.etcd_versions()["etcdserver"] == str(server_version(minor))
+
+
+def reset(node: Node, first: Node) -> None:
+    # kubeadm may read a node's address from the mirror Pod of its API server.
+    api_server = (first.config / "manifests/kube-apiserver.yaml").read_text()
+    assert node._mirror("kube-apiserver", api_server.replace(first.address, node.address))
+    node.kubeadm("reset phase remove-etcd-member")
+    node.manifest.unlink()  # as the phase cleanup-node does
+    node.close()
+    shutil.rmtree(node.root / "var/lib/etcd")
+    assert node.address not in first.kvorum("migrate --local")  # which lists the members
+
+
 @pytest.mark.extended
-def test_kubeadm_init_join_and_upgrade_keep_kvorum(nodes: list[Node]) -> None:
-    first, second = nodes
-    old, new = server_version("3.5"), server_version("3.6")
-    init(first)
-    migrate_to_stock_and_back(first, image_name(old))
-    join(second, first)
+def test_three_nodes_join_migrate_at_once_reset_and_upgrade(nodes: list[Node]) -> None:
+    first, second, third = nodes
+    init(first, is_stock=True)
+    first.leave_rootfs()
+    for node in (second, third):
+        join(node, first)
+        node.leave_rootfs()
+    migrate_at_once(nodes, release_image_name(server_version("3.5")))
+    reset(third, first)
+    third.kubeadm("join phase etcd-join --config=/kubeadm.yaml", third)
     for node in nodes:
-        assert node.container()["image"] == image_name(old)
-        wait_for_kubernetes(node.probe_etcd, "a probe fails")
-        assert node.etcd_versions()["etcdserver"] == str(old)
+        assert_runs(node, "3.5")
+    upgrade(first, "3.6")
 
-    config = json.loads(first.kubectl("get", "configmap", "kubeadm-config", "-ojson").stdout)
-    cluster = yaml.safe_load(config["data"]["ClusterConfiguration"])
-    cluster["etcd"]["local"] |= local_etcd("3.6")
-    config["data"]["ClusterConfiguration"] = yaml.safe_dump(cluster)
-    first.kubectl("replace", "-f-", document=config).check_returncode()
-    upgrade = "upgrade node phase control-plane --certificate-renewal=false"
-    assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
-    assert first.container()["image"] == image_name(new)
-    wait_for_kubernetes(first.probe_etcd, "a probe fails")
-    assert first.etcd_versions()["etcdserver"] == str(new)
 
-    # kubeadm reads the tag of a manifest that we wrote, and replaces it with its own.
-    member = f"{first.name}={first.address}"
-    ours = kvorum("deploy", "etcd.yaml", member, "--", "--emulated-version=3.5").stdout
-    (first.config / "manifests/etcd.yaml").write_text(ours)
-    wait_for_kubernetes(
-        lambda: first.sync_pods() and first.probe_etcd(), "our manifest does not run"
-    )
-    assert first.etcd_versions()["etcdserver"] == str(old)
-    assert 'Component "etcd" upgraded successfully' in first.kubeadm(upgrade, *nodes)
-    assert first.container()["image"] == image_name(new)
+@pytest.mark.extended
+def test_one_node_migrates_both_ways_and_kubeadm_upgrades_our_manifest(nodes: list[Node]) -> None:
+    init(node := nodes[0])
+    migrate_to_stock_and_back(node, release_image_name(server_version("3.5")))
+    words = ("deploy", "etcd.yaml", f"{node.name}={node.address}", "--", "--emulated-version=3.5")
+    node.manifest.write_text(kvorum(*words).stdout)
+    assert_runs(node, "3.5")
+    upgrade(node, "3.6")
+
+
+@pytest.mark.extended
+def test_rule_for_image_names_is_kubeadms(nodes: list[Node]) -> None:
+    init(node := nodes[0], "3.6")
+    node.leave_rootfs()
+    assert re.search("kubeadm-config .* OK", node.kvorum("doctor --sample-time=0"))
+    for tag in TAGS.split():
+        node.set_image_keys({"imageTag": tag})
+        is_valid = bool(kubeadm_keys(f"localhost/kvorum/etcd:{tag}"))
+        output = node.kubeadm(UPGRADE, node, code=0 if is_valid else 1)
+        assert ("is older than" if is_valid else "as a semantic version") in output
+    assert re.search("kubeadm-config .* invalid tag", node.kvorum("doctor --sample-time=0"))

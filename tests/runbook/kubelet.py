@@ -1,4 +1,4 @@
-"""A stand-in for the kubelet, which runs a cluster's only member as a static Pod.
+"""A stand-in for the kubelet, which runs a cluster's first member as a static Pod.
 
 An image is a kind of member. Between two Pods a real kubelet waits for its API server, whose etcd
 it has just stopped. Here that delay passes on the clock of the commands that get `env`, and costs
@@ -33,14 +33,17 @@ time.monotonic = monotonic
 
 
 class Kubelet:
-    """Writes the manifest of the running member, whose kind is `image`."""
+    """Writes the manifest of the running member, whose kind is `image`.
 
-    def __init__(self, cluster: Cluster, image: str, folder: Path) -> None:
+    A command that gets `env` runs the Python code `hook` first.
+    """
+
+    def __init__(self, cluster: Cluster, image: str, folder: Path, hook: str = "") -> None:
         self._cluster, self._manifest = cluster, folder / "etcd.yaml"
         self._running = {"image": image, "command": ["etcd", *cluster.members[0].flags()]}
         self._manifest.write_text(yaml.safe_dump({"spec": {"containers": [self._running]}}))
         (hooks := folder / "hooks").mkdir()
-        (hooks / "sitecustomize.py").write_text(CLOCK_HOOK)
+        (hooks / "sitecustomize.py").write_text(CLOCK_HOOK + hook)
         self._skipped = hooks / "skipped"  # a byte for each second
         self._skipped.touch()
         self.flags = ["--local", f"--manifest={self._manifest}"]
@@ -69,10 +72,10 @@ class Kubelet:
         os.truncate(self._skipped, self._skipped.stat().st_size + int(seconds))
         time.sleep(2 * CHECK_INTERVAL_S)  # the delay, scaled
 
-    def start_pod(self, container: dict[str, Any] | None = None) -> None:
+    def start_pod(self, container: dict[str, Any] | None = None, *, wait: bool = True) -> None:
         """Start the manifest's container, or one that the kubelet has read from it earlier."""
         self._running = container or self.container
         member = self._cluster.members[0]
         member.command = command_of(self._running["image"])[0]
         member.extra_flags = self._running["command"][1:]
-        self._cluster.restart(0)
+        self._cluster.restart(0, wait=wait)

@@ -11,6 +11,7 @@ from pathlib import Path
 import pytest
 import yaml
 
+from kvorum import __version__
 from kvorum.cli.kvorum.commands.deploy.monitoring import JOBS
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from tests.cluster import start_cluster, start_member
@@ -123,7 +124,7 @@ def told(machine: Machine) -> str:
 @pytest.mark.parametrize(
     ("kind", "image"),
     [
-        ("kvorum3.5", "localhost/kvorum/etcd:3.5.26-0"),
+        ("kvorum3.5", f"localhost/kvorum/etcd:3.5.26-{__version__}"),
         ("stock3.5", "registry.k8s.io/etcd:3.5.36-0"),
     ],
 )

@@ -112,10 +112,12 @@ def test_config_map_is_changed_only_with_consent(node: Node) -> None:
 def test_preflight_blocks_where_kubeadm_cannot_be_told(node: Node) -> None:
     Kubectl(node.bin, DOCUMENT, UID, is_read_only=True)
     assert "Forbidden" in node.kvorum("migrate --local --yes", REFUSED).stderr
-    node.set_image("localhost/kvorum:3.6")
-    assert "REPOSITORY/etcd:TAG" in node.kvorum("migrate --local --yes", REFUSED).stderr
+    for name in ("localhost/kvorum:3.6", "localhost/kvorum/etcd:3.6"):
+        node.set_image(name)
+        assert "REPOSITORY/etcd:TAG" in node.kvorum("migrate --local --yes", REFUSED).stderr
     node.kvorum("migrate --local --yes --skip-check=kubeadm")
-    node.kvorum("migrate --local")  # a script for an earlier release
+    # A script for an earlier release goes on working.
+    assert "note: `kubeadm upgrade` cannot use" in node.kvorum("migrate --local").stderr
 
 
 def test_config_map_of_another_cluster_is_not_changed(node: Node) -> None:

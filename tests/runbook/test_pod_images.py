@@ -1,4 +1,4 @@
-"""`migrate` and `upgrade run` with a wrong image. The test plays the kubelet."""
+"""`migrate` and `upgrade run` of a Pod that does not start. The test plays the kubelet."""
 
 from __future__ import annotations
 
@@ -10,10 +10,11 @@ import pytest
 import yaml
 
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
-from tests.cluster import Cluster
+from kvorum.ops.upgrade.turn import LEASE_ID
+from tests.cluster import Cluster, start_member
 from tests.crictl import Crictl, container, image
 from tests.runbook.background import background_runs
-from tests.runbook.commands import is_well
+from tests.runbook.commands import is_well, output_of
 from tests.runbook.kubelet import Kubelet
 from tests.runbook.ops_cli import DONE, FAILED, REFUSED, kvorum
 from tests.runbook.test_upgrade_command import at
@@ -60,6 +61,7 @@ def test_copy_of_the_manifest_blocks_and_the_plan_names_the_old_image(
     assert (done.returncode, "etcd.yaml.bak" in done.stderr) == (REFUSED, True), done.stderr
     done = kvorum("migrate", *flags, "--dry-run", "--skip-check=restart", env=crictl.env)
     assert (done.returncode, "registry.example/etcd:3.5.1-0" in done.stdout) == (DONE, True)
+    assert f"Set {KVORUM_IMAGE} in whatever writes {manifest}" in done.stderr
 
 
 @pytest.mark.parametrize("kind", ["stock3.4"])
@@ -165,3 +167,73 @@ def test_upgrade_of_kvorum_checks_its_image_and_names_one_that_it_ignores(tmp_pa
         done = kvorum("upgrade", "run", *flags, "--image=etcd:3.6.4", env=crictl.env)
         assert done.returncode == DONE
         assert "without --image, which is not Kvorum's" in done.stderr + done.stdout
+
+
+def test_migrate_refuses_a_data_directory_of_rke2(tmp_path: Path) -> None:
+    with start_member("stock3.6", f"--data-dir={tmp_path}/server/db/etcd") as member:
+        done = kvorum("migrate", f"--endpoints={member.target}", "--dry-run")
+    assert (done.returncode, "RKE2 or k3s" in done.stderr) == (REFUSED, True), done.stderr
+
+
+SLOW_EXPORT_ON_ONE_MACHINE = """
+import pathlib, sys
+from kvorum.ops.upgrade import rollout
+
+find, gate = rollout.find_process, pathlib.Path("{gate}")
+rollout.find_process = lambda cluster_id, own: own == {member_id} and find(cluster_id, own)
+
+def hold_export(event, args):
+    if event == "os.rename" and str(args[1]).endswith("/snap/db"):
+        gate.touch()
+        while gate.exists():
+            time.sleep(0.05)
+
+sys.addaudithook(hold_export)
+"""
+
+
+def wait_for_renewal_of_the_turn(target: str) -> None:
+    """That comes every 5 s."""
+    left_s = []
+
+    def is_renewed() -> bool:
+        words = ("lease", "timetolive", f"{LEASE_ID:x}", "--write-out=json")
+        left_s.append(json.loads(output_of(f"--endpoints={target}", *words))["ttl"])
+        assert left_s[-1] >= 0, "the run has lost its turn"
+        return left_s[-1] > min(left_s)
+
+    wait_until(is_renewed, "no renewal", interval_s=1)
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("has_crictl", [False, True])
+def test_killed_export_is_finished_in_the_runs_turn_while_stock_is_restarted(
+    has_crictl: bool, tmp_path: Path
+) -> None:
+    first, gate = container("first", "RUNNING", "old"), tmp_path / "gate"
+    crictl = Crictl(tmp_path / "bin", registry={"stock3.6": image()}, containers=[first])
+    kinds = ["kvorum", "stock3.6", "stock3.6"]
+    with local_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
+        member_id, own = cluster.status(0).header.member_id, f"--endpoints={cluster.targets[0]}"
+        hook = SLOW_EXPORT_ON_ONE_MACHINE.format(gate=gate, member_id=member_id)
+        kubelet = Kubelet(cluster, "kvorum", tmp_path, hook)
+        output_of(own, "put", "key", "value")
+        flags = [own, *kubelet.flags, f"--backup={tmp_path}/backup.db", "--image=stock3.6"]
+        env = kubelet.env | (crictl.env if has_crictl else {})
+        run = begin("migrate", "--to=etcd", *flags, env=env)
+        assert run.wait_for_output("to stop the old Pod"), run.text
+        crictl.update(containers=[container("second", "EXITED", "new")])
+        cluster.kill(0)
+        wait_until(gate.exists, lambda: run.text)
+        for _ in range(3):
+            cluster.kill(0)
+            kubelet.start_pod(wait=False)
+            wait_for_renewal_of_the_turn(cluster.targets[1])
+        printed = len(run.text)
+        gate.unlink()
+        assert cluster.members[0].wait_exit() != 0  # it had opened the file that is now replaced
+        wait_until(lambda: "to start the new Pod" in run.text[printed:], lambda: run.text)
+        kubelet.start_pod()
+        run.wait_done()
+        assert ("keep-alive" in run.text, kubelet.container["image"]) == (False, "stock3.6")
+        assert output_of(own, "get", "key").split() == ["key", "value"]

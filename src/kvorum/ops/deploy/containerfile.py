@@ -1,8 +1,7 @@
-"""The Containerfile and the image name of Kvorum.
+"""The Containerfile of Kvorum.
 
-kubeadm rewrites the etcd Pod on each `init`, `join` and `upgrade`, with the image
-`REPOSITORY/etcd:TAG` and the flags of the etcd version in the tag. The image therefore has such a
-name, and emulates that version without a flag.
+kubeadm rewrites the etcd Pod on each `init`, `join` and `upgrade`, and drops any flag that was
+added. The image therefore emulates the version in its tag without a flag.
 """
 
 from __future__ import annotations
@@ -11,12 +10,8 @@ import re
 import shlex
 
 from kvorum import __version__
-from kvorum.proto.versions import SERVER_VERSIONS, Version
-
-REPOSITORY = "localhost/kvorum"
-"""Never pulled from a registry, so nobody else can publish an image of this name."""
-
-_KUBEADM_IMAGE = re.compile(r".+/etcd:v?(\d{1,9})\.(\d{1,9})\.(\d{1,9})(-[\w.-]+)?(@.+)?")
+from kvorum.ops.deploy.image_names import release_image_name
+from kvorum.proto.versions import Version
 
 _DEBIAN_PYTHON = re.compile(r"(.*/)?python:(?!.*(alpine|windows)).+")
 
@@ -42,7 +37,11 @@ RUN mkdir -p /usr/local/bin /var/etcd /var/lib/etcd \\
     && chmod 755 /usr/local/bin/etcd
 ENV PATH=/opt/kvorum/bin:$PATH
 # The version in the tag. The flag --emulated-version overrides it.
-ENV ETCD_EMULATED_VERSION={}
+ENV ETCD_EMULATED_VERSION={minor}
+LABEL org.opencontainers.image.title="Kvorum" \\
+    org.opencontainers.image.description="etcd in Python, emulating etcd {minor}" \\
+    org.opencontainers.image.version="{release}" \\
+    org.opencontainers.image.licenses="Apache-2.0"
 # It runs as root, like etcd's own image, so that it can read kubeadm's keys and data.
 WORKDIR /var/lib/etcd
 VOLUME /var/lib/etcd
@@ -51,31 +50,11 @@ CMD ["/usr/local/bin/etcd"]
 """
 
 
-def image_name(version: Version) -> str:
-    """Return the image that emulates a version. As in stock etcd's tags, `-0` is the build."""
-    return f"{REPOSITORY}/etcd:{SERVER_VERSIONS.get(version.short, version)}-0"
-
-
-def release_image_name(version: Version) -> str:
-    """Return the name of a release's image, whose build is Kvorum's version.
-
-    With one name for all releases, importing an image would upgrade a member at its next restart.
-    kubeadm compares tags as semantic versions, by which a later release is the higher one.
-    """
-    return f"{REPOSITORY}/etcd:{SERVER_VERSIONS[version.short]}-{__version__}"
-
-
-def version_of_image(image: str) -> Version | None:
-    """Return the etcd version that kubeadm reads from an image name; None if it cannot use it."""
-    match = _KUBEADM_IMAGE.fullmatch(image)
-    return Version(*map(int, match.group(1, 2, 3))) if match else None
-
-
 def archive_containerfile_text(version: Version) -> str:
     """Return a Containerfile that unpacks the release archive, and emulates `version`."""
     name = f"kvorum-{__version__}-linux"
     return f"""\
-# podman build --file Containerfile --tag {image_name(version)} DIRECTORY
+# podman build --file Containerfile --tag {release_image_name(version)} DIRECTORY
 # DIRECTORY has {name}-ARCH.tar.gz; after `make bundle` it is dist.
 # Any base with glibc 2.28 or newer, sh and coreutils will do.
 ARG BASE=debian:13-slim
@@ -86,7 +65,7 @@ ARG CA_BUNDLE=/etc/ssl/certs/ca-certificates.crt
 RUN ln -s "{name}-$TARGETARCH" /opt/kvorum \\
     && mkdir -p /etc/ssl/certs \\
     && if [ ! -e $CA_BUNDLE ]; then ln -s /opt/kvorum/ssl/cert.pem $CA_BUNDLE; fi
-{_STOCK_LAYOUT.format(version.short)}"""
+{_STOCK_LAYOUT.format(minor=version.short, release=__version__)}"""
 
 
 def containerfile_text(base: str, extras: str, version: Version) -> str:
@@ -105,7 +84,7 @@ def containerfile_text(base: str, extras: str, version: Version) -> str:
         compiler += "ARG COMPILED=false"
     groups = shlex.join(["runtime", *extras.lower().replace("_", "-").replace(",", " ").split()])
     return f"""\
-# In a clone of Kvorum: podman build --file Containerfile --tag {image_name(version)} .
+# In a clone of Kvorum: podman build --file Containerfile --tag {release_image_name(version)} .
 FROM {base} AS build
 {compiler}
 COPY pyproject.toml requirements.lock README.md LICENSE /kvorum/
@@ -123,4 +102,4 @@ FROM {base}
 {ssh}COPY --from=build /opt/kvorum /opt/kvorum
 # Python's images come without bytecode. Each new container would compile it again.
 RUN python3 -c 'import compileall as c; c.compile_path(maxlevels=9, quiet=2)'
-{_STOCK_LAYOUT.format(version.short)}"""
+{_STOCK_LAYOUT.format(minor=version.short, release=__version__)}"""

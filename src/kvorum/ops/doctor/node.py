@@ -8,12 +8,13 @@ from pathlib import Path
 from kvorum.client import Client
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView
+from kvorum.ops.deploy.image_names import KUBEADM_RULE, kubeadm_keys, version_in
 from kvorum.ops.doctor.findings import Check, Finding, Findings, Severity
 from kvorum.ops.errors import OperationError
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.static_pod import StaticPod, find_copies
 from kvorum.ops.upgrade import runtime
-from kvorum.ops.upgrade.image import is_kvorum_image, version_in
+from kvorum.ops.upgrade.image import is_kvorum_image
 from kvorum.ops.upgrade.kubeadm import CONFIG_MAP, Kubeadm, edit_by_hand
 from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.storage.bbolt import is_bolt
@@ -76,12 +77,18 @@ def _check_kubeadm(node: Kubeadm) -> Findings:
     if configuration.local is None:
         return
     named, version = configuration.image, pod.settings.get("emulated-version")
-    tagged = version_in(pod.image)
+    tagged, is_pinned = version_in(pod.image), "imageTag" in configuration.keys
+    expected = version_in(configuration.stock_image()) if is_pinned else None
+    if is_pinned and not kubeadm_keys(named):
+        text = f"`kubeadm upgrade` fails on {named}, which {CONFIG_MAP} names"
+        fix = f"Name the image {KUBEADM_RULE}. Set that in the ConfigMap and in each manifest."
+        yield Finding(Severity.WARNING, Check.KUBEADM, _TARGET, "invalid tag", text, fix)
     # Without imageTag, kubeadm moves stock etcd from version to version itself.
-    if named != pod.image and (node.runs_kvorum or named != pod.image.rpartition(":")[0]):
+    elif named != pod.image and (node.runs_kvorum or named != pod.image.rpartition(":")[0]):
         text = (
-            f"{pod.path} names {pod.image}, but {CONFIG_MAP} names {named}, which `kubeadm upgrade`"
-            " would start on this member's data"
+            f"{pod.path} names {pod.image}, but {CONFIG_MAP} names {named}. `kubeadm upgrade`"
+            " would start that on this member's data or, if its version is lower, skip etcd and"
+            " the renewal of its certificates"
         )
         command = "kvorum migrate --local --yes" + " --to=etcd" * (not node.runs_kvorum)
         fix = (
@@ -93,6 +100,16 @@ def _check_kubeadm(node: Kubeadm) -> Findings:
         text = f"`kubeadm upgrade` would drop --emulated-version={version} from {pod.path}"
         fix = f"Before that, set imageTag in {CONFIG_MAP} to that of an image of {version}."
         yield Finding(Severity.WARNING, Check.KUBEADM, _TARGET, "another version", text, fix)
+    elif tagged and expected and tagged < expected:
+        text = (
+            f"this version of Kubernetes comes with etcd {expected.short}, but imageTag in"
+            f" {CONFIG_MAP} keeps the member at {tagged.short}"
+        )
+        fix = (
+            "On each node, run `kvorum upgrade run --local --image=IMAGE` with an image of"
+            f" {tagged.major}.{tagged.minor + 1}."
+        )
+        yield Finding(Severity.WARNING, Check.KUBEADM, _TARGET, "older etcd", text, fix)
     else:
         text = f"{CONFIG_MAP} agrees with {pod.path}"
         yield Finding(Severity.OK, Check.KUBEADM, _TARGET, "same image", text)

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from kvorum.ops.deploy.image_names import tag_of, version_in
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK
 from kvorum.ops.upgrade import runtime
@@ -21,7 +22,6 @@ from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked
 from kvorum.proto.versions import Version
 
 _REFERENCE: Final = re.compile(r"[\w\[][\w.:/@+\[\]-]*", re.ASCII)
-_VERSION_TAG: Final = re.compile(r"v?3\.(\d{1,9})([._-].*)?")
 _ARCHITECTURES: Final = {"x86_64": "amd64", "aarch64": "arm64"}
 _KVORUM_VARIABLE: Final = "ETCD_EMULATED_VERSION="
 """Kvorum's image sets it."""
@@ -42,7 +42,7 @@ class NewImage:
         """Whether the kubelet asks the registry even if the runtime has the image."""
         if self.pull_policy:
             return self.pull_policy == "Always"
-        return _tag_of(self.name) == "latest" or not (_tag_of(self.name) or "@" in self.name)
+        return tag_of(self.name) == "latest" or not (tag_of(self.name) or "@" in self.name)
 
 
 def is_kvorum_image(name: str) -> bool:
@@ -142,13 +142,3 @@ def _check_content(member: str, new: NewImage, image: runtime.Image) -> Iterator
     if not may_be_kvorum if new.implementation == KVORUM else _KVORUM_VARIABLE in text:
         problem = f"{new.name} is not an image of {NAMES[new.implementation]}"
         yield PreflightFinding(member, problem, "Correct --image")
-
-
-def _tag_of(name: str) -> str:
-    return name.partition("@")[0].rpartition("/")[2].partition(":")[2]
-
-
-def version_in(name: str) -> Version | None:
-    """Return the minor version of etcd in an image's tag."""
-    match = _VERSION_TAG.fullmatch(_tag_of(name))
-    return Version(3, int(match[1])) if match else None

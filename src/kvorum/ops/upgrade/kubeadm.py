@@ -25,6 +25,7 @@ from kvorum.client import Client
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.deploy.image_names import KUBEADM_KEYS, KUBEADM_RULE, kubeadm_keys, tag_of
 from kvorum.ops.deploy.pods import as_yaml
 from kvorum.ops.errors import OperationError, ProgressCallback
 from kvorum.ops.polling import poll_until
@@ -44,7 +45,6 @@ RETRY_S: Final = 2.0
 
 _URL: Final = "/api/v1/namespaces/kube-system/configmaps/kubeadm-config"
 _DOCUMENT: Final = "ClusterConfiguration"
-_IMAGE: Final = re.compile(r"(?P<imageRepository>.+)/etcd:(?P<imageTag>[^/]+)")
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,7 +61,7 @@ class Configuration:
     def keys(self) -> dict[str, str]:
         """The keys of `etcd.local` that name an image."""
         local = self.local or {}
-        return {key: str(local[key]) for key in _IMAGE.groupindex if local.get(key)}
+        return {key: str(local[key]) for key in KUBEADM_KEYS if local.get(key)}
 
     @property
     def default_repository(self) -> str:
@@ -79,21 +79,21 @@ class Configuration:
         For stock etcd, a value that is kubeadm's default is left out, so that kubeadm goes on
         choosing it in later upgrades.
         """
-        match = _IMAGE.fullmatch(image)
-        assert match is not None
-        defaults = {}
+        keys, defaults = kubeadm_keys(image), {}
+        assert keys
         if is_stock:
-            defaults = {"imageRepository": self.default_repository, "imageTag": self._default_tag()}
-        return {key: text for key, text in match.groupdict().items() if text != defaults.get(key)}
+            tag = tag_of(self.stock_image())
+            defaults = {"imageRepository": self.default_repository, "imageTag": tag}
+        return {key: text for key, text in keys.items() if text != defaults.get(key)}
 
-    def _default_tag(self) -> str:
+    def stock_image(self) -> str:
+        """Return the etcd image of this version of Kubernetes; empty if kubeadm does not tell."""
         version = str(self.document.get("kubernetesVersion"))
         if re.match(r"v?\d", version):  # kubeadm would look up a label, such as `stable`, online
             with suppress(OperationError):
                 args = ("config", "images", "list", f"--kubernetes-version={version}")
                 images = run_tool(KUBEADM, *args, timeout_s=COMMAND_S_MAX)
-                for match in filter(None, map(_IMAGE.fullmatch, images.split())):
-                    return match["imageTag"]
+                return next(filter(kubeadm_keys, images.split()), "")
         return ""
 
 
@@ -152,8 +152,11 @@ class Kubeadm:
         url = _URL + "?dryRun=All" * dry_run
         self._kubectl("replace", f"--raw={url}", "--filename=-", stdin=json.dumps(new))
 
-    def plan(self, image: str, *, is_stock: bool) -> tuple[str, Sequence[PreflightFinding]]:
-        """Return the change that an image needs, if any, and what stands in its way."""
+    def plan(self, image: str, *, is_stock: bool) -> tuple[str, Sequence[PreflightFinding]] | None:
+        """Return the change that an image needs, if any, and what stands in its way.
+
+        Returns None if the ConfigMap calls this etcd external, and so has no say in its image.
+        """
         step, findings = f"make {CONFIG_MAP} name {image}", list[PreflightFinding]()
         try:
             old = self.read()
@@ -162,10 +165,10 @@ class Kubeadm:
             remedy = "The run tries again after the last member, and fails if it cannot"
             findings.append(Unchecked("", f"{CONFIG_MAP} cannot be read: {error}", remedy))
         if old and old.local is None:
-            return "", []
-        if not _IMAGE.fullmatch(image):
-            problem = f"kubeadm cannot name {image}, so `kubeadm upgrade` would replace it"
-            return "", [PreflightFinding("", problem, "Tag the image as REPOSITORY/etcd:TAG")]
+            return None
+        if not kubeadm_keys(image):
+            problem = f"`kubeadm upgrade` cannot use the name {image}"
+            return "", [PreflightFinding("", problem, f"Name the image {KUBEADM_RULE}")]
         if old is None:
             return step, findings
         if (keys := old.keys_for(image, is_stock=is_stock)) == old.keys:
@@ -199,7 +202,7 @@ async def tell_kubeadm(
             old = await asyncio.to_thread(node.read)
             if old.local is None:
                 return None
-            if not _IMAGE.fullmatch(node.pod.image):
+            if not kubeadm_keys(node.pod.image):
                 raise OperationError(f"kubeadm cannot name {node.pod.image}")
             keys = old.keys_for(node.pod.image, is_stock=not node.runs_kvorum)
             if keys != old.keys:
@@ -220,15 +223,30 @@ async def tell_kubeadm(
     await poll_until(look, wait_s, "kubectl did not succeed", lambda why: report(f"  {why}"))
 
 
+def describe_other_writers(manifest: Path, change: str, *, has_config_map: bool) -> str:
+    """Return who else must know of a change to the manifest, which this program cannot find out."""
+    if has_config_map:
+        return (
+            "note: if kubespray, Cluster API or a file configures kubeadm here, set"
+            f" {change} there too"
+        )
+    return (
+        f"warning: no kubeadm-config names this Pod's image. Set {change} in whatever writes"
+        f" {manifest}, such as a kubeadm configuration file or a playbook. Otherwise its next run"
+        ' starts the old etcd, which may not open the data. See "Other installers" in'
+        " docs/kubernetes.md"
+    )
+
+
 def describe_keys(keys: dict[str, str]) -> str:
     """Return what `etcd.local` has, or is to have."""
-    return ", ".join(f"etcd.local.{key}: {keys.get(key, 'unset')}" for key in _IMAGE.groupindex)
+    return ", ".join(f"etcd.local.{key}: {keys.get(key, 'unset')}" for key in KUBEADM_KEYS)
 
 
 def edit_by_hand(manifest: Path, image: str) -> str:
     """Return how to make the ConfigMap name an image without this program."""
-    match = _IMAGE.fullmatch(image)
-    wanted = describe_keys(match.groupdict()) if match else "an image named REPOSITORY/etcd:TAG"
+    keys = kubeadm_keys(image)
+    wanted = describe_keys(keys) if keys else f"an image named {KUBEADM_RULE}"
     kubectl = shlex.join(_kubectl_for(manifest))
     return f"`{kubectl} -n kube-system edit configmap kubeadm-config` and set {wanted}"
 

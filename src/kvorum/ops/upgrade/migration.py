@@ -17,11 +17,13 @@ from kvorum.errors import Code, WireError, status_of
 from kvorum.golang.text import format_size
 from kvorum.ops import quota
 from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.command_line import flags_of
 from kvorum.ops.errors import OperationError
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.implementation import KVORUM, STOCK
 from kvorum.ops.journal import Journal
 from kvorum.ops.lenient_members import RBAC, Lenient, exposed, find_lenient, unpatched_stock
+from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.preflight import (
     V2_DATA_REMEDIATION,
     PreflightFinding,
@@ -30,7 +32,7 @@ from kvorum.ops.upgrade.preflight import (
     minor_version,
     named,
 )
-from kvorum.ops.upgrade.process_lookup import Process, find_process
+from kvorum.ops.upgrade.process_lookup import Process, find_process, identity_of
 from kvorum.ops.upgrade.restart import EXPORT_FIRST, QUOTA
 from kvorum.ops.upgrade.restart_safety import Need
 from kvorum.ops.upgrade.rollout import Rollout
@@ -42,6 +44,9 @@ DISK_SPACE_FACTOR: Final = 1.5
 """The new database is written next to the old one, and may be larger."""
 DISK_SPACE_BYTES_MIN: Final = 128 * 1024 * 1024
 """Two WAL segments."""
+
+_RANCHER_PATH: Final = re.compile(r"/var/lib/rancher/|/server/db/etcd(/|$)")
+"""The default data directory of RKE2 and k3s, and where any other has etcd's."""
 
 CheckMember = Callable[
     [MemberView, Target, Sequence[str], Process | None, str], Iterator[PreflightFinding]
@@ -71,6 +76,12 @@ class Migration(Rollout):
             words = probes[member.id].command_line
             process = find_process(view.id, member.id)
             findings += self.check_member(member, target, words, process, program)
+            if target.implementation == KVORUM:
+                findings += named("restart", check_distribution(member.label, words, process))
+            elif self.options.local and process and not process.directories():
+                problem = "an export that is cut short could not be finished from here"
+                remedy = "Run this command where its data directory is visible"
+                findings.append(PreflightFinding(member.label, problem, remedy, check="restart"))
             if process is not None:
                 needs += conversion_needs(member, process)
             elif target.implementation == KVORUM:
@@ -119,10 +130,10 @@ class Migration(Rollout):
     async def prepare(
         self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None
     ) -> tuple[BinarySwap | None, str]:
+        process = find_process(view.id, member.id)
+        if swap and process and (directories := process.directories()):
+            swap.record_export(Export(directories, identity_of(process.pid)))
         if target.implementation == KVORUM:
-            process = find_process(view.id, member.id)
-            if swap and process and (directories := process.directories()):
-                swap = swap.with_export(directories)
             added = f"--emulated-version={target.version.short}"
             return swap, f"start Kvorum's etcd with the same flags and {added}"
         try:
@@ -165,6 +176,20 @@ def check_cluster(view: ClusterView, target: Target) -> Iterator[PreflightFindin
         yield PreflightFinding(
             "", "a downgrade is in progress", "Finish it, or `etcdctl downgrade cancel`"
         )
+
+
+def check_distribution(
+    label: str, args: Sequence[str], process: Process | None
+) -> Iterator[PreflightFinding]:
+    """Yield a finding if the member belongs to a distribution that opens its database itself.
+
+    Source: k3s pkg/etcd/etcd.go, which RKE2 uses too.
+    """
+    paths = [flags_of(args).get(name, "") for name in ("data-dir", "config-file")]
+    paths += map(str, process.written("/snap/db") if process else ())
+    if any(map(_RANCHER_PATH.search, paths)):
+        problem = "its paths are those of RKE2 or k3s, which would not start on Kvorum's database"
+        yield PreflightFinding(label, problem, 'See "Other installers" in docs/kubernetes.md')
 
 
 def conversion_needs(member: MemberView, process: Process) -> Iterator[Need]:

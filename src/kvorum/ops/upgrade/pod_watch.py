@@ -20,6 +20,8 @@ from kvorum.ops.upgrade.process_lookup import identities_with, identity_of, is_a
 
 KUBEADM_WAIT_S: Final = 300.0
 """How long `kubeadm upgrade` waits for a static Pod to be replaced."""
+BACK_OFF_S_MAX: Final = 300.0
+"""The kubelet's longest pause between two starts of a container."""
 
 STOPPING: Final = "the kubelet to stop the old Pod"
 STARTING: Final = (
@@ -52,12 +54,19 @@ def describe_pod(
     }
 
 
+def ignore_attempts(pod: dict[str, Any]) -> None:
+    """Make a `PodWatch` of `pod` ignore the starts so far, whose obstacle has been removed."""
+    if pod["containers"] is not None:
+        pod["containers"] += [found.id for found in runtime.list_containers(pod["container"]) or ()]
+    pod["processes"], pod["ignored"] = [], identities_with(pod["flags"])
+
+
 class PodWatch:
     """Follows one replacement of a Pod."""
 
     def __init__(self, pod: dict[str, Any]) -> None:
         self._pod = pod
-        self._processes: list[str] = []
+        pod["processes"] = []  # those of the new Pod, once this watch has seen any
 
     def check(self) -> str:
         """Return what to wait for. Call it repeatedly.
@@ -76,10 +85,12 @@ class PodWatch:
                 raise OperationError(f"its container {container.id[:13]} {ending}")
         if self._pod["uids"]:  # the runtime can tell the new Pod from a restart of the old one
             return STARTING
-        if self._processes and not any(map(is_alive, self._processes)):
+        processes = self._pod["processes"]
+        if processes and not any(map(is_alive, processes)):
             raise OperationError("its process has exited")
-        self._processes = self._processes or identities_with(self._pod["flags"])
-        return RUNNING if self._processes else STARTING
+        if not processes:
+            processes += {*identities_with(self._pod["flags"])} - {*self._pod.get("ignored", ())}
+        return RUNNING if processes else STARTING
 
     def _new_containers(self) -> list[runtime.Container]:
         pod = self._pod

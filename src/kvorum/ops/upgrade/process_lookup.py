@@ -76,12 +76,24 @@ class Process:
     def directories(self) -> Directories | None:
         """Return its directories; None if they have no path outside its container."""
         for database, segment in zip(self.written("/snap/db"), self.written(".wal"), strict=False):
-            inside = (database.parents[2], segment.parent)
-            outside = [Path("/", path.relative_to(self.directory / "root")) for path in inside]
-            pairs = zip(outside, inside, strict=True)
-            if all(path.exists() and path.samefile(own) for path, own in pairs):
-                return Directories(*outside)
+            data_dir, wal_dir = map(self._outside, (database.parents[2], segment.parent))
+            if data_dir and wal_dir:
+                return Directories(data_dir, wal_dir)
         return None
+
+    def _outside(self, path: Path) -> Path | None:
+        """Return the path that a directory below its `root` has outside its container."""
+        inside = Path("/", path.relative_to(self.directory / "root"))
+        candidates, own_mounts = [inside], _mounts(Path("/proc/self"))
+        for device, root, point in _mounts(self.directory):
+            if inside.is_relative_to(point):
+                on_device = root / inside.relative_to(point)
+                candidates += [
+                    own_point / on_device.relative_to(own_root)
+                    for own_device, own_root, own_point in own_mounts
+                    if own_device == device and on_device.is_relative_to(own_root)
+                ]
+        return next((one for one in candidates if os.path.exists(one) and one.samefile(path)), None)
 
     def has_wal_owned_by(self, user: int) -> bool:
         """Return whether it writes a WAL that `user` owns and that is not world-writable."""
@@ -141,6 +153,13 @@ def identities_with(flags: list[str]) -> list[str]:
             if process.ends_with(flags):
                 identities.append(identity_of(process.pid))
     return identities
+
+
+def _mounts(directory: Path) -> list[tuple[str, Path, Path]]:
+    """Return the device, the path on it and the mount point of each mount of a process."""
+    lines = (directory / "mountinfo").read_bytes().splitlines()
+    rows = (map(os.fsdecode, line.split(b" ")[2:5]) for line in lines)
+    return [(device, Path(root), Path(point)) for device, root, point in rows]
 
 
 def _wal_header(process: Process) -> bytes:

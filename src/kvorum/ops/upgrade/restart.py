@@ -11,20 +11,26 @@ import json
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Final, NoReturn
+from typing import Final, NoReturn, TypeVar
 
 from kvorum.client.background import race
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
+from kvorum.ops.implementation import STOCK
 from kvorum.ops.journal import RestartEntry
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
-from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
+from kvorum.ops.upgrade.export import ATTEMPTS_MAX, Export
+from kvorum.ops.upgrade.pod_watch import BACK_OFF_S_MAX, KUBEADM_WAIT_S, ignore_attempts
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.ops.upgrade.target import Target
 from kvorum.proto.versions import parse_version
+from kvorum.threads import start_call
+
+T = TypeVar("T")
+Check = Callable[[], str | None]
 
 CHECK_INTERVAL_S: Final = 0.5
 QUOTA: Final = "quota"
@@ -139,12 +145,12 @@ class MemberRestart:
         wait_s = self.rolling.wait_s
         if swap.is_pod:
             # A short --wait makes the rollback begin sooner, but must not cut it short.
-            # `swap.repair` runs during this wait, and stock etcd does not start without it. So wait
+            # The export runs during this wait, and stock etcd does not start without it. So wait
             # as long as the kubelet may take to act.
             wait_s = max(wait_s, KUBEADM_WAIT_S)
             self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
         try:
-            await self._wait_for(entry.old, swap.repair, wait_s)
+            await self._wait_for(entry.old, None, wait_s)
         except OperationError as error:
             raise OperationError(f"the rollback failed: {error}. {self._down_advice()}") from None
 
@@ -210,9 +216,38 @@ class MemberRestart:
         await poll_until(look, self.rolling.wait_s, "--restart-command has not ended")
 
     async def _wait_for(
-        self, target: Target, check: Callable[[], str | None] | None, wait_s: float = 0
+        self, target: Target, check: Check | None, wait_s: float = 0
     ) -> ClusterView:
         """Return the cluster once it is healthy, and the member runs `target`.
+
+        If stock etcd needs an export first, this makes it. That does not count toward the timeout.
+        """
+        swap, wait_s = self.swap, wait_s or self.rolling.wait_s
+        export = swap.export if target.implementation == STOCK else None
+        extra_s: float = export.duration_s_max() if export else 0
+        for _ in range(ATTEMPTS_MAX):
+            if view := await self._watch(target, check, export, wait_s + extra_s):
+                return view
+            assert export is not None
+            assert swap.roll_back is not None
+            self._report(
+                f"  it has stopped without an export; exporting {export.directories.data_dir}"
+            )
+            await _in_thread(export.run)
+            if swap.is_pod:  # the kubelet starts it again, after a back-off
+                ignore_attempts(swap.record["pod"])
+                extra_s = BACK_OFF_S_MAX
+            elif self.entry.is_restarting:
+                swap.apply()
+            else:
+                swap.roll_back()
+            self.rolling.journal.save()
+        raise OperationError(f"something keeps starting Kvorum on the data of {self.entry.label}")
+
+    async def _watch(
+        self, target: Target, check: Check | None, export: Export | None, wait_s: float
+    ) -> ClusterView | None:
+        """Return the healthy cluster in which the member runs `target`; None if `export` is due.
 
         It also returns a healthy cluster without that member, for the verification to report.
         Meanwhile `check` may raise OperationError, or return what is being waited for. It runs
@@ -230,14 +265,23 @@ class MemberRestart:
                 )
             return await self.rolling.look()  # the first may still have shown the old process
 
-        async def keep_checking() -> NoReturn:
+        async def needs_export() -> bool:
+            return export is not None and await _in_thread(export.is_due)
+
+        async def keep_checking() -> None:
             nonlocal awaited
-            while True:
+            while not await needs_export():
                 try:
-                    if check and (now := check()) and now != awaited:
+                    if check and (now := await _in_thread(check)) and now != awaited:
                         self._report(f"  waiting for {(awaited := now)}")
                 except OperationError as error:
-                    raise OperationError(f"{failure} ({error})") from None
+                    if not await needs_export():  # which would explain the failure
+                        raise OperationError(f"{failure} ({error})") from None
                 await asyncio.sleep(CHECK_INTERVAL_S)
 
-        return await race(poll_until(look, wait_s or self.rolling.wait_s, failure), keep_checking())
+        return await race(poll_until(look, wait_s, failure), keep_checking())
+
+
+async def _in_thread(call: Callable[[], T]) -> T:
+    """Make a blocking call, without holding up the renewals of this run's turn, or Ctrl-C."""
+    return await asyncio.wrap_future(start_call(call))

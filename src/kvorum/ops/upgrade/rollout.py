@@ -6,7 +6,7 @@ import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import ClassVar
@@ -15,14 +15,21 @@ from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, WireError
 from kvorum.golang.text import format_duration
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.deploy.image_names import version_in
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.implementation import KVORUM, implementation_of
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, RestartEntry, open_journal
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.static_pod import MANIFEST, find_copies
-from kvorum.ops.upgrade.image import check_image, version_in
-from kvorum.ops.upgrade.kubeadm import KUBEADM, Kubeadm, edit_by_hand, tell_kubeadm
+from kvorum.ops.upgrade.image import check_image
+from kvorum.ops.upgrade.kubeadm import (
+    KUBEADM,
+    Kubeadm,
+    describe_other_writers,
+    edit_by_hand,
+    tell_kubeadm,
+)
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.preflight import PreflightFinding, Unchecked, minor_version, named
 from kvorum.ops.upgrade.process_lookup import find_process
@@ -31,7 +38,7 @@ from kvorum.ops.upgrade.restart import MemberRestart
 from kvorum.ops.upgrade.restart_safety import Need, check_disk_space, check_restarts
 from kvorum.ops.upgrade.swaps import BinarySwap, command_swap
 from kvorum.ops.upgrade.target import Target, pending_members
-from kvorum.ops.upgrade.turn import take_turn
+from kvorum.ops.upgrade.turn import Turns
 
 
 @dataclass(frozen=True, kw_only=True)
@@ -123,7 +130,7 @@ class Rollout(ABC):
             for entry in journal.entries:
                 await self._resume(rolling, entry)
             if is_spread and self.options.local and not invocation.dry_run:
-                return await self._run(rolling, partial(take_turn, invocation, rolling.wait_s))
+                return await self._run(rolling, Turns(invocation, rolling.wait_s).take)
             return await self._run(rolling, nullcontext)
 
     async def _resume(self, rolling: RollingOperation, entry: RestartEntry) -> None:
@@ -160,8 +167,9 @@ class Rollout(ABC):
             own, elsewhere = await self._pending(view, target)
             swaps = await self._preflight(view, target, own, elsewhere)
             await rolling.begin(view, needs_keys=await self._is_sole_witness(view, rolling.journal))
+            # During another run's turn, the API server may go down with that run's member.
+            kubeadm_step, image = await self._plan_kubeadm(view, target, swaps)
         self._check_images(target, swaps)  # a pull may take long, so others may go first
-        kubeadm_step, image = await self._plan_kubeadm(view, target, swaps)
         if invocation.checks.unchecked:
             report("the preflight found no blocker, but is incomplete")
         elif own:
@@ -173,6 +181,8 @@ class Rollout(ABC):
             question = f"After the last member, {kubeadm_step}?"
             has_consent = invocation.dry_run or (not elsewhere and await confirm(question))
         if own and not invocation.dry_run:
+            if swaps:
+                self._add_endpoints(view)
             async with turn():
                 view = await rolling.wait("the cluster has not become healthy")
                 rolling.journal.backup = await self._back_up(own, target)
@@ -193,6 +203,15 @@ class Rollout(ABC):
             kubeadm_failure=failure,
         )
 
+    def _add_endpoints(self, view: ClusterView) -> None:
+        """Stay in touch with the cluster, and so keep the turn, while the local member is down.
+
+        Only URLs at which a voter has responded will do: an advertised one may lead anywhere.
+        """
+        client = self.invocation.client
+        reached = [str(member.endpoint) for member in view.voters if member.status]
+        client.use_endpoints([*dict.fromkeys([*client.endpoints, *reached])])
+
     async def _plan_kubeadm(
         self, view: ClusterView, target: Target, swaps: Mapping[str, BinarySwap]
     ) -> tuple[str, str]:
@@ -200,6 +219,7 @@ class Rollout(ABC):
         invocation, manifest = self.invocation, self._manifest
         node = await Kubeadm.find(invocation.client, view, manifest) if self.options.local else None
         if node is None:
+            self._report_other_writers(target, swaps, has_config_map=False)
             return "", ""
         if KUBEADM in invocation.checks.skipped:
             invocation.checks.report_skipped(KUBEADM, "kubeadm's configuration is left as it is")
@@ -207,7 +227,9 @@ class Rollout(ABC):
         swap = swaps.get(view.label_of(node.member_id))
         image = swap.image.name if swap and swap.image else node.pod.image
         is_kvorum = target.implementation == KVORUM if self.is_migration else node.runs_kvorum
-        step, findings = await asyncio.to_thread(node.plan, image, is_stock=not is_kvorum)
+        plan = await asyncio.to_thread(node.plan, image, is_stock=not is_kvorum)
+        self._report_other_writers(target, swaps, has_config_map=plan is not None)
+        step, findings = plan or ("", [])
         tagged, wanted = version_in(image), target.version.short
         if swap and not swap.image and tagged and tagged.short != wanted:
             problem = f"the Pod keeps {image}, so `kubeadm upgrade` would drop the new version"
@@ -215,9 +237,19 @@ class Rollout(ABC):
                 *findings,
                 PreflightFinding("", problem, f"Pass an --image of {wanted}", blocks=False),
             ]
-        if self.options.yes or self.options.confirm:  # else it is left as it is
-            self._review(target, named(KUBEADM, findings))
+        if not (self.options.yes or self.options.confirm):  # the ConfigMap is left as it is
+            findings = [replace(finding, blocks=False) for finding in findings if finding.blocks]
+        self._review(target, named(KUBEADM, findings))
         return step, image
+
+    def _report_other_writers(
+        self, target: Target, swaps: Mapping[str, BinarySwap], *, has_config_map: bool
+    ) -> None:
+        for swap in (swap for swap in swaps.values() if swap.is_pod):
+            change = swap.image.name if swap.image else f"--emulated-version={target.version.short}"
+            self.invocation.report_progress(
+                describe_other_writers(self._manifest, change, has_config_map=has_config_map)
+            )
 
     async def _tell_kubeadm(self, view: ClusterView, image: str) -> str:
         """Return why kubeadm's configuration could not be changed; empty if it was."""

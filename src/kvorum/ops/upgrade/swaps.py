@@ -19,17 +19,14 @@ from functools import partial
 from pathlib import Path
 from typing import Any, Final
 
-from kvorum.datadir.migrate import migrate
 from kvorum.durable import replace_file
-from kvorum.errors import ConfigError, KvorumError
-from kvorum.logs.logger import NO_LOG
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import reexec
+from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.image import NewImage
 from kvorum.ops.upgrade.pod_watch import PodWatch
 from kvorum.ops.upgrade.process_lookup import Directories, find_process, identity_of, is_alive
 from kvorum.ops.upgrade.reexec import PIDFD_OPEN, system_call
-from kvorum.storage.bbolt import is_bolt
 
 COMMAND_S_MAX: Final = 60.0
 STDERR: Final = 2
@@ -48,8 +45,6 @@ class BinarySwap:
 
     It may return what the restart is waiting for.
     """
-    repair: Callable[[], None] | None = None
-    """Polled after `roll_back`: does what the old binary needs in order to start."""
     is_running: Callable[[], bool] = lambda: False
     """Whether the operator's command still runs; raises OperationError if it has failed."""
     record: Record = field(default_factory=dict)
@@ -66,11 +61,17 @@ class BinarySwap:
             return self
         return replace(self, check=PodWatch(self.record["pod"]).check)
 
-    def with_export(self, directories: Directories) -> BinarySwap:
-        """Return a swap whose rollback exports the data directory, if Kvorum has imported it."""
-        assert self.roll_back is not None
-        self.record["export"] = [str(directories.data_dir), str(directories.wal_dir)]
-        return replace(self, repair=partial(_export_when_stopped, directories, self.roll_back))
+    def record_export(self, export: Export) -> None:
+        """Have the data directory exported whenever stock etcd is to start on Kvorum's."""
+        self.record["export"] = [str(export.directories.data_dir), str(export.directories.wal_dir)]
+        self.record["replaced"] = export.process
+
+    @property
+    def export(self) -> Export | None:
+        if "export" not in self.record:
+            return None
+        directories = Directories(*map(Path, self.record["export"]))
+        return Export(directories, self.record.get("replaced", ""))  # 0.4.0 did not record that
 
 
 def manual_swap() -> BinarySwap:
@@ -165,10 +166,7 @@ def resume_swap(record: Record, ids: tuple[int, int], log: Path, *, local: bool)
         return replace(manual_swap(), is_running=partial(_is_alive, record))
     if kind is None or not local:
         return manual_swap()
-    swap = _resume_file(record) if kind == "file" else _resume_process(record, ids, log)
-    if swap.roll_back and "export" in record:
-        return swap.with_export(Directories(*map(Path, record["export"])))
-    return swap
+    return _resume_file(record) if kind == "file" else _resume_process(record, ids, log)
 
 
 def _resume_file(record: Record) -> BinarySwap:
@@ -209,32 +207,6 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
 
 def _is_alive(record: Record) -> bool:
     return is_alive(record.get("process", ""))
-
-
-def _export_when_stopped(directories: Directories, restart: Callable[[], None]) -> None:
-    """Export a directory that Kvorum has imported, and then `restart` stock etcd on it.
-
-    It does nothing while the directory is stock's or in use, so it can be called repeatedly.
-    """
-    data_dir = directories.data_dir
-    try:
-        if is_bolt(data_dir / "member" / "snap" / "db"):
-            return
-        migrate(data_dir, log=NO_LOG, format="stock", wal_dir=directories.wal_dir)
-    except (KvorumError, OSError) as error:
-        if isinstance(error, ConfigError) and "in use" in str(error):
-            return
-        # A supervisor may be starting stock etcd already, which deletes temporary files before it
-        # takes any lock. The export is then as if killed, and the next call repeats it.
-        if isinstance(error, FileNotFoundError) and _is_temporary(error.filename):
-            return
-        raise OperationError(f"{data_dir} could not be exported: {error}") from None
-    restart()
-
-
-def _is_temporary(path: object) -> bool:
-    """Return whether stock etcd deletes this file of `member/snap` at its start."""
-    return Path(str(path)).name.startswith(("tmp", "db.tmp"))
 
 
 def output_of(*args: str) -> str:

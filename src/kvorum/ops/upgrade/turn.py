@@ -7,10 +7,13 @@ it needs no key, and so leaves the keyspace and the revision as they are.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from typing import Final
 
+from kvorum.client.background import stop
+from kvorum.client.keepalive import KeepAlive
 from kvorum.errors import CorruptClusterError, LeaseExistsError, NoSpaceError, WireError
 from kvorum.ops.cluster_status import NO_QUORUM
 from kvorum.ops.connection_errors import reason_of
@@ -24,32 +27,48 @@ TTL_S: Final = 15
 _WAITING: Final = "another machine's run has the turn"
 
 
-@asynccontextmanager
-async def take_turn(invocation: Invocation, wait_s: float) -> AsyncIterator[None]:
-    """Wait until no other run checks or restarts the cluster, and keep the others waiting."""
-    leases, is_taken = invocation.client.leases, False
+class Turns:
+    """The turns of one run."""
 
-    async def grant() -> str | None:
-        nonlocal is_taken
+    def __init__(self, invocation: Invocation, wait_s: float) -> None:
+        self._leases, self._report = invocation.client.leases, invocation.report_progress
+        self._wait_s = wait_s
+        self._has_seen_quorum = False
+
+    @asynccontextmanager
+    async def take(self) -> AsyncIterator[None]:
+        """Wait until no other run checks or restarts the cluster, and keep the others waiting."""
+        await poll_until(self._grant, self._wait_s, "this run has not got its turn", self._report)
+        self._has_seen_quorum = True
+        async with self._leases.keep_alive(LEASE_ID) as renewal:
+            late_renewals = asyncio.create_task(self._renew_after(renewal))
+            try:
+                yield
+            finally:
+                await stop(late_renewals)
+                if renewal.is_alive:  # otherwise the ID may be another run's by now
+                    with suppress(WireError):  # it expires
+                        await self._leases.revoke(LEASE_ID)
+
+    async def _grant(self) -> str | None:
         try:
-            await leases.grant(TTL_S, lease_id=LEASE_ID)
+            await self._leases.grant(TTL_S, lease_id=LEASE_ID)
         except LeaseExistsError:
-            is_taken = True
+            self._has_seen_quorum = True
             return _WAITING
         except (NoSpaceError, CorruptClusterError):  # the way back must stay open
-            invocation.report_progress("note: during an alarm, run this on one machine at a time")
+            self._report("note: during an alarm, run this on one machine at a time")
         except NO_QUORUM as error:
-            if is_taken:  # its restart may cost a small cluster the quorum
+            if self._has_seen_quorum:  # another run's restart may cost a small cluster the quorum
                 return _WAITING
             reason = f"the cluster accepts no writes: {reason_of(error)}"
             raise RefusedError(reason, "`kvorum doctor` names the remedy") from None
         return None
 
-    await poll_until(grant, wait_s, "this run has not got its turn", invocation.report_progress)
-    async with leases.keep_alive(LEASE_ID) as renewal:
-        try:
-            yield
-        finally:
-            if renewal.is_alive:  # otherwise the ID may be another run's by now
-                with suppress(WireError):  # it expires
-                    await leases.revoke(LEASE_ID)
+    async def _renew_after(self, renewal: KeepAlive) -> None:
+        """Go on when the client gives the lease up: none expires while there is no quorum."""
+        await renewal.wait_done()
+        while True:
+            with suppress(WireError):
+                await self._leases.keep_alive_once(LEASE_ID, timeout_s=TTL_S / 5)
+            await asyncio.sleep(TTL_S / 5)

@@ -19,12 +19,12 @@ from kvorum.cli.shared.stdio import write_error
 from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.url import StoreUrl
-from kvorum.ops.deploy.containerfile import image_name
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
-IMAGE = image_name(DEFAULT_SERVER_VERSION)
+IMAGE = release_image_name(DEFAULT_SERVER_VERSION)
 _PASSWORD = re.compile(r"^[\w-]*(password=.|user=[^:]*:.)", re.DOTALL)
 """Matches `NAME=VALUE` of a password flag, and of `--user=NAME:PASSWORD`."""
 _PASSWORD_WARNING = """\

@@ -25,9 +25,8 @@ from kvorum.ops.command_line import flags_of
 from kvorum.ops.deploy.containerfile import (
     archive_containerfile_text,
     containerfile_text,
-    image_name,
-    version_of_image,
 )
+from kvorum.ops.deploy.image_names import kubeadm_keys, release_image_name, tag_of, version_in
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, tls_flags
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION, EMULATED_MINORS, Version, server_version
@@ -98,7 +97,7 @@ def etcd_service(call: Context) -> None:
 {_MEMBERS}
 It uses kubeadm's certificates in /etc/kubernetes/pki/etcd.
 
-  kvorum deploy etcd.yaml n1=10.0.0.1 --image=registry.example/etcd:{DEFAULT_SERVER_VERSION}-0
+  kvorum deploy etcd.yaml n1=10.0.0.1 --image=registry.example/etcd:{tag_of(IMAGE)}
 """,
 )
 @_member_flags
@@ -106,15 +105,13 @@ It uses kubeadm's certificates in /etc/kubernetes/pki/etcd.
 def etcd_yaml(call: Context) -> None:
     image, emulated = call.get_str("image"), flags_of(call.passthrough_args).get("emulated-version")
     with usage_errors():
-        version = server_version(emulated) if emulated else version_of_image(image)
+        version = server_version(emulated) if emulated else version_in(image)
     version = version or DEFAULT_SERVER_VERSION
     if "image" not in call.flag_set.changed:
-        image = image_name(version)
-    tagged = version_of_image(image)
-    if tagged is None or tagged.short != version.short:
-        write_error(
-            f"Warning: `kubeadm upgrade` needs an image named REPOSITORY/etcd:{version}-0\n"
-        )
+        image = release_image_name(version)
+    if not kubeadm_keys(image) or version_in(image) != version.cluster:
+        tag = tag_of(release_image_name(version))
+        write_error(f"Warning: `kubeadm upgrade` needs an image named like REPOSITORY/etcd:{tag}\n")
     _emit_member_file(
         call,
         "pod",
@@ -160,7 +157,8 @@ def containerfile(call: Context) -> None:
         where = "a clone of Kvorum"
     else:
         text, where = archive_containerfile_text(version), "the directory with Kvorum's archive"
-    following = f"podman build --file=Containerfile --tag={image_name(version)} ., in {where}"
+    image = release_image_name(version)
+    following = f"podman build --file=Containerfile --tag={image} ., in {where}"
     emit_file(call, "Containerfile", text, following=following)
 
 

@@ -25,7 +25,7 @@ from kvorum.errors import ConfigError
 from kvorum.golang.text import NS_PER_S
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of, is_kvorum
-from kvorum.ops.deploy.containerfile import image_name
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url, inherited_flags
 from kvorum.ops.deploy.systemd import BIN
 from kvorum.ops.errors import OperationError
@@ -326,7 +326,7 @@ def _member_spec(
     inherited = inherited_flags(command_lines) | _tls_flags(call, view, new, command_lines)[0]
     version, image = max(versions), f"{STOCK_IMAGE}:{max(versions)}-0"
     if _starts_kvorum(call, command_lines):
-        version, image = min(versions), image_name(min(versions))
+        version, image = min(versions), release_image_name(min(versions))
         inherited[_EMULATED] = version.short
     given = flags_of(call.passthrough_args)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
