@@ -75,7 +75,7 @@ LOWEST_TESTS := tests/smoke/test_dependencies.py tests/unit/cli/shared/test_prog
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
-.PHONY: soak-aging stress test-node images
+.PHONY: soak-aging stress test-node images publish
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes
 
@@ -105,6 +105,7 @@ test-compiled: $(INTEGRATION_TOOLS)  ## the tests of the compiled packages, on t
 		TESTS="--tier=fast --tier=integration -m '($(COMPILED_MARKS)) and not pure' $(COMPILED_TESTS)"
 
 test-node: $(VENV)/.interop $(NODE)/disk.img $(call IMAGE,3.6) .stock/helm/.done  ## docs/kubernetes.md and the chart on a kubeadm node in a virtual machine (as root on Debian)
+	$(SUMS)
 	$(SEEDED) --tier=node --capture=no tests/node
 
 # Not $(MAKE), with which `make -n` would run the line. The oldest Python has its slow tests in CI.
@@ -135,14 +136,22 @@ wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled f
 	$(COMPILE)
 
 PACK = $(TOOLCHAIN)/bin/python tools/bundle.py $(BUNDLE)/wheel/*.whl dist
+SUMS = cd dist && sha256sum kvorum*-$(VERSION)[.-]* > SHA256SUMS
 
 bundle: $(BUNDLE)/wheel  ## build the archive into dist/ (needs micromamba; more extras: EXTRAS=tracing)
 	$(PACK) $(EXTRAS)
+	$(SUMS)
 
 images: $(foreach version,3.4 3.5 3.6 3.7,$(call IMAGE,$(version)))  ## build the archive and an image per emulated version into dist/ (on Debian)
+	$(SUMS)
 
 release: $(VENV)/.dev images  ## build the archive, the images, the sdists and the wheels into dist/, and try each
 	$(BIN)/python tools/release.py dist
+	$(SUMS)
+
+publish: .stock/helm/.done  ## push the images in dist/ and the chart to REGISTRY=HOST/PATH (PUBLISH_FLAGS=--dry-run rehearses)
+	$(if $(REGISTRY),,$(error name the registry: make publish REGISTRY=HOST/PATH))
+	@PATH="$(CURDIR)/.stock/helm/bin:$$PATH" $(PYTHON) tools/publish.py $(PUBLISH_FLAGS) dist $(REGISTRY)
 
 # What mypy infers for a mix of types can depend on the hash seed.
 lint: export PYTHONHASHSEED := $(SEED)
@@ -271,7 +280,7 @@ $(BUNDLE)/wheel: $(TOOLCHAIN)/.done $(SOURCES)
 		PGO_TRAINING=tools/pgo_training.py $(CURDIR)/$(TOOLCHAIN)/bin/python -m hatchling build --target wheel
 	mv $(BUNDLE)/source/dist $@
 
-$(ARCHIVE): $(BUNDLE)/wheel tools/bundle.py
+$(ARCHIVE): $(BUNDLE)/wheel tools/bundle.py tools/notices.txt
 	$(PACK)
 
 # What debian:13-slim contains, but from Debian's packages: so no build and no test needs a

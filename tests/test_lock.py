@@ -7,6 +7,7 @@ import re
 import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
+from tools.gen_notices import NOTICES, header
 from tools.lock import LOCK, declared, locked
 
 
@@ -24,3 +25,7 @@ def test_lock_has_hashes_and_no_addresses():
     pattern = r"[\w.-]+==[\w.!+]+( ; [^/#]+?)?( --hash=sha256:[0-9a-f]{64})+ #( [\w-]+)+"
     assert lines
     assert not [line.split()[0] for line in lines if not re.fullmatch(pattern, line)]
+
+
+def test_notices_are_those_of_the_locked_versions():
+    assert NOTICES.read_text().startswith(header()), "run `python -m tools.gen_notices`"

@@ -1,4 +1,4 @@
-"""Build `kvorum-VERSION-linux-ARCH.tar.gz` and its checksum file: `make bundle`.
+"""Build `kvorum-VERSION-linux-ARCH.tar.gz`: `make bundle`.
 
     python tools/bundle.py WHEEL DIRECTORY [EXTRA...]
 
@@ -8,8 +8,8 @@ conda-forge's CPython, the locked dependencies as manylinux wheels, and WHEEL.
 
 from __future__ import annotations
 
-import hashlib
 import json
+import os
 import platform
 import re
 import shutil
@@ -160,9 +160,13 @@ def wheel_components(root: Path, site: Path) -> Iterator[Component]:
 
 
 def add_licenses(root: Path, name: str, texts: list[Path]) -> None:
-    for text in filter(Path.is_file, texts):
-        (root / "licenses" / name).mkdir(parents=True, exist_ok=True)
-        shutil.copy(text, root / "licenses" / name)
+    """Keep the directories below the common one: a vendored library has a `LICENSE` too."""
+    files = [*filter(Path.is_file, texts)]
+    for text in files:
+        common = os.path.commonpath([file.parent for file in files])
+        target = root / "licenses" / name / text.relative_to(common)
+        target.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copy(text, target)
 
 
 def add_commands(root: Path, site: Path) -> None:
@@ -185,9 +189,7 @@ def pack(root: Path, archive: Path) -> None:
     partial = archive.with_name(f".{archive.name}")
     with tarfile.open(partial, "w:gz", compresslevel=6) as tar:
         tar.add(root, root.name, filter=normalized)
-    digest = hashlib.sha256(partial.read_bytes()).hexdigest()
     partial.replace(archive)
-    Path(f"{archive}.sha256").write_text(f"{digest}  {archive.name}\n")
 
 
 def build(wheel: Path, directory: Path, extras: list[str], work: Path) -> Path:
@@ -208,6 +210,7 @@ def build(wheel: Path, directory: Path, extras: list[str], work: Path) -> Path:
     table = "".join("{:28} {:14} {:12} {}\n".format(*row) for row in rows)
     (root / "COMPONENTS.txt").write_text(table)
     shutil.copy(lock.ROOT / "LICENSE", root)
+    shutil.copy(lock.ROOT / "tools/notices.txt", root / "licenses/BUNDLED.txt")
     add_commands(root, site)
     # Unchecked: the bytecode stays valid when a copy changes the times of the files.
     flags = ["-q", "-j0", "--invalidation-mode=unchecked-hash", "-s", root, "-p", PREFIX]

@@ -1,20 +1,22 @@
-"""Build the image of one emulated version as an OCI archive, with its checksum: `make images`.
+"""Build the image of one emulated version as an OCI archive: `make images`.
 
     python tools/image.py BASE VERSION FILE
 
 BASE is a tar file of a root file system, and the release archive is beside FILE. The image is that
-of `kvorum deploy Containerfile`, for this machine's architecture.
+of `kvorum deploy Containerfile`, for this machine's architecture. The variable SOURCE_URL names the
+repository, to which GitHub's registry then links the image.
 """
 
 from __future__ import annotations
 
-import hashlib
+import os
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
-from kvorum.ops.deploy.containerfile import archive_containerfile_text, release_image_name
+from kvorum.ops.deploy.containerfile import archive_containerfile_text
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import SERVER_VERSIONS, Version
 
 
@@ -32,12 +34,11 @@ def build(base: Path, version: Version, file: Path, work: Path) -> None:
     name = release_image_name(version)
     flags = ["--pull-never", "--isolation=chroot", "--build-arg=BASE=localhost/base"]
     flags.append(f"--build-arg=TARGETARCH={buildah('info', '--format={{.host.arch}}')}")
+    if source := os.environ.get("SOURCE_URL"):
+        flags.append(f"--label=org.opencontainers.image.source={source}")
     buildah("bud", "--quiet", *flags, f"--file={work}/Containerfile", f"--tag={name}", file.parent)
     partial = file.with_name(f".{file.name}")
     buildah("push", "--quiet", name, f"oci-archive:{partial}:{name}")
-    with partial.open("rb") as content:
-        digest = hashlib.file_digest(content, "sha256").hexdigest()
-    Path(f"{file}.sha256").write_text(f"{digest}  {file.name}\n")
     partial.replace(file)
     print(f"{file}: {name}, {file.stat().st_size / 1e6:.1f} MB")
 

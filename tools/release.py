@@ -3,11 +3,14 @@
 The wheels are built from the sdists by pip, as a user would. Each file is installed into an empty
 environment, away from the checkout. Those of `kvorum` run a cluster, and those of `kvorum-client`
 use the archive's. `kvorum-testing` has only a wheel, whose fixtures run a test.
+
+The variable SOURCE_URL names the repository, for the packages' links.
 """
 
 from __future__ import annotations
 
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -27,6 +30,12 @@ with Etcd(sys.argv[1], timeout_s=30) as etcd, etcd.lock("lock") as lock:
     etcd.put("client", sys.argv[2], guard=lock)
     print(etcd.get("client"))
 """
+URLS = """
+[project.urls]
+Source = "{source}"
+Documentation = "{source}/blob/v{version}/docs/README.md"
+Changelog = "{source}/blob/v{version}/CHANGELOG.md"
+"""
 READY_S = 120
 ENVIRONMENT = {
     name: value
@@ -40,24 +49,38 @@ def run(*command: object, **variables: str) -> str:
     return subprocess.run(words, check=True, stdout=subprocess.PIPE, text=True, env=env).stdout
 
 
-def build(project: Path, name: str, directory: Path, *, is_compiled: bool = False) -> list[Path]:
-    """Return the sdist, the pure wheel and, if asked for, the compiled one."""
-    sdist = directory / f"{name}-{VERSION}.tar.gz"
-    for old in (sdist, *directory.glob(f"{name}-*.whl")):
-        old.unlink(missing_ok=True)
-    hatchling = [sys.executable, "-m", "hatchling", "build", "--target=sdist"]
-    run("env", "-C", project, *hatchling, f"--directory={directory}")
+def copy_source(copy: Path) -> None:
+    """Copy what the packages are built from, and add the links that a clone cannot know."""
+    for name in ("src", "tools", "client", "testing"):
+        shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("__pycache__"))
+    for name in ("pyproject.toml", "CHANGELOG.md", "LICENSE", ".gitignore"):
+        shutil.copy(ROOT / name, copy)
+    if source := os.environ.get("SOURCE_URL"):
+        for project in (copy, copy / "client", copy / "testing"):
+            with (project / "pyproject.toml").open("a") as file:
+                file.write(URLS.format(source=source, version=VERSION))
+
+
+def build_packages(directory: Path) -> None:
+    """Build the sdists and the pure wheels. An index takes no wheel that is compiled here."""
+    hatchling = [sys.executable, "-m", "hatchling", "build", f"--directory={directory}"]
     wheel = [sys.executable, "-m", "pip", "wheel", "--no-deps", "--no-cache-dir", "-w", directory]
-    run(*wheel, sdist)
-    if is_compiled:
-        run(*wheel, sdist, HATCH_BUILD_HOOKS_ENABLE="true")
-    return [sdist, *directory.glob(f"{name}-*.whl")]
+    wheel.append("--no-build-isolation")  # so that the lock decides which backend builds them
+    with tempfile.TemporaryDirectory() as copy:
+        copy_source(Path(copy))
+        for name, project in (("kvorum", copy), ("kvorum_client", f"{copy}/client")):
+            run("env", "-C", project, *hatchling, "--target=sdist")
+            run(*wheel, directory / f"{name}-{VERSION}.tar.gz")
+        run(*wheel, f"{copy}/testing")
+
+
+def files_of(name: str, directory: Path) -> list[Path]:
+    return [directory / f"{name}-{VERSION}{end}" for end in (".tar.gz", "-py3-none-any.whl")]
 
 
 def install(file: Path, directory: Path) -> Path:
     """Return the directory with the commands."""
     if "-linux-" in file.name:
-        run("env", "-C", file.parent, "sha256sum", "--check", f"{file.name}.sha256")
         run("tar", "--extract", "--file", file, "--directory", directory, "--strip-components=1")
     else:
         run(sys.executable, "-m", "venv", directory)
@@ -117,8 +140,7 @@ def check_client(file: Path, endpoints: list[str]) -> None:
 
 
 def check_fixtures(directory: Path) -> None:
-    """Build the wheel of `kvorum-testing`, and run a test with it and the client's wheel."""
-    run(sys.executable, "-m", "pip", "wheel", "--no-deps", "-w", directory, ROOT / "testing")
+    """Run a test with the wheels of `kvorum-testing` and the client."""
     client, testing = (
         directory / f"kvorum_{name}-{VERSION}-py3-none-any.whl" for name in ("client", "testing")
     )
@@ -133,13 +155,14 @@ def check_fixtures(directory: Path) -> None:
 def main() -> None:
     directory = Path(sys.argv[1]).absolute()
     (archive,) = directory.glob(f"kvorum-{VERSION}-linux-*.tar.gz")
+    build_packages(directory)
     with cluster_of(archive) as endpoints:
         print(f"{archive.name}: three members replicated a write", flush=True)
-        for file in build(ROOT / "client", "kvorum_client", directory):
+        for file in files_of("kvorum_client", directory):
             check_client(file, endpoints)
             print(f"{file.name}: a write under a lock was read back", flush=True)
     check_fixtures(directory)
-    for file in build(ROOT, "kvorum", directory, is_compiled=True):
+    for file in files_of("kvorum", directory):
         with cluster_of(file):
             print(f"{file.name}: three members replicated a write", flush=True)
 

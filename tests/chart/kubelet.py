@@ -21,6 +21,7 @@ from contextlib import closing, suppress
 from datetime import UTC, datetime
 from http.client import HTTPConnection
 from pathlib import Path
+from typing import Any
 
 from tests.kubernetes.control_plane import CONNECTION_ERRORS, ControlPlane
 from tests.network.namespace import Namespace
@@ -68,6 +69,8 @@ class Kubelet:
         self.pods: dict[str, Pod] = {}
         self.sources: dict[str, Path] = {}
         """The `src` in the images of earlier releases, by version."""
+        self.images: dict[str, Any] = {}
+        """Real images, by name (tests/release/test_image.py). If there are any, no other runs."""
         self.errors: list[BaseException] = []
         self.numbers = itertools.count(2)
         self._is_stopping = False
@@ -257,7 +260,12 @@ class Pod:
             (str(volumes[one["name"]]), one["mountPath"], one.get("readOnly", False))
             for one in (implemented("mount", one) for one in self._container["volumeMounts"])
         ]
-        mounts += [(path, path, True) for path in sorted(IMAGE_PATHS) if Path(path).exists()]
+        root, paths, image_env = "", sorted(IMAGE_PATHS), IMAGE_ENV
+        if self._kubelet.images:
+            image = self._kubelet.images[self._container["image"]]
+            root, paths = str(image.root), ["/usr", "/bin", "/lib", "/lib64", "/opt"]
+            image_env = {"HOME": "/"} | dict(one.split("=", 1) for one in image.config["Env"])
+        mounts += [(root + path, path, True) for path in paths if Path(root + path).exists()]
         if old := self._kubelet.sources.get(self._container["image"].rpartition("-")[2]):
             mounts.append((str(old), str(ROOT / "src"), True))
         own_name = f"{self.name}.{self._spec.get('subdomain')}.{self.namespace}.svc.cluster.local"
@@ -275,7 +283,7 @@ class Pod:
                 *(f"--groups={security['fsGroup']}", "--no-new-privs", "--pdeathsig=KILL"),
             ],
             "command": [*map(expand, self._container["command"] + self._container.get("args", []))],
-            "env": IMAGE_ENV | env,
+            "env": image_env | env,
         }
         (self._own / "spec").write_text(json.dumps(spec))
         self._shown.parent.mkdir(parents=True, exist_ok=True)

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.deploy.containerfile import release_image_name
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 from tests.node.guest import Answers, Guest
 from tests.release.containers import ROOT, require_archive, require_image
@@ -131,7 +131,7 @@ def untouched_node(work: Path):
     with Node(ROOT / "build/node/disk.img", work) as node, object_store(work / "s3.log") as store:
         node.expose(int(store.env["AWS_ENDPOINT_URL"].rpartition(":")[2]))
         (work / "s3.env").write_text("".join(f"{key}={text}\n" for key, text in store.env.items()))
-        node.upload(work / "s3.env", *files, *(Path(f"{file}.sha256") for file in files))
+        node.upload(work / "s3.env", *files, files[0].with_name("SHA256SUMS"))
         yield node
 
 

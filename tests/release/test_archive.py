@@ -10,6 +10,7 @@ import subprocess
 from contextlib import ExitStack, closing
 
 import pytest
+from tools.gen_notices import BUNDLED, COMPLETE
 
 from tests.network.namespace import Namespace, why_not
 from tests.release.containers import NOBODY, Container, minimal_root, require_archive
@@ -40,7 +41,8 @@ def unpacked(tmp_path_factory):
 def test_archive_is_small_and_has_its_checksum():
     archive = require_archive()
     assert archive.stat().st_size <= 60e6
-    subprocess.run(["sha256sum", "-c", f"{archive.name}.sha256"], cwd=archive.parent, check=True)
+    line = subprocess.check_output(["sha256sum", archive.name], cwd=archive.parent, text=True)
+    assert line in archive.with_name("SHA256SUMS").read_text()
 
 
 def test_elf_files_need_glibc_2_28_at_most_and_no_path_of_the_build(unpacked):
@@ -62,6 +64,12 @@ def test_each_component_is_listed_with_its_license(unpacked):
     assert sum(" wheel " in row for row in rows) == len([*unpacked.rglob("*.dist-info")])
     texts = {path.parent.name for path in unpacked.glob("licenses/*/*")}
     assert names - texts <= {"libsqlite"}  # in the public domain
+    assert len([*unpacked.glob("licenses/aiohttp/**/vendor/llhttp/LICENSE")]) == 1
+    assert "libuv" in (unpacked / "licenses/BUNDLED.txt").read_text()
+    for wheel in unpacked.rglob("*.dist-info/WHEEL"):
+        name = wheel.parent.name.partition("-")[0].replace("_", "-")
+        is_pure = "none-any" in wheel.read_text()
+        assert is_pure or name in {*BUNDLED, *COMPLETE}, "see tools/gen_notices.py"
 
 
 def test_bin_shadows_no_other_command(unpacked):

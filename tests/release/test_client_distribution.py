@@ -74,10 +74,10 @@ def run(*command, **env):
     return done.stdout
 
 
-def install(environment, source):
+def install(environment, *words):
     run(sys.executable, "-m", "venv", "--without-pip", environment)
     python = environment / "bin/python"
-    run(sys.executable, "-m", "pip", f"--python={python}", "install", source, CC="false")
+    run(sys.executable, "-m", "pip", f"--python={python}", "install", *words, CC="false")
     return python
 
 

@@ -15,7 +15,8 @@ from pathlib import Path
 import pytest
 import yaml
 
-from kvorum.ops.deploy.containerfile import release_image_name
+from kvorum import __version__
+from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.proto.versions import SERVER_VERSIONS
 from tests.kubernetes.control_plane import wait_for_kubernetes
 from tests.kubernetes.test_kubeadm import Node, init
@@ -37,7 +38,7 @@ pytestmark = pytest.mark.extended
 class Image:
     """The release's image of `version`; without one, a build on BusyBox and the oldest glibc."""
 
-    def __init__(self, directory: Path, version: str | None) -> None:
+    def __init__(self, directory: Path, version: str | None, source: str = "") -> None:
         storage = f"containers-storage:[vfs@{directory}/storage+{directory}/run]"
 
         def buildah(*words):
@@ -49,9 +50,17 @@ class Image:
         if version:
             # skopeo fails unless the archive has an image of this name.
             name = release_image_name(SERVER_VERSIONS[version])
-            source = f"oci-archive:{require_image(version)}:{name}"
+            source = source or f"oci-archive:{require_image(version)}:{name}"
             subprocess.run(
-                ["skopeo", "copy", "-q", source, f"{storage}localhost/built"], check=True
+                [
+                    "skopeo",
+                    "copy",
+                    "-q",
+                    "--src-tls-verify=false",
+                    source,
+                    f"{storage}localhost/built",
+                ],
+                check=True,
             )
         else:
             context, base = require_archive().parent, minimal_root(directory / "base")
@@ -107,6 +116,7 @@ def test_default_command_is_stocks_and_runs_read_only_as_any_user(
     image, run, tmp_path, env, directory
 ):
     assert image.config["Cmd"] == ["/usr/local/bin/etcd"]
+    assert image.config["Labels"]["org.opencontainers.image.version"] == __version__
     member = run(env=env)
     member.wait_for("/usr/local/bin/etcdctl", "put", "key", "value")
     assert "compiled" in member.run("/usr/local/bin/etcd", "--version")

@@ -45,7 +45,7 @@ def operator(tmp_path: Path) -> Iterator[Operator]:
 
 def test_archive(operator: Operator, tmp_path: Path) -> None:
     archive = require_archive()
-    for name in (archive.name, f"{archive.name}.sha256"):
+    for name in (archive.name, "SHA256SUMS"):
         (operator.home / name).symlink_to(archive.with_name(name))
     (tmp_path / "opt").mkdir()
     architecture = archive.name.removesuffix(".tar.gz").rpartition("-")[2]

@@ -3,11 +3,11 @@ description: Go and micromamba, in a Debian container. `.ci/packages` and make i
 runs:
   using: composite
   steps:
-    - uses: actions/setup-go@v5
+    - uses: actions/setup-go@b7ad1dad31e06c5925ef5d2fc7ad053ef454303e # v7.0.0
       with:
         go-version-file: tools/stock36/go.mod
         cache-dependency-path: tools/stock3*/go.sum
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
       with:
         micromamba-binary-path: /usr/local/bin/micromamba
         init-shell: none
