@@ -50,6 +50,7 @@ def test_archive(operator: Operator, tmp_path: Path) -> None:
     (tmp_path / "opt").mkdir()
     architecture = archive.name.removesuffix(".tar.gz").rpartition("-")[2]
     operator.places |= {"/opt": str(tmp_path / "opt"), "amd64": architecture}
+    del operator.places["/opt/kvorum/bin"]  # which stands for this environment on other pages
     operator.open("install.md", "Archive")
     operator.run_rest()
 
