@@ -189,7 +189,7 @@ def test_rows_are_decoded(kind: str, request: pytest.FixtureRequest) -> None:
     keys = shown("key")
     assert "error" not in str(keys)
     newest = list(keys)[-1]
-    assert keys[newest]["value"] == b"born again"
+    assert keys[newest]["value"] == b"born again" * 620
     assert keys[newest]["mod_revision"] == int(newest.split("/")[0])
     tombstones = [fields for key, fields in keys.items() if key.endswith("tombstone")]
     assert {"key": b"key001"} in tombstones

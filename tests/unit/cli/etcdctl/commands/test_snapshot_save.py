@@ -214,4 +214,4 @@ async def test_save_shows_progress_on_a_terminal(tmp_path: Path) -> None:
     os.close(ours)
     assert process.returncode == 0
     assert b"Saving" in shown
-    assert b"/16.4" in shown
+    assert b" of 16 kB" in shown
