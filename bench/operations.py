@@ -50,7 +50,7 @@ COMMANDS = (
     "keys tree /pods/000",
     "keys diff /pods/000 --from-revision={revision}",
     "keys rollback /pods/000 --to-revision={revision} --dry-run",
-    "keys rollback /pods/000 --from-copy={endpoint}",
+    "keys rollback /pods/000 --from-copy={endpoint} --to-revision={revision}",
     "console",
     "migrate --dry-run",
     "migrate",

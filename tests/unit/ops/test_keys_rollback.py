@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from kvorum.client import Client, op_put, prefix_range
+from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, RefusedError
 from kvorum.ops.keys.copy_back import Skip, copy_back
 from kvorum.ops.keys.reader import _has_reliable_progress
@@ -193,3 +194,13 @@ async def test_rollback_from_copy_only_puts_and_spares_leases(client: Client, co
             assert [one.changes[0].key async for one in batches if one.skip] == [names[50]]
             values = [kv.value for kv in (await live.kv.get(names[1], names[100])).kvs]
             assert values == [b"old"] * 49 + [b"concurrent"] + [b"old"] * 49
+
+            with pytest.raises(ConfigError, match="the copy has no key"):
+                await anext(copy_back(live, copy, prefix_range(b"/typo/"), 0, dry_run=False), None)
+            with pytest.raises(ConfigError, match="the same cluster"):
+                await anext(copy_back(copy, copy, keys, 0, dry_run=False), None)
+            await live.auth.user_add("root", "secret")
+            await live.auth.user_grant_role("root", "root")
+            await live.auth.enable()
+            with pytest.raises(OperationError, match=r"the copy cannot be read.* of its backup"):
+                await anext(copy_back(client, live, keys, 0, dry_run=False), None)

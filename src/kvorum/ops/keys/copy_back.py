@@ -14,12 +14,16 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.errors import (
+    AuthFailedError,
     CompactedError,
     ConfigError,
     FutureRevisionError,
     RequestTooLargeError,
     TooManyOpsError,
+    WireError,
 )
+from kvorum.ops.connection_errors import is_auth_error, reason_of
+from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.reader import Difference, compare_reads, read
 from kvorum.ops.keys.rollback import OPS_MAX, guard_of, operation_of
@@ -51,7 +55,8 @@ async def copy_back(
     """Give a range the values that it has in `copy` at `revision`; 0 is its current one.
 
     Raises:
-        ConfigError: the copy lacks that revision.
+        ConfigError: the copy lacks that revision or those keys, or is the cluster itself.
+        OperationError: it cannot be read.
     """
     async for batch in _plan(client, copy, keys, revision):
         if batch.skip or dry_run:
@@ -65,18 +70,11 @@ async def _plan(
     client: Client, copy: Client, keys: Range, revision: int
 ) -> AsyncGenerator[Batch, None]:
     begun = (await client.kv.get(keys[0], count_only=True)).header.revision
-    try:
-        header = (await copy.kv.get(keys[0], revision=revision, count_only=True)).header
-    except (CompactedError, FutureRevisionError):
-        raise ConfigError(
-            f"the copy does not have revision {revision}; leave out --to-revision"
-        ) from None
+    revision = await _check_copy(client, copy, keys, revision, begun)
     changes: list[Difference] = []
     size_bytes = 0
     # The cluster is not read at one revision, which a compaction could overtake.
-    async for change in compare_reads(
-        read(client, keys), read(copy, keys, revision or header.revision)
-    ):
+    async for change in compare_reads(read(client, keys), read(copy, keys, revision)):
         live, old = change.before, change.after
         if old is None:
             continue
@@ -93,6 +91,40 @@ async def _plan(
             size_bytes += more_bytes
     if changes:
         yield Batch(changes)
+
+
+async def _check_copy(client: Client, copy: Client, keys: Range, revision: int, begun: int) -> int:
+    """Return the revision to read. A copy that can restore nothing must not look like a success."""
+    try:
+        found = await copy.kv.get(*keys, revision=revision, count_only=True)
+    except (CompactedError, FutureRevisionError):
+        raise ConfigError(
+            f"the copy does not have revision {revision}; leave out --to-revision"
+        ) from None
+    except WireError as error:
+        reason = reason_of(error)
+        if is_auth_error(error) or isinstance(error, AuthFailedError):
+            reason += (
+                ". It has the users and passwords of its backup: update them on the copy, with"
+                " `etcdctl user`"
+            )
+        raise OperationError(f"the copy cannot be read: {reason}") from None
+    old, live = found.header, (await client.kv.get(keys[0], count_only=True)).header
+    # The ID alone does not tell: a copy that is restored with the cluster's flags has the same.
+    if (
+        not revision
+        and old.cluster_id == live.cluster_id
+        and begun <= old.revision <= live.revision
+    ):
+        raise ConfigError(
+            "--from-copy and --endpoints name the same cluster, at the same revision; pass the"
+            " restored copy to the first, and the live cluster to the second"
+        )
+    if not found.count:
+        raise ConfigError(
+            "the copy has no key with this prefix; check the prefix, or restore an earlier point"
+        )
+    return revision or old.revision
 
 
 async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerator[Batch, None]:
