@@ -174,6 +174,21 @@ def test_writes_during_a_step_are_verified_too(tmp_path):
             subject.write(5)
 
 
+def test_changed_hash_in_a_journal_is_excused_only_by_a_compaction(monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", STATE["XDG_STATE_HOME"])
+    with subject_of(["stock3.6"]) as subject, Calls(subject.cluster.targets[0]) as calls:
+        cluster_id, at = subject.headers[0].cluster_id, subject.cluster.endpoints[0]
+        journal = open_journal("member", cluster_id, [])
+        counters = {"revision": 9, "hash": 1, "auth_revision": 0, "raft_index": 0}
+        journal.baseline = ClusterBaseline(
+            cluster_id=cluster_id, member_ids=frozenset(), **counters
+        )
+        journal.save()
+        assert kvorum("member", "scale", "1", f"--endpoints={at}").returncode == NOT_CHECKED
+        calls.compact(5)
+        assert kvorum("member", "scale", "1", f"--endpoints={at}").returncode == DONE
+
+
 def test_journal_does_not_take_a_recovery_for_a_loss(monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", STATE["XDG_STATE_HOME"])
     with subject_of(["stock3.6"]) as subject:

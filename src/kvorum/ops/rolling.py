@@ -30,6 +30,7 @@ from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.verify.baseline import (
     HASH_S_MAX,
+    UNEXPLAINED,
     ClusterBaseline,
     compare_keys,
     find_new_cluster,
@@ -151,6 +152,9 @@ class RollingOperation:
                 "this is expected if you have restored the cluster since. Otherwise check its data,"
                 f" and copy what it lacks from {journal.snapshot}",
             )
+        elif verdict is UNEXPLAINED:
+            with self._checking("after an interrupted run"):
+                raise NotCheckedError(f"the earlier keys cannot be verified: {verdict.reason}")
         elif not verdict.is_same:
             self._report_unknown(verdict)
 

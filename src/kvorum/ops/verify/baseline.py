@@ -18,6 +18,7 @@ from kvorum.ops.verify.key_digest import KeyDigest, read_digest
 from kvorum.ops.verify.verdict import SAME, Verdict
 
 HASH_S_MAX: Final = 600.0
+UNEXPLAINED: Final = Verdict.unknown("their hash has changed, although nothing was compacted")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -125,6 +126,11 @@ async def compare_keys(
     if value is not None and (revision, value) == (before.revision, before.hash):
         return SAME
     if before.keys is None:
+        if value is not None and before.hash is not None:
+            call = client.maintenance.hash_kv
+            found = await call(member.endpoint, revision=revision, timeout_s=HASH_S_MAX)
+            if found.compact_revision <= 0:
+                return UNEXPLAINED
         return Verdict.unknown(
             f"the hash of revision {revision} has changed, as after a compaction"
         )
