@@ -29,6 +29,7 @@ class Tab:
         page.on("pageerror", lambda error: self.problems.append(str(error)))
         page.on("dialog", lambda dialog: self.problems.append(dialog.message))
         page.on("console", self._on_message)
+        page.on("requestfailed", lambda request: print(request.url, request.failure))
 
     def _on_message(self, message: Any) -> None:
         if not message.text.startswith("Failed to load resource"):  # an API error, shown as such

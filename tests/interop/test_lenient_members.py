@@ -65,12 +65,11 @@ def test_write_that_unpatched_stock_acknowledges_is_denied_logged_and_counted():
 
 def test_denied_write_in_the_wal_of_0_4_0_is_not_replayed():
     release = next(one for one in RELEASES if one.commit.startswith("9cd7f6e8")).extract()
-    with start_cluster(("stock3.5", "kvorum3.5"), flags=[CHEAP]) as cluster:
+    with start_cluster(("stock3.5", "kvorum3.5"), flags=[CHEAP], env=release.variables) as cluster:
         stock, ours = cluster.members
         cluster.wait_version(1, "3.5")
         cluster.move_leader(0)
         cluster.stop(1)
-        ours.env = release.variables
         ours.extra_flags.append("--backend-batch-interval=1h")  # only the WAL gets the entry
         cluster.restart(1)
         with Connection(stock) as member:

@@ -48,6 +48,7 @@ IN_THEIR_SITUATION = {
     "kvorum pki show https://HOST:PORT",
     "kvorum recover-quorum",
     "kvorum recover-quorum --data-dir=DIR",
+    "kvorum upgrade run --local --image=IMAGE",  # test_pod_images.py
 }
 """Advice that needs more than one healthy member, and has its own test."""
 COMPLETED = {
