@@ -1,6 +1,6 @@
 """The size that counts against the quota, after the same writes to each server.
 
-    python -m bench.database_size [--megabytes 20] [--share 0.5] [NAME[=COMMAND]...]
+    python -m bench.database_size [--megabytes 15] [--share 1] [NAME[=COMMAND]...]
 
 Incompressible values are loaded. Then, ten times, a random share of the keys is rewritten and the
 history compacted. The servers are those of `bench.production`.
@@ -75,8 +75,8 @@ def measure(_: Path, command: str, __: Certificates, chosen: argparse.Namespace)
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.database_size", description=__doc__)
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
-    parser.add_argument("--megabytes", type=between(1, 500), default=20, help="of live values")
-    parser.add_argument("--share", type=between(0.01, 1.0), default=0.5, help="of the keys")
+    parser.add_argument("--megabytes", type=between(1, 500), default=15, help="of live values")
+    parser.add_argument("--share", type=between(0.01, 1.0), default=1.0, help="of the keys")
     parser.add_argument("--sizes", type=parse_sizes, default=SIZES, help="N or LOW-HIGH, in bytes")
     compare(parser, measure)
 
