@@ -23,18 +23,13 @@ WAIT_S = 10.0
 LONGER_THAN_SENDING_S = 1.5
 
 
-@pytest.fixture(scope="module")
-def made() -> Iterator[Network]:
+@pytest.fixture
+def network() -> Iterator[Network]:
+    """One per test: the kernel retransmits for closed sockets, and the router would count that."""
     if (reason := why_not()) is not None:
         pytest.skip(reason)
     with start_network(2, seed=1) as network:
         yield network
-
-
-@pytest.fixture
-def network(made: Network) -> Iterator[Network]:
-    yield made
-    made.heal()
 
 
 class Ends:
@@ -101,18 +96,16 @@ def test_tcp_transfer_is_intact(network: Network) -> None:
 
 def test_loss_affects_only_the_chosen_direction(network: Network) -> None:
     network.lose([(0, 1)], 0.1)
-    before = network.counts()
     with Ends(network) as ends:
         for sent in range(BURST, COUNT + 1, BURST):
             for _ in range(BURST):
                 ends.send(0, 1)
                 ends.send(1, 0)
             for link in ((0, 1), (1, 0)):
-                ends.wait_counted(*link, before[link].delivered + before[link].lost + sent)
+                ends.wait_counted(*link, sent)
     after = network.counts()
-    lost = after[0, 1].lost - before[0, 1].lost
-    assert abs(lost - COUNT / 10) < 4 * math.sqrt(COUNT * 0.1 * 0.9)
-    assert after[1, 0].lost == before[1, 0].lost
+    assert abs(after[0, 1].lost - COUNT / 10) < 4 * math.sqrt(COUNT * 0.1 * 0.9)
+    assert after[1, 0].lost == 0
 
 
 def test_delay_keeps_packet_order(network: Network) -> None:
@@ -127,14 +120,12 @@ def test_delay_keeps_packet_order(network: Network) -> None:
 
 
 def test_delay_spares_the_reverse_direction(network: Network) -> None:
-    network.delay([(0, 1)], LONGER_THAN_SENDING_S, LONGER_THAN_SENDING_S)
-    delivered = network.counts()[0, 1].delivered
+    network.delay([(0, 1)], 10 * WAIT_S, 10 * WAIT_S)
     with Ends(network) as ends:
         ends.send(0, 1)
         ends.send(1, 0, b"not delayed")
         assert ends.receive(0) == b"not delayed"
-        assert network.counts()[0, 1].delivered == delivered
-        ends.receive(1)  # nothing is under way when the next test begins
+        assert network.counts()[0, 1].delivered == 0
 
 
 def test_jitter_reorders_without_loss(network: Network) -> None:
@@ -151,11 +142,10 @@ def test_jitter_reorders_without_loss(network: Network) -> None:
 def test_one_way_partition_can_be_healed(network: Network) -> None:
     with Ends(network) as ends:
         network.cut([0], [1], both_ways=False)
-        before = network.counts()[0, 1].blocked
         ends.send(0, 1, b"not heard")
         ends.send(1, 0, b"heard")
         assert ends.receive(0) == b"heard"
-        ends.wait_counted(0, 1, before + 1)
+        ends.wait_counted(0, 1, 1)
         network.heal()
         ends.send(0, 1, b"heard again")
         assert ends.receive(1) == b"heard again"
@@ -175,14 +165,12 @@ def test_partition_spares_clients(network: Network) -> None:
 
 def test_full_queue_drops_packets(network: Network) -> None:
     network.change([(0, 1)], delay_s=LONGER_THAN_SENDING_S, queue_packets_max=5)
-    before = network.counts()[0, 1]
     with Ends(network) as ends:
         for number in range(8):
             ends.send(0, 1, b"%d" % number)
         received = [ends.receive(1) for _ in range(5)]
-    after = network.counts()[0, 1]
     assert received == [b"0", b"1", b"2", b"3", b"4"]
-    assert after.overflowed == before.overflowed + 3
+    assert network.counts()[0, 1].overflowed == 3
 
 
 def test_namespace_has_only_its_own_addresses(network: Network) -> None:
