@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shutil
 from collections.abc import Callable, Iterator
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 
@@ -17,6 +18,7 @@ axe = pytest.importorskip("axe_playwright_python.sync_playwright", reason="run `
 expect = playwright.expect
 
 DEADLINE_MS = 60_000
+CHROMIUM = Path(__file__).with_name("chromium.py")
 
 
 class Tab:
@@ -84,11 +86,11 @@ class Tab:
 
 @pytest.fixture(scope="module")
 def shared_tab() -> Iterator[Tab]:
-    if (chromium := shutil.which("chromium")) is None:
+    if shutil.which("chromium") is None:
         pytest.skip("no Chromium: install Debian's chromium")
     expect.set_options(timeout=DEADLINE_MS)
     with playwright.sync_playwright() as driver:
-        browser = driver.chromium.launch(executable_path=chromium, args=CHROMIUM_FLAGS)
+        browser = driver.chromium.launch(executable_path=CHROMIUM, args=CHROMIUM_FLAGS)
         yield Tab(browser.new_page(viewport={"width": 1100, "height": 700}))
         browser.close()
 
