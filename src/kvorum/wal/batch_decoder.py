@@ -9,24 +9,24 @@ handles everything else record by record, and reports errors.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from array import array
 from dataclasses import dataclass
+from functools import lru_cache
 from itertools import accumulate, compress
 from struct import Struct
 from typing import Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
+from kvorum.errors import DecodeError
 from kvorum.proto.raftpb import Entry
 from kvorum.proto.wal_pb2 import EntryColumns, RecordColumns
-from kvorum.wal.records import ENTRY, LENGTH_BYTES, PADDING_FLAG, SNAPSHOT, STATE, extend_crc
+from kvorum.wal.records import ENTRY, LENGTH_BYTES, SNAPSHOT, STATE, extend_crc, frame_sizes
 from kvorum.wal.torn_write import Data
 
 RUN_BYTES: Final = 64 * 1024
 """The records of a run start within this many bytes, so that its copies fit the CPU cache."""
 
-_HALVES: Final = Struct("<II")
-_HIGH_HALF: Final = [flag >> 32 for flag in PADDING_FLAG]
 _IS_ENTRY: Final = bytes([kind == ENTRY for kind in range(256)])
 
 
@@ -52,18 +52,18 @@ class Run:
 
 def read_run(data: Data, offset: int, crc: int) -> Run | None:
     """Decode the run at `offset`, given the running `crc`. Returns None for the slow path."""
-    records, ends = _records(data, offset)
     try:
+        records, ends = _records(data, offset)
         found = RecordColumns.FromString(b"".join(records))
         kinds = bytes(found.types[:])
         if (before := kinds.find(SNAPSHOT)) >= 0:
-            del records[before:], ends[before:]
+            records, ends = records[:before], ends[:before]
             found = RecordColumns.FromString(b"".join(records))
             kinds = bytes(found.types[:])
         bodies = found.data[:]
         entries = list(compress(bodies, kinds.translate(_IS_ENTRY)))
         columns = EntryColumns.FromString(b"".join(entries))
-    except (ProtobufDecodeError, ValueError):
+    except (DecodeError, ProtobufDecodeError, ValueError):
         return None
     count, indexes = len(entries), columns.indexes[:]
     if not (
@@ -81,26 +81,41 @@ def read_run(data: Data, offset: int, crc: int) -> Run | None:
         last_entry=bodies[last],
         last_state=bodies[kinds.rfind(STATE)] if count < len(kinds) else None,
         crc=found.crcs[-1],
-        end=ends[-1],
-        entries_end=ends[last],
-        flushed=ends[batch_before] if batch_before >= 0 else 0,
+        end=offset + ends[-1] * LENGTH_BYTES,
+        entries_end=offset + ends[last] * LENGTH_BYTES,
+        flushed=offset + ends[batch_before] * LENGTH_BYTES if batch_before >= 0 else 0,
     )
 
 
-def _records(data: Data, offset: int) -> tuple[list[bytes], list[int]]:
-    """Return a run's records and frame ends, or nothing if the WAL ends within it."""
-    unpack: Callable[[Data, int], tuple[int, int]] = _HALVES.unpack_from
-    records: list[bytes] = []
+def _records(data: Data, offset: int) -> tuple[tuple[bytes, ...], list[int]]:
+    """Return a run's records, and their frames' ends in 8-byte words from `offset`.
+
+    Returns nothing if the file ends within the run. This loop is the only Python code that runs per
+    record, so it just builds a format with which `struct` cuts out all records in one call.
+    """
+    if offset + RUN_BYTES > len(data):
+        return (), []
+    words = array("Q", data[offset : offset + RUN_BYTES])
+    formats: list[str] = []
     ends: list[int] = []
-    stop, size = offset + RUN_BYTES, len(data)
-    if stop + LENGTH_BYTES > size:
-        return [], []
-    while offset < stop:
-        length, high = unpack(data, offset)
-        start, padding = offset + LENGTH_BYTES, -length & 7
-        offset = start + length + padding
-        if not length or high != _HIGH_HALF[padding] or offset > size:
-            return [], []
-        records.append(data[start : start + length])
-        ends.append(offset)
-    return records, ends
+    end, stop = 0, len(words)
+    previous, frame_format, frame_words = -1, "", 0
+    while end < stop:
+        if (field := words[end]) != previous:
+            previous = field
+            frame_format, frame_words = _frame(field)
+        end += frame_words
+        formats.append(frame_format)
+        ends.append(end)
+    if offset + end * LENGTH_BYTES > len(data):
+        return (), []
+    return Struct("".join(formats)).unpack_from(data, offset), ends
+
+
+@lru_cache(maxsize=1024)
+def _frame(field: int) -> tuple[str, int]:
+    """Return the `struct` format of a frame with this length field, and its size in words."""
+    length, padding = frame_sizes(field)
+    if not length:
+        raise DecodeError("the end of the WAL")
+    return f"{LENGTH_BYTES}x{length}s{padding}x", 1 + (length + padding) // LENGTH_BYTES
