@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import json
+import re
 from pathlib import Path
 
 from kvorum import Etcd
 from kvorum.testing import EtcdCluster
 from tests.compat.releases import DEADLINE_S, TODAY
+from tests.waiting import wait_until
 
 
 def test_mtls_cluster_keeps_writes_through_leader_crash(tmp_path: Path, monkeypatch) -> None:
@@ -24,6 +26,8 @@ def test_mtls_cluster_keeps_writes_through_leader_crash(tmp_path: Path, monkeypa
         assert cluster.leader() != leader
         with Etcd.from_env(timeout_s=DEADLINE_S) as etcd:
             etcd.put("after", "2")
+        vote = re.compile(r'"logger":"raft".*"vote granted".*"to":"[0-9a-f]+","type":"VOTE"')
+        wait_until(lambda: any(vote.search(log.read_text()) for log in tmp_path.rglob("*.log")))
 
         cluster.restart(leader)
         monkeypatch.setenv("ETCDCTL_ENDPOINTS", cluster.endpoints[leader - 1])

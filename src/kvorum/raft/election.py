@@ -158,6 +158,9 @@ def handle_vote_request(raft: Raft, message: Message) -> None:
         type=message.type,
         log_term=message.log_term,
         index=message.index,
+        own_log_term=raft.log.last_term,
+        own_index=raft.log.last_index,
+        is_vote_free=free,
     )
     if not granted:
         raft.send(Message(answer_, message.from_, term=raft.term, reject=True))

@@ -21,8 +21,8 @@ class TraceKind(StrEnum):
     BECAME_LEADER = "became-leader"
     CAMPAIGN_STARTED = "campaign-started"  # campaign
     CAMPAIGN_REFUSED = "campaign-refused"  # reason
-    VOTE_GRANTED = "vote-granted"  # to, type, log_term, index
-    VOTE_REFUSED = "vote-refused"  # to, type, log_term, index
+    VOTE_GRANTED = "vote-granted"  # to, type, the ends of both logs, is_vote_free
+    VOTE_REFUSED = "vote-refused"  # the same
     VOTE_IGNORED = "vote-ignored"  # from, type; the leader's lease has not expired
     VOTE_COUNTED = "vote-counted"  # from, granted, granted_count, refused_count
     HIGHER_TERM_SEEN = "higher-term-seen"  # from, type, message_term

@@ -133,7 +133,7 @@ class EtcdServer:
         """Create the Raft node and connect it to the WAL and the apply loop."""
         options = self.options
         self._disk = WalWriter(opened.wal, self._loop, self._fail)
-        raw = consensus_core(options, opened)
+        raw = consensus_core(options, opened, self.log)
         self.installer = SnapshotInstaller(
             options.snap_path,
             opened.snapshot_files,

@@ -75,9 +75,6 @@ class RecordingHandler:
     def is_removed(self, member_id: int) -> bool:
         return member_id in self.removed
 
-    def is_member(self, member_id: int) -> bool:
-        return True
-
     def report_unreachable(self, member_id: int) -> None:
         self.unreachable.append(member_id)
 

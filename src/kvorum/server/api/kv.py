@@ -85,6 +85,7 @@ class KvApi:
                 await next_turn()
 
     def put(self, request: PutRequest | FastPut, raw: bytes) -> Response:
+        """Propose a put with `Proposals.propose`. Once it commits, `Applier.put` responds."""
         if isinstance(request, FastPut) and self._within_quota(PUT_OVERHEAD_BYTES + len(raw)):
             return self._propose_canonical(entries.PUT, raw, self._put_fast, request)
         checks.check_put(request)

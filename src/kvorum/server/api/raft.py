@@ -119,9 +119,6 @@ class RaftApi:
     def is_removed(self, member_id: int) -> bool:
         return self._cluster.is_removed(member_id)
 
-    def is_member(self, member_id: int) -> bool:
-        return self._cluster.member(member_id) is not None
-
     def report_unreachable(self, member_id: int) -> None:
         self._node.report_unreachable(member_id)
 

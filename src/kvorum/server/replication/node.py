@@ -21,9 +21,11 @@ import asyncio
 import random
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from typing import Final, Protocol
 
 from kvorum.errors import StoppedError
+from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import (
     ConfChange,
     ConfState,
@@ -50,6 +52,7 @@ from kvorum.server.options import ServerOptions
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import ProposalQueue
 from kvorum.server.replication.read_rounds import IndexWaiter, ReadRounds
+from kvorum.server.replication.trace_log import log_trace_event
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
@@ -546,7 +549,7 @@ class Node:
             self.transport.send(messages)
 
 
-def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
+def consensus_core(options: ServerOptions, opened: OpenedMember, log: Logger) -> RawNode:
     """Create the Raft core, with the backend's consistent index as its applied index."""
     return RawNode(
         RaftConfig(
@@ -565,6 +568,7 @@ def consensus_core(options: ServerOptions, opened: OpenedMember) -> RawNode:
             apply_unstable=True,
             fewer_messages=True,
             is_restart=not opened.is_new,
+            trace=partial(log_trace_event, log.named("raft")),
         )
     )
 
