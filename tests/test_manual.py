@@ -1,4 +1,4 @@
-"""The manual's procedures have one shape and tested output, and its promises name real tests."""
+"""The manual's procedures have ordered parts and tested output; its promises name real tests."""
 
 from __future__ import annotations
 
@@ -110,13 +110,13 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
 
 
-@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "helm.md"])
-def test_procedures_have_one_shape(page: str) -> None:
+@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md"])
+def test_parts_of_a_procedure_are_in_order(page: str) -> None:
+    """Each part is optional, so that none has to be filled with what belongs elsewhere."""
     for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:
         heading = section.partition("\n")[0]
-        parts = tuple(re.findall("|".join(map(re.escape, SHAPE)), section))
-        if parts or ("```" in section and heading != "Reference"):
-            assert parts == SHAPE, heading
+        parts = re.findall("|".join(map(re.escape, SHAPE)), section)
+        assert parts == [part for part in SHAPE if part in parts], heading
 
 
 @pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md", "concepts.md"])
