@@ -187,9 +187,8 @@ def publish(directory: Path, registry: Registry, layout: Layout, *, dry_run: boo
     indexes = dict(map(layout.add_index, find_archives(directory)))
     chart = directory / f"kvorum-{VERSION}.tgz"
     package_chart(registry, [*indexes], chart)
-    files = {
-        one.name: sha256(one.read_bytes()) for one in directory.glob(f"kvorum*-{VERSION}[.-]*")
-    }
+    paths = directory.glob(f"kvorum*-{VERSION}[.-]*")
+    files = {path.name: sha256(path.read_bytes()) for path in paths if path.suffix != ".sha256"}
     images = {f"{registry.images}:{tag}": digest for tag, digest in indexes.items()}
     write_checksums(directory / "SHA256SUMS", files)
     write_checksums(directory / "IMAGES", images)
