@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.ops.upgrade.export import Export
+from kvorum.ops.upgrade.migration import check_export
 from kvorum.ops.upgrade.process_lookup import Directories, Process
 from kvorum.storage.bbolt import is_bolt
 from tests.network.namespace import why_not
@@ -45,13 +46,21 @@ async def test_export_is_repeated_if_stock_deletes_its_temporary_file(
 
 
 @pytest.mark.integration
-def test_directories_are_found_if_a_container_mounts_them_elsewhere(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("setup", "is_refused"),
+    [("true", False), ("mount -t tmpfs none 'in side'", True)],
+)
+def test_way_back_needs_the_directories_that_a_container_mounts_elsewhere(
+    tmp_path: Path, setup: str, is_refused: bool
+) -> None:
     if reason := why_not():
         pytest.skip(reason)
-    script = """mkdir -p inside host/member/snap host/member/wal; mount --bind host inside
-        exec 3>inside/member/snap/db 4>inside/member/wal/0.wal; echo; exec cat"""
+    script = f"""mkdir 'in side' 'on host'; mount --bind 'on host' 'in side'; {setup}
+        cd 'in side'; mkdir -p member/snap member/wal
+        exec 3>member/snap/db 4>member/wal/0.wal; echo; exec cat"""
     command, pipe = ["unshare", "--mount", "sh", "-ec", script], subprocess.PIPE
     with subprocess.Popen(command, cwd=tmp_path, stdin=pipe, stdout=pipe) as member:
         assert member.stdout.readline()
-        found = Process(Path(f"/proc/{member.pid}")).directories()
-    assert found == Directories(tmp_path / "host", tmp_path / "host/member/wal")
+        process, host = Process(Path(f"/proc/{member.pid}")), tmp_path / "on host"
+        assert any(finding.blocks for finding in check_export("m1", process)) == is_refused
+        assert is_refused or process.directories() == Directories(host, host / "member/wal")

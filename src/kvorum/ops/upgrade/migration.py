@@ -78,10 +78,8 @@ class Migration(Rollout):
             findings += self.check_member(member, target, words, process, program)
             if target.implementation == KVORUM:
                 findings += named("restart", check_distribution(member.label, words, process))
-            elif self.options.local and process and not process.directories():
-                problem = "an export that is cut short could not be finished from here"
-                remedy = "Run this command where its data directory is visible"
-                findings.append(PreflightFinding(member.label, problem, remedy, check="restart"))
+            elif self.options.local and process:
+                findings += named("restart", check_export(member.label, process))
             if process is not None:
                 needs += conversion_needs(member, process)
             elif target.implementation == KVORUM:
@@ -190,6 +188,14 @@ def check_distribution(
     if any(map(_RANCHER_PATH.search, paths)):
         problem = "its paths are those of RKE2 or k3s, which would not start on Kvorum's database"
         yield PreflightFinding(label, problem, 'See "Other installers" in docs/kubernetes.md')
+
+
+def check_export(label: str, process: Process) -> Iterator[PreflightFinding]:
+    """Yield a finding unless this run could export the member's data directory."""
+    if not process.directories():
+        problem = "an export that is cut short could not be finished from here"
+        remedy = "Run this command where its data directory is visible"
+        yield PreflightFinding(label, problem, remedy)
 
 
 def conversion_needs(member: MemberView, process: Process) -> Iterator[Need]:

@@ -10,6 +10,7 @@ Source: proc(5).
 from __future__ import annotations
 
 import os
+import re
 import stat
 from collections.abc import Iterator
 from contextlib import suppress
@@ -158,8 +159,13 @@ def identities_with(flags: list[str]) -> list[str]:
 def _mounts(directory: Path) -> list[tuple[str, Path, Path]]:
     """Return the device, the path on it and the mount point of each mount of a process."""
     lines = (directory / "mountinfo").read_bytes().splitlines()
-    rows = (map(os.fsdecode, line.split(b" ")[2:5]) for line in lines)
+    rows = (map(_unescape, line.split(b" ")[2:5]) for line in lines)
     return [(device, Path(root), Path(point)) for device, root, point in rows]
+
+
+def _unescape(field: bytes) -> str:
+    """Decode a field of `mountinfo`, which has white space and backslashes in octal."""
+    return os.fsdecode(re.sub(rb"\\([0-3][0-7]{2})", lambda code: bytes([int(code[1], 8)]), field))
 
 
 def _wal_header(process: Process) -> bytes:
