@@ -175,20 +175,31 @@ def test_migrate_refuses_a_data_directory_of_rke2(tmp_path: Path) -> None:
     assert (done.returncode, "RKE2 or k3s" in done.stderr) == (REFUSED, True), done.stderr
 
 
-SLOW_EXPORT_ON_ONE_MACHINE = """
+SLOW_RENAME_ON_ONE_MACHINE = """
 import pathlib, sys
 from kvorum.ops.upgrade import rollout
 
 find, gate = rollout.find_process, pathlib.Path("{gate}")
 rollout.find_process = lambda cluster_id, own: own == {member_id} and find(cluster_id, own)
 
-def hold_export(event, args):
-    if event == "os.rename" and str(args[1]).endswith("/snap/db"):
+def hold_rename(event, args):
+    if event == "os.rename" and str(args[1]).endswith("{file}"):
         gate.touch()
         while gate.exists():
             time.sleep(0.05)
 
-sys.addaudithook(hold_export)
+sys.addaudithook(hold_rename)
+"""
+SLOW_VERIFICATION = """
+import asyncio
+
+async def verify_late(*args, verify=rollout.RollingOperation._verify):
+    gate.touch()
+    while gate.exists():
+        await asyncio.sleep(0.05)
+    return await verify(*args)
+
+rollout.RollingOperation._verify = verify_late
 """
 
 
@@ -215,7 +226,7 @@ def test_killed_export_is_finished_in_the_runs_turn_while_stock_is_restarted(
     kinds = ["kvorum", "stock3.6", "stock3.6"]
     with local_cluster(kinds) as cluster, background_runs(tmp_path) as begin:
         member_id, own = cluster.status(0).header.member_id, f"--endpoints={cluster.targets[0]}"
-        hook = SLOW_EXPORT_ON_ONE_MACHINE.format(gate=gate, member_id=member_id)
+        hook = SLOW_RENAME_ON_ONE_MACHINE.format(gate=gate, member_id=member_id, file="/snap/db")
         kubelet = Kubelet(cluster, "kvorum", tmp_path, hook)
         output_of(own, "put", "key", "value")
         flags = [own, *kubelet.flags, f"--backup={tmp_path}/backup.db", "--image=stock3.6"]
@@ -237,3 +248,23 @@ def test_killed_export_is_finished_in_the_runs_turn_while_stock_is_restarted(
         run.wait_done()
         assert ("keep-alive" in run.text, kubelet.container["image"]) == (False, "stock3.6")
         assert output_of(own, "get", "key").split() == ["key", "value"]
+
+
+@pytest.mark.extended
+def test_turn_outlasts_a_slow_snapshot_and_the_lost_quorum_of_two_members(tmp_path: Path) -> None:
+    with local_cluster(["stock3.6"] * 2) as cluster, background_runs(tmp_path) as begin:
+        member_id, gate = cluster.status(0).header.member_id, tmp_path / "gate"
+        hook = SLOW_RENAME_ON_ONE_MACHINE.format(gate=gate, member_id=member_id, file="backup.db")
+        kubelet = Kubelet(cluster, "stock3.6", tmp_path, hook + SLOW_VERIFICATION)
+        flags = [*kubelet.flags, f"--backup={tmp_path}/backup.db", "--image=kvorum"]
+        run = begin("migrate", f"--endpoints={cluster.targets[0]}", *flags, env=kubelet.env)
+
+        def open_gate_after_a_renewal() -> None:
+            wait_until(gate.exists, lambda: run.text)
+            wait_for_renewal_of_the_turn(cluster.targets[1])
+            gate.unlink()
+
+        open_gate_after_a_renewal()
+        kubelet.replace_pod(run)
+        open_gate_after_a_renewal()
+        run.wait_done()

@@ -86,7 +86,7 @@ def rollout_options(operation: Operation) -> RolloutOptions:
         with SnapshotFile(str(path)) as file:
             async for part in operation.client.maintenance.snapshot(source.endpoint):
                 file.write(part.blob)
-            file.finish()
+            await asyncio.to_thread(file.finish)  # its fsync can outlast the lease of a turn
 
     return RolloutOptions(
         to=call.get_str("to"),
