@@ -8,8 +8,10 @@ import re
 import shlex
 import shutil
 import signal
+from contextlib import suppress
 from dataclasses import dataclass
 from random import Random
+from urllib.request import urlopen
 
 import pytest
 
@@ -182,9 +184,31 @@ class Trial:
         self.subject.intend(self.subject.intended + [self.added] * (self.added is not None))
         assert self.subject.flaw() == ""
 
+    def kill_upgraded_member(self, run):
+        """Kill the run in its last restart, and that member once it has the new cluster version."""
+
+        def is_upgraded():
+            with suppress(OSError), urlopen(f"{self.cluster.endpoints[index]}/version") as response:
+                return b'"etcdcluster":"3.7' in response.read()
+
+        before = [self.subject.process(index) for index in self.subject.intended]
+        wait_until(
+            lambda: run.text.count("member: will") == self.case.size,
+            "its last restart",
+            timeout_s=120,
+        )
+        index = int(re.findall(r"m(\d): restarting it", run.text)[-1]) - 1
+        wait_until(lambda: self.subject.process(index) != before[index], "the member stops")
+        run.kill()
+        wait_until(is_upgraded, "the cluster version rises", timeout_s=60)
+        self.subject.kill(index)
+
     def interrupt(self, run):
         case, subject = self.case, self.subject
         before = [subject.process(index) for index in subject.intended]
+        if case.interruption == "kill_upgraded_member":
+            self.kill_upgraded_member(run)
+            return
         cue = CUES.get(case.command)
         if not run.wait_for_output(cue or "local member: will"):
             return
@@ -295,6 +319,13 @@ def test_healthy_cluster_is_never_accused(tmp_path):
             "restarting it with stock etcd 3.6, as before that run",
         ),
         extended(Case("migrate", interruption="kill_member_too"), "as before that run"),
+        *(
+            extended(
+                Case("upgrade", "kvorum3.6", size, interruption="kill_upgraded_member"),
+                "starting it with 3.7 again",
+            )
+            for size in (1, 3)
+        ),
         extended(Case("defrag", state="killed"), "m1 is unreachable"),
         extended(Case("member add", state="killed"), "m1 must be healthy"),
         extended(Case("member remove", state="paused"), "no quorum"),

@@ -224,19 +224,22 @@ def _prepare_process(process: Process, target: TargetBinary) -> BinarySwap:
     folder = os.readlink(directory / "cwd")
     call(PIDFD_SEND_SIGNAL, pidfd, 0, 0, 0)  # still alive, so all of the above is about one process
     order = {"folder": folder, "logs": logs, "variables": variables, **owner}
-    record = {"kind": "process", "old": old, "order": order}
+    record = {"kind": "process", "old": old, "new": new, "order": order}
     pidfds = [pidfd]
-    successors: list[subprocess.Popen[bytes]] = []
+    successors: list[tuple[str, subprocess.Popen[bytes]]] = []
 
     def restart(args: list[str]) -> None:
-        successors.append(start_successor(record, args, pidfds, (stdout, stderr), folder=cwd))
+        successor = start_successor(record, args, pidfds, (stdout, stderr), folder=cwd)
+        successors.append((args[0], successor))
 
     def check() -> None:
-        if (code := successors[-1].poll()) is not None:
-            raise OperationError(f"{new[0]} exited with {code}")
+        name, successor = successors[-1]
+        if (code := successor.poll()) is not None:
+            raise OperationError(f"{name} exited with {code}")
 
     text = f"stop process {process.pid} and start {new[0]} in its place"
-    return BinarySwap(text, partial(restart, new), partial(restart, old), check, record=record)
+    apply = partial(restart, new)
+    return BinarySwap(text, apply, partial(restart, old), check, roll_forward=apply, record=record)
 
 
 def _implementation(args: Sequence[str]) -> str:

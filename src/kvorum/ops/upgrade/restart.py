@@ -2,6 +2,10 @@
 
 The binary may be replaced by `replace_binary`, a shell command or the operator. This module waits
 until the member reports the target, and otherwise starts it as before.
+
+Once the cluster version has risen, the old version no longer starts. An only member raises it by
+itself, and nobody can be asked about it while that member is down. It may also rise during a
+rollback. So a member that stays down with the old version is started with the new one again.
 """
 
 from __future__ import annotations
@@ -24,9 +28,10 @@ from kvorum.ops.quota import USAGE_MAX, disarm_nospace, read_quota, sizes_of
 from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.upgrade.export import ATTEMPTS_MAX, Export
 from kvorum.ops.upgrade.pod_watch import BACK_OFF_S_MAX, KUBEADM_WAIT_S, ignore_attempts
+from kvorum.ops.upgrade.process_lookup import find_process
 from kvorum.ops.upgrade.swaps import BinarySwap, resume_swap
 from kvorum.ops.upgrade.target import Target
-from kvorum.proto.versions import parse_version
+from kvorum.proto.versions import Version, parse_version
 from kvorum.threads import start_call
 
 T = TypeVar("T")
@@ -74,11 +79,11 @@ class MemberRestart:
                 await self._wait_command()
                 await self._check_size(view, await self._wait_for(entry.new, self.swap.check))
             except (OperationError, OSError) as error:
-                failures.append(error)
                 if obstacle := await self._rollback_obstacle():
                     await self._give_up(error, obstacle)
                 self._report(f"{error}: rolling it back")
-                await self._roll_back()
+                if await self._roll_back():
+                    failures.append(error)
 
         rolling.journal.entries = [entry]
         after = await rolling.step(view, f"restart {entry.label}", act, entry.id)
@@ -114,12 +119,14 @@ class MemberRestart:
             if is_up and await self._runs(entry.old):  # the restart had not begun
                 return
         if obstacle := await self._rollback_obstacle():
+            if await self._roll_forward(obstacle):
+                return
             raise OperationError(f"{entry.label} is not rolled back: {obstacle}")
         self._report(f"  restarting it with {entry.old}, as before that run")
-        await self._roll_back()
+        is_rolled_back = await self._roll_back()
         # Stop here. Otherwise this run would go on to start the Pod that has just failed, and cause
         # a second outage.
-        if failure and is_wanted and self.swap.is_pod:
+        if is_rolled_back and failure and is_wanted and self.swap.is_pod:
             raise OperationError(f"{failure}. It was rolled back. {self._where_to_look()}")
 
     async def _check_size(self, before: ClusterView, after: ClusterView) -> None:
@@ -135,7 +142,8 @@ class MemberRestart:
                 raise OperationError(f"{reason}; it needs a larger --quota-backend-bytes")
             invocation.checks.report_skipped(QUOTA, reason)
 
-    async def _roll_back(self) -> None:
+    async def _roll_back(self) -> bool:
+        """Start the member as before. Return False if it has come back only with the target."""
         entry, swap, journal = self.entry, self.swap, self.rolling.journal
         assert swap.roll_back is not None
         entry.is_restarting = False
@@ -150,20 +158,51 @@ class MemberRestart:
             wait_s = max(wait_s, KUBEADM_WAIT_S)
             self._report(f"  waiting up to {wait_s:g} s for the kubelet to run the old Pod again")
         try:
-            await self._wait_for(entry.old, None, wait_s)
+            await self._wait_for(entry.old, swap.check_exit, wait_s)
         except OperationError as error:
+            if await self._roll_forward(f"{error}, so the cluster version may have risen", wait_s):
+                return False
             raise OperationError(f"the rollback failed: {error}. {self._down_advice()}") from None
+        return True
+
+    async def _roll_forward(self, reason: str, wait_s: float = 0) -> bool:
+        """Start the target again if the member is down and may need it. Return whether it was."""
+        entry, swap, journal = self.entry, self.swap, self.rolling.journal
+        needed = await self._cluster_version() or entry.new.version
+        if swap.roll_forward is None or not entry.old.version < needed <= entry.new.version:
+            return False
+        if find_process(journal.cluster_id, entry.id):  # it may only be slow
+            return False
+        self._report(f"  {reason}: starting it with {entry.new} again")
+        entry.is_restarting = True
+        journal.save()
+        swap.roll_forward()
+        journal.save()
+        try:
+            await self._wait_for(entry.new, swap.check_exit, wait_s)
+        except OperationError as error:
+            raise OperationError(
+                f"{error}, and cannot be rolled back. {self._where_to_look()}. Then run the same"
+                " command again"
+            ) from None
+        return True
+
+    async def _cluster_version(self) -> Version | None:
+        """Return the highest cluster version that a member reports; None if none does."""
+        versions = []
+        for endpoint in self.rolling.journal.endpoints:
+            with suppress(ValueError, LookupError, TypeError, ConfigError):
+                document = json.loads(await self.rolling.invocation.http_get(endpoint, "/version"))
+                versions.append(parse_version(document["etcdcluster"]).cluster)
+        return max(versions, default=None)
 
     async def _rollback_obstacle(self) -> str:
         """Return why a rollback is impossible or would do harm; empty if it is neither."""
         old = self.entry.old
         if self.swap.roll_back is None:
             return "this command has not started it"
-        for endpoint in self.rolling.journal.endpoints:
-            with suppress(ValueError, LookupError, TypeError, ConfigError):
-                document = json.loads(await self.rolling.invocation.http_get(endpoint, "/version"))
-                if (version := parse_version(document["etcdcluster"]).cluster) > old.version:
-                    return f"the cluster version is {version.short}, so {old} would not start"
+        if (version := await self._cluster_version()) and version > old.version:
+            return f"the cluster version is {version.short}, so {old} would not start"
         view = await self.status()
         member = view and view.member(self.entry.id)
         if view and member is None:
@@ -189,7 +228,7 @@ class MemberRestart:
     def _advice(self) -> str:
         if self.entry.new.implementation:
             return EXPORT_FIRST
-        return "its old binary still starts on its data as long as another member is not upgraded"
+        return "its old binary starts on its data only until the last member has run the new one"
 
     def _where_to_look(self) -> str:
         return "Check its server log" + ", or the kubelet's if it has none" * self.swap.is_pod

@@ -45,6 +45,8 @@ class BinarySwap:
 
     It may return what the restart is waiting for.
     """
+    roll_forward: Callable[[], None] | None = None
+    """Starts the new binary again, whatever has happened since `apply`."""
     is_running: Callable[[], bool] = lambda: False
     """Whether the operator's command still runs; raises OperationError if it has failed."""
     record: Record = field(default_factory=dict)
@@ -54,6 +56,11 @@ class BinarySwap:
     @property
     def is_pod(self) -> bool:
         return "pod" in self.record
+
+    @property
+    def check_exit(self) -> Callable[[], str | None] | None:
+        """A `check` of whichever binary was started last. Only a plain process has one."""
+        return self.check if self.record.get("kind") == "process" else None
 
     def with_pod_watch(self) -> BinarySwap:
         """Return a swap that follows the Pod in its record, if it has one."""
@@ -129,7 +136,7 @@ def _file_swap(record: Record) -> BinarySwap:
 
     text = f"write {path} and restart {unit}" if unit else f"rewrite {path}"
     apply, roll_back = partial(write, record["new"]), partial(write, record["old"])
-    return BinarySwap(text, apply, roll_back, record=record)
+    return BinarySwap(text, apply, roll_back, roll_forward=apply, record=record)
 
 
 def start_successor(
@@ -188,7 +195,7 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
         if not _is_alive(record):
             raise OperationError("its process has exited")
 
-    def roll_back() -> None:
+    def restart(words: Sequence[str]) -> None:
         pids = [int(record["process"].partition(":")[0])] if _is_alive(record) else []
         pids += [process.pid] if (process := find_process(*ids)) else []
         pidfds = []
@@ -197,12 +204,14 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
                 pidfds.append(system_call(PIDFD_OPEN, pid, 0))
         output = os.open(log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
-            start_successor(record, record["old"], pidfds, (output, output))
+            start_successor(record, words, pidfds, (output, output))
         finally:
             for fd in (output, *pidfds):
                 os.close(fd)
 
-    return BinarySwap("", lambda: None, roll_back, check, record=record)
+    roll_back = partial(restart, record["old"])
+    roll_forward = partial(restart, record["new"]) if "new" in record else None  # since 0.5.0
+    return BinarySwap("", lambda: None, roll_back, check, roll_forward, record=record)
 
 
 def _is_alive(record: Record) -> bool:
