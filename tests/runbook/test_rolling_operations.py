@@ -8,6 +8,7 @@ import signal
 import subprocess
 import sys
 from contextlib import ExitStack
+from dataclasses import replace
 from urllib.request import urlopen
 
 import grpc
@@ -22,7 +23,8 @@ from kvorum.ops.errors import OperationError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
 from kvorum.ops.upgrade import turn
-from kvorum.ops.verify.baseline import ClusterBaseline
+from kvorum.ops.verify.baseline import ClusterBaseline, take_baseline
+from kvorum.ops.verify.comparison import compare_members
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
     LeaseGrantRequest,
@@ -174,19 +176,19 @@ def test_writes_during_a_step_are_verified_too(tmp_path):
             subject.write(5)
 
 
-def test_changed_hash_in_a_journal_is_excused_only_by_a_compaction(monkeypatch):
+async def test_changed_hash_in_a_journal_is_excused_only_by_a_later_compaction(monkeypatch):
     monkeypatch.setenv("XDG_STATE_HOME", STATE["XDG_STATE_HOME"])
-    with subject_of(["stock3.6"]) as subject, Calls(subject.cluster.targets[0]) as calls:
-        cluster_id, at = subject.headers[0].cluster_id, subject.cluster.endpoints[0]
-        journal = open_journal("member", cluster_id, [])
-        counters = {"revision": 9, "hash": 1, "auth_revision": 0, "raft_index": 0}
-        journal.baseline = ClusterBaseline(
-            cluster_id=cluster_id, member_ids=frozenset(), **counters
-        )
-        journal.save()
-        assert kvorum("member", "scale", "1", f"--endpoints={at}").returncode == NOT_CHECKED
-        calls.compact(5)
-        assert kvorum("member", "scale", "1", f"--endpoints={at}").returncode == DONE
+    with subject_of(["stock3.6"]) as subject:
+        words = "member", "scale", "1", f"--endpoints={subject.cluster.endpoints[0]}"
+        async with Client(subject.cluster.endpoints) as client:
+            view = await fetch_cluster_status(client)
+            for compact_revision in (3, 5):
+                same = await compare_members(client, view, view.members, 60)
+                baseline = await take_baseline(client, view, view.members, same)
+                open_journal("member", view.id, []).record(view, replace(baseline, hash=1), [])
+                assert kvorum(*words).returncode == NOT_CHECKED
+                await client.kv.compact(compact_revision)
+                assert kvorum(*words).returncode == DONE
 
 
 def test_journal_does_not_take_a_recovery_for_a_loss(monkeypatch):

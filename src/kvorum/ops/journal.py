@@ -205,7 +205,7 @@ def _read(path: Path) -> Journal:
 
 
 def _baseline(document: dict[str, Any]) -> ClusterBaseline:
-    fields = {name: document[name] for name in document.keys() - {"method", "compact_revision"}}
+    fields = {name: document[name] for name in document.keys() - {"method"}}
     if keys := document.get("keys"):
         blocks = tuple((bytes.fromhex(key), crc) for key, crc in keys["blocks"])
         fields["keys"] = KeyDigest(keys["block_keys"], blocks)

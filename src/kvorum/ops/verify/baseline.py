@@ -18,7 +18,7 @@ from kvorum.ops.verify.key_digest import KeyDigest, read_digest
 from kvorum.ops.verify.verdict import SAME, Verdict
 
 HASH_S_MAX: Final = 600.0
-UNEXPLAINED: Final = Verdict.unknown("their hash has changed, although nothing was compacted")
+UNEXPLAINED: Final = Verdict.unknown("their hash has changed, although nothing was compacted since")
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -31,6 +31,8 @@ class ClusterBaseline:
     revision: int
     hash: int | None
     """A HashKV at `revision`."""
+    compact_revision: int = -1
+    """The one reported with `hash`; -1 if there was none, or the journal does not have it."""
     auth_revision: int
     """0 if it is unknown."""
     raft_index: int
@@ -51,6 +53,7 @@ async def take_baseline(
         member_ids=frozenset(member.id for member in view.members),
         revision=same.revision,
         hash=same.hashes[members[0].id],
+        compact_revision=same.compact_revision,
         auth_revision=same.inventory.get((AUTH_REVISION, ""), 0),
         raft_index=min(status.raftIndex for status in statuses),
         accounts={
@@ -122,15 +125,14 @@ async def compare_keys(
     """Return whether `member`, in the state `now`, has the keys of `before`. Raises WireError."""
     # If the revision went back, the keys of today show what is missing.
     revision = min(before.revision, now.revision)
-    value = await read_hash(client, view, member, revision, HASH_S_MAX)
-    if value is not None and (revision, value) == (before.revision, before.hash):
+    found = await read_hash(client, view, member, revision, HASH_S_MAX)
+    if found and (revision, found.hash) == (before.revision, before.hash):
         return SAME
     if before.keys is None:
-        if value is not None and before.hash is not None:
-            call = client.maintenance.hash_kv
-            found = await call(member.endpoint, revision=revision, timeout_s=HASH_S_MAX)
-            if found.compact_revision <= 0:
-                return UNEXPLAINED
+        # A later compaction changes a hash. At the compaction revision itself, so does a restart.
+        is_comparable = found and found.compact_revision <= before.compact_revision < revision
+        if is_comparable and before.hash is not None:
+            return UNEXPLAINED
         return Verdict.unknown(
             f"the hash of revision {revision} has changed, as after a compaction"
         )

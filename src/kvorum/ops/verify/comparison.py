@@ -23,6 +23,7 @@ from kvorum.ops.member_reads import read_revision
 from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
 from kvorum.ops.verify.key_digest import read_block, read_digest, read_oldest
 from kvorum.ops.verify.verdict import SAME, Verdict, first_difference
+from kvorum.proto.rpc_pb2 import HashKVResponse
 from kvorum.proto.versions import Version
 
 ATTEMPTS: Final = 4
@@ -45,6 +46,8 @@ class Comparison:
     revision: int = 0
     hashes: Mapping[int, int | None] = field(default_factory=dict)
     """Each member's HashKV at `revision`, if it has one."""
+    compact_revision: int = -1
+    """The one that the first member has reported with its hash."""
     inventory: Inventory = field(default_factory=dict)
     """That of the first member."""
     is_denied: bool = False
@@ -74,18 +77,22 @@ async def compare_members(
 
 async def read_hash(
     client: Client, view: ClusterView, member: MemberView, revision: int, timeout_s: float
-) -> int | None:
+) -> HashKVResponse | None:
     """Return a member's HashKV; None if it has none for that revision. Raises WireError."""
     if view.oldest_version < HASH_KV_SINCE:
         return None
     try:
         call = client.maintenance.hash_kv
-        return (await call(member.endpoint, revision=revision, timeout_s=timeout_s)).hash
+        return await call(member.endpoint, revision=revision, timeout_s=timeout_s)
     except WireError as error:
         # Until 3.5.16 there is no HashKV at the compaction revision.
         if isinstance(error, CompactedError) or status_of(error) == Code.UNIMPLEMENTED:
             return None
         raise
+
+
+def _hashes_of(responses: Mapping[int, HashKVResponse | None]) -> dict[int, int | None]:
+    return {id_: response.hash if response else None for id_, response in responses.items()}
 
 
 def _are_equal(values: Mapping[int, int | None]) -> bool:
@@ -106,7 +113,8 @@ class _Comparer:
         for _ in range(HASH_ROUNDS):
             revisions = await self._revisions()
             revision = min(revisions.values())
-            hashes = await self._hashes(revision)
+            responses = await self._read_hashes(revision)
+            hashes = _hashes_of(responses)
             if len(self.members) == 1 or (_are_equal(revisions) and _are_equal(hashes)):
                 break
         else:
@@ -115,14 +123,16 @@ class _Comparer:
             ):
                 return mismatch
         inventories = await self._each(partial(read_inventory, client, view))
+        first = responses[self.members[0].id]
         return await self._compare_inventories(inventories) or Comparison(
             verdict=SAME,
             revision=revision,
             hashes=hashes,
+            compact_revision=first.compact_revision if first else -1,
             inventory=inventories[self.members[0].id],
         )
 
-    async def _hashes(self, revision: int) -> dict[int, int | None]:
+    async def _read_hashes(self, revision: int) -> dict[int, HashKVResponse | None]:
         return await self._each(
             lambda member: read_hash(self.client, self.view, member, revision, self.timeout_s)
         )
@@ -168,13 +178,10 @@ class _Comparer:
         Watches and reads still serve old revisions. Bisection finds a damaged one without a replay.
         """
         oldest = max((await self._each(partial(read_oldest, self.client))).values())
-        equal, unequal, probed = (
-            oldest,
-            revision,
-            oldest + 1,
-        )  # healthy members differ from the start
+        equal, unequal = oldest, revision
+        probed = oldest + 1  # healthy members differ from the start
         while unequal - equal > 1:
-            if _are_equal(await self._hashes(probed)):
+            if _are_equal(_hashes_of(await self._read_hashes(probed))):
                 equal = probed
             else:
                 unequal = probed
