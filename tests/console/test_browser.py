@@ -92,6 +92,7 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     tab.sees(".progress", "Measured less than a minute ago")
     tab.sees(".largest a", largest)
     tab.sees(".explained", re.compile(r"Keys and values\d.*History and overhead\d.*Free pages\d"))
+    tab.sees(".note:visible", "delays writes")
     tab.click("Measure history")
     tab.sees(".explained", re.compile(r"History\d.*Overhead\d"))
     tab.sees("tr", re.compile(rf"^/space/15 kB{len(largest) + len('replaced')} B"))

@@ -193,6 +193,7 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
     tab.lists(".live", ["live"])
     site.etcd.delete(key)
     tab.sees(".pane", "This key has been deleted.")
+    tab.sees(".empty", "delays writes")
     tab.click("Look for earlier versions", "link")
     changes = ["spec.replicas: 1 → 22026-01-02 10:00:00 UTC by kubectl"]
     changes.append("apps/v1 Deployment2026-01-01 10:00:00 UTC by helm")

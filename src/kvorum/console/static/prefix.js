@@ -124,7 +124,7 @@ function tail({ prefix = "" }, signal) {
             time,
             `${revision}`,
             version ? badge("put", "ok") : badge("delete", "problem"),
-            keyLink(key, version ? { revision } : { tab: "history" }),
+            keyLink(key, version ? { revision } : {}),
             version && size(bytes),
             h("span.mono.preview", summary),
           ]),

@@ -45,7 +45,8 @@ export function space(main, params, signal) {
     history: action("Measure history", { paused: false }, { history: true }),
     again: action("Measure again", { paused: false, fast: false }, { reuse: false }),
   };
-  actions.history.title = "For this, stock etcd loads its whole history, and delays writes.";
+  const warning = note("To measure history, stock etcd loads all of it, and delays writes.");
+  warning.hidden = true;
   const draw = (isRunning) => {
     const { is_done, has_history, has_keys, throttled, scanned, total } = last;
     const isScanning = isRunning && !is_done && !pace.paused;
@@ -57,6 +58,7 @@ export function space(main, params, signal) {
       again: !isScanning,
     };
     for (const [name, one] of Object.entries(actions)) one.hidden = !shown[name];
+    warning.hidden = !shown.history;
     bar.hidden = !isScanning;
     if (total === null || has_keys) bar.removeAttribute("value");
     else Object.assign(bar, { max: total || 1, value: scanned });
@@ -110,6 +112,7 @@ export function space(main, params, signal) {
       "section.card",
       h("div.bar", trail, h("a.button", { href: href("keys", { prefix }) }, "Browse keys")),
       h("div.progress", bar, text, h("div.actions", Object.values(actions))),
+      warning,
       problem,
       result,
     ),

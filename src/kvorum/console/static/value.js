@@ -200,6 +200,7 @@ const missing = ({ key, revision }, wasShown, isWritable) =>
       revision ? "The key did not exist then. " : "",
       !revision && (wasShown ? "This key has been deleted. " : "This key does not exist. "),
       h("a", { href: href("keys", { key, tab: "history" }) }, "Look for earlier versions"),
+      ". For that, stock etcd loads its whole history, and delays writes.",
     ),
     isWritable && button("Create it", () => createKey(key)),
   );
