@@ -184,6 +184,11 @@ async def test_rollback_from_copy_only_puts_and_spares_leases(client: Client, co
             for flags in (["--dry-run"], []):
                 told = answer_of(*words, *flags, f"--endpoints={member.client_url}")
                 assert (told["created"], told["changed"], len(told["skipped"])) == (count - 2, 1, 2)
+            await copy.kv.put(b"/copied-pod", b'{"apiVersion":"v1","kind":"Pod","metadata":{}}')
+            told = answer_of(
+                *words[:2], "/copied-pod", words[3], f"--endpoints={member.client_url}"
+            )
+            assert "namespaces and owners" in told["notes"][0]
             found = {kv.key: (kv.value, kv.lease) for kv in (await live.kv.get(*keys)).kvs}
             assert found == dict.fromkeys(names, (b"old", 0)) | kept
 

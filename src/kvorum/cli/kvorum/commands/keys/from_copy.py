@@ -11,6 +11,7 @@ from kvorum.cli.kvorum.runner import Operation
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError
 from kvorum.ops.keys.copy_back import Batch, Skip, copy_back
+from kvorum.ops.keys.kubernetes import parse_object
 from kvorum.ops.keys.names import format_key
 from kvorum.ops.keys.rollback import count_changes
 from kvorum.ops.output import pluralize, with_legacy_fields
@@ -47,9 +48,6 @@ class _Report:
         if operation.call.get_bool("kubernetes"):
             objects = ObjectFormatter(operation.call)
             self._to_json, self._show = objects.document_of, objects.difference
-            note = "objects from a copy are not adjusted, so copy their namespaces and owners first"
-            self._lists["notes"].append(note)
-            operation.report_progress(f"note: {note}")
 
     def add(self, batch: Batch) -> None:
         report, to_json = self._operation.report_progress, self._to_json
@@ -59,6 +57,11 @@ class _Report:
             report(f"skipped: {format_key(batch.changes[0].key)}: {batch.skip.value}")
             self._lists["skipped"] += (to_json(change.after) for change in kept)
             return
+        values = (change.after.value for change in batch.changes if change.after)
+        if not self._lists["notes"] and any(map(parse_object, values)):
+            note = "objects from a copy are not adjusted, so copy their namespaces and owners first"
+            self._lists["notes"].append(note)
+            report(f"note: {note}")
         self.revision = batch.revision
         self._counts.update(count_changes(batch.changes))
         report("\n".join(map(self._show, batch.changes)))
