@@ -6,12 +6,13 @@ import asyncio
 import atexit
 import json
 import subprocess
-import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Any
 
-COMMAND = (sys.executable, "-P", "-m", "kvorum.console.lexer")
+from kvorum.children import module_command, module_environment
+
+COMMAND = module_command("kvorum.console.lexer")
 UNCHECKED = "The syntax could not be checked: a value is too large or too deeply nested."
 
 
@@ -36,6 +37,7 @@ class _Worker:
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.DEVNULL,
+                env=module_environment(),
             )
             assert process.stdin is not None
             assert process.stdout is not None

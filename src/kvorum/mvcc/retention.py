@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.golang.values import INT64_MAX, GoParseError, parse_duration_ns
 
-NS_PER_S: Final = 1_000_000_000
 PERIODIC: Final = "periodic"
 REVISION: Final = "revision"
 MODES: Final = (PERIODIC, REVISION)

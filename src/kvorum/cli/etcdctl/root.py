@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from kvorum.cli.shared.cobra import Group, flag
 from kvorum.cli.shared.pflag import BOOL, DURATION, INT64, PATH, STRING, STRINGS
+from kvorum.golang.text import NS_PER_S
 
 NAME = "etcdctl"
 
-SECOND_NS = 1_000_000_000
 
 _HERE = "kvorum.cli.etcdctl.root"
 _COMMANDS = "kvorum.cli.etcdctl.commands"
@@ -57,21 +57,21 @@ _GLOBAL_FLAGS = (
         choices=("simple", "json", "fields", "table", "protobuf"),
     ),
     flag("hex", BOOL, False, "print keys and values as hexadecimal bytes"),
-    flag("command-timeout", DURATION, 5 * SECOND_NS, "timeout for a command  [default: 5s]"),
+    flag("command-timeout", DURATION, 5 * NS_PER_S, "timeout for a command  [default: 5s]"),
     flag(
         "dial-timeout",
         DURATION,
-        2 * SECOND_NS,
+        2 * NS_PER_S,
         "timeout for connecting to an endpoint  [default: 2s]",
     ),
     flag(
         "keepalive-time",
         DURATION,
-        2 * SECOND_NS,
+        2 * NS_PER_S,
         "idle time before a keepalive ping (at least 10s)",
     ),
     flag(
-        "keepalive-timeout", DURATION, 6 * SECOND_NS, "timeout for a keepalive ping  [default: 6s]"
+        "keepalive-timeout", DURATION, 6 * NS_PER_S, "timeout for a keepalive ping  [default: 6s]"
     ),
     flag("max-request-bytes", INT64, 0, "maximum request size in bytes  [default: 2 MiB]"),
     flag("max-recv-bytes", INT64, 0, "maximum response size in bytes  [default: 2 GiB]"),

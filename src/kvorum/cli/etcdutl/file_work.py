@@ -15,6 +15,7 @@ from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.progress import ProgressBar
 from kvorum.errors import KvorumError, WireError
+from kvorum.golang.text import NS_PER_S
 from kvorum.logs.logger import Logger
 
 _OF_THE_SERVER: Final = "etcdserver: "
@@ -54,7 +55,7 @@ def wait_until_free(call: Context, database: Path, *, to_read: bool = False) -> 
     from kvorum.datadir.inputs import is_in_use, is_locked_by_stock  # noqa: PLC0415 - help needs none of it
 
     is_taken = is_locked_by_stock if to_read else is_in_use
-    limit_s = call.get_int("timeout") / 1e9 or math.inf
+    limit_s = call.get_int("timeout") / NS_PER_S or math.inf
     started_s = monotonic()
     with suppress(OSError):  # opening the file will report the error
         while is_taken(database) and monotonic() - started_s < limit_s:

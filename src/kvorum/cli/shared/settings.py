@@ -18,6 +18,7 @@ from kvorum.cli.shared.cobra import Context, flags_of
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.pflag import FlagError, FlagSet
 from kvorum.cli.shared.stdio import write_error
+from kvorum.golang.text import NS_PER_S
 
 TYPE_CHECKING = False  # see kvorum.cli.shared
 if TYPE_CHECKING:
@@ -26,7 +27,6 @@ if TYPE_CHECKING:
     from kvorum.client.calls.tls import TlsOptions
 
 PREFIX = "ETCDCTL_"
-NS = 1_000_000_000
 
 SINCE_36 = frozenset({"auth-jwt-token", "max-recv-bytes", "max-request-bytes"})
 """Flags that --debug prints only when they are given, so that its output matches 3.5's."""
@@ -45,10 +45,10 @@ class Settings:
         self.endpoints: tuple[str, ...] = tuple(values["endpoints"])
         self.write_out: str = values["write-out"]
         self.hex: bool = values["hex"]
-        self.command_timeout_s: float = values["command-timeout"] / NS
-        self.dial_timeout_s: float = values["dial-timeout"] / NS
-        self.keepalive_time_s: float = values["keepalive-time"] / NS
-        self.keepalive_timeout_s: float = values["keepalive-timeout"] / NS
+        self.command_timeout_s: float = values["command-timeout"] / NS_PER_S
+        self.dial_timeout_s: float = values["dial-timeout"] / NS_PER_S
+        self.keepalive_time_s: float = values["keepalive-time"] / NS_PER_S
+        self.keepalive_timeout_s: float = values["keepalive-timeout"] / NS_PER_S
         self.max_request_bytes: int = values["max-request-bytes"]
         """0 or less selects the client's default, here and in `max_recv_bytes`."""
         self.max_recv_bytes: int = values["max-recv-bytes"]

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import os
 import subprocess
-import sys
 from pathlib import Path
 
+from kvorum.children import module_command, module_environment
 from kvorum.ops.errors import OperationError
 
 
@@ -20,12 +20,11 @@ def run_offline_member(*arguments: str | Path, timeout_s: float | None = None) -
     Raises:
         OperationError: it failed.
     """
-    paths = os.pathsep.join(map(os.path.abspath, filter(None, sys.path)))
     child_end, own_end = os.pipe()  # it exits when our end is closed, also by kill -9
     try:
         process = subprocess.run(
-            [sys.executable, "-P", "-m", "kvorum.embed.offline_member", *arguments],
-            env={**os.environ, "PYTHONPATH": paths},
+            [*module_command("kvorum.embed.offline_member"), *arguments],
+            env=module_environment(),
             stdin=child_end,
             stdout=subprocess.PIPE,
             stderr=subprocess.STDOUT,

@@ -5,18 +5,18 @@ from __future__ import annotations
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from kvorum.children import module_command
 from kvorum.ops.local.child import start_bound_child
 from kvorum.ops.local.pki import Certificates
 
 HOST = "127.0.0.1"
-KVORUM = (sys.executable, "-P", "-m", "kvorum.cli.etcd")
+KVORUM = module_command("kvorum.cli.etcd")
 """With -P, no module is imported from the working directory."""
 REMOVED_TEXT = "permanently removed from the cluster"
 READY_LINE = b'"msg":"ready to serve client requests"'

@@ -13,7 +13,7 @@ from typing import ClassVar
 
 from kvorum.clock import unix_ms
 from kvorum.errors import ConfigError, WireError
-from kvorum.golang.text import format_duration
+from kvorum.golang.text import NS_PER_S, format_duration
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.deploy.image_names import version_in
 from kvorum.ops.errors import OperationError, RefusedError
@@ -408,7 +408,7 @@ class Rollout(ABC):
             count += 1
             path = requested.with_name(f"{requested.stem}-{count}{requested.suffix}")
         if path != requested:
-            age = format_duration((unix_ms() // 1000 - int(requested.stat().st_mtime)) * 10**9)
+            age = format_duration((unix_ms() // 1000 - int(requested.stat().st_mtime)) * NS_PER_S)
             self.invocation.report_progress(f"{requested} already exists ({age} old) and is kept")
         source = min(own, key=lambda member: member.is_learner)  # the leader comes last
         self.invocation.report_progress(f"saving a snapshot of {source.label} to {path}")

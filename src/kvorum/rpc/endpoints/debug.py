@@ -21,6 +21,7 @@ from collections import Counter
 from types import FrameType
 from typing import Any, Final
 
+from kvorum.golang.text import NS_PER_S
 from kvorum.rpc.endpoints.responses import HTML, NOSNIFF, as_json, error, moved, not_allowed
 from kvorum.rpc.http.messages import TEXT, HttpRequest, HttpResponse
 from kvorum.rpc.metrics.process import GcPauses, descriptor_limit, memory_values
@@ -32,7 +33,6 @@ PPROF: Final = "/debug/pprof"
 PROFILE_S_DEFAULT: Final = 30.0
 PROFILE_S_MAX: Final = 300.0
 SAMPLE_S: Final = 0.01
-NS_PER_S: Final = 1_000_000_000
 
 _UNSUPPORTED: Final = {
     "allocs": "Python does not record allocations; run the member under memray instead",

@@ -9,17 +9,16 @@ Run as a module, this is the worker. It serves the socket on its standard input 
 from __future__ import annotations
 
 import asyncio
-import os
 import pickle
 import signal
 import socket
 import subprocess
-import sys
 from contextlib import suppress
 from typing import Any, Final
 
 from google.protobuf.message import Error as ProtobufError
 
+from kvorum.children import module_command, module_environment
 from kvorum.errors import Code, StatusError, UnavailableError
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway.body import read_body
@@ -141,10 +140,10 @@ class _Worker:
         with theirs:
             try:
                 self._process = subprocess.Popen(
-                    [sys.executable, "-P", "-m", __name__],
+                    module_command(__name__),
                     stdin=theirs.fileno(),
                     stdout=subprocess.DEVNULL,
-                    env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+                    env=module_environment(),
                 )
             except OSError:
                 self._socket.close()

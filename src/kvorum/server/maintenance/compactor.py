@@ -20,11 +20,10 @@ from collections.abc import Awaitable, Callable
 from typing import Any, Final, Protocol
 
 from kvorum.errors import CompactedError, WireError
-from kvorum.golang.text import duration_text
+from kvorum.golang.text import NS_PER_S, duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.retention import PERIODIC, REVISION, Retention
 
-NS_PER_S: Final = 1_000_000_000
 LONG_PERIOD_NS: Final = 3600 * NS_PER_S
 """Longer retention periods are compacted at this interval."""
 POLLS_PER_INTERVAL: Final = 10

@@ -19,6 +19,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
+from kvorum.children import module_command, module_environment
 from kvorum.errors import Code, StatusError, StoppedError
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.worker import READY
@@ -76,12 +77,11 @@ async def start_worker(
         written.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, output_bytes_max)
         try:
             process = subprocess.Popen(  # noqa: ASYNC220 - asyncio's would know it by a pipe
-                # -P: never import from the working directory.
-                [sys.executable, "-P", "-m", module, *arguments],
+                [*module_command(module), *arguments],
                 stdin=subprocess.PIPE,
                 stdout=written.fileno(),
                 stderr=subprocess.PIPE,
-                env={**os.environ, "PYTHONPATH": os.pathsep.join(filter(None, sys.path))},
+                env=module_environment(),
             )
         except OSError as error:
             ours.close()

@@ -16,6 +16,7 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import BOOL, DURATION, PATH, STRING
 from kvorum.cli.shared.stdio import write_error
 from kvorum.errors import ConfigError
+from kvorum.golang.text import NS_PER_S
 from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.errors import OperationError
 from kvorum.ops.output import with_legacy_fields
@@ -24,8 +25,7 @@ from kvorum.ops.upgrade.kubeadm import KUBEADM
 from kvorum.ops.upgrade.pod_watch import KUBEADM_WAIT_S
 from kvorum.ops.upgrade.rollout import RolloutOptions, RolloutResult
 
-NS = 1_000_000_000
-WAIT_NS = 2 * int(KUBEADM_WAIT_S) * NS
+WAIT_NS = 2 * int(KUBEADM_WAIT_S) * NS_PER_S
 """As long as kubeadm waits for a static Pod, and as much again to convert its database."""
 CHECKS = ("config", DATA, DATA_LOSS, "disk-space", "image", KUBEADM, "restart", "v2-data")
 
@@ -96,7 +96,7 @@ def rollout_options(operation: Operation) -> RolloutOptions:
         image=call.get_str("image"),
         manifest=call.get_str("manifest"),
         backup=call.get_str("backup"),
-        wait_s=call.get_int("wait") / NS,
+        wait_s=call.get_int("wait") / NS_PER_S,
         save_snapshot=save_snapshot,
         yes=call.get_bool("yes"),
         confirm=_confirm if sys.stdin and sys.stdin.isatty() else None,

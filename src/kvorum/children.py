@@ -1,0 +1,17 @@
+"""How to run one of Kvorum's modules in a child process."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+
+def module_command(module: str) -> tuple[str, ...]:
+    """Return the command that runs a module. It never imports from the working directory."""
+    return sys.executable, "-P", "-m", module
+
+
+def module_environment() -> dict[str, str]:
+    """Return the variables with which a child finds the same packages as this process."""
+    paths = map(os.path.abspath, filter(None, sys.path))
+    return {**os.environ, "PYTHONPATH": os.pathsep.join(paths)}
