@@ -200,11 +200,14 @@ def compare_defrag(cluster: Cluster, rounds: int) -> None:
     subprocess.run([etcdctl, *words], check=True, capture_output=True)  # the first one differs
     for _ in range(rounds):
         with measuring(cluster, idle_mib) as ours:
+            # `etcdctl defrag` does not compact either.
+            assert run(cluster, f"{COMMANDS[-1]} --compaction=false") == "exit 0"
+        with measuring(cluster, idle_mib) as compacting:
             assert run(cluster, COMMANDS[-1]) == "exit 0"
         with measuring(cluster, idle_mib) as stock:
             subprocess.run([etcdctl, *words], check=True, capture_output=True)
-        ratio = ours.took_s / stock.took_s
-        print(f"kvorum {ours.took_s:.1f} s, etcdctl {stock.took_s:.1f} s: {ratio:.2f}", flush=True)
+        for name, cost in {"etcdctl": stock, "kvorum": ours, "with compaction": compacting}.items():
+            print(f"{name:16}{cost.took_s:6.1f} s {cost.took_s / stock.took_s:5.2f}", flush=True)
 
 
 def main() -> None:
