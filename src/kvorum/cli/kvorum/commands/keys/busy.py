@@ -24,7 +24,7 @@ SECONDS_MAX = 60
     """\
 Kvorum members report reads and writes per key and per client; with authentication enabled, this
 needs the root role. If the cluster has stock etcd members, only writes are seen. The numbers are
-estimates. Watches and paginated lists are not counted.
+estimates. Watches and RangeStream calls are not counted.
 """,
 )
 @flag("seconds", INT64, 5, "how long to sample  [default: 5]")
