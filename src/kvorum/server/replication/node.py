@@ -281,6 +281,8 @@ class Node:
             if isinstance(error, RaftError) and not isinstance(error, LogDamagedError):
                 raise
             self._end(error)
+        if self.is_withdrawn:
+            self.raw.step_down()  # a snapshot has made its sender the leader
         self._schedule()
 
     def _is_ignored(self, message: Message) -> bool:

@@ -16,6 +16,7 @@ from kvorum.errors import (
     TooManyRequestsError,
 )
 from kvorum.logs.logger import NO_LOG
+from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
 from kvorum.server.replication.proposal_queue import ProposalLimits
@@ -123,6 +124,15 @@ async def test_dropped_proposal_fails_with_no_leader(tmp_path: Path) -> None:
         server.proposals.pending.drop([data])
         with pytest.raises(NoLeaderError):
             await future
+
+
+async def test_snapshot_gives_a_withdrawn_member_no_leader(tmp_path: Path) -> None:
+    async with running(tmp_path) as server:
+        node, term = server.node, server.node.raw.raft.term + 1
+        node.is_stalled = True
+        node.withdraw()
+        node.step(Message(MessageType.SNAP, server.member_id, 7, term, snapshot=Snapshot()))
+        assert (node.raw.raft.term, node.leader_id()) == (term, 0)
 
 
 async def test_linearizable_read_sees_acknowledged_writes(tmp_path: Path) -> None:
