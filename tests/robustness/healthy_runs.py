@@ -178,6 +178,7 @@ def check_healthy(case, tmp_path):
         run = operator.run(*words)
         assert run.process.returncode == DONE
         if case.command == "member remove":  # doctor reports an endpoint without a member
+            wait_until(lambda: subject.process(2) is None, "it no longer serves behind a balancer")
             healthy.flags[0] = re.sub(rf",{subject.cluster.endpoints[2]}\b", "", healthy.flags[0])
         assert operator.run("doctor", "--sample-time=0").process.returncode == DONE
         healthy.finish()
