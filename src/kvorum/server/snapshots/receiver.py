@@ -100,8 +100,8 @@ def _complete(received: Backend, snapshot: Snapshot) -> None:
 
 
 def remove_partial(directory: Path) -> None:
-    """Delete partial downloads, at startup."""
-    for pattern in ("*.snap.db.tmp", f"{TEMPORARY_PREFIX}*"):
+    """Delete partial downloads, and the LMDB lock files of received databases, at startup."""
+    for pattern in ("*.snap.db.tmp", "*.snap.db-lock", f"{TEMPORARY_PREFIX}*"):
         for path in directory.glob(pattern):
             discard(path)
 
