@@ -210,7 +210,9 @@ async def test_uncommitted_snapshot_is_ignored_later(tmp_path: Path) -> None:
         metadata.index = server.state.applied.index + 10
         server.installer.save(snapshot)
         assert server._disk._wal.metrics.bytes_written
+        (server.installer.directory / f"{metadata.index:016x}.snap.db-lock").touch()
     async with running(tmp_path / "data", **OLD) as server:
+        assert not list(server.installer.directory.glob("*.snap.db*"))
         assert server.state.applied.index < metadata.index
         await put_many(server, 20)
         server.node.flush_state()
