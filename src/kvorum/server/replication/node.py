@@ -339,6 +339,10 @@ class Node:
         snapshot = self.raw.raft.log.unstable.snapshot
         return self._saving if snapshot is None else self._saving | {snapshot.metadata.index}
 
+    def has_unsent_snapshot(self) -> bool:
+        """Return whether the core has queued a MsgSnap for the next Ready."""
+        return any(message.type == _SNAP for message in self.raw.raft.messages)
+
     def take_deferred_hard_state(self) -> HardState | None:
         """Return and clear the deferred HardState, for the caller to write."""
         state, self._deferred_hard_state = self._deferred_hard_state, None

@@ -168,6 +168,8 @@ class SnapshotTrigger:
 
     def _compact(self, node: Node) -> None:
         """Compact the in-memory Raft log, as far as followers that catch up allow."""
+        if node.has_unsent_snapshot():
+            return  # its transfer does not retain the log yet
         storage = self._storage
         index = self._retention.limit(self._compact_index)
         if index >= storage.first_index():

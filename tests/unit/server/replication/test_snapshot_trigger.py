@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from kvorum.logs.logger import NO_LOG
-from kvorum.proto.raftpb import ConfChange, ConfChangeType
+from kvorum.proto.raftpb import ConfChange, ConfChangeType, Message, MessageType
 from kvorum.server.bootstrap import open_member
 from kvorum.server.replication import snapshot_trigger
 from kvorum.server.replication.wal_thread import WalJob, noop
@@ -221,6 +221,21 @@ async def test_trim_with_a_dead_follower_keeps_a_bounded_lag(
         await put_many(server, 200)
         storage = server.node._storage
         await async_wait_until(lambda: storage.last_index() - storage.first_index() <= 15)
+
+
+async def test_log_is_not_compacted_past_an_unsent_snapshot(tmp_path: Path) -> None:
+    async with running(tmp_path, **SMALL) as server:
+        node, snapshotter = server.node, server._snapshotter
+        node.transport = SimpleNamespace(send=lambda _: None)
+        await fill(server, rounds=1)
+        node.apply_conf_change(ConfChange(0, ConfChangeType.ADD_LEARNER_NODE, 7))
+        await put(server, b"after the snapshot")
+        term, probed = node.raw.raft.term, node.raw.status().progress[7].next - 1
+        node.step(Message(MessageType.APP_RESP, server.member_id, 7, term, 0, probed, reject=True))
+        snapshotter._compact_index = node._storage.last_index()
+        snapshotter.advance(node)
+        assert node._storage.first_index() <= snapshotter._index + 1
+        await async_wait_until(lambda: node._storage.first_index() > snapshotter._compact_index)
 
 
 async def test_snapshot_of_entries_that_a_stopped_node_has_not_stored(tmp_path: Path) -> None:
