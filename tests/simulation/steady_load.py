@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from functools import partial
-from math import ceil
+from math import ceil, inf
 from random import Random
 from typing import Any
 
@@ -71,6 +71,7 @@ class SteadyLoad:
         self._tasks: list[asyncio.Task[Any]] = []
         self._sent_s: dict[bytes, float] = {}
         """When each value was sent."""
+        self._compacting_until_s = -inf
 
     def run(self) -> None:
         sim, rng, settings = self._sim, self._rng, self._sim.settings
@@ -171,6 +172,8 @@ class SteadyLoad:
 
     def _check(self, name: str, member: Machine, started_s: float, bound_s: float) -> None:
         took_s = self._kernel.now - started_s
+        if started_s < self._compacting_until_s and name != "compaction":
+            bound_s += self._bounds.compaction_delay_s()
         self._kernel.check(
             took_s <= bound_s,
             f"slow {name}",
@@ -293,9 +296,11 @@ class SteadyLoad:
         await self._write(client, member, b"probe")
         # Below the watchers, which a compaction would cancel.
         revision = self._history[-1] if self._history else 2
+        self._compacting_until_s = inf
         call = client.call(
             "KV/Compact", rpc.CompactionRequest(revision=revision, physical=True), member
         )
         await self._timed(
             "compaction", self._bounds.compaction_s(member, self._rows()), member, call
         )
+        self._compacting_until_s = self._kernel.now

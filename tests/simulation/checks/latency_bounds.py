@@ -18,6 +18,8 @@ STEPS = 12_000
 """For the CPU time of a request, and of those queued before it. A put takes about 500."""
 WAKE_UPS = 200
 """Each waits for a CPU. A put through a follower takes about 20."""
+COMPACTED_ROW_STEPS = 8
+"""To drop a row from the key index, and to delete it."""
 ROTATION_FSYNCS = 6
 """Those of a Raft snapshot, a new WAL segment and a purge, which a write may queue behind."""
 
@@ -68,6 +70,11 @@ class LatencyBounds:
         fsyncs = 3 * (2 + self._fsyncs)  # a commit first waits for the member's own WAL
         commits_s = 3 * options["backend_batch_interval_s"] + fsyncs * _fsync_s(member)
         return self.write_s() + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
+
+    def compaction_delay_s(self) -> float:
+        """Two batches of a compaction: the one in progress, and one that starts during an fsync."""
+        rows = 2 * self._settings.options["compaction_batch_limit"]
+        return rows * COMPACTED_ROW_STEPS * self._settings.step_s
 
     def catch_up_s(self, rows: int, watchers: int) -> float:
         """A few passes over the history, however many watchers resume from wherever."""
