@@ -43,7 +43,6 @@ class Program:
         self._reader.start()
 
     def _read(self) -> None:
-        assert self.process.stdout is not None
         with self.process.stdout as lines:
             for line in lines:
                 if not line.startswith('{"level":'):  # a member's log: the machine may be slow

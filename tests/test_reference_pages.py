@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import shutil
 import subprocess
 import sys
@@ -10,18 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import run_program
+
 ROOT = Path(__file__).parents[1]
 TOOL = "tools/gen_references.py"
 PAGES = ("docs/commands.md", "docs/metrics.md")
 
 
 def check(root: Path) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, str(root / TOOL), "--check"],
-        env=os.environ | {"COLUMNS": "60"},  # the pages must not depend on the terminal
-        capture_output=True,
-        text=True,
-        check=False,
+    return run_program(
+        sys.executable,
+        str(root / TOOL),
+        "--check",
+        env={"COLUMNS": "60"},  # the pages must not depend on the terminal
     )
 
 

@@ -28,14 +28,14 @@ ROOT = Path(__file__).parents[1]
 
 
 @contextlib.contextmanager
-def run_up(folder: Path, ports: Sequence[int]) -> Iterator[subprocess.Popen[str]]:
+def run_up(folder: Path, ports: Sequence[int], *more: str) -> Iterator[subprocess.Popen[str]]:
     """`make up` on other ports; the command is compared with the Makefile's below.
 
     The programs are not on the PATH, as for somebody who has not activated the environment.
     """
     clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
     flags = (f"--dir={folder}", f"--client-ports={clients}", f"--peer-ports={peers}")
-    with start_up(*flags) as process:
+    with start_up(*flags, *more) as process:
         yield process
 
 
@@ -55,7 +55,6 @@ def start_up(*flags: str) -> Iterator[subprocess.Popen[str]]:
             process.terminate()
         process.wait(END_S_MAX)
         for stream in (process.stdout, process.stderr):
-            assert stream is not None
             stream.close()
 
 
@@ -79,13 +78,11 @@ def _run_action(folder: Path, words: Sequence[str]) -> subprocess.CompletedProce
 
 def read_welcome(up: subprocess.Popen[str]) -> str:
     """What is printed when all members serve."""
-    assert up.stdout is not None
     lines = []
     for line in up.stdout:
         lines.append(line)
         if "Ctrl-C stops" in line:
             return "".join(lines)
-    assert up.stderr is not None
     raise AssertionError(up.stderr.read())
 
 
@@ -152,7 +149,6 @@ def test_local_cluster_prints_usage_and_stops_on_sigint(tmp_path: Path) -> None:
             assert all(is_healthy(port) for port in ports[:3])
             put(ports[0], b"k")
             up.send_signal(signal.SIGINT)
-            assert up.stdout is not None
             rest = up.stdout.read()
             assert up.wait(END_S_MAX) == 0
         endpoints = ",".join(f"http://127.0.0.1:{port}" for port in ports[:3])
@@ -216,18 +212,6 @@ def test_local_cluster_reports_port_in_use(tmp_path: Path) -> None:
     assert "`make up PORTS=" in errors
 
 
-def test_local_cluster_stops_on_sighup(tmp_path: Path) -> None:
-    ports = [free_port() for _ in range(6)]
-    with run_up(tmp_path, ports) as up:
-        read_welcome(up)
-        # Twice, as `make` passes it on: the second one must not break off the stopping.
-        for _ in range(2):
-            up.send_signal(signal.SIGHUP)
-        up.wait(END_S_MAX)
-        assert not any(is_healthy(port) for port in ports[:3])
-        assert act(tmp_path, "stop") == "stopped: none, no member was running\n"
-
-
 def test_local_cluster_of_one_rejects_replace_and_stops(
     tmp_path: Path,
 ) -> None:
@@ -259,10 +243,16 @@ def test_local_cluster_reports_missing_quorum(tmp_path: Path) -> None:
         assert act(tmp_path, "restart", "2").startswith("m2 is serving again on ")
 
 
-def test_local_cluster_reports_failed_start_with_log_tail(tmp_path: Path) -> None:
+def test_local_cluster_stops_on_sighup_and_reports_a_failed_start(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
     with run_up(tmp_path, ports) as up:
         read_welcome(up)
+        # Twice, as `make` passes it on: the second one must not break off the stopping.
+        for _ in range(2):
+            up.send_signal(signal.SIGHUP)
+        up.wait(END_S_MAX)
+        assert not any(is_healthy(port) for port in ports[:3])
+        assert act(tmp_path, "stop") == "stopped: none, no member was running\n"
     with socket.create_server(("127.0.0.1", ports[1])), run_up(tmp_path, ports) as up:
         errors = refusal(up)
     assert errors.startswith("Error: m2 did not start. The end of ")
@@ -290,9 +280,7 @@ def test_local_cluster_restarts_without_removed_member(tmp_path: Path) -> None:
 
 def test_local_cluster_with_tls_requires_client_certificate(tmp_path: Path) -> None:
     ports = [free_port() for _ in range(6)]
-    clients, peers = (",".join(map(str, some)) for some in (ports[:3], ports[3:]))
-    flags = (f"--dir={tmp_path}", f"--client-ports={clients}", f"--peer-ports={peers}")
-    with start_up(*flags, "--tls") as up:
+    with run_up(tmp_path, ports, "--tls") as up:
         told = read_welcome(up)
         exports = [line for line in told.splitlines() if " export ETCDCTL_" in line]
         assert len(exports) == 4
@@ -305,7 +293,7 @@ def test_local_cluster_with_tls_requires_client_certificate(tmp_path: Path) -> N
         assert " leader " in act(tmp_path, "status")
         with pytest.raises(subprocess.CalledProcessError):
             run_told([exports[0], f"curl --insecure https://127.0.0.1:{ports[0]}/health"])
-    with start_up(*flags) as up:  # it is secured still
+    with run_up(tmp_path, ports) as up:  # it is secured still
         assert "https://" in read_welcome(up)
 
 

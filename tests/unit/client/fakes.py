@@ -109,7 +109,6 @@ class Proxy:
         return self
 
     async def __aexit__(self, *exc_info: object) -> None:
-        assert self._server is not None
         self._server.close()
         self.cut()
         for task in self._tasks:

@@ -98,7 +98,6 @@ class ScriptedMember(FakeMember):
             await context.write(response)
 
     async def _stream(self, method: Any, requests: Any, context: Any, steps: list[Step]) -> None:
-        assert self.upstream is not None
         stream = await self.upstream.transport.open_stream(method)
 
         async def send() -> None:

@@ -73,7 +73,6 @@ class HistoryMember(WatchMember):
 
     def _answer(self, request: WatchRequest) -> WatchResponse | None:
         response = super()._answer(request)
-        assert response is not None
         response.header.CopyFrom(self._header(self.revision))
         return response
 

@@ -28,6 +28,12 @@ def load(directory: Path, text: str) -> Config:
     return assemble(read_config_file(str(path)).given, from_file=True)
 
 
+def mistyped(line: str, found: str, wanted: str) -> tuple[str, str]:
+    """Return a line whose value has the wrong type, and its error."""
+    field = f"configYAML.{line.partition(':')[0]}"
+    return line, f"{_DECODING} {found} into Go struct field {field} of type {wanted}"
+
+
 def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
     config = load(
         tmp_path,
@@ -118,58 +124,18 @@ def test_empty_file_gives_defaults(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("text", "refusal"),
     [
-        (
-            "grpc-keepalive-interval: soon",
-            f"{_DECODING} string into Go struct field "
-            "configYAML.grpc-keepalive-interval of type time.Duration; "
-            "write it as in 5s",
-        ),
-        (
-            "heartbeat-interval: 1500us",
-            f"{_DECODING} string into Go struct field configYAML.heartbeat-interval of type uint",
-        ),
-        (
-            "heartbeat-interval: -1",
-            f"{_DECODING} number -1 into Go struct field "
-            "configYAML.heartbeat-interval of type uint",
-        ),
-        (
-            "heartbeat-interval: 1.5",
-            f"{_DECODING} number 1.5 into Go struct field "
-            "configYAML.heartbeat-interval of type uint",
-        ),
-        (
-            f"snapshot-count: {'9' * 5000}",
-            f"{_DECODING} string into Go struct field configYAML.snapshot-count of type uint64",
-        ),
-        ("name: [a]", f"{_DECODING} array into Go struct field configYAML.name of type string"),
-        (
-            "name: 3",
-            f"{_DECODING} number into Go struct field "
-            "configYAML.name of type string; put it in quotes",
-        ),
-        (
-            'pre-vote: ""',
-            f"{_DECODING} string into Go struct field configYAML.pre-vote of type bool",
-        ),
-        (
-            "auto-compaction-retention: 1.5",
-            f"{_DECODING} number into Go struct field "
-            "configYAML.auto-compaction-retention of type string; put it in quotes",
-        ),
-        (
-            "log-outputs: ''",
-            f"{_DECODING} string into Go struct field configYAML.log-outputs of type []string",
-        ),
-        (
-            "client-transport-security: 3",
-            f"{_DECODING} number into Go struct field "
-            "configYAML.client-transport-security of type embed.securityConfig",
-        ),
-        (
-            "listen-client-urls: [1]",
-            f"{_DECODING} array into Go struct field configYAML.listen-client-urls of type string",
-        ),
+        mistyped("grpc-keepalive-interval: soon", "string", "time.Duration; write it as in 5s"),
+        mistyped("heartbeat-interval: 1500us", "string", "uint"),
+        mistyped("heartbeat-interval: -1", "number -1", "uint"),
+        mistyped("heartbeat-interval: 1.5", "number 1.5", "uint"),
+        mistyped(f"snapshot-count: {'9' * 5000}", "string", "uint64"),
+        mistyped("name: [a]", "array", "string"),
+        mistyped("name: 3", "number", "string; put it in quotes"),
+        mistyped('pre-vote: ""', "string", "bool"),
+        mistyped("auto-compaction-retention: 1.5", "number", "string; put it in quotes"),
+        mistyped("log-outputs: ''", "string", "[]string"),
+        mistyped("client-transport-security: 3", "number", "embed.securityConfig"),
+        mistyped("listen-client-urls: [1]", "array", "string"),
         ("- a", f"{_DECODING} array into Go value of type embed.configYAML"),
         ("3", f"{_DECODING} number into Go value of type embed.configYAML"),
         ("initial-cluster-state: foo", 'unexpected clusterState "foo"'),

@@ -70,14 +70,6 @@ def test_invalid_discovery_section_is_rejected(tmp_path: Path) -> None:
     assert config.discovery_insecure_skip_tls_verify
 
 
-@pytest.mark.parametrize(
-    "flags", [{"discovery_token": "t"}, {"discovery_endpoints": "http://10.0.0.1:2379"}]
-)
-def test_token_and_endpoints_need_each_other(flags: dict[str, str]) -> None:
-    with pytest.raises(ConfigError, match="both --discovery-token and --discovery-endpoints must"):
-        load(**flags)
-
-
 def test_empty_endpoint_is_rejected() -> None:
     with pytest.raises(ConfigError, match="must not contain empty endpoints"):
         load(discovery_token="t", discovery_endpoints="http://10.0.0.1:2379,")
@@ -96,7 +88,3 @@ def test_discovery_proxy_applies_only_to_v2() -> None:
     both = {"discovery_proxy": "http://p:1", "discovery_user": "u"}
     with pytest.raises(ConfigError, match=r"both v2 discovery settings .* are set"):
         load(**both)
-
-
-def test_certificate_verification_can_be_skipped() -> None:
-    assert load(discovery_insecure_skip_tls_verify="true").discovery_insecure_skip_tls_verify

@@ -106,7 +106,6 @@ def start_restore(snapshot: Path, data_dir: Path, *more: str) -> subprocess.Pope
         stdout=subprocess.PIPE,
         env=server_environment(),
     )
-    assert process.stdout is not None
     process.stdout.readline()
     return process
 
@@ -126,6 +125,5 @@ def blocked_restore(data_dir: Path, wal_dir: Path | None) -> Iterator[subprocess
         stdout=subprocess.PIPE,
         env=server_environment(),
     ) as process:
-        assert process.stdout is not None
         assert process.stdout.readline()
         yield process

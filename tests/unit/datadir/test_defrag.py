@@ -123,7 +123,6 @@ def test_kill9_leaves_old_or_new_file(kind: str, tmp_path: Path) -> None:
             stdout=subprocess.PIPE,
             env=server_environment(),
         ) as process:
-            assert process.stdout is not None
             process.stdout.readline()
             time.sleep(random.uniform(0, 0.1))  # a random point is what is wanted here
             process.kill()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import fcntl
 import json
+from collections.abc import Iterator
+from contextlib import closing, contextmanager
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -68,7 +70,12 @@ def adopt_quickly(stock: StockDirectory) -> None:
     import_from_etcd(options, NO_LOG)
 
 
-def assert_untouched(stock: StockDirectory, before: dict[str, bytes]) -> None:
+@contextmanager
+def refused(stock: StockDirectory, error: type[Exception], match: str) -> Iterator[Any]:
+    """Expect an error that leaves the directory untouched."""
+    before = stock.files()
+    with pytest.raises(error, match=match) as caught:
+        yield caught
     assert stock.files() == before
     assert is_bolt(stock.database)
 
@@ -79,25 +86,19 @@ def test_import_keeps_all_client_rows(stock: StockDirectory) -> None:
     long_name = b"\x0a" + b"n" * 600
     stock.rows = {LEASE: {b"\0" * 8: b"lease"}, ALARM: {b"\x08\x01": b"\x01", long_name: b"\x02"}}
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.applied_index == 301
         assert dict(member.backend.range(KEY, b"", None)) == stock.keys
         assert dict(member.backend.range(LEASE, b"", None)) == stock.rows[LEASE]
         assert dict(member.backend.range(ALARM, b"", None)) == stock.rows[ALARM]
-    finally:
-        member.close()
     assert not is_bolt(stock.database)
 
 
 def test_import_keeps_member_identity(stock: StockDirectory) -> None:
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert (member.member_id, member.cluster.id, member.is_new) == (OWN.id, 0xC1, False)
         assert member.cluster.members() == [OWN]
-    finally:
-        member.close()
 
 
 def test_import_runs_once(stock: StockDirectory) -> None:
@@ -126,8 +127,7 @@ def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: 
         CLUSTER: {CLUSTER_VERSION: b"3.0.0", DOWNGRADE: b'{"enabled":false}'},
     }
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         (own,) = member.cluster.members()
         assert own == Member(
             id=OWN.id,
@@ -140,8 +140,6 @@ def test_import_takes_members_from_wal_not_rows(stock: StockDirectory, version: 
         assert member.storage.initial_state()[1].voters == [OWN.id]
         assert member.backend.get(CLUSTER, DOWNGRADE) == b'{"enabled":false}'
         assert decode_u64(member.backend.get(META, TERM) or b"") == TERM_NOW
-    finally:
-        member.close()
 
 
 def test_import_replays_wal_from_snapshot_to_consistent_index(
@@ -156,15 +154,12 @@ def test_import_replays_wal_from_snapshot_to_consistent_index(
     stock.applied = stock.request(cluster_member_attr_set=publication)
     stock.request(cluster_version_set={"ver": "3.6.0"})
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert [m.name for m in member.cluster.members()] == ["of the log"]
         assert member.cluster.removed_ids() == [0xDD]
         assert str(member.cluster.version) == "3.5.0"
         assert (member.applied_index, member.snapshot_index) == (3, 2)
         assert member.storage.last_index() == 4
-    finally:
-        member.close()
 
 
 def test_import_of_3_6_takes_members_from_database(stock: StockDirectory) -> None:
@@ -175,34 +170,26 @@ def test_import_of_3_6_takes_members_from_database(stock: StockDirectory) -> Non
         CLUSTER: {CLUSTER_VERSION: b"3.6.0"},
     }
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.cluster.members() == [known]
         assert member.backend.get(META, STORAGE_VERSION) == b"3.6.0"
         assert member.storage.initial_state()[1].voters == [OWN.id]
-    finally:
-        member.close()
 
 
 def test_import_keeps_all_members_of_larger_cluster(stock: StockDirectory) -> None:
     stock.change(add_change(0, OTHER))
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.cluster.members() == [OWN, OTHER]
         assert member.storage.initial_state()[1].voters == [OWN.id, OTHER.id]
-    finally:
-        member.close()
 
 
 def test_import_rejects_inconsistent_snapshot(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.put(b"a", b"")
     stock.snapshot_conf = ConfState(voters=[OWN.id, OTHER.id])
     stock.write()
-    before = stock.files()
-    with pytest.raises(CorruptionError, match=r"voters \[a1 a2\].*is not that of its members"):
+    with refused(stock, CorruptionError, r"voters \[a1 a2\].*is not that of its members"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 def test_import_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None:
@@ -211,13 +198,8 @@ def test_import_ignores_snapshot_missing_from_wal(stock: StockDirectory) -> None
     stock.write()
     (snapshot,) = stock.snap_dir.glob("*.snap")
     snapshot.rename(snapshot.with_name(f"{TERM_NOW:016x}-{2:016x}.snap"))
-    stray = v2store.encode([], [], None)
-    assert stray
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.applied_index == 2
-    finally:
-        member.close()
 
 
 def test_U14_import_rejects_snapshot_without_database(stock: StockDirectory) -> None:
@@ -234,10 +216,8 @@ def test_database_older_than_the_snapshot_is_rejected(stock: StockDirectory) -> 
     stock.snapshot_at = stock.put(b"b", b"")
     stock.applied = 1
     stock.write()
-    before = stock.files()
-    with pytest.raises(CorruptionError, match=r"index 1\) does not match with snapshot \(index 3"):
+    with refused(stock, CorruptionError, r"index 1\) does not match with snapshot \(index 3"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 @pytest.mark.parametrize("old_is_there", [True, False])
@@ -253,22 +233,17 @@ def test_import_installs_database_received_from_leader(
     stock.write_database(received, 3)
     if not old_is_there:
         stock.database.unlink()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.applied_index == 3
         assert dict(member.backend.range(KEY, b"", None)) == stock.keys
-    finally:
-        member.close()
     assert not received.exists()
 
 
 def test_import_rejects_database_ahead_of_wal(stock: StockDirectory) -> None:
     stock.applied = 5
     stock.write()
-    before = stock.files()
-    with pytest.raises(CorruptionError, match="the WAL ends at index 1, but the database has"):
+    with refused(stock, CorruptionError, "the WAL ends at index 1, but the database has"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 def test_import_rejects_database_without_wal(stock: StockDirectory) -> None:
@@ -290,12 +265,10 @@ def test_import_rejects_foreign_database(stock: StockDirectory) -> None:
 
 def test_directory_in_use_is_rejected(stock: StockDirectory) -> None:
     stock.write()
-    before = stock.files()
     with stock.database.open("rb") as held:
         fcntl.flock(held, fcntl.LOCK_EX)
-        with pytest.raises(ConfigError, match="is in use by another process"):
+        with refused(stock, ConfigError, "is in use by another process"):
             adopt_quickly(stock)
-    assert_untouched(stock, before)
 
 
 def test_cluster_at_a_higher_version_is_rejected_before_anything_is_changed(
@@ -303,10 +276,8 @@ def test_cluster_at_a_higher_version_is_rejected_before_anything_is_changed(
 ) -> None:
     stock.v2("PUT", "/0/version", "3.5.0")
     stock.write()
-    before = stock.files()
-    with pytest.raises(DowngradeError, match=r"determined cluster version 3\.5"):
+    with refused(stock, DowngradeError, r"determined cluster version 3\.5"):
         opened(stock, emulated_version="3.4")
-    assert_untouched(stock, before)
 
 
 def test_import_keeps_auth_enabled(stock: StockDirectory) -> None:
@@ -323,10 +294,8 @@ def test_import_rejects_unknown_unapplied_requests(stock: StockDirectory) -> Non
     stock.request(auth_role_add={"name": b"known"})
     stock.request(downgrade_version_test={"ver": "new"})
     stock.write()
-    before = stock.files()
-    with pytest.raises(ConfigError, match=r"\(downgrade_version_test\).*stop it with SIGTERM"):
+    with refused(stock, ConfigError, r"\(downgrade_version_test\).*stop it with SIGTERM"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 def test_import_removes_leftovers_of_killed_import(stock: StockDirectory) -> None:
@@ -343,15 +312,13 @@ def test_import_on_full_disk_leaves_directory_unchanged(
     stock: StockDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     stock.write()
-    before = stock.files()
 
     def refuse(*_: object) -> None:
         raise OSError(28, "No space left on device")
 
     monkeypatch.setattr("kvorum.storage.bulk.BulkWriter.finish", refuse)
-    with pytest.raises(ConfigError, match=r"No space left.*nothing was changed. Free about"):
+    with refused(stock, ConfigError, r"No space left.*nothing was changed. Free about"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 def test_import_logs_steps_and_duration(stock: StockDirectory) -> None:
@@ -392,11 +359,9 @@ def test_U15_version_2_data_of_a_snapshot_is_named_and_the_start_refused(
     store["Root"]["Children"]["1"]["Children"]["config"] = node
     stock.snapshot_data = json.dumps(store).encode()
     stock.write()
-    before = stock.files()
-    with pytest.raises(ConfigError, match=r"v2 data.*: 1 key \(/config\)") as caught:
+    with refused(stock, ConfigError, r"v2 data.*: 1 key \(/config\)") as caught:
         opened(stock)
     assert "--v2-deprecation=write-only-skip-check" in str(caught.value)
-    assert_untouched(stock, before)
 
 
 @pytest.mark.parametrize("applied", [None, 1])
@@ -461,10 +426,8 @@ def test_import_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
         META: {STORAGE_VERSION: b"3.6.0"},
     }
     stock.write()
-    before = stock.files()
-    with pytest.raises(CorruptionError, match=f"lists a2 as a {in_row}.*member remove a2"):
+    with refused(stock, CorruptionError, f"lists a2 as a {in_row}.*member remove a2"):
         opened(stock)
-    assert_untouched(stock, before)
 
 
 def test_import_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirectory) -> None:
@@ -476,8 +439,5 @@ def test_import_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirec
         META: {STORAGE_VERSION: b"3.6.0"},
     }
     stock.write()
-    member = opened(stock)
-    try:
+    with closing(opened(stock)) as member:
         assert member.storage.initial_state()[1].voters == [OWN.id, OTHER.id]
-    finally:
-        member.close()

@@ -46,7 +46,6 @@ def newest(data_dir: Path) -> tuple[v2store.Membership, WalSnapshot]:
     """The membership in the newest raft snapshot that the log knows, and its place."""
     known = valid_snapshot_entries(data_dir / "member" / "wal")
     snapshot = SnapshotFiles(data_dir / "member" / "snap").load_newest(known)
-    assert snapshot is not None
     about = snapshot.metadata
     return v2store.decode(snapshot.data or b""), WalSnapshot(about.index, about.term)
 

@@ -140,7 +140,6 @@ def test_B11_bumped_revision_is_newest_and_history_is_compacted(
     assert snapshot_status(database).revision == before + 1000
     with open_database(database) as new:
         last = new.last(b"key")
-    assert last is not None
     assert last[1] == b""
     assert verify_data_dir(tmp_path / "data") == []
 

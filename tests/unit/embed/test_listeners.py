@@ -10,18 +10,13 @@ import pytest
 
 from kvorum.client import Client
 from kvorum.config.gates import feature_values
-from kvorum.embed import Config, Member
+from kvorum.embed import Member
 from kvorum.errors import ConfigError
 from tests.servers import free_port
+from tests.unit.embed.test_member import ANY_PORT, config_of
 from tests.waiting import in_time
 
-ANY_PORT = ("http://127.0.0.1:0",)
 DEADLINE_S = 60.0
-
-
-def config_of(data_dir: Path, **more: Any) -> Config:
-    defaults = {"listen_client_urls": ANY_PORT, "listen_peer_urls": ANY_PORT}
-    return Config(data_dir=data_dir, **(defaults | more))
 
 
 async def ask(url: str, path: str) -> str:

@@ -167,7 +167,6 @@ def test_server_error_marks_span_failed(status: int, failed: bool) -> None:
     (span,) = kept.get_finished_spans()
     assert span.status.is_ok is not failed
     assert span.status.description == ("why" if failed else None)
-    assert span.attributes is not None
     assert span.attributes["net.sock.peer.addr"] == "::1"
 
 

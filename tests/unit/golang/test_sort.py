@@ -1,14 +1,13 @@
 """`go_sorted` against the Go toolchain's `sort.Sort`."""
 
 import json
-import os
 import shutil
-import subprocess
 from random import Random
 
 import pytest
 
 from kvorum.golang.sort import _Sorter, go_sorted
+from tests.programs import run_program
 from tests.seeds import SEED, seeds
 
 PROGRAM = """
@@ -61,13 +60,14 @@ def test_go_sorted_orders_ties_as_go_does(tmp_path):
     for seed in seeds(1):
         random = Random(seed)
         lists = [[[key, at] for at, key in enumerate(random_keys(random))] for _ in range(1500)]
-        done = subprocess.run(
-            ["go", "run", "-trimpath", "main.go"],
+        done = run_program(
+            "go",
+            "run",
+            "-trimpath",
+            "main.go",
             input=json.dumps(lists),
             cwd=tmp_path,
-            env=os.environ | {"CGO_ENABLED": "0"},  # shares the build cache of stock 3.6
-            capture_output=True,
-            text=True,
+            env={"CGO_ENABLED": "0"},  # shares the build cache of stock 3.6
             check=True,
         )
         for given, expected in zip(lists, json.loads(done.stdout), strict=True):

@@ -38,6 +38,11 @@ def u32(value: int) -> bytes:
     return struct.pack(">I", value)
 
 
+@pytest.fixture
+def client() -> RawClient:
+    return RawClient()
+
+
 def test_server_preface_has_its_settings() -> None:
     server = Server(Limits(concurrent_streams=7, stream_window=70_000))
     (settings, update) = server.receive(b"")
@@ -134,8 +139,9 @@ def test_missing_preface_closes_connection(data: bytes) -> None:
         pytest.param(b"\0\x40\x01" + b"\0" * 6, ErrorCode.FRAME_SIZE_ERROR, id="4.2 too large"),
     ],
 )
-def test_connection_error_closes_connection(data: bytes, code: ErrorCode) -> None:
-    client = RawClient()
+def test_connection_error_closes_connection(
+    client: RawClient, data: bytes, code: ErrorCode
+) -> None:
     client.receive(client.open(1, STREAM))
     assert client.goaway(data) == code
     client.server.connection.lost()
@@ -151,8 +157,9 @@ def test_connection_error_closes_connection(data: bytes, code: ErrorCode) -> Non
         ),
     ],
 )
-def test_stream_error_resets_only_that_stream(data: bytes, code: ErrorCode) -> None:
-    client = RawClient()
+def test_stream_error_resets_only_that_stream(
+    client: RawClient, data: bytes, code: ErrorCode
+) -> None:
     client.receive(client.open(1, STREAM))
     assert client.reset(data) == [(1, code)]
     assert client.server.methods.calls[0].closes == 1
@@ -163,8 +170,7 @@ def test_stream_error_resets_only_that_stream(data: bytes, code: ErrorCode) -> N
 @pytest.mark.parametrize(
     "late", [http2_frame(DATA, 0, 1, b"x"), http2_frame(HEADERS, 5, 1, b"\x82")]
 )
-def test_frame_after_end_stream_resets_it(late: bytes) -> None:
-    client = RawClient()
+def test_frame_after_end_stream_resets_it(client: RawClient, late: bytes) -> None:
     call = client.open(1, EAGER)
     client.receive(call)
     handler = client.server.methods.calls[0]
@@ -175,9 +181,8 @@ def test_frame_after_end_stream_resets_it(late: bytes) -> None:
     assert client.is_well(3)
 
 
-def test_frame_after_our_end_stream_is_ignored() -> None:
+def test_frame_after_our_end_stream_is_ignored(client: RawClient) -> None:
     """5.1: the client could not know; its header block still counts for its table."""
-    client = RawClient()
     found = client.receive(client.open(1, "/no.Such/Method"))
     assert found[-1] == (RST, 0, 1, u32(ErrorCode.NO_ERROR))
     trailers = http2_frame(HEADERS, 5, 1, client.encoder.encode([("x-new", "entry")]))
@@ -187,9 +192,8 @@ def test_frame_after_our_end_stream_is_ignored() -> None:
     assert client.goaway(client.open(3, ECHO)) == ErrorCode.PROTOCOL_ERROR
 
 
-def test_early_response_resets_stream_with_no_error() -> None:
+def test_early_response_resets_stream_with_no_error(client: RawClient) -> None:
     """8.1: a reset without error, behind the whole response, and only then."""
-    client = RawClient()
     message = grpc_frame(b"\x0a\x01k")
     found = client.receive(client.open(1, ECHO) + http2_frame(DATA, 0, 1, message))
     assert [(kind, flags) for kind, flags, _, _ in found] == [(1, 4), (0, 0), (1, 5), (3, 0)]
@@ -199,14 +203,12 @@ def test_early_response_resets_stream_with_no_error() -> None:
     assert not client.server.connection.streams
 
 
-def test_rejected_request_without_body_needs_no_reset() -> None:
-    client = RawClient()
+def test_rejected_request_without_body_needs_no_reset(client: RawClient) -> None:
     found = client.receive(client.open(1, "/no.Such/Method", flags=OPEN_FLAG_END))
     assert [kind for kind, *_ in found] == [HEADERS]
 
 
-def test_padding_priority_and_unknown_frames_change_nothing() -> None:
-    client = RawClient()
+def test_padding_priority_and_unknown_frames_change_nothing(client: RawClient) -> None:
     block = client.block(ECHO)
     padded = http2_frame(HEADERS, 0x4 | 0x8 | 0x20, 1, b"\3" + b"\0" * 5 + block + b"\0" * 3)
     body = http2_frame(DATA, 0x9, 1, b"\4" + grpc_frame(b"\x0a\x01k") + b"\0" * 4)
@@ -215,8 +217,7 @@ def test_padding_priority_and_unknown_frames_change_nothing() -> None:
     assert [kind for kind, *_ in found] == [HEADERS, DATA, HEADERS]
 
 
-def test_header_block_may_be_fragmented() -> None:
-    client = RawClient()
+def test_header_block_may_be_fragmented(client: RawClient) -> None:
     block = client.block(ECHO)
     data = http2_frame(HEADERS, 0, 1, block[:1])
     data += b"".join(http2_frame(CONTINUATION, 0, 1, block[n : n + 1]) for n in range(1, 20))
@@ -226,8 +227,7 @@ def test_header_block_may_be_fragmented() -> None:
 
 
 @pytest.mark.parametrize("piece", [b"", b"x" * 16_384])
-def test_endless_header_block_is_cut_off(piece: bytes) -> None:
-    client = RawClient()
+def test_endless_header_block_is_cut_off(client: RawClient, piece: bytes) -> None:
     data = http2_frame(HEADERS, 0, 1, b"\x82") + http2_frame(CONTINUATION, 0, 1, piece) * 6
     assert client.goaway(data) == ErrorCode.ENHANCE_YOUR_CALM
 
@@ -241,9 +241,8 @@ def test_excess_streams_get_refused_stream() -> None:
 
 
 @pytest.mark.slow
-def test_rapid_reset_leaves_no_state() -> None:
+def test_rapid_reset_leaves_no_state(client: RawClient) -> None:
     """CVE-2023-44487: each costs the client what it costs us, and nothing is kept."""
-    client = RawClient()
     for stream in range(1, 20_001, 2):
         client.receive(client.open(stream, STREAM) + http2_frame(RST, 0, stream, u32(8)))
     server = client.server
@@ -253,15 +252,13 @@ def test_rapid_reset_leaves_no_state() -> None:
     assert client.is_well(20_001)
 
 
-def test_closed_stream_history_is_bounded() -> None:
-    client = RawClient()
+def test_closed_stream_history_is_bounded(client: RawClient) -> None:
     for stream in range(1, 10_001, 2):
         client.receive(client.open(stream, "/no.Such/Method"))
     assert len(client.server.connection._late) <= 1024
 
 
-def test_settings_flood_closes_connection() -> None:
-    client = RawClient()
+def test_settings_flood_closes_connection(client: RawClient) -> None:
     flood = http2_frame(SETTINGS, 0, 0) * (SETTINGS_FRAMES_MAX - 1)
     assert client.goaway(flood) is None
     client.server.clock.now_s += 61
@@ -269,8 +266,7 @@ def test_settings_flood_closes_connection() -> None:
     assert client.goaway(http2_frame(SETTINGS, 0, 0) * 2) == ErrorCode.ENHANCE_YOUR_CALM
 
 
-def test_goaway_keeps_open_streams_and_refuses_new_ones() -> None:
-    client = RawClient()
+def test_goaway_keeps_open_streams_and_refuses_new_ones(client: RawClient) -> None:
     client.receive(client.open(1, STREAM))
     client.server.connection.go_away(ErrorCode.NO_ERROR, "graceful_stop")
     (goodbye,) = client.receive(b"")
@@ -280,8 +276,7 @@ def test_goaway_keeps_open_streams_and_refuses_new_ones() -> None:
     assert [kind for kind, *_ in found] == [HEADERS, DATA, HEADERS]
 
 
-async def test_connection_loss_cancels_open_streams() -> None:
-    client = RawClient()
+async def test_connection_loss_cancels_open_streams(client: RawClient) -> None:
     client.receive(client.request(1, LATER) + client.open(3, STREAM))
     server = client.server
     server.connection.lost()
@@ -291,8 +286,7 @@ async def test_connection_loss_cancels_open_streams() -> None:
     assert (server.connection.held_bytes, server.connection.streams) == (0, {})
 
 
-def test_header_block_may_end_with_an_empty_continuation() -> None:
-    client = RawClient()
+def test_header_block_may_end_with_an_empty_continuation(client: RawClient) -> None:
     data = http2_frame(HEADERS, 0, 1, client.block(ECHO)) + http2_frame(CONTINUATION, 4, 1)
     data += http2_frame(DATA, 1, 1, grpc_frame(b"\x0a\x01k"))
     assert [kind for kind, *_ in client.receive(data)] == [HEADERS, DATA, HEADERS]
@@ -314,8 +308,9 @@ def test_header_block_may_end_with_an_empty_continuation() -> None:
     ],
     ids=str,
 )
-def test_malformed_headers_reset_the_stream_each_time(place: int, field: tuple[str, str]) -> None:
-    client = RawClient()
+def test_malformed_headers_reset_the_stream_each_time(
+    client: RawClient, place: int, field: tuple[str, str]
+) -> None:
     assert client.reset(client.open(1, STREAM, note="same names")) == []
     fields = [(":method", "POST"), (":scheme", "http"), (":path", STREAM)]
     fields += [("content-type", "application/grpc"), ("te", "trailers")]

@@ -22,6 +22,17 @@ def lessor(tmp_path):
         yield lessor
 
 
+def all_but(forbidden):
+    """Return a predicate, and the keys that it has tested."""
+    tested = []
+
+    def predicate(key):
+        tested.append(key)
+        return key != forbidden
+
+    return predicate, tested
+
+
 def test_all_keys_equals_a_walk_while_keys_come_and_go(lessor):
     predicates = [bytes([limit]).__gt__ for limit in range(40, 64)]
     attached, results = set(), set()
@@ -49,12 +60,7 @@ def test_all_keys_equals_a_walk_while_keys_come_and_go(lessor):
 
 @pytest.mark.parametrize("forbidden", [b"", b"500"])
 def test_filling_a_lease_tests_each_key_about_once(lessor, forbidden):
-    tested = []
-
-    def predicate(key):
-        tested.append(key)
-        return key != forbidden
-
+    predicate, tested = all_but(forbidden)
     for number in range(2000):
         lessor.attach(1, b"%d" % number)
         lessor.all_keys(1, predicate)
@@ -83,12 +89,7 @@ def test_all_keys_with_bounds_equals_a_walk_for_any_permissions(lessor):
 
 @pytest.mark.parametrize("forbidden", [None, b"0000", b"1999"])
 def test_smallest_and_largest_key_decide_without_a_walk(lessor, forbidden):
-    tested = []
-
-    def predicate(key):
-        tested.append(key)
-        return key != forbidden
-
+    predicate, tested = all_but(forbidden)
     for number in range(2000):
         lessor.attach(1, b"%04d" % number)
     assert lessor.all_keys(1, predicate, lambda *_: forbidden is None) == (forbidden is None)
@@ -96,12 +97,7 @@ def test_smallest_and_largest_key_decide_without_a_walk(lessor, forbidden):
 
 
 def test_repeated_denial_tests_one_key(lessor):
-    tested = []
-
-    def predicate(key):
-        tested.append(key)
-        return key != b"1000"
-
+    predicate, tested = all_but(b"1000")
     for number in range(2000):
         lessor.attach(1, b"%04d" % number)
     assert not lessor.all_keys(1, predicate)

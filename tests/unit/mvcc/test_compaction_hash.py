@@ -16,7 +16,6 @@ def compacted(client: Client, revision: int) -> int:
     """The hash that a compaction there makes."""
     client.compact(revision)
     made = client.store.compaction_hashes.at(revision)
-    assert made is not None
     return made.value
 
 
@@ -66,7 +65,6 @@ def test_compaction_hash_ignores_progress_of_previous_compaction() -> None:
             client.store.compact(8)
             client.finish_compactions()
             made = client.store.compaction_hashes.at(8)
-            assert made is not None
             assert made.compact_revision == 5
             values.append(made.value)
     assert values[0] == values[1]
@@ -142,7 +140,6 @@ def test_later_compaction_does_not_change_earlier_hash() -> None:
             client.store.compact(3000)
             client.finish_compactions()
             made = client.store.compaction_hashes.at(5)
-            assert made is not None
             values.append(made.value)
     assert values[0] == values[1]
 

@@ -18,6 +18,7 @@ from kvorum.mvcc.keyvalue import (
     value_of,
     without_value,
 )
+from kvorum.proto.etcdserver_pb2 import Request
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.wire import varint
 from tests.seeds import seeds
@@ -32,7 +33,7 @@ KEYS = st.one_of(st.binary(max_size=20), st.integers(120, 300).map(lambda n: b"k
 @example(0xFFFFFFF)
 @example(0x10000000)
 def test_varint_matches_protobuf(value: int) -> None:
-    assert varint(value) == varint(value)
+    assert b"\x08" + varint(value) == Request(ID=value % (1 << 64)).SerializeToString()
 
 
 @given(

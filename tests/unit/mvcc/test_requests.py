@@ -33,11 +33,9 @@ def test_put_can_ignore_value_or_lease(client: Client) -> None:
     client.put(b"a", b"1", lease=7)
     client.put(b"a", lease=8, ignore_value=True)
     kv = client.get(b"a")
-    assert kv is not None
     assert (kv.value, kv.lease) == (b"1", 8)
     client.put(b"a", b"2", ignore_lease=True)
     kv = client.get(b"a")
-    assert kv is not None
     assert (kv.value, kv.lease, kv.version) == (b"2", 8, 3)
 
 
@@ -69,7 +67,6 @@ def test_count_only_and_keys_only(client: Client) -> None:
     for response in (client.range(*ALL, keys_only=True), client.range(b"b", keys_only=True)):
         for kv in response.kvs:
             whole = client.get(kv.key)
-            assert whole is not None
             whole.ClearField("value")
             assert kv == whole
 
@@ -116,7 +113,6 @@ def test_range_reads_older_revision(client: Client) -> None:
     assert client.range(*ALL, revision=3, count_only=True).count == 2
     assert client.keys(*ALL, revision=-1) == [b"a", b"b", b"d", b"e"]
     kv = client.get(b"b", revision=6)
-    assert kv is not None
     assert kv.version == 1
 
 

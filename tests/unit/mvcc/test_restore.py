@@ -47,7 +47,6 @@ def test_version_continues_after_compaction_and_restart(client: Client) -> None:
     client.restart()
     client.put(b"a")
     kv = client.get(b"a")
-    assert kv is not None
     assert (kv.create_revision, kv.mod_revision, kv.version) == (2, 7, 6)
 
 
@@ -57,7 +56,6 @@ def test_missing_lease_does_not_fail_restore(client: Client) -> None:
     client.restart()
     assert client.book.keys == {8: set()}
     kv = client.get(b"a")
-    assert kv is not None
     assert kv.lease == 7
 
 

@@ -39,7 +39,6 @@ def test_zero_retention_disables_compaction(mode: str, text: str) -> None:
 )
 def test_period_is_given_in_hours_or_as_duration(text: str, period_ns: int) -> None:
     retention = parse_retention("periodic", text)
-    assert retention is not None
     assert (retention.mode, retention.amount) == ("periodic", period_ns)
 
 
@@ -56,7 +55,6 @@ def test_period_is_given_in_hours_or_as_duration(text: str, period_ns: int) -> N
 )
 def test_revisions_are_given_as_a_number(text: str, revisions: int) -> None:
     retention = parse_retention("revision", text)
-    assert retention is not None
     assert (retention.mode, retention.amount) == ("revision", revisions)
 
 

@@ -271,7 +271,6 @@ def test_quirk_a_key_deleted_and_put_again_in_one_txn(client: Client) -> None:
     client.put(b"a", b"1")
     client.txn(delete_op(b"a", b"\0"), put_op(b"a", b"2"))
     kv = client.get(b"a")
-    assert kv is not None
     assert (kv.create_revision, kv.version, kv.value) == (3, 1, b"2")
 
 

@@ -30,7 +30,6 @@ pytestmark = [
 
 
 def next_line(process: subprocess.Popen[bytes]) -> bytes:
-    assert process.stderr is not None
     assert select.select([process.stderr], [], [], DEADLINE_S)[0]
     return process.stderr.readline()
 

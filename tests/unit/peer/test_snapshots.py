@@ -47,7 +47,6 @@ async def test_snapshot_arrives_with_its_database() -> None:
         await async_wait_until(lambda: a.port.snapshots == [(B, True)])
         assert b.port.received == [b"".join(a.port.database)]
         (message,) = b.port.messages
-        assert message.snapshot is not None
         assert message.snapshot.metadata.index == 9
         assert b.files() == []
 

@@ -155,7 +155,6 @@ async def test_heartbeats_keep_idle_streams() -> None:
         await wait_active(a, b)
         since = a.transport.active_since(B)
         peer = a.transport.peer(B)
-        assert peer is not None
         before = peer.received_bytes
         # More than three read timeouts' worth of heartbeats on both streams.
         await async_wait_until(lambda: peer.received_bytes > before + 10 * 40)
@@ -445,7 +444,6 @@ async def test_stream_survives_loop_blocked_beyond_read_timeout(idle_clock: Idle
     async with fake_peer(serve) as url, Endpoint(A) as a:
         a.transport.add_peer(B, [url])
         peer = a.transport.peer(B)
-        assert peer is not None
         await async_wait_until(lambda: all(reader.is_up for reader in peer._readers))
         since_s = a.transport.active_since(B)
         assert since_s is not None

@@ -60,6 +60,11 @@ def apps(messages: list[Message], to: int) -> list[Message]:
     return [message for message in messages if message.type == APP and message.to == to]
 
 
+@pytest.fixture
+def node() -> Node:
+    return replicating(1, 2, 3)
+
+
 # -- proposals and commit --------------------------------------------------------------------
 
 
@@ -115,8 +120,7 @@ def test_divergent_follower_log_is_overwritten() -> None:
     assert len(group.sent(APP)) < 12, "the hints skip whole terms"
 
 
-def test_acknowledgement_beyond_log_is_ignored() -> None:
-    node = replicating(1, 2, 3)
+def test_acknowledgement_beyond_log_is_ignored(node: Node) -> None:
     node.answer(Message(APP_RESP, 1, 2, 1, index=99))
     node.answer(Message(APP_RESP, 1, 3, 1, index=99))
     assert node.committed == 1
@@ -206,15 +210,13 @@ def test_answered_heartbeat_probes_full_window() -> None:
     assert [(m.index, len(m.entries)) for m in sent] == [(2, 0)]
 
 
-def test_late_rejection_has_no_effect() -> None:
-    node = replicating(1, 2, 3)
+def test_late_rejection_has_no_effect(node: Node) -> None:
     assert node.answer(Message(APP_RESP, 1, 2, 1, index=1, reject=True)) == []
     assert node.status().progress[2].state is ProgressState.REPLICATE
 
 
-def test_rejection_in_replicate_state_returns_to_probe() -> None:
+def test_rejection_in_replicate_state_returns_to_probe(node: Node) -> None:
     """The member has lost what was sent, or a message overtook another."""
-    node = replicating(1, 2, 3)
     node.propose(b"a")
     node.propose(b"b")
     node.work()
@@ -224,8 +226,7 @@ def test_rejection_in_replicate_state_returns_to_probe() -> None:
     assert node.status().progress[2].state is ProgressState.PROBE
 
 
-def test_unreachable_member_is_probed_with_one_message_at_time() -> None:
-    node = replicating(1, 2, 3)
+def test_unreachable_member_is_probed_with_one_message_at_time(node: Node) -> None:
     node.report_unreachable(2)
     assert node.status().progress[2].state is ProgressState.PROBE
     node.propose(b"a")
@@ -329,8 +330,7 @@ def test_read_is_answered_when_quorum_has_confirmed_leader() -> None:
     assert node.read_index_now() is None
 
 
-def test_read_confirmation_covers_earlier_reads() -> None:
-    node = replicating(1, 2, 3)
+def test_read_confirmation_covers_earlier_reads(node: Node) -> None:
     for context in (b"a", b"b", b"c"):
         node.read_index(context)
     _, second, _ = [beat for beat in node.work() if beat.to == 2]
@@ -382,8 +382,7 @@ def test_lease_read_needs_no_heartbeat_round() -> None:
     assert node.read_index_now() == 1
 
 
-def test_pending_reads_are_bounded() -> None:
-    node = replicating(1, 2, 3)
+def test_pending_reads_are_bounded(node: Node) -> None:
     early = leader_of(1, 2, 3)
     for number in range(READS_MAX + 5):
         node.read_index(b"%d" % number)
@@ -393,8 +392,7 @@ def test_pending_reads_are_bounded() -> None:
     assert len(early.traced(TraceKind.READ_DROPPED)) == 5
 
 
-def test_step_down_drops_pending_reads() -> None:
-    node = replicating(1, 2, 3)
+def test_step_down_drops_pending_reads(node: Node) -> None:
     node.read_index(b"ctx")
     node.work()
     node.answer(Message(HEARTBEAT, 1, 2, 5))
@@ -420,8 +418,7 @@ def test_waiting_read_is_answered_when_configuration_shrinks_to_its_quorum() -> 
 # -- configuration changes -------------------------------------------------------------------
 
 
-def test_only_one_conf_change_is_pending() -> None:
-    node = replicating(1, 2, 3)
+def test_only_one_conf_change_is_pending(node: Node) -> None:
     node.propose_conf_change(ConfChange(type=ADD, node_id=4))
     node.propose_conf_change(ConfChange(type=ADD, node_id=5))
     node.work()
@@ -476,8 +473,7 @@ def test_new_leader_leaves_joint_configuration_that_old_one_entered() -> None:
     assert str(group[2].raft.tracker.config) == "voters=(1 2 3) learners=(4)"
 
 
-def test_leaving_a_joint_configuration_waits_until_a_transfer_is_given_up() -> None:
-    node = replicating(1, 2, 3)
+def test_leaving_a_joint_configuration_waits_until_a_transfer_is_given_up(node: Node) -> None:
     singles = [ConfChangeSingle(ADD, 4)]
     node.propose_conf_change(ConfChangeV2(ConfChangeTransition.JOINT_IMPLICIT, singles))
     node.work()
@@ -550,8 +546,7 @@ def test_transfer_to_self_learner_or_non_member_is_ignored(to: int) -> None:
     leader.propose(b"a")
 
 
-def test_transfer_aborts_when_target_is_removed() -> None:
-    node = replicating(1, 2, 3)
+def test_transfer_aborts_when_target_is_removed(node: Node) -> None:
     node.propose_conf_change(ConfChange(type=REMOVE, node_id=3))
     node.work()
     node.raft.tracker.progress[3].match = 0
@@ -573,14 +568,12 @@ def test_follower_forwards_transfer_request() -> None:
 # -- others ----------------------------------------------------------------------------------
 
 
-def test_leader_ignores_other_leader_of_same_term() -> None:
-    node = replicating(1, 2, 3)
+def test_leader_ignores_other_leader_of_same_term(node: Node) -> None:
     assert node.answer(Message(HEARTBEAT, 1, 3, 1, commit=1)) == []
     assert node.role is StateRole.LEADER
 
 
-def test_responses_of_non_members_are_ignored() -> None:
-    node = replicating(1, 2, 3)
+def test_responses_of_non_members_are_ignored(node: Node) -> None:
     node.raft.step(Message(APP_RESP, 1, 9, 1, index=1))
     assert [event.details["reason"] for event in node.traced(TraceKind.MESSAGE_IGNORED)] == [
         "no member"

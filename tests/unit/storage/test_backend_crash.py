@@ -36,7 +36,6 @@ def test_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
             text=True,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
         )
-        assert process.stdout is not None
         with process:
             durable = 0
             for _ in range(rng.randrange(2, 8)):

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import subprocess
-import sys
 import threading
 import time
 from pathlib import Path
@@ -15,6 +13,7 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
+from tests.programs import run_python
 from tests.rows import revision_key
 
 DEADLINE_S = 60.0
@@ -48,14 +47,7 @@ def test_another_process_is_rejected(path: Path) -> None:
         "    print(error)\n"
     )
     with open_backend(path):
-        done = subprocess.run(
-            [sys.executable, "-c", program, str(path)],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        )
+        done = run_python("-c", program, str(path), check=True)
     assert "is in use by another process" in done.stdout
 
 
@@ -150,13 +142,6 @@ def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
     )
     for length in (9000, len(whole) // 3, len(whole) // 2, len(whole) - 4096 * 20):
         path.write_bytes(whole[:length])
-        done = subprocess.run(
-            [sys.executable, "-c", program, str(path)],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=False,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        )
+        done = run_python("-c", program, str(path))
         assert done.returncode == 0, done.stderr
         assert done.stdout.strip() == "refused"

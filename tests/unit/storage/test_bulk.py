@@ -16,6 +16,7 @@ from kvorum.storage.bulk import BulkWriter, copy_database
 from kvorum.storage.environment import Row
 from kvorum.storage.files import open_database
 from kvorum.storage.lmdb_file import LmdbFile
+from tests.exhaustion import no_file_above
 from tests.rows import revision_key
 
 
@@ -86,18 +87,8 @@ def test_existing_file_is_not_overwritten(tmp_path: Path) -> None:
 
 
 def test_full_disk_raises_and_leaves_no_file(tmp_path: Path) -> None:
-    import resource  # noqa: PLC0415 - a limit on the size of files stands for a full disk
-    import signal  # noqa: PLC0415
-
-    before = resource.getrlimit(resource.RLIMIT_FSIZE)
-    handler = signal.signal(signal.SIGXFSZ, signal.SIG_IGN)
-    resource.setrlimit(resource.RLIMIT_FSIZE, (1 << 20, before[1]))
-    try:
-        with pytest.raises(OSError, match="cannot be written"):
-            write_file(tmp_path / "db", some_rows(4_000, 1000))
-    finally:
-        resource.setrlimit(resource.RLIMIT_FSIZE, before)
-        signal.signal(signal.SIGXFSZ, handler)
+    with no_file_above(1 << 20), pytest.raises(OSError, match="cannot be written"):
+        write_file(tmp_path / "db", some_rows(4_000, 1000))
     assert os.listdir(tmp_path) == []
 
 

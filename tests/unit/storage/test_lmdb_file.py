@@ -193,8 +193,6 @@ def test_live_reader_keeps_seeing_its_transaction(tmp_path: Path, rounds: int) -
             text=True,
             env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
         ) as reader:
-            assert reader.stdin is not None
-            assert reader.stdout is not None
             assert reader.stdout.readline() == "ready\n"
             for number in range(rounds):
                 for revision in range(2, 2_000):

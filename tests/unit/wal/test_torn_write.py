@@ -109,7 +109,6 @@ def test_unwritten_sectors_are_a_torn_write(tmp_path: Path) -> None:
         path.write_bytes(damaged)
         found = contents(tmp_path / "wal")
         assert 9 <= found.last_index < 14
-        assert found.repaired is not None
         assert found.repaired.read_bytes() == damaged
 
 

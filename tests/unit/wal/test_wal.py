@@ -3,8 +3,6 @@ from __future__ import annotations
 import errno
 import os
 import stat
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -28,6 +26,7 @@ from kvorum.wal.records import METADATA as METADATA_KIND
 from kvorum.wal.segments import list_segments
 from kvorum.wal.snapfiles import SnapshotFiles
 from tests.exhaustion import no_file_above, no_file_left, no_thread_left
+from tests.programs import run_python
 from tests.unit.wal.logs import (
     METADATA,
     SEGMENT_BYTES,
@@ -392,14 +391,7 @@ def test_open_from_another_process_is_rejected(directory: Path) -> None:
         "    print(error)\n"
     )
     with create(directory):
-        done = subprocess.run(
-            [sys.executable, "-c", program, str(directory)],
-            capture_output=True,
-            text=True,
-            timeout=30,
-            check=True,
-            env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
-        )
+        done = run_python("-c", program, str(directory), check=True)
     assert "in use by another process" in done.stdout
     assert str(directory) in done.stdout
 

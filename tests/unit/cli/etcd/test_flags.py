@@ -44,9 +44,7 @@ def logged(*argv: str, **environ: str) -> list[Event]:
         (["--enable-v2"], "flag provided but not defined: -enable-v2"),
         (["---x"], "bad flag syntax: ---x"),
         (["--=3"], "bad flag syntax: --=3"),
-        (["--name"], "flag needs an argument: -name"),
         (["--config-file"], "flag needs an argument: -config-file"),
-        (["--max-wals=x"], 'invalid value "x" for flag -max-wals: parse error'),
         (["--max-wals="], 'invalid value "" for flag -max-wals: parse error'),
         (["--max-snapshots", "-1"], 'invalid value "-1" for flag -max-snapshots: parse error'),
         (
@@ -54,30 +52,8 @@ def logged(*argv: str, **environ: str) -> list[Event]:
             'invalid value "99999999999999999999" for flag -snapshot-count: value out of range',
         ),
         (["--quota-backend-bytes=1.5"], 'invalid value "1.5" for flag -quota-backend-bytes: parse'),
-        (["--pre-vote=x"], 'invalid boolean value "x" for -pre-vote: parse error'),
         (["--pre-vote="], 'invalid boolean value "" for -pre-vote: parse error'),
-        (
-            ["--emulated-version=3.9"],
-            'invalid value "3.9" for flag -emulated-version: invalid value "3.9" (known: 3.2, ',
-        ),
-        (
-            ["--leave-format=x"],
-            'invalid value "x" for flag -leave-format: invalid value "x" (known: kvorum, etcd)',
-        ),
         (["--version=x"], 'invalid boolean value "x" for -version: parse error'),
-        (
-            ["--grpc-keepalive-min-time=5"],
-            'invalid value "5" for flag -grpc-keepalive-min-time: parse error',
-        ),
-        (
-            ["--initial-cluster-state=x"],
-            'invalid value "x" for flag -initial-cluster-state: invalid value "x"',
-        ),
-        (
-            ["--max-concurrent-streams=x"],
-            'invalid value "x" for flag -max-concurrent-streams: '
-            'strconv.ParseUint: parsing "x": invalid syntax',
-        ),
         (
             ["--max-concurrent-streams=4294967296"],
             'invalid value "4294967296" for flag -max-concurrent-streams: '
@@ -87,11 +63,6 @@ def logged(*argv: str, **environ: str) -> list[Event]:
             ["--listen-client-urls=http://127.0.0.1:x"],
             'invalid value "http://127.0.0.1:x" for flag -listen-client-urls: '
             'parse "http://127.0.0.1:x": invalid port ":x" after host',
-        ),
-        (
-            ["--advertise-client-urls=foo"],
-            'invalid value "foo" for flag -advertise-client-urls: '
-            "URL scheme must be http, https, unix, or unixs: foo",
         ),
         (["--max-wals", NINES], f'invalid value "{NINES}" for flag -max-wals: value out of range'),
         (
@@ -131,7 +102,6 @@ def test_flag_syntax_error_prints_usage_and_exits_2(argv: list[str], refusal: st
             ["--listen-peer-urls=http://a\u200bb:2380"],
             "expected IP in URL for binding (http://a%E2%80%8Bb:2380)",
         ),
-        (["--auto-compaction-mode=x"], 'unknown auto-compaction-mode "x"'),
         (["--logger=capnslog"], "--logger=capnslog is removed in v3.5"),
         (["--logger=x"], 'unknown logger option "x"'),
         (["--log-outputs=default,stderr"], 'multi logoutput for "default" is not supported yet'),

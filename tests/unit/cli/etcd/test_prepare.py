@@ -20,6 +20,12 @@ def lines(text: str) -> list[tuple[str, str]]:
     return [(line["level"], line["msg"]) for line in map(json.loads, text.splitlines())]
 
 
+def exit_code(argv: list[str], environ: dict[str, str]) -> int:
+    with pytest.raises(SystemExit) as caught:
+        prepare("etcd", argv, environ)
+    return caught.value.code
+
+
 def test_start_is_logged_with_its_arguments(capfd: pytest.CaptureFixture[str]) -> None:
     config, log = prepare("etcd", ["--name=a"], {"ETCD_DISCOVERY_PASSWORD": ""})
     log.close()
@@ -44,9 +50,7 @@ def test_logger_follows_configuration(capfd: pytest.CaptureFixture[str]) -> None
 
 
 def test_invalid_config_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        prepare("etcd", ["--listen-client-urls=http://127.0.0.1:1"], {})
-    assert caught.value.code == 1
+    assert exit_code(["--listen-client-urls=http://127.0.0.1:1"], {}) == 1
     assert lines(read_output(capfd).err) == [
         ("info", "Running: "),
         ("warn", "failed to verify flags"),
@@ -55,9 +59,7 @@ def test_invalid_config_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
 
 
 def test_unopenable_log_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        prepare("etcd", ["--log-outputs=/nonexistent/x.log"], {})
-    assert caught.value.code == 1
+    assert exit_code(["--log-outputs=/nonexistent/x.log"], {}) == 1
     last = json.loads(read_output(capfd).err.splitlines()[-1])
     assert last["error"] == (
         'couldn\'t open sink "/nonexistent/x.log": open /nonexistent/x.log: '
@@ -66,25 +68,19 @@ def test_unopenable_log_exits_1(capfd: pytest.CaptureFixture[str]) -> None:
 
 
 def test_invalid_flag_exits_2_without_log_line(capfd: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        prepare("etcd", ["--nosuch"], {})
-    assert caught.value.code == 2
+    assert exit_code(["--nosuch"], {}) == 2
     assert read_output(capfd).err.startswith("flag provided but not defined: -nosuch\nUsage:\n")
 
 
 def test_version_is_printed_on_stdout(capfd: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        prepare("etcd", ["--version"], {})
-    assert caught.value.code == 0
+    assert exit_code(["--version"], {}) == 0
     captured = read_output(capfd)
     assert captured.out.startswith("etcd Version: ")
     assert captured.err == ""
 
 
 def test_shadowed_variable_is_fatal(capfd: pytest.CaptureFixture[str]) -> None:
-    with pytest.raises(SystemExit) as caught:
-        prepare("etcd", ["--name=a"], {"ETCD_NAME": "b"})
-    assert caught.value.code == 1
+    assert exit_code(["--name=a"], {"ETCD_NAME": "b"}) == 1
     (line,) = map(json.loads, read_output(capfd).err.splitlines())
     assert (line["level"], line["environment-variable"]) == ("fatal", "ETCD_NAME")
 

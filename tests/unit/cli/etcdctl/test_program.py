@@ -81,7 +81,6 @@ def test_closed_pipe_exits_quietly() -> None:
         env=server_environment(),
     ) as process:
         os.close(writing)
-        assert process.stderr is not None
         assert process.stderr.read() == b""
         assert process.wait(30) == -13
 

@@ -137,7 +137,6 @@ def test_defrag_timeout_waits_for_lock(limit: str, data_dir: Path) -> None:
         fcntl.flock(database, fcntl.LOCK_EX)
         command = [*COMMAND, "defrag", f"--timeout={limit}", "--data-dir", str(data_dir)]
         with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
-            assert process.stderr is not None
             assert "\tdefragmenting\t" in process.stderr.readline()
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(1.5)  # longer than without the flag
@@ -258,7 +257,6 @@ def test_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
         env=server_environment(),
     )
     try:
-        assert process.stderr is not None
         for line in process.stderr:
             if b"Trimming" in line:
                 break
@@ -280,7 +278,6 @@ def test_ignored_signal_stays_ignored(snapshot: Path, tmp_path: Path) -> None:
         env=server_environment(),
     )  # fmt: skip
     try:
-        assert process.stderr is not None
         process.stderr.readline()
         process.send_signal(signal.SIGHUP)
         assert b"restored snapshot" in process.stderr.read()

@@ -34,7 +34,6 @@ def test_interrupt_during_startup_leaves_no_traceback(program: str, tmp_path: Pa
         env=server_environment(),
         text=True,
     ) as process:
-        assert process.stderr is not None
         for line in process.stderr:
             if line.split("|")[-1].strip() == "kvorum.cli":
                 break  # nearly all imports are still to come

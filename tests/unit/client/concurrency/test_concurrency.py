@@ -100,7 +100,6 @@ async def test_election_has_one_leader_and_observe_sees_every_change(client: Cli
             assert response.kvs[0].value == b"second"
             assert response.header.member_id
         leader = await first.leader()
-        assert leader is not None
         assert leader.key == second.key
         with pytest.raises(NotElectionLeaderError):
             await first.proclaim(b"late")

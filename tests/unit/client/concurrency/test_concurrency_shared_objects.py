@@ -132,5 +132,4 @@ async def test_leader_campaigns_again_through_another_task(session: Session) -> 
         await asyncio.create_task(election.campaign(b"2"))
         await election.campaign(b"3")
         leader = await election.leader()
-    assert leader is not None
     assert (leader.value, leader.create_revision) == (b"3", created)

@@ -20,19 +20,9 @@ from kvorum.proto.rpc_pb2 import (
     WatchResponse,
 )
 from kvorum.storage import Backend
+from tests.unit.mvcc.leases import LeaseBook
 
 TO_LAST_KEY = b"\0"
-
-
-class NoLeases:
-    def exists(self, lease_id: int) -> bool:
-        return False
-
-    def attach(self, lease_id: int, key: bytes) -> None:
-        raise AssertionError("no lease here")
-
-    def detach(self, lease_id: int, key: bytes) -> None:
-        raise AssertionError("no lease here")
 
 
 def header_of(revision: int) -> bytes:
@@ -44,7 +34,7 @@ class Member:
     """A store and its hub. The write methods return the new revision."""
 
     def __init__(self, backend: Backend, limits: WatchLimits | None, **options: Any) -> None:
-        self.store = Store(backend, NoLeases())
+        self.store = Store(backend, LeaseBook())
         self.wakes = 0
         self.now_s = 0.0
         self.hub = WatchHub(

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import shlex
 import shutil
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 
@@ -15,6 +14,7 @@ from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.deploy.member import MemberSpec, default_client_url, inherited_flags
 from kvorum.ops.members.inherit import find_program, inherit_tls
 from kvorum.ops.members.plan import NewMember
+from tests.programs import run_program
 
 START = MemberSpec(
     name="m 4",
@@ -47,9 +47,7 @@ def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
     unit = tmp_path / "etcd.service"
     (tmp_path / "etcd").symlink_to("/bin/true")
     unit.write_text(replace(START, bin=str(tmp_path)).text("systemd"))
-    done = subprocess.run(
-        [analyze, "verify", "--man=no", str(unit)], capture_output=True, text=True, check=False
-    )
+    done = run_program(analyze, "verify", "--man=no", str(unit))
     assert (done.returncode, done.stderr) == (0, "")
     assert "100%% $$HOME" in unit.read_text()
 

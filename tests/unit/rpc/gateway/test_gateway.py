@@ -26,6 +26,7 @@ from tests.unit.rpc.gateway_client import (
     SIZE_MAX,
     SNAPSHOT,
     WATCH,
+    Client,
     GatewayServer,
     line,
     serve,
@@ -42,11 +43,15 @@ async def server() -> AsyncIterator[GatewayServer]:
         yield running
 
 
+@pytest.fixture
+async def client(server) -> Client:
+    return await server.connect()
+
+
 # Unary methods.
 
 
-async def test_unary_call_returns_json(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_unary_call_returns_json(client: Client) -> None:
     client.post(RANGE, f'{{"key":"{KEY}","limit":"2"}}')
     status, headers, body = await client.answer()
     assert (status, body) == (200, b'{"kvs":[{"key":"a2V5","value":"eHg="}],"count":"1"}')
@@ -66,8 +71,7 @@ async def test_large_response_is_converted_to_json_in_steps(
         assert in_steps.call_count == calls
 
 
-async def test_connection_is_kept_alive(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_connection_is_kept_alive(client: Client, server: GatewayServer) -> None:
     for n in range(3):
         assert (await client.ask(RANGE, f'{{"key":"{KEY}","limit":{n}}}'))[0] == 200
         assert (await client.ask(RANGE, "{"))[0] == 400
@@ -77,8 +81,7 @@ async def test_connection_is_kept_alive(server: GatewayServer) -> None:
     assert [request.limit for request in server.methods.ranges] == [0, 1, 2]
 
 
-async def test_body_may_be_fragmented(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_body_may_be_fragmented(client: Client, server: GatewayServer) -> None:
     client.head(RANGE, "transfer-encoding: chunked")
     for piece in (b'{"key":"a2', b'V5","li', b'mit":1}'):
         client.chunk(piece)
@@ -88,8 +91,7 @@ async def test_body_may_be_fragmented(server: GatewayServer) -> None:
     assert (await client.answer())[0] == 200
 
 
-async def test_expect_header_gets_100_continue(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_expect_header_gets_100_continue(client: Client) -> None:
     body = f'{{"key":"{KEY}"}}'
     client.head(RANGE, f"content-length: {len(body)}", "expect: 100-continue")
     assert (await client.answer_head())[0] == 100
@@ -105,15 +107,13 @@ async def test_expect_header_gets_100_continue(server: GatewayServer) -> None:
     ],
 )
 async def test_error_has_status_and_body(
-    server: GatewayServer, key: str, status: int, body: dict[str, object]
+    client: Client, key: str, status: int, body: dict[str, object]
 ) -> None:
-    client = await server.connect()
     found, answer = await client.ask(RANGE, f'{{"key":"{key}"}}')
     assert (found, json.loads(answer)) == (status, body | {"error": body["message"]})
 
 
-async def test_deferred_response_may_fail(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_deferred_response_may_fail(client: Client, server: GatewayServer) -> None:
     for end in ("answer", "fail", "cancel"):
         client.post(RANGE, f'{{"key":"{LATER}"}}')
         await async_wait_until(lambda: server.methods.futures)
@@ -133,10 +133,7 @@ async def test_deferred_response_may_fail(server: GatewayServer) -> None:
         assert (status, body) == expected
 
 
-async def test_client_disconnect_cancels_call(
-    server: GatewayServer,
-) -> None:
-    client = await server.connect()
+async def test_client_disconnect_cancels_call(client: Client, server: GatewayServer) -> None:
     client.post(RANGE, f'{{"key":"{LATER}"}}')
     await async_wait_until(lambda: server.methods.futures)
     client.writer.transport.abort()
@@ -147,16 +144,14 @@ async def test_client_disconnect_cancels_call(
     assert not server.methods.log.errors
 
 
-async def test_timeout_header_sets_deadline(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_timeout_header_sets_deadline(client: Client) -> None:
     status, body = await client.ask(RANGE, f'{{"key":"{LATER}"}}', "grpc-timeout: 10m")
     assert (status, json.loads(body)["code"]) == (504, 4)
     status, body = await client.ask(RANGE, f'{{"key":"{KEY}"}}', "grpc-timeout: soon")
     assert (status, json.loads(body)["message"]) == (400, "invalid grpc-timeout: soon")
 
 
-async def test_method_that_is_not_served_is_unimplemented(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_method_that_is_not_served_is_unimplemented(client: Client) -> None:
     for path, text in (
         ("/v3/kv/put", "unknown method Put for service etcdserverpb.KV"),
         ("/v3/lock/lock", "unknown service v3lockpb.Lock"),
@@ -166,8 +161,7 @@ async def test_method_that_is_not_served_is_unimplemented(server: GatewayServer)
         assert (status, json.loads(body)["message"]) == (501, text)
 
 
-async def test_require_leader_fails_without_leader(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_require_leader_fails_without_leader(client: Client, server: GatewayServer) -> None:
     server.methods.has_leader = False
     header = "Grpc-Metadata-hasleader: true"
     for path in (RANGE, WATCH):
@@ -176,8 +170,7 @@ async def test_require_leader_fails_without_leader(server: GatewayServer) -> Non
     assert (await client.ask(RANGE, f'{{"key":"{KEY}"}}'))[0] == 200
 
 
-async def test_message_nested_too_deeply_is_rejected(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_message_nested_too_deeply_is_rejected(client: Client, server: GatewayServer) -> None:
     for depth in (3_000, 30_000):
         status, body = await client.ask(RANGE, '{"x":' * depth)
         assert (status, json.loads(body)["code"]) == (400, 3)
@@ -187,8 +180,7 @@ async def test_message_nested_too_deeply_is_rejected(server: GatewayServer) -> N
 # Bodies that are too large, and that do not come.
 
 
-async def test_message_over_limit_is_rejected_with_its_size(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_message_over_limit_is_rejected_with_its_size(client: Client) -> None:
     key = base64.b64encode(b"x" * (SIZE_MAX + 1)).decode()
     status, body = await client.ask(RANGE, f'{{"key":"{key}"}}')
     text = f"grpc: received message larger than max ({SIZE_MAX + 5} vs. {SIZE_MAX})"
@@ -196,8 +188,9 @@ async def test_message_over_limit_is_rejected_with_its_size(server: GatewayServe
 
 
 @pytest.mark.parametrize("path", [RANGE, WATCH, KEEP_ALIVE, SNAPSHOT])
-async def test_body_over_limit_is_rejected_before_its_end(server: GatewayServer, path: str) -> None:
-    client = await server.connect()
+async def test_body_over_limit_is_rejected_before_its_end(
+    client: Client, server: GatewayServer, path: str
+) -> None:
     client.head(path, "content-length: 1000000000")
     client.send(b'{"x":"' + b"x" * 2 * SIZE_MAX)
     status, headers, body = await client.answer()
@@ -238,8 +231,9 @@ async def test_missing_body_times_out(
 
 
 @pytest.mark.parametrize("header", ["accept: */*", "connection: upgrade\r\nupgrade: other"])
-async def test_pipelined_input_is_bounded(server: GatewayServer, header: str) -> None:
-    client = await server.connect()
+async def test_pipelined_input_is_bounded(
+    client: Client, server: GatewayServer, header: str
+) -> None:
     client.post(RANGE, f'{{"key":"{LATER}"}}', header)
     await async_wait_until(lambda: server.methods.futures)
     client.send(b"x" * (http1.WAITING_BYTES_MAX + 1))
@@ -247,8 +241,7 @@ async def test_pipelined_input_is_bounded(server: GatewayServer, header: str) ->
     await async_wait_until(server.methods.futures[0].cancelled)
 
 
-async def test_discarded_body_counts_toward_limit(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_discarded_body_counts_toward_limit(client: Client) -> None:
     client.post("/v3/nope", b"x" * 1000)
     assert (await client.answer())[0] == 404
     client.head("/v3/nope", f"content-length: {2 * BODY_BYTES_MAX}")
@@ -260,8 +253,7 @@ async def test_discarded_body_counts_toward_limit(server: GatewayServer) -> None
 # Streams.
 
 
-async def test_stream_responds_with_line_per_message(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_stream_responds_with_line_per_message(client: Client) -> None:
     client.post(KEEP_ALIVE, '{"ID":1} {"ID":"2"}\n{"id":3}')
     status, headers = await client.answer_head()
     assert (status, headers["transfer-encoding"]) == (200, "chunked")
@@ -270,8 +262,7 @@ async def test_stream_responds_with_line_per_message(server: GatewayServer) -> N
     assert await client.answer_chunk() == b""
 
 
-async def test_stream_is_full_duplex(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_stream_is_full_duplex(client: Client) -> None:
     client.head(KEEP_ALIVE, "transfer-encoding: chunked")
     client.chunk(b'{"ID":1')
     client.chunk(b'}{"ID"')
@@ -284,10 +275,7 @@ async def test_stream_is_full_duplex(server: GatewayServer) -> None:
     assert (await client.ask(RANGE, f'{{"key":"{KEY}"}}'))[0] == 200
 
 
-async def test_batched_messages_get_separate_lines_and_chunks(
-    server: GatewayServer,
-) -> None:
-    client = await server.connect()
+async def test_batched_messages_get_separate_lines_and_chunks(client: Client) -> None:
     client.post(SNAPSHOT, "")
     assert (await client.answer_head())[0] == 200
     blobs = [line(await client.answer_chunk())["result"]["blob"] for _ in range(3)]
@@ -295,8 +283,7 @@ async def test_batched_messages_get_separate_lines_and_chunks(
     assert await client.answer_chunk() == b""
 
 
-async def test_watch_outlives_request_body(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_watch_outlives_request_body(client: Client, server: GatewayServer) -> None:
     client.post(WATCH, CREATE)
     assert (await client.answer_head())[0] == 200
     assert line(await client.answer_chunk()) == {"result": {"created": True}}
@@ -320,16 +307,16 @@ async def test_watch_outlives_request_body(server: GatewayServer) -> None:
     ],
 )
 async def test_invalid_first_message_rejects_stream(
-    server: GatewayServer, body: str, status: int, message: str
+    client: Client, server: GatewayServer, body: str, status: int, message: str
 ) -> None:
-    client = await server.connect()
     found, answer = await client.ask(WATCH, body)
     assert (found, json.loads(answer)["message"]) == (status, message)
     assert not server.methods.watches
 
 
-async def test_invalid_later_message_ends_request_stream(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_invalid_later_message_ends_request_stream(
+    client: Client, server: GatewayServer
+) -> None:
     client.post(WATCH, CREATE + "{]}" + CREATE)
     assert (await client.answer_head())[0] == 200
     (watching,) = server.methods.watches
@@ -337,8 +324,7 @@ async def test_invalid_later_message_ends_request_stream(server: GatewayServer) 
     assert (len(watching.requests), watching.halves, watching.closes) == (1, 1, 0)
 
 
-async def test_early_stream_error_sets_http_status(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_early_stream_error_sets_http_status(client: Client) -> None:
     status, body = await client.ask(WATCH, f'{{"create_request":{{"key":"{FAIL}"}}}}')
     assert status == 400
     assert json.loads(body) == {
@@ -351,8 +337,7 @@ async def test_early_stream_error_sets_http_status(server: GatewayServer) -> Non
     }
 
 
-async def test_late_stream_error_is_last_line(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_late_stream_error_is_last_line(client: Client, server: GatewayServer) -> None:
     client.head(WATCH, "transfer-encoding: chunked")
     client.chunk(CREATE.encode())
     assert (await client.answer_head())[0] == 200
@@ -366,8 +351,7 @@ async def test_late_stream_error_is_last_line(server: GatewayServer) -> None:
     assert server.methods.watches[0].closes == 1
 
 
-async def test_server_stop_ends_streams(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_server_stop_ends_streams(client: Client, server: GatewayServer) -> None:
     client.post(WATCH, CREATE)
     assert (await client.answer_head())[0] == 200
     line(await client.answer_chunk())
@@ -378,8 +362,7 @@ async def test_server_stop_ends_streams(server: GatewayServer) -> None:
     assert await client.is_closed()
 
 
-async def test_slow_client_pauses_stream(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_slow_client_pauses_stream(client: Client, server: GatewayServer) -> None:
     client.post(WATCH, CREATE)
     await async_wait_until(lambda: server.methods.watches)
     (watching,) = server.methods.watches
@@ -398,8 +381,7 @@ async def test_slow_client_pauses_stream(server: GatewayServer) -> None:
     assert watching.call.has_room(1000)
 
 
-async def test_headers_become_call_metadata(server: GatewayServer) -> None:
-    client = await server.connect()
+async def test_headers_become_call_metadata(client: Client, server: GatewayServer) -> None:
     client.post(
         WATCH,
         CREATE,
@@ -484,8 +466,7 @@ async def test_only_post_is_allowed(version: Version, status: int, body: bytes) 
     ("path", "location"),
     [("/v3", "/v3/"), ("/v3//kv/range?x=1", "/v3/kv/range?x=1"), ("/v3/./kv/", "/v3/kv/")],
 )
-async def test_unclean_path_is_redirected(server: GatewayServer, path: str, location: str) -> None:
-    client = await server.connect()
+async def test_unclean_path_is_redirected(client: Client, path: str, location: str) -> None:
     client.post(path)
     status, headers, _ = await client.answer()
     assert (status, headers["location"]) == (301, location)

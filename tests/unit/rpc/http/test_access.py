@@ -42,7 +42,6 @@ def test_unknown_host_fails_with_stock_error_text() -> None:
     access = Access((), ["good.example"])
     assert access.refusal(request(host="good.example:2379")) is None
     refusal = access.refusal(request(host='e"vil:1'))
-    assert refusal is not None
     assert refusal.status == 421
     text = refusal.body.decode()
     assert text.startswith("\netcd received your request, but the Host header was unrecognized.\n")

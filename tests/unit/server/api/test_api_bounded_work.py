@@ -19,6 +19,7 @@ from kvorum.proto.txns import txn_parts
 from kvorum.server.api import rbac_policy
 from kvorum.server.metrics.request_text import request_text
 from kvorum.server.scheduling.long_reads import await_response
+from kvorum.server.server import EtcdServer
 from tests.unit.mvcc.stores import put_op, range_op, txn_op
 from tests.unit.server.members import put, rows, running
 
@@ -26,22 +27,23 @@ MEGABYTE = b"v" * 1_000_000
 
 
 @pytest.mark.parametrize("kind", ["get", "range", "txn"])
-async def test_burst_of_reads_is_answered_inline_up_to_a_bound(tmp_path: Path, kind: str) -> None:
-    async with running(tmp_path) as server:
-        await put(server, b"k", MEGABYTE)
-        txn = TxnRequest(success=[range_op(b"k")])
+async def test_burst_of_reads_is_answered_inline_up_to_a_bound(
+    server: EtcdServer, kind: str
+) -> None:
+    await put(server, b"k", MEGABYTE)
+    txn = TxnRequest(success=[range_op(b"k")])
 
-        def read() -> Any:
-            if kind == "txn":
-                return server.api.txn(txn, txn.SerializeToString())
-            prefix = RangeRequest(key=b"k", range_end=b"l")
-            return server.api.range(parse_fast_get(b"\x0a\x01k") if kind == "get" else prefix)
+    def read() -> Any:
+        if kind == "txn":
+            return server.api.txn(txn, txn.SerializeToString())
+        prefix = RangeRequest(key=b"k", range_end=b"l")
+        return server.api.range(parse_fast_get(b"\x0a\x01k") if kind == "get" else prefix)
 
-        responses = [read() for _ in range(60)]
-        assert 0 < sum(isinstance(response, bytes) for response in responses) < 20
-        answers = await asyncio.gather(*(await_response(response) for response in responses))
-        assert all(bytes(answer) == responses[0] for answer in answers)
-        assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
+    responses = [read() for _ in range(60)]
+    assert 0 < sum(isinstance(response, bytes) for response in responses) < 20
+    answers = await asyncio.gather(*(await_response(response) for response in responses))
+    assert all(bytes(answer) == responses[0] for answer in answers)
+    assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
 
 
 async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(tmp_path: Path) -> None:
@@ -88,19 +90,15 @@ def test_log_line_of_a_slow_request_shows_only_the_start_of_a_huge_one() -> None
 
 @pytest.mark.parametrize("key_bytes", [100, 790_000])
 async def test_size_limit_applies_to_a_nested_txn_without_its_envelope(
-    tmp_path: Path, key_bytes: int
+    server: EtcdServer, key_bytes: int
 ) -> None:
-    async with running(tmp_path) as server:
+    async def nested_put(size: int) -> None:
+        request = TxnRequest(success=[txn_op(put_op(b"k" * key_bytes, bytes(size - key_bytes)))])
+        await server.api.txn(request, request.SerializeToString())
 
-        async def nested_put(size: int) -> None:
-            request = TxnRequest(
-                success=[txn_op(put_op(b"k" * key_bytes, bytes(size - key_bytes)))]
-            )
-            await server.api.txn(request, request.SerializeToString())
-
-        await nested_put(1_572_864 - 64)
-        with pytest.raises(RequestTooLargeError):
-            await nested_put(1_572_864)
+    await nested_put(1_572_864 - 64)
+    with pytest.raises(RequestTooLargeError):
+        await nested_put(1_572_864)
 
 
 @pytest.mark.parametrize("count", [10, 2040, 2050, 100_000])

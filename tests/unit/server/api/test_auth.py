@@ -17,6 +17,7 @@ from kvorum.proto.raft_auth_pb2 import (
     AuthUserChangePasswordRequest,
 )
 from kvorum.server.api import credentials
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, running
 from tests.waiting import in_time
 
@@ -50,11 +51,10 @@ async def test_password_is_proposed_in_clear_for_34_members(tmp_path: Path) -> N
     assert PASSWORD in log_of(tmp_path)
 
 
-async def test_password_over_bcrypt_limit_is_rejected(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        with pytest.raises(StatusError, match="exceeds 72 bytes"):
-            await server.api.user_add(AuthUserAddRequest(name=b"ann", password=b"x" * 73))
-        assert not server.state.auth.user_names()
+async def test_password_over_bcrypt_limit_is_rejected(server: EtcdServer) -> None:
+    with pytest.raises(StatusError, match="exceeds 72 bytes"):
+        await server.api.user_add(AuthUserAddRequest(name=b"ann", password=b"x" * 73))
+    assert not server.state.auth.user_names()
 
 
 async def test_password_hashing_queue_is_bounded(
@@ -71,18 +71,17 @@ async def test_password_hashing_queue_is_bounded(
         assert server.state.auth.user_names() == [b"0", b"1"]
 
 
-async def test_auth_request_that_panics_stock_is_not_proposed(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        api = server.api
-        longest, longer = b"n" * 32768, b"n" * 32769
-        await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longest))
-        with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
-            await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longer))
-        with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
-            await api.user_add(AuthUserAddRequest(name=longer, password=b"x"))
-        grant = AuthRoleGrantPermissionRequest(name=longest)
-        applied = server.state.applied.index
-        with pytest.raises(PermissionNotGivenError):
-            await api.change_auth("auth_role_grant_permission", grant)
-        assert server.state.applied.index == applied
-        assert server.state.auth.role_names() == [longest]
+async def test_auth_request_that_panics_stock_is_not_proposed(server: EtcdServer) -> None:
+    api = server.api
+    longest, longer = b"n" * 32768, b"n" * 32769
+    await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longest))
+    with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
+        await api.change_auth("auth_role_add", AuthRoleAddRequest(name=longer))
+    with pytest.raises(StatusError, match="name is too long: 32769 bytes"):
+        await api.user_add(AuthUserAddRequest(name=longer, password=b"x"))
+    grant = AuthRoleGrantPermissionRequest(name=longest)
+    applied = server.state.applied.index
+    with pytest.raises(PermissionNotGivenError):
+        await api.change_auth("auth_role_grant_permission", grant)
+    assert server.state.applied.index == applied
+    assert server.state.auth.role_names() == [longest]

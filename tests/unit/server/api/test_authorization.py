@@ -67,12 +67,11 @@ def gated(server, user, path, name):
     return api.access.guarded(path, getattr(api, name))
 
 
-async def test_policy_lists_exactly_the_rpcs_that_are_served(tmp_path):
-    async with running(tmp_path) as server:
-        app = services(server)
-        assert {path.decode() for path in (*app.unary_methods, *app._streams)} == set(
-            rbac_policy.POLICY
-        )
+async def test_policy_lists_exactly_the_rpcs_that_are_served(server):
+    app = services(server)
+    assert {path.decode() for path in (*app.unary_methods, *app._streams)} == set(
+        rbac_policy.POLICY
+    )
 
 
 async def test_rpc_missing_from_the_policy_is_denied_even_to_root(tmp_path, monkeypatch):
@@ -98,19 +97,18 @@ async def test_too_many_peer_urls_are_rejected_before_they_are_parsed(tmp_path):
             await ask(add, rpc.MemberAddRequest(peerURLs=urls))
 
 
-async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(tmp_path):
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        app, last = services(server), server.state.applied.index
-        for path, (kind, _, figures) in app.unary_methods.items():
-            if path.decode().rpartition("/")[2] not in OPEN_TO_ALL:
-                has_key = "key" in kind.DESCRIPTOR.fields_by_name
-                request = kind(key=b"a") if has_key else kind()
-                if kind is rpc.TxnRequest:
-                    request.success.add(request_put={"key": b"a"})
-                with pytest.raises(WireError):
-                    await ask(app.method_of(figures.path, (), b""), request)
-        assert (server.state.applied.index, len(server.proposals.pending)) == (last, 0)
+async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(server):
+    await enable_auth(server)
+    app, last = services(server), server.state.applied.index
+    for path, (kind, _, figures) in app.unary_methods.items():
+        if path.decode().rpartition("/")[2] not in OPEN_TO_ALL:
+            has_key = "key" in kind.DESCRIPTOR.fields_by_name
+            request = kind(key=b"a") if has_key else kind()
+            if kind is rpc.TxnRequest:
+                request.success.add(request_put={"key": b"a"})
+            with pytest.raises(WireError):
+                await ask(app.method_of(figures.path, (), b""), request)
+    assert (server.state.applied.index, len(server.proposals.pending)) == (last, 0)
 
 
 @pytest.mark.parametrize("version", ["3.5", "3.6"])
@@ -184,12 +182,11 @@ async def test_waiting_read_is_denied_when_authentication_is_enabled(tmp_path, m
             await waiting
 
 
-async def test_empty_txn_with_a_stale_token_is_denied(tmp_path):
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        api = server.callers.api(lambda: Caller(b"ann", server.state.auth.revision - 1))
-        with pytest.raises(AuthOldRevisionError):
-            api.access.check(rbac_policy.TXN, rpc.TxnRequest())
+async def test_empty_txn_with_a_stale_token_is_denied(server):
+    await enable_auth(server)
+    api = server.callers.api(lambda: Caller(b"ann", server.state.auth.revision - 1))
+    with pytest.raises(AuthOldRevisionError):
+        api.access.check(rbac_policy.TXN, rpc.TxnRequest())
 
 
 @pytest.mark.parametrize("emulated", ["3.5", "3.6"])
@@ -262,18 +259,17 @@ async def test_empty_permission_range_never_enters_the_log(tmp_path):
             server.api.change_auth("auth_role_grant_permission", request)
 
 
-async def test_unknown_alarm_action_and_type_have_no_effect(tmp_path):
-    async with running(tmp_path) as server:
-        state, unknown = server.state, rpc.AlarmRequest(action=7, memberID=1, alarm=rpc.NOSPACE)
-        with pytest.raises(StatusError, match="unknown alarm action"):
-            await ask(server.api.alarm, unknown)
-        # What follows comes through the log, from a stock member.
-        state.applier.alarm(rpc.AlarmRequest(action="ACTIVATE", memberID=1, alarm=9))
-        await put(server, b"k")
-        state.applier.alarm(rpc.AlarmRequest(action="ACTIVATE", memberID=1, alarm=rpc.NOSPACE))
-        state.applier.alarm(unknown)
-        assert server.api.active_alarms() == ["NOSPACE", "9"]
-        assert server.api.metrics()
+async def test_unknown_alarm_action_and_type_have_no_effect(server):
+    state, unknown = server.state, rpc.AlarmRequest(action=7, memberID=1, alarm=rpc.NOSPACE)
+    with pytest.raises(StatusError, match="unknown alarm action"):
+        await ask(server.api.alarm, unknown)
+    # What follows comes through the log, from a stock member.
+    state.applier.alarm(rpc.AlarmRequest(action="ACTIVATE", memberID=1, alarm=9))
+    await put(server, b"k")
+    state.applier.alarm(rpc.AlarmRequest(action="ACTIVATE", memberID=1, alarm=rpc.NOSPACE))
+    state.applier.alarm(unknown)
+    assert server.api.active_alarms() == ["NOSPACE", "9"]
+    assert server.api.metrics()
 
 
 @pytest.mark.parametrize(

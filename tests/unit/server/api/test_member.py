@@ -2,14 +2,14 @@
 
 from __future__ import annotations
 
-from pathlib import Path
 from typing import Any
 
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
-from tests.unit.server.members import DEADLINE_S, running
+from kvorum.server.server import EtcdServer
+from tests.unit.server.members import DEADLINE_S
 from tests.waiting import in_time
 
 NEWEST = 4
@@ -26,20 +26,19 @@ def put_and_read(revision: int) -> TxnRequest:
     return TxnRequest(success=[put, read])
 
 
-async def test_txn_reading_compacted_revision_is_rejected_whole(tmp_path: Path) -> None:
+async def test_txn_reading_compacted_revision_is_rejected_whole(server: EtcdServer) -> None:
     """`tests/interop/test_mixed_differential.py` shows that stock members reject it too."""
-    async with running(tmp_path) as server:
-        api = server.api
-        for _ in range(NEWEST - 1):
-            await ask(api.put, PutRequest(key=b"k"))
-        await ask(api.compact, CompactionRequest(revision=3))
-        for revision, error in (
-            (2, CompactedError),
-            (-1, CompactedError),
-            (9, FutureRevisionError),
-        ):
-            with pytest.raises(error):
-                await ask(api.txn, put_and_read(revision))
-        assert server.state.store.revision == NEWEST
-        await ask(api.txn, put_and_read(NEWEST))
-        assert server.state.store.revision == NEWEST + 1
+    api = server.api
+    for _ in range(NEWEST - 1):
+        await ask(api.put, PutRequest(key=b"k"))
+    await ask(api.compact, CompactionRequest(revision=3))
+    for revision, error in (
+        (2, CompactedError),
+        (-1, CompactedError),
+        (9, FutureRevisionError),
+    ):
+        with pytest.raises(error):
+            await ask(api.txn, put_and_read(revision))
+    assert server.state.store.revision == NEWEST
+    await ask(api.txn, put_and_read(NEWEST))
+    assert server.state.store.revision == NEWEST + 1

@@ -12,6 +12,7 @@ import pytest
 from kvorum.proto.raftpb import Message, MessageType
 from kvorum.server.interfaces.peers import WrongTargetError
 from kvorum.server.replication.wal_thread import WalJob
+from kvorum.server.server import EtcdServer
 from kvorum.server.workers.snapshot import Format
 from tests.unit.server.members import (
     DEADLINE_S,
@@ -24,17 +25,16 @@ from tests.unit.server.snapshots.test_receiver import LEADER, OLD, download, reo
 from tests.waiting import async_wait_until
 
 
-async def test_message_for_another_member_id_is_rejected_without_effect(tmp_path: Path) -> None:
+async def test_message_for_another_member_id_is_rejected_without_effect(server: EtcdServer) -> None:
     """A member that was replaced at the same URL gets the heartbeats of its predecessor."""
-    async with running(tmp_path) as server:
-        term = server.node.raw.term
-        heartbeat = Message(
-            MessageType.HEARTBEAT, server.member_id + 1, LEADER.id, term + 1, commit=1000
-        )
-        with pytest.raises(WrongTargetError):
-            server.raft_api.process(heartbeat)
-        assert server.node.raw.term == term
-        await put(server, b"goes on")
+    term = server.node.raw.term
+    heartbeat = Message(
+        MessageType.HEARTBEAT, server.member_id + 1, LEADER.id, term + 1, commit=1000
+    )
+    with pytest.raises(WrongTargetError):
+        server.raft_api.process(heartbeat)
+    assert server.node.raw.term == term
+    await put(server, b"goes on")
 
 
 async def test_second_snapshot_before_the_first_is_installed_ends_at_the_second(

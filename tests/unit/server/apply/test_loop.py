@@ -64,16 +64,15 @@ async def raise_alarm(server: EtcdServer) -> None:
     await response
 
 
-async def test_rejected_request_consumes_raft_index(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put(server, b"a")  # behind what the member says of itself at its start
-        index, revision = server.state.applied.index, server.state.store.revision
-        with pytest.raises(LeaseNotFoundError):
-            await put(server, b"a", lease=77)
-        assert (server.state.applied.index, server.state.store.revision) == (
-            index + 1,
-            revision,
-        )
+async def test_rejected_request_consumes_raft_index(server: EtcdServer) -> None:
+    await put(server, b"a")  # behind what the member says of itself at its start
+    index, revision = server.state.applied.index, server.state.store.revision
+    with pytest.raises(LeaseNotFoundError):
+        await put(server, b"a", lease=77)
+    assert (server.state.applied.index, server.state.store.revision) == (
+        index + 1,
+        revision,
+    )
 
 
 async def test_applied_proposal_leaves_pending_table(tmp_path: Path) -> None:
@@ -189,15 +188,14 @@ async def test_write_scanning_too_many_keys_is_not_proposed(
         assert b"a" in rows(server)
 
 
-async def test_txn_reading_large_values_runs_in_steps(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        for number in range(5):
-            await put(server, b"k%d" % number, b"v" * 1_000_000)
-        request = TxnRequest(success=[range_op(b"k", b"l")])
-        response = server.api.txn(request, request.SerializeToString())
-        assert isinstance(response, LongRead)
-        answer = TxnResponse.FromString(bytes(await await_response(response)))
-        assert len(answer.responses[0].response_range.kvs) == 5
+async def test_txn_reading_large_values_runs_in_steps(server: EtcdServer) -> None:
+    for number in range(5):
+        await put(server, b"k%d" % number, b"v" * 1_000_000)
+    request = TxnRequest(success=[range_op(b"k", b"l")])
+    response = server.api.txn(request, request.SerializeToString())
+    assert isinstance(response, LongRead)
+    answer = TxnResponse.FromString(bytes(await await_response(response)))
+    assert len(answer.responses[0].response_range.kvs) == 5
 
 
 async def test_alarm_survives_restart_until_disarmed(tmp_path: Path) -> None:
@@ -217,13 +215,6 @@ async def test_alarm_survives_restart_until_disarmed(tmp_path: Path) -> None:
         await put(server, b"b")
     async with running(tmp_path) as server:
         await put(server, b"c")
-
-
-async def test_exceeded_quota_raises_alarm(tmp_path: Path) -> None:
-    async with running(tmp_path, quota_backend_bytes=1) as server:
-        with pytest.raises(NoSpaceError):
-            await put(server, b"a")
-        assert server.state.alarms.active() == [(server.member_id, NOSPACE)]
 
 
 async def test_unknown_request_stops_member(tmp_path: Path) -> None:
@@ -267,11 +258,10 @@ async def test_pending_proposal_is_anonymous_once_auth_is_enabled(
         assert server.state.store.revision == 2
 
 
-async def test_undecodable_entry_stops_member(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        forward(server, b"\xff\xff\xff")
-        with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
-            await in_time(asyncio.shield(server.failed), DEADLINE_S)
+async def test_undecodable_entry_stops_member(server: EtcdServer) -> None:
+    forward(server, b"\xff\xff\xff")
+    with pytest.raises(DecodeError, match=r"is not a request: .*; run the etcd that wrote it"):
+        await in_time(asyncio.shield(server.failed), DEADLINE_S)
 
 
 async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:

@@ -29,23 +29,12 @@ from kvorum.server.api.member import MemberApi
 from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
+from tests.unit.mvcc.stores import delete_op, put_op, txn_op
 from tests.unit.server.members import DEADLINE_S, put, put_nowait, running
 from tests.waiting import async_wait_until, in_time
 
 NOSPACE, CORRUPT = 1, 2
 ACTIVATE, DEACTIVATE = AlarmRequest.ACTIVATE, AlarmRequest.DEACTIVATE
-
-
-def put_op(key: bytes, value: bytes = b"") -> RequestOp:
-    return RequestOp(request_put=PutRequest(key=key, value=value))
-
-
-def delete_op(key: bytes) -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key=key))
-
-
-def nested(*operations: RequestOp) -> RequestOp:
-    return RequestOp(request_txn=TxnRequest(success=operations))
 
 
 async def done(response: Any) -> bytes:
@@ -69,7 +58,7 @@ async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int =
         ([put_op(b"key", b"value")], [], 264),
         ([put_op(b"a"), put_op(b"b"), delete_op(b"c")], [], 514),
         ([put_op(b"a")], [put_op(b"a"), put_op(b"b")], 514),
-        ([nested(put_op(b"a", b"x" * 1000))], [], 1257),
+        ([txn_op(put_op(b"a", b"x" * 1000))], [], 1257),
     ],
 )
 def test_txn_cost_is_that_of_larger_branch(
@@ -79,17 +68,16 @@ def test_txn_cost_is_that_of_larger_branch(
     assert put_cost(PutRequest(key=b"key", value=b"value", lease=2**62)) == 264
 
 
-async def test_put_over_quota_fails_after_alarm_is_applied(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        cost = 256 + len(b"k") + 42
-        server.state.quota._limit_bytes = server.state.backend.size() + cost
-        with pytest.raises(NoSpaceError):
-            await put(server, b"k", b"v" * 42)
-        assert await alarm(server, AlarmRequest.GET) == [NOSPACE]
-        assert server.state.alarms.active() == [(server.member_id, NOSPACE)]
-        await alarm(server, DEACTIVATE, NOSPACE, server.member_id)
-        server.state.quota._limit_bytes = server.state.backend.size() + cost + 1
+async def test_put_over_quota_fails_after_alarm_is_applied(server: EtcdServer) -> None:
+    cost = 256 + len(b"k") + 42
+    server.state.quota._limit_bytes = server.state.backend.size() + cost
+    with pytest.raises(NoSpaceError):
         await put(server, b"k", b"v" * 42)
+    assert await alarm(server, AlarmRequest.GET) == [NOSPACE]
+    assert server.state.alarms.active() == [(server.member_id, NOSPACE)]
+    await alarm(server, DEACTIVATE, NOSPACE, server.member_id)
+    server.state.quota._limit_bytes = server.state.backend.size() + cost + 1
+    await put(server, b"k", b"v" * 42)
 
 
 async def test_many_rejected_writes_raise_one_alarm(tmp_path: Path) -> None:
@@ -119,7 +107,7 @@ async def test_non_growing_request_passes_in_full_database(tmp_path: Path) -> No
             await txn(put_op(b"k"))
         await txn(delete_op(b"old"))
         with pytest.raises(NoSpaceError):
-            await txn(nested(put_op(b"inside")))
+            await txn(txn_op(put_op(b"inside")))
         assert await keys(server) == []
 
 
@@ -143,7 +131,7 @@ def requests_of(api: MemberApi) -> dict[str, Callable[[], Any]]:
         "grant": lambda: api.lease_grant(LeaseGrantRequest(TTL=60)),
         "delete": sent(api.delete_range, DeleteRangeRequest(key=b"k")),
         "txn delete": sent(api.txn, TxnRequest(success=[delete_op(b"k")])),
-        "txn nested put": sent(api.txn, TxnRequest(success=[nested(put_op(b"k"))])),
+        "txn nested put": sent(api.txn, TxnRequest(success=[txn_op(put_op(b"k"))])),
         "compact": sent(api.compact, CompactionRequest(revision=2)),
         "revoke": sent(api.lease_revoke, LeaseRevokeRequest(ID=7)),
         "range": lambda: api.range(RangeRequest(key=b"k")),
@@ -199,17 +187,16 @@ async def check_refusals(
     assert found == (everything - READING if refused is None else refused)
 
 
-async def test_writes_resume_after_last_alarm_is_disarmed(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        for member_id in (server.member_id, 42):
-            assert await alarm(server, ACTIVATE, NOSPACE, member_id) == [NOSPACE]
-        assert await alarm(server, DEACTIVATE, NOSPACE, 42) == [NOSPACE]
-        with pytest.raises(NoSpaceError):
-            await put(server, b"k")
-        assert await alarm(server, DEACTIVATE, NOSPACE, server.member_id) == [NOSPACE]
-        assert await alarm(server, DEACTIVATE, NOSPACE, server.member_id) == []
+async def test_writes_resume_after_last_alarm_is_disarmed(server: EtcdServer) -> None:
+    for member_id in (server.member_id, 42):
+        assert await alarm(server, ACTIVATE, NOSPACE, member_id) == [NOSPACE]
+    assert await alarm(server, DEACTIVATE, NOSPACE, 42) == [NOSPACE]
+    with pytest.raises(NoSpaceError):
         await put(server, b"k")
-        assert await alarm(server, AlarmRequest.GET) == []
+    assert await alarm(server, DEACTIVATE, NOSPACE, server.member_id) == [NOSPACE]
+    assert await alarm(server, DEACTIVATE, NOSPACE, server.member_id) == []
+    await put(server, b"k")
+    assert await alarm(server, AlarmRequest.GET) == []
 
 
 async def test_full_database_raises_alarm_again_on_next_write(tmp_path: Path) -> None:
@@ -233,12 +220,11 @@ async def test_replicated_write_raises_alarm_on_full_member(tmp_path: Path) -> N
     assert [event.message for event in events] == ["message exceeded backend quota; raising alarm"]
 
 
-async def test_alarm_that_panics_stock_is_rejected(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        with pytest.raises(StatusError, match="unknown alarm 7"):
-            await alarm(server, ACTIVATE, 7, server.member_id)
-        assert await alarm(server, ACTIVATE, 0, server.member_id) == []
-        assert await alarm(server, AlarmRequest.GET) == []
+async def test_alarm_that_panics_stock_is_rejected(server: EtcdServer) -> None:
+    with pytest.raises(StatusError, match="unknown alarm 7"):
+        await alarm(server, ACTIVATE, 7, server.member_id)
+    assert await alarm(server, ACTIVATE, 0, server.member_id) == []
+    assert await alarm(server, AlarmRequest.GET) == []
 
 
 @pytest.mark.parametrize(

@@ -85,13 +85,13 @@ class Locking:
 
     async def grant(self, number: int) -> int:
         request = LeaseGrantRequest(TTL=600, ID=LEASE + number)
-        await in_time(_future(self.api.lease_grant(request)), DEADLINE_S)
+        await in_time(self.api.lease_grant(request), DEADLINE_S)
         return LEASE + number
 
     async def revoke(self, lease: int) -> None:
         request = LeaseRevokeRequest(ID=lease)
         response = self.api.lease_revoke(request, request.SerializeToString())
-        await in_time(_future(response), DEADLINE_S)
+        await in_time(response, DEADLINE_S)
 
     async def lock(self, name: bytes, lease: int = 0) -> LockResponse:
         raw = await self.mutexes.lock(LockRequest(name=name, lease=lease))
@@ -113,10 +113,6 @@ class Locking:
 
     async def resign(self, leader: LeaderKey) -> None:
         await self.elections.resign(ResignRequest(leader=leader))
-
-
-def _future(response: Any) -> Any:
-    return response
 
 
 @pytest.fixture
@@ -187,7 +183,7 @@ async def test_lock_names_with_common_prefix_are_independent(locking: Locking) -
 async def test_lock_keys_of_one_txn_do_not_block_each_other(locking: Locking) -> None:
     ops = [RequestOp(request_put=PutRequest(key=key)) for key in (b"l/3e9", b"l/3ea")]
     request = TxnRequest(success=ops)
-    await _future(locking.api.txn(request, request.SerializeToString()))
+    await locking.api.txn(request, request.SerializeToString())
     for number in (1, 2):
         got = await locking.lock(b"l", await locking.grant(number))
         assert got.header.revision == 2
@@ -286,12 +282,11 @@ async def test_compaction_keeps_lock_waiter_queued(locking: Locking) -> None:
     lost = asyncio.create_task(locking.lock(b"l", await locking.grant(3)))
     await waits(lost, locking, 3)
     queue = locking.sessions._queues._by_prefix[b"l/"]
-    assert queue._stream is not None
     queue._stream.is_blocked = True  # as a watch that has fallen behind
     await locking.revoke(LEASE + 3)
     revision = await put(server, b"x")
     request = CompactionRequest(revision=revision)
-    await _future(locking.api.compact(request, request.SerializeToString()))
+    await locking.api.compact(request, request.SerializeToString())
     assert not lost.done()
     queue._stream.writable()
     with pytest.raises(SessionExpiredError):
@@ -300,7 +295,7 @@ async def test_compaction_keeps_lock_waiter_queued(locking: Locking) -> None:
     await locking.unlock(holder.key)
     assert (await waiting).key == b"l/3ea"
     with pytest.raises(CompactedError):
-        await _future(locking.api.compact(request, request.SerializeToString()))
+        await locking.api.compact(request, request.SerializeToString())
 
 
 async def check_waiter_cost(locking: Locking, count: int, meter: Callable[[], float]) -> None:
@@ -482,7 +477,7 @@ async def test_compacted_observer_resumes_with_current_leader(
         for value in (b"second", b"third"):
             await locking.proclaim(won.leader, value)
         request = CompactionRequest(revision=4)
-        await _future(locking.api.compact(request, request.SerializeToString()))
+        await locking.api.compact(request, request.SerializeToString())
         stream.writable()
         assert LeaderResponse.FromString(await pending).kv.value == b"third"
 
@@ -514,20 +509,19 @@ async def test_lock_wait_ends_after_member_stops(tmp_path: Path) -> None:
     ("count", "value"), [(1200, b""), (9, b"v" * 1_000_000)], ids=["keys", "MB"]
 )
 async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
-    tmp_path: Path, count: int, value: bytes
+    server: EtcdServer, count: int, value: bytes
 ) -> None:
-    async with running(tmp_path) as server:
-        locking = Locking(server)
-        await asyncio.gather(*(put(server, b"job/-%d" % number, value) for number in range(count)))
-        lock = asyncio.ensure_future(locking.mutexes.lock(LockRequest(name=b"job")))
-        await async_wait_until(lambda: locking.queues == 1 or lock.done())
-        campaign = asyncio.ensure_future(locking.elections.campaign(CampaignRequest(name=b"job")))
-        await async_wait_until(lambda: locking.watchers == 1 or lock.done())
-        assert not lock.done()
-        others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
-        await server.api.delete_range(others, others.SerializeToString())
-        held = LockResponse.FromString(await in_time(lock, DEADLINE_S))
-        assert not campaign.done()
-        await locking.mutexes.unlock(UnlockRequest(key=held.key))
-        await in_time(campaign, DEADLINE_S)
-        await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))
+    locking = Locking(server)
+    await asyncio.gather(*(put(server, b"job/-%d" % number, value) for number in range(count)))
+    lock = asyncio.ensure_future(locking.mutexes.lock(LockRequest(name=b"job")))
+    await async_wait_until(lambda: locking.queues == 1 or lock.done())
+    campaign = asyncio.ensure_future(locking.elections.campaign(CampaignRequest(name=b"job")))
+    await async_wait_until(lambda: locking.watchers == 1 or lock.done())
+    assert not lock.done()
+    others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
+    await server.api.delete_range(others, others.SerializeToString())
+    held = LockResponse.FromString(await in_time(lock, DEADLINE_S))
+    assert not campaign.done()
+    await locking.mutexes.unlock(UnlockRequest(key=held.key))
+    await in_time(campaign, DEADLINE_S)
+    await async_wait_until(lambda: (locking.queues, locking.watchers) == (0, 0))

@@ -82,6 +82,11 @@ def revision_at(seconds: float) -> int:
     return 1 + round(REVISIONS_PER_S * seconds)
 
 
+@pytest.fixture
+def world() -> World:
+    return World()
+
+
 @pytest.mark.parametrize(
     ("period_s", "poll_interval_s", "interval_s", "notes"),
     [
@@ -103,9 +108,8 @@ def revision_at(seconds: float) -> int:
     ],
 )
 def test_periodic_compaction_keeps_retention_period(
-    period_s: float, poll_interval_s: float, interval_s: float, notes: int
+    world: World, period_s: float, poll_interval_s: float, interval_s: float, notes: int
 ) -> None:
-    world = World()
     first_s = (
         -(-round(period_s * S) // round(poll_interval_s * S)) * poll_interval_s
     )  # the first look with P behind it
@@ -123,8 +127,7 @@ def test_periodic_compaction_keeps_retention_period(
 
 
 @pytest.mark.parametrize("retention", [1, 10, 1000, 1_000_000, 2**63 - 1])
-def test_revision_compaction_runs_every_five_minutes(retention: int) -> None:
-    world = World()
+def test_revision_compaction_runs_every_five_minutes(world: World, retention: int) -> None:
     world.run(REVISION, retention, 31 * MINUTE_S)
     wanted = [(at, revision_at(at) - retention) for at in range(300, 1801, 300)]
     assert world.tried == [(at, target) for at, target in wanted if target > 0]
@@ -146,8 +149,7 @@ def test_nospace_compaction_respects_retention_period(
 
 
 @pytest.mark.parametrize(("mode", "amount"), [(PERIODIC, 10 * MINUTE_S * S), (REVISION, 1)])
-def test_compaction_is_skipped_without_writes(mode: str, amount: int) -> None:
-    world = World()
+def test_compaction_is_skipped_without_writes(world: World, mode: str, amount: int) -> None:
     world.grows_until_ns = 900 * S
     world.run(mode, amount, 5 * HOUR_S)
     targets = [target for _, target in world.tried]
@@ -155,8 +157,7 @@ def test_compaction_is_skipped_without_writes(mode: str, amount: int) -> None:
     assert len(set(targets)) == len(targets)
 
 
-def test_new_leader_catches_up_on_missed_period() -> None:
-    world = World()
+def test_new_leader_catches_up_on_missed_period(world: World) -> None:
     world.is_leader = False
 
     def elect(now_s: float) -> None:
@@ -169,8 +170,7 @@ def test_new_leader_catches_up_on_missed_period() -> None:
 
 
 @pytest.mark.parametrize(("mode", "amount"), [(PERIODIC, MINUTE_S * S), (REVISION, 10)])
-def test_only_the_leader_compacts(mode: str, amount: int) -> None:
-    world = World()
+def test_only_the_leader_compacts(world: World, mode: str, amount: int) -> None:
     world.is_leader = False
     world.run(mode, amount, 10 * HOUR_S)
     assert world.tried == []
@@ -181,8 +181,9 @@ def test_only_the_leader_compacts(mode: str, amount: int) -> None:
     ("mode", "amount", "again_s"),
     [(PERIODIC, 5 * MINUTE_S * S, 30), (PERIODIC, 24 * HOUR_S * S, 360), (REVISION, 10, 300)],
 )
-def test_failed_compaction_is_retried_at_next_check(mode: str, amount: int, again_s: float) -> None:
-    world = World()
+def test_failed_compaction_is_retried_at_next_check(
+    world: World, mode: str, amount: int, again_s: float
+) -> None:
     world.error = FutureRevisionError()
     later_s = amount / S if mode == PERIODIC else 300
     world.run(mode, amount, later_s + 2.5 * again_s)
@@ -191,8 +192,7 @@ def test_failed_compaction_is_retried_at_next_check(mode: str, amount: int, agai
     assert tries == [later_s + n * again_s for n in range(len(tries))]
 
 
-def test_failed_compaction_does_not_reset_interval() -> None:
-    world = World()
+def test_failed_compaction_does_not_reset_interval(world: World) -> None:
     world.error = FutureRevisionError()
 
     def heal(now_s: float) -> None:
@@ -213,9 +213,8 @@ def test_failed_compaction_does_not_reset_interval() -> None:
     ],
 )
 def test_compaction_log_matches_stock(
-    mode: str, amount: int, until_s: float, first: int, fields: dict[str, Any]
+    world: World, mode: str, amount: int, until_s: float, first: int, fields: dict[str, Any]
 ) -> None:
-    world = World()
     world.run(mode, amount, until_s)
     about = {"revision": first, **fields}
     assert world.lines() == [
@@ -224,8 +223,7 @@ def test_compaction_log_matches_stock(
     ]
 
 
-def test_failed_compaction_logs_retry_time() -> None:
-    world = World()
+def test_failed_compaction_logs_retry_time(world: World) -> None:
     world.error = FutureRevisionError()
     world.run(PERIODIC, 5 * MINUTE_S * S, 300)
     message, fields = world.lines()[-1]
@@ -235,8 +233,7 @@ def test_failed_compaction_logs_retry_time() -> None:
     assert world.events[-1].level == Level.WARN
 
 
-def test_manual_compaction_counts_as_done() -> None:
-    world = World()
+def test_manual_compaction_counts_as_done(world: World) -> None:
     world.error = CompactedError()
     world.run(PERIODIC, MINUTE_S * S, 200)
     assert [message for message, _ in world.lines()] == [

@@ -114,28 +114,17 @@ async def test_concurrent_compaction_raises_no_alarm(leader: Leader) -> None:
     await leader.checker.check_initially()
 
 
-async def test_compaction_hash_identifies_minority(leader: Leader) -> None:
+@pytest.mark.parametrize(
+    ("second", "third", "blamed"),
+    [(50, 51, 3), (51, 51, 1), (51, 52, 0)],
+    ids=["a follower", "the leader itself", "no majority"],
+)
+async def test_compaction_hash_identifies_minority(leader: Leader, second, third, blamed) -> None:
     leader.hashes.add(CompactionHash(50, 5, 9))
-    leader.tell(2, 50)
-    leader.tell(3, 51)
+    leader.tell(2, second)
+    leader.tell(3, third)
     await leader.checker.check_compactions()
-    assert leader.alarms == [3]
-
-
-async def test_minority_leader_raises_alarm_on_itself(leader: Leader) -> None:
-    leader.hashes.add(CompactionHash(50, 5, 9))
-    leader.tell(2, 51)
-    leader.tell(3, 51)
-    await leader.checker.check_compactions()
-    assert leader.alarms == [1]
-
-
-async def test_alarm_without_majority_names_no_member(leader: Leader) -> None:
-    leader.hashes.add(CompactionHash(50, 5, 9))
-    leader.tell(2, 51)
-    leader.tell(3, 52)
-    await leader.checker.check_compactions()
-    assert leader.alarms == [0]
+    assert leader.alarms == [blamed]
 
 
 async def test_agreed_hashes_are_not_checked_again(leader: Leader) -> None:

@@ -113,14 +113,13 @@ async def test_start_after_crash_uses_newest_saved_index(tmp_path: Path) -> None
         assert is_equal_to_its_rows(server)
 
 
-async def test_compaction_beyond_saved_index_triggers_save(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        store = server.state.store
-        await put_many(server, 200)
-        assert not store.saved_revision
-        request = CompactionRequest(revision=store.revision, physical=True)
-        await server.api.compact(request, request.SerializeToString())
-        await async_wait_until(lambda: store.saved_revision == store.revision)
+async def test_compaction_beyond_saved_index_triggers_save(server: EtcdServer) -> None:
+    store = server.state.store
+    await put_many(server, 200)
+    assert not store.saved_revision
+    request = CompactionRequest(revision=store.revision, physical=True)
+    await server.api.compact(request, request.SerializeToString())
+    await async_wait_until(lambda: store.saved_revision == store.revision)
 
 
 async def test_only_the_save_at_stop_hurries_a_compaction(tmp_path: Path) -> None:

@@ -23,29 +23,27 @@ async def compact(server: EtcdServer, revision: int) -> None:
     await in_time(answer, DEADLINE_S)
 
 
-async def test_hash_at_compact_revision_equals_compaction_hash(tmp_path: Path) -> None:
+async def test_hash_at_compact_revision_equals_compaction_hash(server: EtcdServer) -> None:
     """Also while it is being made: members that are asked at the same time have the same answer."""
-    async with running(tmp_path) as server:
-        await put_many(server, 3000)
-        await put_many(server, 3000)
-        revision = server.state.store.revision
-        await compact(server, revision)
-        assert server.state.store.compactions[0].is_hashing
-        early = await server.maintenance.key_hashes.at(revision)
-        assert (early.compact_revision, early.revision) == (NEVER_COMPACTED, revision)
-        await async_wait_until(lambda: not server.state.store.compactions)
-        assert await server.maintenance.key_hashes.at(revision) == early
+    await put_many(server, 3000)
+    await put_many(server, 3000)
+    revision = server.state.store.revision
+    await compact(server, revision)
+    assert server.state.store.compactions[0].is_hashing
+    early = await server.maintenance.key_hashes.at(revision)
+    assert (early.compact_revision, early.revision) == (NEVER_COMPACTED, revision)
+    await async_wait_until(lambda: not server.state.store.compactions)
+    assert await server.maintenance.key_hashes.at(revision) == early
 
 
-async def test_hash_of_a_compaction_does_not_wait_for_a_pin(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put_many(server, 10)
-        store = server.state.store
-        store.pins.add(store.revision)
-        revision = await put(server, b"k000000")
-        await compact(server, revision)
-        assert (await in_time(server.maintenance.key_hashes.at(revision), 30)).revision == revision
-        assert not store.counters.rows_compacted
+async def test_hash_of_a_compaction_does_not_wait_for_a_pin(server: EtcdServer) -> None:
+    await put_many(server, 10)
+    store = server.state.store
+    store.pins.add(store.revision)
+    revision = await put(server, b"k000000")
+    await compact(server, revision)
+    assert (await in_time(server.maintenance.key_hashes.at(revision), 30)).revision == revision
+    assert not store.counters.rows_compacted
 
 
 async def test_hash_behind_a_blocked_compaction_sleeps(tmp_path: Path, monkeypatch) -> None:
@@ -65,55 +63,51 @@ async def test_hash_behind_a_blocked_compaction_sleeps(tmp_path: Path, monkeypat
         assert (await in_time(hashing, DEADLINE_S)).revision == revision
 
 
-async def test_hash_whose_pin_is_revoked_begins_again(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        for _ in range(2):
-            await put_many(server, 3000)
-        store = server.state.store
-        hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(0))
-        await asyncio.sleep(0)
-        store.compact(store.revision - 1)
-        store.pins.revoke_before(store.revision - 1)
-        while store.step_compaction():
-            pass
-        assert (await in_time(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
+async def test_hash_whose_pin_is_revoked_begins_again(server: EtcdServer) -> None:
+    for _ in range(2):
+        await put_many(server, 3000)
+    store = server.state.store
+    hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(0))
+    await asyncio.sleep(0)
+    store.compact(store.revision - 1)
+    store.pins.revoke_before(store.revision - 1)
+    while store.step_compaction():
+        pass
+    assert (await in_time(hashing, DEADLINE_S))[:2] == store.hash_kv()[:2]
 
 
 async def test_database_hashes_share_one_worker_that_starts_after_their_call(
-    tmp_path: Path,
+    server: EtcdServer,
 ) -> None:
-    async with running(tmp_path) as server:
-        first = asyncio.ensure_future(server.api.hash_database())
-        await async_wait_until(lambda: server._workers._running)
-        await put(server, b"k")
-        later = await asyncio.gather(*(server.api.hash_database() for _ in range(8)))
-        await first
-        assert sum(server.counters.hash_s.counts) == 2
-        assert set(later) == {await server.api.hash_database()}
+    first = asyncio.ensure_future(server.api.hash_database())
+    await async_wait_until(lambda: server._workers._running)
+    await put(server, b"k")
+    later = await asyncio.gather(*(server.api.hash_database() for _ in range(8)))
+    await first
+    assert sum(server.counters.hash_s.counts) == 2
+    assert set(later) == {await server.api.hash_database()}
 
 
-async def test_hash_after_compaction_at_0_uses_newest_revision(tmp_path: Path) -> None:
+async def test_hash_after_compaction_at_0_uses_newest_revision(server: EtcdServer) -> None:
     """0 asks for the newest revision; members that were restarted know no hash made at 0."""
-    async with running(tmp_path) as server:
-        await compact(server, 0)
-        await async_wait_until(lambda: not server.state.store.compactions)
-        revision = await put(server, b"k")
-        hashed = await server.maintenance.key_hashes.at(0)
-        assert hashed.revision == revision
-        assert hashed == await server.maintenance.key_hashes.at(revision)
+    await compact(server, 0)
+    await async_wait_until(lambda: not server.state.store.compactions)
+    revision = await put(server, b"k")
+    hashed = await server.maintenance.key_hashes.at(0)
+    assert hashed.revision == revision
+    assert hashed == await server.maintenance.key_hashes.at(revision)
 
 
-async def test_equal_hash_requests_share_one_scan(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put_many(server, 5000)
-        hashes, store = server.maintenance.key_hashes, server.state.store
-        wanted = store.hash_kv()[0]
-        first, *others = [asyncio.ensure_future(hashes.at(0)) for _ in range(10)]
-        await asyncio.sleep(0)  # all have begun
-        assert len(store.pins) == 1
-        first.cancel()  # who takes the steps goes away; the others still get their answer
-        async with asyncio.timeout(DEADLINE_S):
-            assert {hashed.value for hashed in await asyncio.gather(*others)} == {wanted}
-        with pytest.raises(asyncio.CancelledError):
-            await first
-        assert not store.pins
+async def test_equal_hash_requests_share_one_scan(server: EtcdServer) -> None:
+    await put_many(server, 5000)
+    hashes, store = server.maintenance.key_hashes, server.state.store
+    wanted = store.hash_kv()[0]
+    first, *others = [asyncio.ensure_future(hashes.at(0)) for _ in range(10)]
+    await asyncio.sleep(0)  # all have begun
+    assert len(store.pins) == 1
+    first.cancel()  # who takes the steps goes away; the others still get their answer
+    async with asyncio.timeout(DEADLINE_S):
+        assert {hashed.value for hashed in await asyncio.gather(*others)} == {wanted}
+    with pytest.raises(asyncio.CancelledError):
+        await first
+    assert not store.pins

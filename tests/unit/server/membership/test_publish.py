@@ -220,7 +220,6 @@ async def test_storage_version_follows_downgrade_and_upgrade(tmp_path: Path) -> 
     async with running(tmp_path) as server:
         await async_wait_until(lambda: server.state.cluster.version is not None)
         highest = server.state.cluster.version
-        assert highest is not None
         lower = Version(highest.major, highest.minor - 1)
         await server.membership.downgrading.enable(str(lower))
         server.membership.publisher.start_version_monitor()

@@ -237,7 +237,6 @@ async def test_promote_needs_90_percent_of_log(make: Make, match: int, ready: bo
         with pytest.raises(LearnerNotReadyError):
             await member.reconfiguration.promote(4)
     promoted = member.cluster.member(4)
-    assert promoted is not None
     assert promoted.is_learner is not ready
 
 

@@ -11,6 +11,7 @@ from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, LeaseGra
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
+from kvorum.server.server import EtcdServer
 from tests.unit.server.members import DEADLINE_S, put, running
 from tests.waiting import async_wait_until, in_time
 
@@ -38,48 +39,46 @@ async def test_every_value_fits_its_family(tmp_path: Path) -> None:
                 assert one.bounds == family.bounds, name
 
 
-async def test_metrics_reflect_requests(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        api = server.api
-        start = server.api.metrics()
-        await put(server, b"k", b"12345")
-        await put(server, b"k", b"12345")
-        request = DeleteRangeRequest(key=b"k")
-        await api.delete_range(request, request.SerializeToString())  # type: ignore[misc]
-        await api.lease_grant(LeaseGrantRequest(TTL=60))  # type: ignore[misc]
-        compaction = CompactionRequest(revision=4, physical=True)
-        await api.compact(compaction, compaction.SerializeToString())  # type: ignore[misc]
-        values = server.api.metrics()
+async def test_metrics_reflect_requests(server: EtcdServer) -> None:
+    api = server.api
+    start = server.api.metrics()
+    await put(server, b"k", b"12345")
+    await put(server, b"k", b"12345")
+    request = DeleteRangeRequest(key=b"k")
+    await api.delete_range(request, request.SerializeToString())  # type: ignore[misc]
+    await api.lease_grant(LeaseGrantRequest(TTL=60))  # type: ignore[misc]
+    compaction = CompactionRequest(revision=4, physical=True)
+    await api.compact(compaction, compaction.SerializeToString())  # type: ignore[misc]
+    values = server.api.metrics()
 
-        assert values["etcd_mvcc_put_total"] == 2
-        assert values["etcd_debugging_mvcc_total_put_size_in_bytes"] == 12
-        assert values["etcd_mvcc_delete_total"] == 1
-        assert values["etcd_debugging_mvcc_current_revision"] == 4
-        assert values["etcd_debugging_mvcc_compact_revision"] == 4
-        assert values["etcd_debugging_mvcc_keys_total"] == 0
-        assert values["etcd_debugging_lease_granted_total"] == 1
-        assert values["etcd_server_has_leader"] == values["etcd_server_is_leader"] == 1
-        assert values["etcd_server_leader_changes_seen_total"] == 1
-        assert values["etcd_server_proposals_pending"] == 0
-        applied = "etcd_server_proposals_applied_total"
-        assert values[applied] == start[applied] + 5  # type: ignore[operator]
-        puts = values["etcd_server_apply_duration_seconds"]["Put", "true", "v3"]  # type: ignore[index]
-        assert puts.cumulative()[-1] == 2  # type: ignore[union-attr]
-        assert values["etcd_debugging_lease_ttl_total"].sum == 60  # type: ignore[union-attr]
-        total = values["etcd_debugging_mvcc_db_compaction_total_duration_milliseconds"]
-        assert total.cumulative()[-1] == 1  # type: ignore[union-attr]
+    assert values["etcd_mvcc_put_total"] == 2
+    assert values["etcd_debugging_mvcc_total_put_size_in_bytes"] == 12
+    assert values["etcd_mvcc_delete_total"] == 1
+    assert values["etcd_debugging_mvcc_current_revision"] == 4
+    assert values["etcd_debugging_mvcc_compact_revision"] == 4
+    assert values["etcd_debugging_mvcc_keys_total"] == 0
+    assert values["etcd_debugging_lease_granted_total"] == 1
+    assert values["etcd_server_has_leader"] == values["etcd_server_is_leader"] == 1
+    assert values["etcd_server_leader_changes_seen_total"] == 1
+    assert values["etcd_server_proposals_pending"] == 0
+    applied = "etcd_server_proposals_applied_total"
+    assert values[applied] == start[applied] + 5  # type: ignore[operator]
+    puts = values["etcd_server_apply_duration_seconds"]["Put", "true", "v3"]  # type: ignore[index]
+    assert puts.cumulative()[-1] == 2  # type: ignore[union-attr]
+    assert values["etcd_debugging_lease_ttl_total"].sum == 60  # type: ignore[union-attr]
+    total = values["etcd_debugging_mvcc_db_compaction_total_duration_milliseconds"]
+    assert total.cumulative()[-1] == 1  # type: ignore[union-attr]
 
 
-async def test_rejected_request_is_not_counted_as_success(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        api = server.api
-        await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)  # type: ignore[arg-type]
-        again = api.lease_grant(LeaseGrantRequest(ID=1, TTL=60))
-        await asyncio.wait((again,))  # type: ignore[type-var]
-        assert again.exception() is not None  # type: ignore[union-attr]
-        applied = server.api.metrics()["etcd_server_apply_duration_seconds"]
-        assert applied["LeaseGrant", "true", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
-        assert applied["LeaseGrant", "false", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
+async def test_rejected_request_is_not_counted_as_success(server: EtcdServer) -> None:
+    api = server.api
+    await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)  # type: ignore[arg-type]
+    again = api.lease_grant(LeaseGrantRequest(ID=1, TTL=60))
+    await asyncio.wait((again,))  # type: ignore[type-var]
+    assert again.exception() is not None  # type: ignore[union-attr]
+    applied = server.api.metrics()["etcd_server_apply_duration_seconds"]
+    assert applied["LeaseGrant", "true", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
+    assert applied["LeaseGrant", "false", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
 
 
 async def test_disk_writes_are_timed(tmp_path: Path) -> None:
@@ -97,10 +96,9 @@ async def test_disk_writes_are_timed(tmp_path: Path) -> None:
         assert values["etcd_mvcc_db_open_read_transactions"] == 1
 
 
-async def test_extra_sources_add_values(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        server.counters.sources.append(lambda: {"etcd_network_peer_sent_bytes_total": {("1a",): 7}})
-        assert server.api.metrics()["etcd_network_peer_sent_bytes_total"] == {("1a",): 7}
+async def test_extra_sources_add_values(server: EtcdServer) -> None:
+    server.counters.sources.append(lambda: {"etcd_network_peer_sent_bytes_total": {("1a",): 7}})
+    assert server.api.metrics()["etcd_network_peer_sent_bytes_total"] == {("1a",): 7}
 
 
 def test_same_leader_after_none_is_not_counted_as_change() -> None:
@@ -110,13 +108,12 @@ def test_same_leader_after_none_is_not_counted_as_change() -> None:
     assert counters.leader_changes == 2
 
 
-async def test_completed_snapshot_is_timed(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        source = await server.api.snapshot()
-        while await source.read():
-            pass
-        await source.close()
-        given_up = await server.api.snapshot()
-        await given_up.close()
-        times = server.api.metrics()["etcd_disk_backend_snapshot_duration_seconds"]
-        assert times.cumulative()[-1] == 1  # type: ignore[union-attr]
+async def test_completed_snapshot_is_timed(server: EtcdServer) -> None:
+    source = await server.api.snapshot()
+    while await source.read():
+        pass
+    await source.close()
+    given_up = await server.api.snapshot()
+    await given_up.close()
+    times = server.api.metrics()["etcd_disk_backend_snapshot_duration_seconds"]
+    assert times.cumulative()[-1] == 1  # type: ignore[union-attr]

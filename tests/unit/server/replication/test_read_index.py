@@ -30,25 +30,23 @@ def silence(server: EtcdServer) -> None:
     server.node.read_rounds._request = lambda _: None
 
 
-async def test_read_completes_after_read_index(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put(server, b"a")
-        asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
-        assert await in_time(asyncio.gather(*asked), DEADLINE_S) == [b"0", b"1", b"2"]
-        assert server.node.read_rounds.count == 1
+async def test_read_completes_after_read_index(server: EtcdServer) -> None:
+    await put(server, b"a")
+    asked = [ask(server, lambda _, n=n: b"%d" % n) for n in range(3)]  # type: ignore[misc]
+    assert await in_time(asyncio.gather(*asked), DEADLINE_S) == [b"0", b"1", b"2"]
+    assert server.node.read_rounds.count == 1
 
 
-async def test_read_waits_for_applied_index(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put(server, b"first")
-        target = server.state.applied.index + 2
-        server.node.read_index_nowait = lambda: target
-        seen = server.reads.read(False, lambda _: b"%d" % server.state.applied.index, None)
-        assert isinstance(seen, asyncio.Future)
-        await put(server, b"a")
-        assert not seen.done()
-        await put(server, b"b")
-        assert await seen == b"%d" % target
+async def test_read_waits_for_applied_index(server: EtcdServer) -> None:
+    await put(server, b"first")
+    target = server.state.applied.index + 2
+    server.node.read_index_nowait = lambda: target
+    seen = server.reads.read(False, lambda _: b"%d" % server.state.applied.index, None)
+    assert isinstance(seen, asyncio.Future)
+    await put(server, b"a")
+    assert not seen.done()
+    await put(server, b"b")
+    assert await seen == b"%d" % target
 
 
 async def test_read_error_reaches_caller(tmp_path: Path) -> None:
@@ -61,18 +59,17 @@ async def test_read_error_reaches_caller(tmp_path: Path) -> None:
         await put(server, b"a")  # the member goes on
 
 
-async def test_cancelled_read_is_not_computed(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        answered = []
+async def test_cancelled_read_is_not_computed(server: EtcdServer) -> None:
+    answered = []
 
-        def answer(_: None) -> bytes:
-            answered.append(True)
-            return b""
+    def answer(_: None) -> bytes:
+        answered.append(True)
+        return b""
 
-        given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
-        given_up.cancel()
-        assert await in_time(kept, DEADLINE_S) == b"kept"
-        assert not answered
+    given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
+    given_up.cancel()
+    assert await in_time(kept, DEADLINE_S) == b"kept"
+    assert not answered
 
 
 @pytest.mark.pure

@@ -121,18 +121,15 @@ async def test_snapshot_due_during_the_previous_one_needs_no_further_entry(tmp_p
         await async_wait_until(lambda: snapshotter._index == server.state.applied.index)
 
 
-async def test_snapshot_drops_whole_log_when_requested(
-    tmp_path: Path,
-) -> None:
-    async with running(tmp_path) as server:
-        await put_many(server, 20)
-        index, storage = server.state.applied.index, server.node._storage
-        assert storage.first_index() == 1
-        server._snapshotter.want(leave_log=True)
-        await put(server, b"nudge")
-        await async_wait_until(lambda: storage.first_index() > index)
-        assert storage.first_index() == server._snapshotter._index + 1
-        assert not server._snapshotter._leaves_log
+async def test_snapshot_drops_whole_log_when_requested(server: EtcdServer) -> None:
+    await put_many(server, 20)
+    index, storage = server.state.applied.index, server.node._storage
+    assert storage.first_index() == 1
+    server._snapshotter.want(leave_log=True)
+    await put(server, b"nudge")
+    await async_wait_until(lambda: storage.first_index() > index)
+    assert storage.first_index() == server._snapshotter._index + 1
+    assert not server._snapshotter._leaves_log
 
 
 async def test_restart_resumes_from_newest_snapshot(tmp_path: Path) -> None:

@@ -13,7 +13,6 @@ from kvorum.mvcc.range_stream import RangeChunks
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest, WatchRequest
 from kvorum.server.scheduling import time_budget
 from kvorum.server.scheduling.long_reads import await_response
-from tests.unit.server.members import running
 
 PAST = {"key": b"k", "range_end": b"l", "revision": 20, "serializable": True}
 
@@ -64,18 +63,17 @@ async def closed_watch(server):
 @pytest.mark.parametrize(
     "call", [complete_range, failed_range, failed_txn, interrupted_range_stream, closed_watch]
 )
-async def test_ended_read_leaves_no_reference_cycle(tmp_path, call):
-    async with running(tmp_path) as server:
-        puts = [PutRequest(key=b"k%d" % number) for number in range(30)]
-        await asyncio.gather(*(server.api.put(put, put.SerializeToString()) for put in puts))
-        while gc.collect():
-            pass
-        gc.disable()
-        try:
-            await call(server)
-            await time_budget.next_turn()
-            # Closing a generator breaks its cycle, which the collector then does not count.
-            assert not any(type(one) is RangeChunks for one in gc.get_objects(0))
-            assert gc.collect() == 0
-        finally:
-            gc.enable()
+async def test_ended_read_leaves_no_reference_cycle(server, call):
+    puts = [PutRequest(key=b"k%d" % number) for number in range(30)]
+    await asyncio.gather(*(server.api.put(put, put.SerializeToString()) for put in puts))
+    while gc.collect():
+        pass
+    gc.disable()
+    try:
+        await call(server)
+        await time_budget.next_turn()
+        # Closing a generator breaks its cycle, which the collector then does not count.
+        assert not any(type(one) is RangeChunks for one in gc.get_objects(0))
+        assert gc.collect() == 0
+    finally:
+        gc.enable()

@@ -86,13 +86,12 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
             assert not store.pins
 
 
-async def test_waiting_compaction_does_not_make_a_slow_client_droppable(tmp_path: Path):
-    async with running(tmp_path) as server:
-        await fill(server)
-        response = await read_all(server).start("client", streamed=True)
-        await put(server, 0, b"")
-        await compact(server)
-        assert not response.delays_others()
+async def test_waiting_compaction_does_not_make_a_slow_client_droppable(server):
+    await fill(server)
+    response = await read_all(server).start("client", streamed=True)
+    await put(server, 0, b"")
+    await compact(server)
+    assert not response.delays_others()
 
 
 @pytest.mark.pure
@@ -114,12 +113,11 @@ async def test_compaction_revokes_the_pin_of_a_response_that_is_never_released(
             bytes(response)
 
 
-async def test_other_callers_get_all_parts_of_an_equal_read(tmp_path: Path):
-    async with running(tmp_path) as server:
-        await fill(server)
-        streamed = read_all(server).start("gRPC", streamed=True)
-        whole = await read_all(server).start("gateway")
-        assert b"".join(whole.parts) == bytes(await streamed)
+async def test_other_callers_get_all_parts_of_an_equal_read(server):
+    await fill(server)
+    streamed = read_all(server).start("gRPC", streamed=True)
+    whole = await read_all(server).start("gateway")
+    assert b"".join(whole.parts) == bytes(await streamed)
 
 
 async def test_unread_rows_count_toward_the_message_limit(tmp_path: Path, monkeypatch):

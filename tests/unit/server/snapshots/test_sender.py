@@ -307,7 +307,6 @@ async def test_worker_exits_when_stdin_closes(backend: Backend, sources: Snapsho
     """Its standard input ends when the member is killed."""
     source = await sources.open()
     stdin = source._process.stdin
-    assert stdin is not None
     stdin.close()
     with pytest.raises(StatusError):
         await read_all(source)

@@ -17,7 +17,7 @@ from kvorum.server.server import EtcdServer
 from kvorum.server.workers.pool import wait_committed
 from tests.seeds import seeds
 from tests.unit.rounds import rounds
-from tests.unit.server.members import put, put_many, rows, running
+from tests.unit.server.members import put, put_many, rows
 from tests.unit.server.memory_cluster import MemoryCluster, fail_transactions, memory_cluster
 from tests.waiting import async_wait_until
 
@@ -55,13 +55,12 @@ async def test_quorum_needs_snapshot_after_entries_without_changes_commits(tmp_p
         assert rows(returned) == rows(successor)
 
 
-async def test_snapshot_behind_the_requested_index_stops_the_member(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        metadata = SnapshotMetadata(index=server.state.applied.index + 1)
-        message = Message(MessageType.SNAP, 7, snapshot=Snapshot(b"", metadata))
-        with pytest.raises(AssertionError, match="Raft needs a snapshot at index"):
-            await server.raft_api.snapshot_bytes(message, lmdb=True).__aenter__()
-        assert isinstance(server.failed.exception(), AssertionError)
+async def test_snapshot_behind_the_requested_index_stops_the_member(server: EtcdServer) -> None:
+    metadata = SnapshotMetadata(index=server.state.applied.index + 1)
+    message = Message(MessageType.SNAP, 7, snapshot=Snapshot(b"", metadata))
+    with pytest.raises(AssertionError, match="Raft needs a snapshot at index"):
+        await server.raft_api.snapshot_bytes(message, lmdb=True).__aenter__()
+    assert isinstance(server.failed.exception(), AssertionError)
 
 
 async def fall_behind(cluster: MemoryCluster, leader: EtcdServer, follower: EtcdServer) -> None:

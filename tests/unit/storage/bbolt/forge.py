@@ -5,6 +5,7 @@ from __future__ import annotations
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
+from pathlib import Path
 
 from kvorum.storage.bbolt import BoltLayout
 from kvorum.storage.bbolt.format import (
@@ -31,6 +32,12 @@ def build(
     """The bytes of a valid file."""
     sources = [(name, lambda rows=rows: iter([rows])) for name, rows in sorted(buckets.items())]
     return bytearray(b"".join(BoltLayout(sources, page_size=page_size, dense=dense).chunks()))
+
+
+def write(directory: Path, data: bytes) -> Path:
+    path = directory / "db"
+    path.write_bytes(data)
+    return path
 
 
 def rows_of(count: int, value_size: int = 40, prefix: bytes = b"k") -> list[Row]:

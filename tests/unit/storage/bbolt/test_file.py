@@ -25,6 +25,7 @@ from tests.unit.storage.bbolt.forge import (
     meta_of,
     put_meta,
     rows_of,
+    write,
 )
 
 BUCKETS: dict[bytes, list[Row]] = {
@@ -33,12 +34,6 @@ BUCKETS: dict[bytes, list[Row]] = {
     b"key": rows_of(500, 100),
     b"lease": rows_of(1, 5000),
 }
-
-
-def write(directory: Path, data: bytes) -> Path:
-    path = directory / "db"
-    path.write_bytes(data)
-    return path
 
 
 def all_rows(file: DatabaseFile, bucket: bytes, start: bytes = b"") -> list[Row]:
@@ -181,26 +176,20 @@ def test_buckets_that_share_pages_are_rejected(tmp_path: Path) -> None:
 
 def test_file_locked_by_member_is_rejected(tmp_path: Path) -> None:
     path = write(tmp_path, build(BUCKETS))
-    holder = os.open(path, os.O_RDWR)
-    try:
+    with path.open("r+b") as holder:
         fcntl.flock(holder, fcntl.LOCK_EX)
         with pytest.raises(ConfigError, match=r"db is in use by a running member; stop it"):
             BoltFile.open(path)
         BoltFile.open(path, lock=False).close()
-    finally:
-        os.close(holder)
     BoltFile.open(path).close()
 
 
 def test_member_cannot_open_the_file_while_it_is_read(tmp_path: Path) -> None:
     path = write(tmp_path, build(BUCKETS))
-    member = os.open(path, os.O_RDWR)
-    try:
+    with path.open("r+b") as member:
         with BoltFile.open(path), pytest.raises(BlockingIOError):
             fcntl.flock(member, fcntl.LOCK_EX | fcntl.LOCK_NB)
         fcntl.flock(member, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    finally:
-        os.close(member)
 
 
 def test_non_file_is_rejected(tmp_path: Path) -> None:

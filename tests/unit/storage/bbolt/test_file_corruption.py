@@ -26,6 +26,7 @@ from tests.unit.storage.bbolt.forge import (
     set_header,
     set_leaf_element,
     set_number,
+    write,
 )
 
 Damage = Callable[[bytearray], None]
@@ -169,8 +170,7 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
 def test_corruption_is_rejected_and_located(tmp_path: Path, name: str) -> None:
     damage, said = DAMAGES[name]
     data = sound()
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     read_everything(path)
     damage(data)
     path.write_bytes(data)
@@ -184,8 +184,7 @@ def test_corruption_is_rejected_and_located(tmp_path: Path, name: str) -> None:
 def test_check_finds_what_reading_would(tmp_path: Path, name: str) -> None:
     data = sound()
     DAMAGES[name][0](data)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     try:
         file = BoltFile.open(path)
     except CorruptionError:
@@ -198,8 +197,7 @@ def test_metas_with_different_page_sizes_are_rejected(tmp_path: Path) -> None:
     data = sound()
     meta = replace(meta_of(data, 1), page_size=4096)
     data[SMALL_PAGE + 16 : SMALL_PAGE + 16 + META_BYTES] = meta.pack()
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with pytest.raises(CorruptionError, match="its metas have page sizes 1024 and 4096"):
         BoltFile.open(path)
 
@@ -207,8 +205,7 @@ def test_metas_with_different_page_sizes_are_rejected(tmp_path: Path) -> None:
 def test_branch_keys_out_of_order_are_rejected(tmp_path: Path) -> None:
     data = sound()
     swap_keys(data, BRANCH_ID)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with pytest.raises(CorruptionError, match=rf"key\[1\].* on branch page\({BRANCH_ID}\) needs"):
         read_everything(path)
 
@@ -217,8 +214,7 @@ def test_last_row_of_corrupt_tree_raises(tmp_path: Path) -> None:
     data = sound()
     last_leaf = max(page for page in pages_of_type(data, LEAF) if page < KEY_ROOT)
     set_header(data, last_leaf, "flags", 0)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with BoltFile.open(path) as file, pytest.raises(CorruptionError, match="invalid type"):
         file.last(b"key")
 
@@ -228,8 +224,7 @@ def test_empty_leaf_is_skipped_as_in_bbolt(tmp_path: Path) -> None:
     last_leaf = max(page for page in pages_of_type(data, LEAF) if page < KEY_ROOT)
     for page_id in (LEAF_ID, last_leaf):
         set_header(data, page_id, "count", 0)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with BoltFile.open(path) as file:
         rows = [row for batch in file.rows(b"key") for row in batch]
         assert 600 < len(rows) < 700
@@ -250,8 +245,7 @@ def swap_keys(data: bytearray, page_id: int) -> None:
 def test_keys_out_of_order_are_rejected(tmp_path: Path) -> None:
     data = sound()
     swap_keys(data, 2)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     said = r"page 2: key\[1\]=\(hex\)6b3030303030303030 on leaf page\(2\) needs to be > \(found <\)"
     with pytest.raises(CorruptionError, match=said):
         read_everything(path)
@@ -269,8 +263,7 @@ def test_keys_outside_branch_range_are_rejected(
     ids = [int.from_bytes(data[place : place + 8], "little") for place in places]
     for place, page_id in zip(places, reversed(ids), strict=True):
         set_number(data, place, page_id, 8)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with pytest.raises(CorruptionError, match=r"needs to be (<|>=)"):
         read_everything(path)
     with BoltFile.open(path) as file:
@@ -288,8 +281,7 @@ def test_long_chain_of_branches_is_rejected(tmp_path: Path) -> None:
         set_header(data, page_id, "count", 1)
         set_number(data, branch_element_at(page_id, 0) + 8, page_id + 1, 8)
     set_number(data, branch_element_at(branch, 0) + 8, start, 8)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with BoltFile.open(path) as file:
         with pytest.raises(CorruptionError, match="more than 64 levels of branches"):
             list(file.rows(b"key"))
@@ -303,8 +295,7 @@ def test_branch_cycle_does_not_hang(tmp_path: Path) -> None:
     branch = bucket_root(data, b"key")
     for index in range(2):
         set_number(data, branch_element_at(branch, index) + 8, branch, 8)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     with BoltFile.open(path) as file:
         for read in (
             lambda: list(file.rows(b"key")),
@@ -317,8 +308,7 @@ def test_branch_cycle_does_not_hang(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("length", [0, 10, 79, 80, 1024, 1100, 2048, 5000])
 def test_truncated_file_is_rejected(tmp_path: Path, length: int) -> None:
-    path = tmp_path / "db"
-    path.write_bytes(sound()[:length])
+    path = write(tmp_path, sound()[:length])
     with pytest.raises(
         CorruptionError, match=r"truncated|it is not a bbolt file, or it is corrupt"
     ):
@@ -327,8 +317,7 @@ def test_truncated_file_is_rejected(tmp_path: Path, length: int) -> None:
 
 def test_file_truncated_during_read_raises(tmp_path: Path) -> None:
     """Not a SIGBUS, as it would be if the file were mapped."""
-    path = tmp_path / "db"
-    path.write_bytes(build({b"key": rows_of(50_000, 100)}, 4096))
+    path = write(tmp_path, build({b"key": rows_of(50_000, 100)}, 4096))
     with BoltFile.open(path) as file:
         batches = file.rows(b"key")
         next(batches)
@@ -342,8 +331,7 @@ def test_two_corrupt_metas_are_reported_separately(tmp_path: Path) -> None:
     data = sound()
     data[16 + 40] ^= 1
     set_number(data, SMALL_PAGE + 16 + 4, 3, 4)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     assert is_bolt(path)
     with pytest.raises(CorruptionError, match=r"meta page 0: its checksum is 0x.*meta page 1"):
         BoltFile.open(path)
@@ -385,8 +373,7 @@ def test_corrupt_freelist_is_reported_but_file_is_readable(
     data = sound()
     free = add_pages(data, 2)
     damage(data, free)
-    path = tmp_path / "db"
-    path.write_bytes(data)
+    path = write(tmp_path, data)
     read_everything(path)
     with BoltFile.open(path) as file:
         wanted = line.format(free=free, next=free + 1)

@@ -132,6 +132,5 @@ def test_closed_pipe_exits_quietly(snapshot: Path) -> None:
         env=server_environment(),
     ) as process:
         os.close(writer)
-        assert process.stderr is not None
         assert process.stderr.read() == b""
         assert process.wait(30) == -13

@@ -10,7 +10,6 @@ import json
 import os
 import re
 import shutil
-import subprocess
 import sys
 import tomllib
 import zipfile
@@ -22,6 +21,7 @@ import yaml
 
 from kvorum.cli.kvorum.program import run
 from kvorum.cli.kvorum.root import DEPLOY
+from tests.programs import run_program
 
 DIRECTORY = Path(__file__).parents[5] / "deploy"
 UNITS = [name for name in DEPLOY.names if name.endswith((".service", ".timer"))]
@@ -67,12 +67,7 @@ def test_systemd_accepts_the_units(tmp_path: Path, capfd: pytest.CaptureFixture[
         (tmp_path / program).symlink_to("/bin/true")
     for unit in UNITS:
         (tmp_path / unit).write_text(printed(capfd, unit).replace("/opt/kvorum/bin", str(tmp_path)))
-    done = subprocess.run(
-        [analyze, "verify", "--man=no", *(str(tmp_path / unit) for unit in UNITS)],
-        capture_output=True,
-        text=True,
-        check=False,
-    )
+    done = run_program(analyze, "verify", "--man=no", *(str(tmp_path / unit) for unit in UNITS))
     assert (done.returncode, done.stderr) == (0, "")
 
 
@@ -114,9 +109,7 @@ def test_containerfile_passes_hadolint(
     assert "openssh-client" in text
     assert text.count("FROM python:3.12-slim") == 2
     for one in (text, printed(capfd, "Containerfile")):
-        done = subprocess.run(
-            [hadolint, "--no-color", "-"], input=one, capture_output=True, text=True, check=False
-        )
+        done = run_program(hadolint, "--no-color", "-", input=one)
         assert (done.returncode, done.stdout) == (0, "")
 
 
@@ -140,7 +133,7 @@ def test_containerfile_sources_build_a_wheel(
     assert (source / hook["targets"]["wheel"]["hooks"]["custom"]["path"]).exists()
     assert "ARG COMPILED=true" in text
     command = [sys.executable, "-m", "pip", "wheel", "--no-deps", f"--wheel-dir={tmp_path}"]
-    done = subprocess.run([*command, str(source)], capture_output=True, text=True, check=False)
+    done = run_program(*command, str(source))
     if "No matching distribution found for hatchling" in done.stderr:
         pytest.skip("no package index can be reached")
     assert done.returncode == 0, done.stderr

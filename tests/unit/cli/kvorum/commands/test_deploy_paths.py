@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import os
 import random
 import re
-import subprocess
 from pathlib import Path
 from shutil import which
 from typing import Any
@@ -14,6 +12,7 @@ import pytest
 import yaml
 
 from kvorum.cli.kvorum.program import run
+from tests.programs import run_program
 from tests.seeds import seeds
 from tests.unit.cli.kvorum.commands.test_deploy import printed
 
@@ -62,12 +61,8 @@ def test_unit_with_random_paths_is_read_back_by_systemd_or_refused(
             assert (code, output.out) == (2, ""), seed
             continue
         unit.write_text(output.out)
-        done = subprocess.run(
-            [analyze, "verify", "--man=no", str(unit)],
-            env=os.environ | {"SYSTEMD_LOG_LEVEL": "debug"},
-            capture_output=True,
-            text=True,
-            check=True,
+        done = run_program(
+            analyze, "verify", "--man=no", str(unit), env={"SYSTEMD_LOG_LEVEL": "debug"}, check=True
         )
         assert re.findall(r"\tStateDirectory: (.*)", done.stdout) == [name], seed
         assert re.findall(r"\tReadWritePaths: (.*)", done.stdout) == [f"-/usr/local/{name}"]

@@ -111,7 +111,6 @@ async def test_coverage_is_found_if_it_exists_and_confirmed_only_if_it_is_true()
             lineages = group_lineages(model.backups)
             found = await find_coverage(lineages, model.position(), model.read_row)
             if model.lineage in model.stored:
-                assert found.lineage is not None
                 assert found.lineage.id == model.lineage
             if found.lineage is None:
                 has_same_id = any(one.cluster_id == model.cluster_id for one in model.backups)
