@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import resource
 import signal
 
 import hypothesis
@@ -29,6 +30,10 @@ LONGEST = (
 signal.signal(signal.SIGINT, signal.default_int_handler)
 signal.signal(signal.SIGHUP, signal.SIG_DFL)
 
+# A member in this process raises the limit and sets the variable. After either change, no later
+# command could be forked.
+resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
+os.environ.pop("PYTHONWARNINGS", None)
 forking.install()
 
 # Examples depend on the seed alone: not on timing, on earlier runs, or on the constants of the
@@ -54,6 +59,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 def pytest_runtest_setup() -> None:
     forget_journals()
+    os.environ.pop("PYTHONWARNINGS", None)
 
 
 def pytest_report_header() -> str:

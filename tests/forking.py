@@ -33,6 +33,7 @@ from typing import Any, NoReturn
 import kvorum.cli
 
 PROGRAMS = {f"kvorum.cli.{name}" for name in ("etcd", "etcdctl", "etcdutl", "kvorum")}
+PROGRAMS |= {"tests.forked_worker"}
 PRELOADED = ("uvloop", "kvorum.embed.member", "kvorum.tls.contexts")
 """Besides all modules of `kvorum.cli`, and what these import."""
 SWITCH = "KVORUM_TEST_FORKS"

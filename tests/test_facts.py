@@ -18,6 +18,8 @@ _TEST = re.compile(r"def (test_\w+)")
 
 def wrong_citations(text: str) -> list[str]:
     """Citations in `text` that lead nowhere. They may go on over the end of a line."""
+    if "docs/facts/" not in text:
+        return []
     wrong = []
     for page, titles in _CITATION.findall(_LINE_BREAK.sub(" ", text)):
         path = PAGES / page

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import re
 
-import pytest
 from packaging.requirements import Requirement
 from packaging.utils import canonicalize_name
 from tools.gen_notices import NOTICES, header
 from tools.lock import LOCK, declared, locked
 
+from tests.cases import for_each
 
-@pytest.mark.parametrize("group", declared())
+
+@for_each("group", declared())
 def test_lock_satisfies_declared_requirements(group):
     pins = dict(line.split()[0].split("==") for line in locked(group))
     for requirement in map(Requirement, declared()[group]):

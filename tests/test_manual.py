@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cases import for_each
 from tests.runbook import manual_operator
 from tests.runbook.transcript import DOCS, PROCEDURE_PAGES, matches, steps_of
 
@@ -97,7 +98,7 @@ def test_any_wrong_word_in_a_shown_output_fails(page: str) -> None:
             assert not matches(wrong, step.shown), (step.command, word[0])
 
 
-@pytest.mark.parametrize("page", PROCEDURE_PAGES)
+@for_each("page", PROCEDURE_PAGES)
 def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     """A test that opens a section fails unless it checks all its commands: manual_operator.py."""
     text = (DOCS / page).read_text()
@@ -119,7 +120,7 @@ def test_parts_of_a_procedure_are_in_order(page: str) -> None:
         assert parts == [part for part in SHAPE if part in parts], heading
 
 
-@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md", "concepts.md"])
+@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md", "concepts.md"])
 def test_paragraphs_are_short(page: str) -> None:
     """A list item or a table row is a paragraph of its own."""
     text = without_code_blocks((DOCS / page).read_text())

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cases import for_each
 from tests.programs import run_python
 from tests.servers import start_server
 
@@ -30,9 +31,7 @@ def output_of(program: str, tmp_path: Path, **variables: str) -> str:
     return done.stdout
 
 
-@pytest.mark.parametrize(
-    "page", [ROOT / "CONTRIBUTING.md", *INTERNALS], ids=lambda page: str(page.relative_to(ROOT))
-)
+@for_each("page", [ROOT / "CONTRIBUTING.md", *INTERNALS])
 def test_files_that_are_named_are_there(page: Path) -> None:
     """Pages for developers name files by their path in the repository, or below `src/kvorum`."""
     named = set(re.findall(r"`((?:[a-z0-9_]+/)+[a-z0-9_]+\.(?:py|proto))`", page.read_text()))
@@ -40,13 +39,13 @@ def test_files_that_are_named_are_there(page: Path) -> None:
     assert not [one for one in sorted(named) if not any((at / one).exists() for at in places)]
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@for_each("page", PAGES)
 def test_no_command_clashes_with_the_variable_that_make_up_has_set(page: Path) -> None:
     text = page.read_text().replace("\\\n", " ")
     assert not re.findall(r"\betcdctl\b[^\n`]* --endpoints\b.*", text)
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@for_each("page", PAGES)
 def test_links_lead_somewhere(page: Path) -> None:
     targets = re.findall(r"\]\(([^)#]+)\)", page.read_text())
     missing = [target for target in targets if not (page.parent / target).exists()]

@@ -115,6 +115,7 @@ def test_compiled_functions_bind_each_exception_type_to_its_own_name() -> None:
     reused = [
         f"{name_of(path)}:{name}: {error}"
         for path in compiled()
+        if "except" in path.read_text()
         for name, function in functions(tree_of(path))
         for error, kinds in caught(function).items()
         if len(kinds) > 1
@@ -127,6 +128,7 @@ def test_compiled_modules_define_no_coroutine() -> None:
     coroutines = [
         f"{name_of(path)}:{node.name}"
         for path in compiled()
+        if "async def" in path.read_text()
         for node in ast.walk(tree_of(path))
         if isinstance(node, ast.AsyncFunctionDef)
     ]
@@ -141,6 +143,8 @@ def test_interpreted_classes_do_not_subclass_compiled_ones() -> None:
         tree = tree_of(path)
         parts = (name.rpartition(".") for name in imported(tree))
         theirs = {name for module, _, name in parts if module in modules}
+        if not theirs:
+            return []
         return [
             node.name
             for node in ast.walk(tree)

@@ -43,6 +43,7 @@ INTEGRATION_DIRECTORIES = tuple(
         "runbook",
     )
 )
+_WITHOUT_FAST_TESTS = {*INTEGRATION_DIRECTORIES, TESTS / "node"}
 STOCK_TIERS = {
     "3.2": "extended",
     "3.3": "extended",
@@ -103,7 +104,7 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    if config.getoption("tier") == ["fast"] and collection_path in INTEGRATION_DIRECTORIES:
+    if config.getoption("tier") == ["fast"] and collection_path in _WITHOUT_FAST_TESTS:
         return True
     return None
 
@@ -115,8 +116,11 @@ def pytest_itemcollected(item: pytest.Item) -> None:
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     tiers = config.getoption("tier") or TIERS[:3]
-    config.hook.pytest_deselected(items=[item for item in items if tier_of(item) not in tiers])
-    items[:] = [item for item in items if tier_of(item) in tiers]
+    selected, others = [], []
+    for item in items:
+        (selected if tier_of(item) in tiers else others).append(item)
+    config.hook.pytest_deselected(items=others)
+    items[:] = selected
 
 
 @pytest.hookimpl(wrapper=True)

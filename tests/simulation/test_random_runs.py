@@ -6,6 +6,7 @@ import shutil
 import subprocess
 import sys
 import zlib
+from functools import cache
 
 import pytest
 
@@ -19,9 +20,12 @@ from tests.simulation.world import timeline
 from tests.simulation.world.kernel import Violation
 
 
+@cache
 def digest_of(seed):
+    """Run a seed with every check, once for all tests."""
     with random_run.simulation_of(seed) as sim:
         random_run.run(sim)
+        assert sim.oracle.index > sim.settings.voters
         # The timeline abbreviates entries, whose bytes decide where a WAL segment ends.
         entries = b"".join(entry.encode() for entry in sim.oracle.log)
         return f"{timeline.digest(sim.kernel)}-{zlib.crc32(entries)}"
@@ -45,10 +49,8 @@ SHORT_SEEDS = [
     ],
 )
 def test_random_run_passes_every_check(seed):
-    with random_run.simulation_of(seed) as sim:
-        print(f"make simulate SEED={seed}")
-        random_run.run(sim)
-        assert sim.oracle.index > sim.settings.voters
+    print(f"make simulate SEED={seed}")
+    assert digest_of(seed)
 
 
 @pytest.mark.slow

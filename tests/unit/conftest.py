@@ -6,15 +6,19 @@ from types import SimpleNamespace
 
 import pytest
 
+from kvorum.datadir import restore
 from kvorum.server import bootstrap
 from kvorum.wal import Wal
+from tests import forked_worker
 from tests.dns import Zone
+from tests.programs import run_python
 
 
 def use_wal_segments_of(size: int, patch: pytest.MonkeyPatch) -> None:
     """Set the size for the members in this process."""
     create, reopen = (partial(one, segment_bytes=size) for one in (Wal.create, Wal.open))
-    patch.setattr(bootstrap, "Wal", SimpleNamespace(create=create, open=reopen))
+    for module in (bootstrap, restore):
+        patch.setattr(module, "Wal", SimpleNamespace(create=create, open=reopen))
 
 
 @pytest.fixture(scope="package", autouse=True)
@@ -23,6 +27,18 @@ def small_wal_segments() -> Iterator[None]:
     with pytest.MonkeyPatch.context() as patch:
         use_wal_segments_of(4_000_000, patch)
         yield
+
+
+@pytest.fixture(scope="session")
+def fork_server() -> None:
+    """Start it now, since it would block a member's event loop for a second."""
+    run_python("-m", "kvorum.cli.etcdctl", "version", check=True)
+
+
+@pytest.fixture
+def forked_workers(fork_server: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Spare the workers that this process starts their imports."""
+    monkeypatch.setattr("kvorum.server.workers.pool.module_command", forked_worker.command)
 
 
 @pytest.fixture

@@ -2,10 +2,9 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvorum import errors
 from kvorum.errors import Code, StatusError, WireError, from_wire, status_of
+from tests.cases import for_each
 
 LEAVES = [
     value
@@ -14,7 +13,7 @@ LEAVES = [
 ]
 
 
-@pytest.mark.parametrize("kind", LEAVES, ids=lambda kind: kind.__name__)
+@for_each("kind", LEAVES)
 def test_error_round_trips_through_status(kind: type[WireError]) -> None:
     error = kind()
     back = from_wire(status_of(error), error.message)
@@ -22,7 +21,7 @@ def test_error_round_trips_through_status(kind: type[WireError]) -> None:
     assert str(back) == kind.text
 
 
-@pytest.mark.parametrize("kind", LEAVES, ids=lambda kind: kind.__name__)
+@for_each("kind", LEAVES)
 def test_text_decides_the_class_if_the_code_is_unknown(kind: type[WireError]) -> None:
     expected = errors.NotSupportedForLearnerError if kind is errors.OldLearnerError else kind
     assert type(from_wire(Code.UNKNOWN, kind.text)) is expected

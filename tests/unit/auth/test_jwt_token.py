@@ -8,7 +8,7 @@ from random import Random
 
 import jwt
 import pytest
-from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from cryptography.hazmat.primitives.asymmetric import rsa
 from cryptography.hazmat.primitives.serialization import (
     Encoding,
     NoEncryption,
@@ -24,16 +24,8 @@ from kvorum.errors import ConfigError, StatusError
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import Version
 from tests.seeds import seeds
-from tests.unit.auth.key_files import write_keys
+from tests.unit.auth.key_files import key_of, write_keys
 
-KEYS = {
-    "RSA": rsa.generate_private_key(65537, 2048),
-    "secp256r1": ec.generate_private_key(ec.SECP256R1()),
-    "secp384r1": ec.generate_private_key(ec.SECP384R1()),
-    "secp521r1": ec.generate_private_key(ec.SECP521R1()),
-    "Ed25519": ed25519.Ed25519PrivateKey.generate(),
-}
-OTHER_KEY = rsa.generate_private_key(65537, 2048).public_key()
 SECRET = b"of a length that nobody guesses, and which is not written anywhere else"
 
 
@@ -50,18 +42,20 @@ def load(options: str, clock: Clock) -> JwtTokens:
     return load_jwt_tokens(parsed, Version(3, 6), clock, NO_LOG)
 
 
-@pytest.fixture
-def directory(tmp_path: Path) -> Path:
-    for name, key in KEYS.items():
+@pytest.fixture(scope="module")
+def directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
+    tmp_path = tmp_path_factory.mktemp("keys")
+    kinds = ("RSA", "secp256r1", "secp384r1", "secp521r1", "Ed25519")
+    keys = {kind: key_of(kind) for kind in kinds}
+    keys["other"] = rsa.generate_private_key(65537, 2048)
+    keys["short"] = rsa.generate_private_key(65537, 1024)
+    for name, key in keys.items():
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         public = key.public_key().public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
         (tmp_path / f"{name}.key").write_bytes(private)
         (tmp_path / f"{name}.pub").write_bytes(public)
     (tmp_path / "secret.key").write_bytes(SECRET)
     (tmp_path / "empty").touch()
-    short = rsa.generate_private_key(65537, 1024)
-    pem = short.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
-    (tmp_path / "short.key").write_bytes(pem)
     return tmp_path
 
 
@@ -88,7 +82,7 @@ def test_jwt_identifies_user_until_expiry(method: str, directory: Path) -> None:
 
 
 def test_jwt_with_bad_signature_or_missing_claims_is_rejected(directory: Path) -> None:
-    clock, key = Clock(), KEYS["RSA"]
+    clock, key = Clock(), key_of("RSA")
     tokens = load(options_of("RS256", directory), clock)
     good = {"username": "ann", "revision": 7}
     assert tokens.info(jwt.encode(good, key, "RS256").encode()) == AuthInfo(b"ann", 7)
@@ -143,8 +137,6 @@ REFUSED: dict[str, Callable[[Path], str]] = {
 
 @pytest.mark.parametrize("reason", REFUSED)
 def test_jwt_invalid_keys_and_options_are_reported(reason: str, directory: Path) -> None:
-    public = OTHER_KEY.public_bytes(Encoding.PEM, PublicFormat.SubjectPublicKeyInfo)
-    (directory / "other.pub").write_bytes(public)
     with pytest.raises(ConfigError, match=reason) as reported:
         load(REFUSED[reason](directory), Clock())
     assert str(reported.value).startswith("--auth-token: ")

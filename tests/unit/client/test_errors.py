@@ -13,6 +13,7 @@ import kvorum.errors
 from kvorum import client
 from kvorum.client import Client, ConnectionFailedError, DeadlineExceededError
 from kvorum.errors import Code, KvorumError
+from tests.cases import for_each
 from tests.servers import free_port
 
 CLASSES = {
@@ -29,7 +30,7 @@ def state(error: BaseException) -> object:
     return type(error), str(error), error.args, attributes
 
 
-@pytest.mark.parametrize("name", sorted(CLASSES))
+@for_each("name", sorted(CLASSES))
 def test_error_survives_pickle_and_copy(name: str) -> None:
     cls = CLASSES[name]
     assert issubclass(cls, KvorumError)

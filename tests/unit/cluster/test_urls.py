@@ -17,9 +17,10 @@ from kvorum.cluster.urls import (
     with_port,
 )
 from kvorum.errors import ConfigError
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "refusal"),
     [
         ("foo", "URL scheme must be http, https, unix, or unixs: foo"),

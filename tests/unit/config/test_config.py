@@ -8,6 +8,7 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.proto.versions import Version
+from tests.cases import for_each
 
 
 def test_default_config_uses_standard_ports() -> None:
@@ -73,7 +74,7 @@ def test_quota_defaults_to_2_gib_and_negative_disables_it() -> None:
     assert Config(quota_backend_bytes=-1).quota_bytes == 0
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("wrong", "refusal"),
     [
         ({"heartbeat_interval_ms": 0}, "--heartbeat-interval must be >0 (set to 0ms)"),

@@ -16,6 +16,7 @@ from kvorum.config.config import Config
 from kvorum.config.file import UrlsError, read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
+from tests.cases import for_each
 from tests.seeds import seeds
 from tests.unit.rounds import rounds
 
@@ -121,7 +122,7 @@ def test_empty_file_gives_defaults(tmp_path: Path) -> None:
     assert load(tmp_path, "") == load(tmp_path, "{}\n")
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "refusal"),
     [
         mistyped("grpc-keepalive-interval: soon", "string", "time.Duration; write it as in 5s"),

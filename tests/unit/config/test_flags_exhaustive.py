@@ -23,6 +23,7 @@ from kvorum.config.flags import FLAGS, SUPPORTED, UNSUPPORTED
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.option import Kind
+from tests.cases import for_each
 from tests.programs import run_program
 from tests.stock import require_stock_35
 from tests.unit.config.flag_values import SPECIAL, WRONG_IN_FILE, Case, case_of
@@ -42,10 +43,6 @@ NEEDED_WITH: dict[str, list[str]] = {
 }
 """What must be given besides, for a right value."""
 STOCK_S = 60
-
-
-def name_of(flag: Flag) -> str:
-    return flag.name
 
 
 def config(*argv: str, **environ: str) -> Config:
@@ -81,7 +78,7 @@ def test_every_supported_flag_has_test_values() -> None:
     assert {plain_name(flag) for flag in VALUED} >= set(SPECIAL)
 
 
-@pytest.mark.parametrize("flag", VALUED, ids=name_of)
+@for_each("flag", VALUED)
 def test_valid_value_is_read_from_flag_variable_and_file(flag: Flag, tmp_path: Path) -> None:
     case = case_of(flag)
     more = NEEDED_WITH.get(plain_name(flag), [])
@@ -97,7 +94,7 @@ def test_valid_value_is_read_from_flag_variable_and_file(flag: Flag, tmp_path: P
     assert getattr(config(f"--config-file={path}"), flag.field) == case.value
 
 
-@pytest.mark.parametrize("flag", VALUED, ids=name_of)
+@for_each("flag", VALUED)
 def test_invalid_value_is_rejected_with_reason(flag: Flag) -> None:
     case = case_of(flag)
     if not case.refusal:
@@ -118,7 +115,7 @@ def wrong_in_file(flag: Flag) -> tuple[str, str]:
     )
 
 
-@pytest.mark.parametrize("flag", VALUED, ids=name_of)
+@for_each("flag", VALUED)
 def test_value_of_the_wrong_type_in_the_file_is_rejected(flag: Flag, tmp_path: Path) -> None:
     path = tmp_path / "etcd.yml"
     line, refusal = wrong_in_file(flag)
@@ -131,7 +128,7 @@ def test_value_of_the_wrong_type_in_the_file_is_rejected(flag: Flag, tmp_path: P
     assert refusal_of(f"--config-file={path}") == expected
 
 
-@pytest.mark.parametrize("flag", UNSUPPORTED, ids=name_of)
+@pytest.mark.parametrize("flag", UNSUPPORTED, ids=lambda flag: flag.name)
 def test_no_op_flag_accepts_only_its_neutral_value(flag: Flag) -> None:
     for text in (flag.default, *flag.inert):
         assert (

@@ -12,6 +12,7 @@ from kvorum.config.values import (
 )
 from kvorum.errors import ConfigError
 from kvorum.golang.text import format_duration
+from tests.cases import for_each
 
 
 @pytest.mark.parametrize(
@@ -65,7 +66,7 @@ def test_durations_are_parsed(text: str, duration_ns: int) -> None:
     assert parse_duration_ns(text) == duration_ns
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "reason"),
     [
         ("", "invalid"),

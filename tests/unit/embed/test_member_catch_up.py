@@ -12,6 +12,8 @@ from tests.unit.embed.clusters import cluster_of_three, member_of, new_url, slow
 from tests.unit.server.members import put_many
 from tests.waiting import async_wait_until
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 SHORT_LOG = {"snapshot_count": 20, "snapshot_catchup_entries": 5}
 MANY = 100
 """Entries that such a log does not reach back over."""

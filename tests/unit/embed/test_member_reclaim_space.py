@@ -16,6 +16,8 @@ from tests.unit.embed.clusters import cluster_of_three, member_of, new_url
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 DEADLINE_S = 60.0
 """Three members, and processes that copy their databases, share a core or two."""
 OPTIONS = ClientOptions(timeout_s=DEADLINE_S)

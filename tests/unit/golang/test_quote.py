@@ -5,9 +5,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.golang.quote import UnquoteError, quote, quote_first_byte, to_bytes, to_text, unquote
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("value", "literal"),
     [
         (b"", '""'),
@@ -48,7 +49,7 @@ def test_literals_are_read_as_go_reads_them(literal: bytes, value: bytes) -> Non
     assert unquote(literal) == value
 
 
-@pytest.mark.parametrize(
+@for_each(
     "literal",
     [
         b"",

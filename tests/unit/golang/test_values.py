@@ -14,9 +14,10 @@ from kvorum.golang.values import (
     parse_int,
     parse_uint,
 )
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "base", "value"),
     [
         ("5", 10, 5),
@@ -41,7 +42,7 @@ def test_numbers_are_read_as_go_reads_them(text: str, base: int, value: int) -> 
     assert parse_int(text, base) == value
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "base"),
     [
         ("", 10),
@@ -137,7 +138,7 @@ def test_durations_are_parsed(text: str, nanoseconds: int) -> None:
     assert parse_duration_ns(text) == nanoseconds
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "error"),
     [
         ("x", 'time: invalid duration "x"'),
@@ -185,7 +186,7 @@ def test_duration_round_trips(nanoseconds: int) -> None:
     assert parse_duration_ns(format_duration(nanoseconds)) == nanoseconds
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("size_bytes", "text"),
     [
         (0, "0 B"),

@@ -15,6 +15,7 @@ import pytest
 from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import LineQueue
 from kvorum.logs.rotation import LOG_ROTATION, MIB, RotatedFile, Rotation, parse_rotation
+from tests.cases import for_each
 
 LINE = "x" * 99 + "\n"
 
@@ -194,7 +195,7 @@ INVALID = "invalid log rotation config: json: cannot unmarshal "
 FIELD = "into Go struct field logRotationConfig."
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "refusal"),
     [
         ("", f"{IMPROPER}unexpected end of JSON input"),

@@ -43,10 +43,8 @@ class Filled:
         return dropped
 
     def rows_at(self, start: bytes, end: bytes | None, main: int) -> list[bytes]:
-        newest: dict[bytes, bytes] = {}
-        for key, row in self.changes:
-            if row < row_key(main + 1):
-                newest[key] = row
+        later = row_key(main + 1)
+        newest = {key: row for key, row in self.changes if row < later}
         return [
             row
             for key, row in sorted(newest.items())

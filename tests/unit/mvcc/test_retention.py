@@ -7,6 +7,7 @@ import pytest
 from kvorum.config.config import Config
 from kvorum.errors import ConfigError
 from kvorum.mvcc.retention import parse_retention
+from tests.cases import for_each
 
 MINUTE_NS = 60 * 10**9
 HOUR_NS = 60 * MINUTE_NS
@@ -14,13 +15,13 @@ PARSING = "error parsing CompactionRetention: time: "
 OUT_OF_RANGE = "--auto-compaction-retention must be from 0 to 292 years (set to {})"
 
 
-@pytest.mark.parametrize("mode", ["periodic", "revision", ""])
-@pytest.mark.parametrize("text", ["0", "0s", "0h", "", "-0", "00"])
+@for_each("mode", ["periodic", "revision", ""])
+@for_each("text", ["0", "0s", "0h", "", "-0", "00"])
 def test_zero_retention_disables_compaction(mode: str, text: str) -> None:
     assert parse_retention(mode, text) is None
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "period_ns"),
     [
         ("1", HOUR_NS),
@@ -58,8 +59,8 @@ def test_revisions_are_given_as_a_number(text: str, revisions: int) -> None:
     assert (retention.mode, retention.amount) == ("revision", revisions)
 
 
-@pytest.mark.parametrize("mode", ["periodic", "revision", ""])
-@pytest.mark.parametrize(
+@for_each("mode", ["periodic", "revision", ""])
+@for_each(
     ("text", "error"),
     [
         ("x", PARSING + 'invalid duration "x"'),

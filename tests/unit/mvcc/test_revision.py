@@ -14,6 +14,7 @@ from kvorum.mvcc.revision import (
     row_key,
     tombstone_rows,
 )
+from tests.cases import for_each
 from tests.rows import revision_key, tombstone_key
 
 MAINS = st.integers(0, (1 << 63) - 2)
@@ -64,8 +65,8 @@ def test_row_key_may_contain_newline_bytes() -> None:
     check_row(row_key(10, 0x0A0A))
 
 
-@pytest.mark.parametrize("first", [0, 1, 255, 256, 70_000])
-@pytest.mark.parametrize("count", [1, 255, 256, 257, 1_000])
+@for_each("first", [0, 1, 255, 256, 70_000])
+@for_each("count", [1, 255, 256, 257, 1_000])
 def test_bulk_tombstone_rows_equal_single_ones(first: int, count: int) -> None:
     wanted = [row_key(7, sub) + TOMBSTONE_MARK for sub in range(first, first + count)]
     assert tombstone_rows((7).to_bytes(8, "big"), first, count) == wanted

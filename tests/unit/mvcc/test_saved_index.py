@@ -301,18 +301,15 @@ def test_saved_index_behind_last_compaction_is_not_used(saver: Saver) -> None:
     assert_equal(stored, build_index(client.backend))
 
 
-@pytest.mark.parametrize("part", [0.0, 0.3, 0.7, 0.9999])
-def test_corrupt_file_is_not_used(saver: Saver, part: float) -> None:
-    content = bytearray(saver.path.read_bytes())
-    content[int(len(content) * part)] ^= 0x10
-    saver.path.write_bytes(content)
-    assert not saver.reopen().saved
-
-
-@pytest.mark.parametrize("kept", [0, 5, 4000, -20])
-def test_truncated_file_is_not_used(saver: Saver, kept: int) -> None:
-    saver.path.write_bytes(saver.path.read_bytes()[:kept])
-    assert not saver.reopen().saved
+def test_corrupt_or_truncated_file_is_not_used(saver: Saver) -> None:
+    whole = saver.path.read_bytes()
+    damaged = [whole[:kept] for kept in (0, 5, 4000, -20)]
+    for part in (0.0, 0.3, 0.7, 0.9999):
+        damaged.append(bytearray(whole))
+        damaged[-1][int(len(whole) * part)] ^= 0x10
+    for content in (*damaged, whole):
+        saver.path.write_bytes(content)
+        assert bool(saver.reopen().saved) == (content is whole)
 
 
 def test_file_of_another_database_is_not_used(saver: Saver, tmp_path: Path) -> None:

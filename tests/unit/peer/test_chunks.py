@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from kvorum.errors import DecodeError
 from kvorum.peer.chunks import LINE_BYTES_MAX, ChunkDecoder
+from tests.cases import for_each
 
 
 def coded(parts: list[bytes], *, ended: bool) -> bytes:
@@ -43,7 +44,7 @@ def test_chunk_extensions_are_ignored() -> None:
     assert decoder.ended
 
 
-@pytest.mark.parametrize(
+@for_each(
     "data",
     [
         b"x\r\n",
@@ -59,7 +60,7 @@ def test_chunk_extensions_are_ignored() -> None:
         b"1" * (LINE_BYTES_MAX + 1),
     ],
 )
-@pytest.mark.parametrize("size", [1, 2, 5000])
+@for_each("size", [1, 2, 5000])
 def test_malformed_chunk_is_rejected(data: bytes, size: int) -> None:
     with pytest.raises(DecodeError):
         feed_all(ChunkDecoder(), data, size)

@@ -12,13 +12,14 @@ from kvorum.proto.fast_path import parse_fast_entry, parse_fast_get, parse_fast_
 from kvorum.proto.fast_requests import FastGet, FastPut, FastTxn
 from kvorum.proto.rpc_pb2 import Compare, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.metrics.request_text import compact
+from tests.cases import for_each
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import delete_op, put_op, range_op
 from tests.unit.rounds import slow
 
 
-@pytest.mark.parametrize("key_bytes", [1, 16, 127])
-@pytest.mark.parametrize("value_bytes", [1, 127, 128, 129, 300, 16_383])
+@for_each("key_bytes", [1, 16, 127])
+@for_each("value_bytes", [1, 127, 128, 129, 300, 16_383])
 def test_common_put_matches_protobuf(key_bytes: int, value_bytes: int) -> None:
     key, value = b"k" * key_bytes, b"v" * value_bytes
     put = parse_fast_put(PutRequest(key=key, value=value).SerializeToString())
@@ -30,7 +31,7 @@ def test_common_put_matches_protobuf(key_bytes: int, value_bytes: int) -> None:
 PUT = PutRequest(key=b"key", value=b"v" * 200)
 
 
-@pytest.mark.parametrize(
+@for_each(
     "raw",
     [
         b"",
@@ -106,8 +107,8 @@ def written_again(txn: FastTxn) -> bytes:
     return kube_txn(txn.key, txn.revision, txn.value, txn.lease, txn.gets).SerializeToString()
 
 
-@pytest.mark.parametrize("key_bytes", [1, 113, 122, 128, 400])
-@pytest.mark.parametrize("value_bytes", [1, 120, 128, 16_384, 1_500_000])
+@for_each("key_bytes", [1, 113, 122, 128, 400])
+@for_each("value_bytes", [1, 120, 128, 16_384, 1_500_000])
 def test_common_txn_matches_protobuf(key_bytes: int, value_bytes: int) -> None:
     for number, gets in ((0, False), (128, True), (2**63 - 1, False)):
         request = kube_txn(b"k" * key_bytes, number, b"v" * value_bytes, number, gets)
@@ -159,7 +160,7 @@ def test_corrupt_txn_is_never_misparsed(key: bytes) -> None:
     assert taken > 1000
 
 
-@pytest.mark.parametrize(
+@for_each(
     "changed",
     [
         {"compare": []},

@@ -12,9 +12,10 @@ from hypothesis import strategies as st
 
 from kvorum.proto import strict
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, TxnRequest, WatchRequest
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("kind", "data", "reason"),
     [
         (PutRequest, b"", None),

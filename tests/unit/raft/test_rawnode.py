@@ -28,6 +28,7 @@ from kvorum.raft import (
     SoftState,
     StateRole,
 )
+from tests.cases import for_each
 from tests.unit.raft.group import Node, app, entries_of, single, snapshot_at, storage_of
 
 LOCAL = [
@@ -63,8 +64,8 @@ def test_responses_are_accepted_only_from_members(kind: MessageType) -> None:
         Node(storage_of()).step(Message(kind, 1, 9, 1))
 
 
-@pytest.mark.parametrize("kind", [*range(-1, 26), 1000])
-@pytest.mark.parametrize("role", list(StateRole))
+@for_each("kind", [*range(-1, 26), 1000])
+@for_each("role", list(StateRole))
 def test_random_peer_messages_never_crash_core(kind: int, role: StateRole) -> None:
     """Any type, in any role, with hardly anything in it: taken, ignored or refused."""
     node = in_role(role)

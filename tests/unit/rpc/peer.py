@@ -186,7 +186,7 @@ class Clock:
 @dataclass
 class Response:
     headers: list[tuple[str, str]] = field(default_factory=list)
-    body: bytes = b""
+    body: bytearray = field(default_factory=bytearray)
     trailers: list[tuple[str, str]] = field(default_factory=list)
     reset: int | None = None
     ended: bool = False

@@ -43,7 +43,7 @@ from tests.servers import free_port
 from tests.unit.rounds import extended
 from tests.waiting import TIMEOUT_S, wait_until
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("forked_workers")]
 
 LOG = Logger(lambda _: None)  # pytest's log capture would keep the errors alive
 LEASE, HOLDER = 1, 2

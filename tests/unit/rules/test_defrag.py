@@ -8,12 +8,13 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.rules.defrag import DEPTH_MAX, Rule, Sizes
+from tests.cases import for_each
 
 MIB = 1024 * 1024
 SIZES = Sizes(size=900 * MIB, in_use=600 * MIB, quota=1000 * MIB)
 
 
-@pytest.mark.parametrize(
+@for_each(
     "text",
     [
         "",
@@ -37,7 +38,7 @@ def test_rule_is_evaluated(text: str) -> None:
         assert not Rule(f"!({text})").holds(SIZES)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "reason"),
     [
         ("dbSize", "it is a number, and must be true or false"),

@@ -6,11 +6,12 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.rules.schedule import Schedule
+from tests.cases import for_each
 
 BEGIN = datetime(2026, 12, 17, 13, 45, 30, tzinfo=UTC)  # a Thursday
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "expected"),
     [
         ("* * * * *", "2026-12-17 13:46"),

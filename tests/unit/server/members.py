@@ -57,6 +57,7 @@ def options_of(folder: Path, **more: Any) -> ServerOptions:
         "election_timeout_ms": 200,
         "backend_batch_interval_s": 0.02,
         "unsafe_no_fsync": True,
+        "bcrypt_cost": 4,
     }
     return UncheckedOptions(**(defaults | more))
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 import pytest
 
 from kvorum.tls.names import PeerIdentity, names_to_look_up
+from tests.cases import for_each
 
 HOLDER = PeerIdentity("m1", ("one.example", "*.wide.example"), ("10.0.0.1", "::1"))
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("host", "matches_host"),
     [
         ("one.example", True),

@@ -377,7 +377,6 @@ def test_python_warning_is_a_line_of_json(tmp_path: Path, command: str) -> None:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         flags = [f"--listen-addr={address}", f"--endpoints={address}"]
         words = [*command.split(), *flags] if command else [f"--listen-peer-urls=http://{address}"]
-        # A server that ran inside this process has set PYTHONWARNINGS; -W comes before it.
         line = [sys.executable, "-W", "default::UserWarning", "-c", program, *words]
         done = run_program(*line, cwd=tmp_path)
     (warning,) = (line for line in done.stderr.splitlines() if "UserWarning" in line)

@@ -21,6 +21,7 @@ from kvorum.config.flags import SUPPORTED, UNSUPPORTED
 from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
+from tests.cases import for_each
 
 NINES = "9" * 5000
 
@@ -35,7 +36,7 @@ def logged(*argv: str, **environ: str) -> list[Event]:
     return seen
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("argv", "refusal"),
     [
         (["-nosuch"], "flag provided but not defined: -nosuch"),
@@ -86,7 +87,7 @@ def test_flag_syntax_error_prints_usage_and_exits_2(argv: list[str], refusal: st
     assert (caught.value.code, caught.value.stdout) == (2, "")
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("argv", "refusal"),
     [
         (["bogus"], '"bogus" is not a valid flag'),

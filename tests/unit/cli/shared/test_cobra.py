@@ -7,9 +7,10 @@ import pytest
 from kvorum.cli.etcdctl.root import ROOT
 from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.shared.cobra import Group, distance, find, flags_of
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "path", "rest"),
     [
         ("get k", ("get",), "k"),

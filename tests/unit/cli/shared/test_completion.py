@@ -17,6 +17,7 @@ from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.kvorum.root import ROOT as KVORUM
 from kvorum.cli.shared.cobra import Group
 from kvorum.cli.shared.completion import candidates
+from tests.cases import for_each
 from tests.programs import run_program, run_python
 from tests.servers import server_environment
 from tests.waiting import wait_until
@@ -26,7 +27,7 @@ def words(root: Group, line: str) -> list[str]:
     return [word for word, _ in candidates(root, line).rows]
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "expected"),
     [
         ("etcdutl sn", ["snapshot"]),

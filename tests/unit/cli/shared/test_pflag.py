@@ -16,6 +16,7 @@ from kvorum.cli.shared.pflag import (
     FlagError,
     FlagSet,
 )
+from tests.cases import for_each
 
 FLAGS = [
     Flag(name="prefix", kind=BOOL, default=False),
@@ -33,7 +34,7 @@ def parse(*line: str) -> FlagSet:
     return flag_set
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "name", "value"),
     [
         (["--limit", "5"], "limit", 5),
@@ -71,7 +72,7 @@ def test_flags_and_arguments_may_be_mixed_until_two_dashes() -> None:
     assert parse("a").arguments_count_at_dash is None
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "error"),
     [
         (["--nosuch"], "unknown flag: --nosuch"),

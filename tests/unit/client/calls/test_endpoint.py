@@ -7,10 +7,11 @@ import pytest
 
 from kvorum.client.calls.endpoint import EndpointRing, TlsUse, parse_endpoint
 from kvorum.errors import ConfigError
+from tests.cases import for_each
 from tests.seeds import seeds
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "target", "tls"),
     [
         ("127.0.0.1:2379", "127.0.0.1:2379", TlsUse.IF_CONFIGURED),

@@ -8,6 +8,7 @@ import pytest
 
 from kvorum.ops.pod.decision import Action, decide
 from kvorum.ops.pod.facts import Facts, History, Ids, Peer, Record
+from tests.cases import for_each
 from tests.seeds import seeds
 from tests.unit.ops.pod.model import FOREIGN, PODS, Pod, World, peer_at, release_in
 
@@ -300,7 +301,7 @@ def history_at(host, *, member_id=8, is_learner=False):
     return History({member_id: Peer(ordinal, is_learner)}, frozenset())
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("changes", "action"),
     [
         ({}, Action.START),

@@ -8,6 +8,7 @@ import json
 import random
 import sys
 from collections.abc import Awaitable
+from types import FrameType
 from typing import Any, TypeVar
 
 import pytest
@@ -38,22 +39,20 @@ BAD_FILTERS = '{"create_request":{"filters":[' + "0," * 90_000 + "{}]}}"
 
 async def in_short_turns(work: Awaitable[T]) -> T:
     """Await `work`, and check how many functions are called in one turn of the event loop."""
-    calls = most = 0
+    turn, calls = asyncio.BaseEventLoop._run_once.__code__, [0]
 
-    def count(_: object, event: str, __: object) -> None:
-        nonlocal calls
-        calls += event in {"call", "c_call"}
+    def count(frame: FrameType, event: str, _: object) -> None:
+        if event == "call" and frame.f_code is turn:
+            calls.append(0)
+        calls[-1] += event in {"call", "c_call"}
 
-    task = asyncio.ensure_future(work)
     sys.setprofile(count)
     try:
-        while not task.done():
-            await asyncio.sleep(0)
-            most, calls = max(most, calls), 0
+        result = await work
     finally:
         sys.setprofile(None)
-    assert most < MAX_CALLS_PER_TURN
-    return task.result()
+    assert max(calls) < MAX_CALLS_PER_TURN
+    return result
 
 
 @pytest.mark.slow

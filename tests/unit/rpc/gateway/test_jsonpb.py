@@ -20,6 +20,7 @@ from kvorum.rpc.gateway import encode
 from kvorum.rpc.gateway.base64 import from_base64
 from kvorum.rpc.gateway.encode import json_chunks, string_to_json, to_json
 from kvorum.rpc.gateway.jsonpb import JsonError, parse_first, read_message
+from tests.cases import for_each
 from tests.seeds import seeds
 
 INT64 = st.integers(-(2**63), 2**63 - 1)
@@ -141,7 +142,7 @@ def test_bytes_that_are_no_utf8_are_replaced_one_by_one() -> None:
     assert read(rpc.AuthenticateRequest, text).name == "a\ufffd\ufffd"
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("fields", "text"),
     [
         ('"key":5', "json: cannot unmarshal number into Go value of type []uint8"),

@@ -10,6 +10,7 @@ from kvorum.proto import auth_pb2 as auth
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.rpc.gateway.jsonpb import JsonError
 from kvorum.rpc.gateway.protojson import read_message
+from tests.cases import for_each
 
 
 def refusal(text: str, kind: Any = rpc.RangeRequest) -> str:
@@ -53,7 +54,7 @@ def test_integers_accept_any_notation(written: str, meant: int) -> None:
     assert read_message(rpc.RangeRequest, f'{{"limit":{written}}}').limit == meant
 
 
-@pytest.mark.parametrize(
+@for_each(
     "written",
     [
         *('"x"', '""', '" 5"', '"5 "', '"12e"', '"05"', "1.5", "1e30", "1e9999", "true", "1e-9999"),

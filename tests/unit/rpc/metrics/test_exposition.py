@@ -9,6 +9,7 @@ from kvorum.histogram import Histogram
 from kvorum.rpc.metrics.exposition import number, render
 from kvorum.rpc.metrics.families import ALIASES, FAMILIES
 from kvorum.server.metrics.family import Family, Kind, Summary, counter, gauge, histogram
+from tests.cases import for_each
 
 
 def test_exposition_parses_with_prometheus_client() -> None:
@@ -55,7 +56,7 @@ def test_exposition_parses_with_prometheus_client() -> None:
     }
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("value", "text"),
     [
         (0, "0"),

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 from typing import Any
 
-import pytest
-
 from kvorum.client.calls.methods import BUSIEST
 from kvorum.proto import election_pb2, lock_pb2, raft_auth_pb2, rpc_pb2
 from kvorum.proto.ranges import from_key_range, prefix_range
@@ -27,6 +25,7 @@ from kvorum.rpc.metrics.requests import (
     text_of,
     touched,
 )
+from tests.cases import for_each
 
 SECRET = "s3cret"
 
@@ -56,7 +55,7 @@ def test_watch_lists_its_keys() -> None:
     assert list(touched(request)) == [Touch("watch", b"a", b"b")]
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("touch", "expected"),
     [
         ((b"/a/1", b""), True),

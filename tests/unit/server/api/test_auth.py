@@ -62,7 +62,7 @@ async def test_password_hashing_queue_is_bounded(
 ) -> None:
     monkeypatch.setattr(credentials, "HASHES_MAX", 1)
     monkeypatch.setattr(os, "cpu_count", lambda: 2)  # one processor for passwords
-    async with running(tmp_path) as server:
+    async with running(tmp_path, bcrypt_cost=10) as server:
         api = server.api
         requests = [AuthUserAddRequest(name=b"%d" % n, password=b"x") for n in range(4)]
         answers = asyncio.gather(*map(api.user_add, requests), return_exceptions=True)

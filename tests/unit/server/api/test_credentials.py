@@ -31,7 +31,7 @@ from tests.unit.server.api.test_authorization import enable_auth, services
 from tests.unit.server.members import DEADLINE_S, running
 from tests.waiting import async_wait_until, in_time
 
-pytestmark = pytest.mark.pure
+pytestmark = [pytest.mark.pure, pytest.mark.usefixtures("forked_workers")]
 
 USERS = (b"bob", b"eve")
 LAG_ENTRIES = 12
@@ -117,6 +117,12 @@ class Member:
 
     async def put(self, key, **fields):
         await self.change("put", rpc.PutRequest(key=key, **fields))
+
+    async def add_many_keys(self):
+        """Make a read of `MANY_KEYS` a long one."""
+        for batch in range(45):
+            puts = [{"request_put": {"key": b"k%d-%d" % (batch, n)}} for n in range(100)]
+            await self.change("txn", rpc.TxnRequest(success=puts))
 
     async def add_user(self, name):
         request = auth.AuthUserAddRequest(name=name, options={"no_password": True})
@@ -217,9 +223,6 @@ async def member_with(folder, monkeypatch, tokens="simple"):
     options = {"auth_token": tokens, "auth_token_ttl": TTL_S, "emulated_version": "3.7"}
     async with running(folder / "data", **options) as server:
         member = Member(server, monkeypatch)
-        for batch in range(45):
-            puts = [{"request_put": {"key": b"k%d-%d" % (batch, n)}} for n in range(100)]
-            await member.change("txn", rpc.TxnRequest(success=puts))
         await member.change("lease_grant", rpc.LeaseGrantRequest(ID=1, TTL=3600))
         await member.put(b"elected/1")
         for user in USERS:
@@ -258,6 +261,7 @@ async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
 ):
     denied = Counter()
     async with member_with(tmp_path, monkeypatch, tokens) as member:
+        await member.add_many_keys()
         for seed in seeds(40):
             random = Random(seed)
             token_of = {user: await member.log_in(user) for user in USERS}
@@ -289,6 +293,7 @@ async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
 async def test_waiting_calls_are_denied_once_authentication_is_enabled(tmp_path, monkeypatch):
     names = [name for name in CALLS if name not in {"role grant", "campaign"}]
     async with member_with(tmp_path, monkeypatch) as member:
+        await member.add_many_keys()
         await member.change("auth_disable", rpc.AuthDisableRequest())
         async with member.stalled():
             tasks = await member.start([(None, name, False) for name in names])
@@ -299,6 +304,7 @@ async def test_waiting_calls_are_denied_once_authentication_is_enabled(tmp_path,
 
 async def test_equal_long_reads_are_authorized_separately(tmp_path, monkeypatch):
     async with member_with(tmp_path, monkeypatch) as member:
+        await member.add_many_keys()
         bob, eve = [await member.log_in(user) for user in USERS]
         async with member.stalled():
             tasks = await member.start(

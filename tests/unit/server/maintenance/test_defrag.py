@@ -25,6 +25,8 @@ from kvorum.storage.online_defrag import Rewrite
 from tests.exhaustion import no_thread_left
 from tests.rows import hash_all, revision_key
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 HASH_WORKER = "kvorum.server.workers.hash"
 DEADLINE_S = 60.0
 ROWS = 3000
@@ -277,6 +279,7 @@ async def test_thread_limit_just_before_install_loses_no_later_write(
 async def test_worker_that_cannot_start_fails_with_the_reason(
     workers: DatabaseWorkers, monkeypatch: pytest.MonkeyPatch
 ) -> None:
+    monkeypatch.undo()  # a fork needs no executable
     monkeypatch.setattr("sys.executable", "/no/python")
     with pytest.raises(StatusError, match=r"cannot start a worker: .*/no/python"):
         await workers.run(HASH_WORKER)

@@ -24,6 +24,8 @@ from tests.unit.server.members import DEADLINE_S, Clock, put, put_nowait, rows, 
 from tests.unit.server.memory_cluster import MemoryCluster, memory_cluster
 from tests.waiting import async_wait_until, in_time
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 LEASE_ID = 7
 
 

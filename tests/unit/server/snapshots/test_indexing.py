@@ -24,6 +24,8 @@ from tests.unit.server.members import put_many, running
 from tests.unit.server.snapshots.test_receiver import download
 from tests.waiting import async_wait_until
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 
 @pytest.fixture(autouse=True)
 def short_steps(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -48,6 +49,8 @@ from tests.unit.server.members import (
     running,
 )
 from tests.waiting import async_wait_until
+
+pytestmark = pytest.mark.usefixtures("forked_workers")
 
 LEADER = Member(id=0xBEEF, peer_urls=("http://127.0.0.1:1",), name="leader")
 AHEAD = 1000
@@ -119,14 +122,11 @@ async def test_restart_works_after_crash_following_install(tmp_path: Path, form:
         await receive(server, tmp_path / "data", snapshot, form)
         assert rows(server) == before
         crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
-    opened = reopened(crashed)
-    try:
+    with closing(reopened(crashed)) as opened:
         assert opened.applied_index == opened.snapshot_index == snapshot.metadata.index
         assert stored(opened, CONSISTENT_INDEX) == snapshot.metadata.index
         assert stored(opened, TERM) == snapshot.metadata.term
         assert [one.id for one in opened.cluster.members()] == snapshot.metadata.conf_state.voters
-    finally:
-        opened.close()
 
 
 @pytest.mark.pure
@@ -145,15 +145,12 @@ async def test_installed_database_matches_snapshot_metadata(
         await put_many(server, 20)
         snapshot = snapshot_of(server)
         await receive(server, tmp_path / "data", snapshot, form)
-    opened = reopened(tmp_path / "crashed")
-    try:
+    with closing(reopened(tmp_path / "crashed")) as opened:
         assert opened.applied_index == snapshot.metadata.index
         assert [one.id for one in opened.cluster.members()] == snapshot.metadata.conf_state.voters
         assert (
             sorted(opened.storage.initial_state()[1].voters) == snapshot.metadata.conf_state.voters
         )
-    finally:
-        opened.close()
 
 
 async def test_install_restores_auth(tmp_path: Path, form: Format) -> None:

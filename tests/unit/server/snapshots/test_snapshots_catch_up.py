@@ -21,6 +21,8 @@ from tests.unit.server.members import put, put_many, rows
 from tests.unit.server.memory_cluster import MemoryCluster, fail_transactions, memory_cluster
 from tests.waiting import async_wait_until
 
+pytestmark = pytest.mark.usefixtures("forked_workers")
+
 SMALL = {"snapshot_count": 50, "snapshot_catchup_entries": 10}
 TRIMMED = {"snapshot_count": 10_000, "snapshot_catchup_entries": 10}
 

@@ -12,6 +12,7 @@ import pytest
 from kvorum.errors import CorruptionError
 from kvorum.storage.bbolt import BoltFile, is_bolt
 from kvorum.storage.bbolt.format import BRANCH, LEAF, META, META_BYTES
+from tests.cases import for_each
 from tests.unit.storage.bbolt.forge import (
     SMALL_PAGE,
     add_freelist,
@@ -166,7 +167,7 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
 }
 
 
-@pytest.mark.parametrize("name", DAMAGES)
+@for_each("name", DAMAGES)
 def test_corruption_is_rejected_and_located(tmp_path: Path, name: str) -> None:
     damage, said = DAMAGES[name]
     data = sound()
@@ -178,19 +179,12 @@ def test_corruption_is_rejected_and_located(tmp_path: Path, name: str) -> None:
         read_everything(path)
     assert str(path) in str(caught.value)
     assert caught.value.advice
-
-
-@pytest.mark.parametrize("name", DAMAGES)
-def test_check_finds_what_reading_would(tmp_path: Path, name: str) -> None:
-    data = sound()
-    DAMAGES[name][0](data)
-    path = write(tmp_path, data)
     try:
         file = BoltFile.open(path)
     except CorruptionError:
         return  # nothing to check where there is no root bucket
     with file:
-        assert file.check()
+        assert file.check(), "a check finds what reading does"
 
 
 def test_metas_with_different_page_sizes_are_rejected(tmp_path: Path) -> None:

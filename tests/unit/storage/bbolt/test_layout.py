@@ -15,6 +15,7 @@ from hypothesis import strategies as st
 from kvorum.storage.bbolt import BoltFile, BoltLayout, write_bolt
 from kvorum.storage.bbolt.format import BRANCH, LEAF, NO_FREELIST, PAGE_HEADER
 from kvorum.storage.bbolt.layout import CHUNK_BYTES
+from tests.cases import for_each
 from tests.unit.rounds import rounds
 from tests.unit.storage.bbolt.forge import Row, build, meta_of, pages_of_type, rows_of
 
@@ -90,7 +91,7 @@ def test_layout_is_independent_of_row_chunking(
     assert read(made) == {b"key": rows}
 
 
-@pytest.mark.parametrize("count", [*range(1, 40), 300, 310, 311, 312, 3000])
+@for_each("count", [*range(1, 40), 300, 310, 311, 312, 3000])
 def test_no_branch_has_a_single_child(count: int) -> None:
     """Long keys: few children to a branch, so that there are many levels."""
     rows = [(b"%05d" % n + b"k" * 200, b"v" * 300) for n in range(count)]

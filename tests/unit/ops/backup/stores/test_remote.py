@@ -9,6 +9,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.errors import StoreError, translate_store_errors
 from kvorum.ops.backup.stores.remote import library_options
 from kvorum.ops.backup.stores.store import open_store, place_of
+from tests.cases import for_each
 from tests.servers import free_port
 
 
@@ -61,8 +62,8 @@ def test_bug_is_not_reported_as_a_failure_of_the_store() -> None:
         raise AttributeError
 
 
-@pytest.mark.parametrize("scheme", ["ftp", "sftp", "simplecache::ftp", "unknown"])
-@pytest.mark.parametrize("password", ["sesame", "sesame/x", "x@sesame", "sesame%2Fx", "sesame#:"])
+@for_each("scheme", ["ftp", "sftp", "simplecache::ftp", "unknown"])
+@for_each("password", ["sesame", "sesame/x", "x@sesame", "sesame%2Fx", "sesame#:"])
 def test_password_in_a_url_is_in_no_error(scheme, password):
     url = f"{scheme}://127.0.0.1:{password}@127.0.0.1:{free_port()}/dir"
     with pytest.raises((ConfigError, StoreError)) as caught:
