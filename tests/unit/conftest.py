@@ -2,12 +2,14 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import partial
+from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
 
 from kvorum.datadir import restore
 from kvorum.server import bootstrap
+from kvorum.storage import Backend
 from kvorum.wal import Wal
 from tests import forked_worker
 from tests.dns import Zone
@@ -39,6 +41,12 @@ def fork_server() -> None:
 def forked_workers(fork_server: None, monkeypatch: pytest.MonkeyPatch) -> None:
     """Spare the workers that this process starts their imports."""
     monkeypatch.setattr("kvorum.server.workers.pool.module_command", forked_worker.command)
+
+
+@pytest.fixture
+def backend(tmp_path: Path) -> Iterator[Backend]:
+    with Backend.open(tmp_path / "db", fsync=False) as backend:
+        yield backend
 
 
 @pytest.fixture

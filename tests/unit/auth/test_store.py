@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -36,12 +36,6 @@ from tests.seeds import seeds
 
 UMLAUT = b"b\xfcrger"
 """As a terminal writes it that is not set to UTF-8. Stock members take such names."""
-
-
-@pytest.fixture
-def backend(tmp_path: Path) -> Iterator[Backend]:
-    with Backend.open(tmp_path / "db", fsync=False) as backend:
-        yield backend
 
 
 @pytest.fixture

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 
 from kvorum.cluster.member import Member
@@ -35,12 +32,6 @@ from kvorum.storage.backend import Backend
 A = Member(id=1, peer_urls=("http://a:1",), name="a", client_urls=("http://a:2",))
 B = Member(id=0xB, peer_urls=("http://b:1",))
 LEARNER = Member(id=0xC, peer_urls=("http://c:1",), is_learner=True)
-
-
-@pytest.fixture
-def backend(tmp_path: Path) -> Iterator[Backend]:
-    with Backend.open(tmp_path / "db", fsync=False) as backend:
-        yield backend
 
 
 @pytest.fixture

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
-
 import pytest
 
 from kvorum.cluster.member import Member
@@ -13,12 +10,6 @@ from kvorum.errors import CorruptionError
 from kvorum.proto.versions import Version
 from kvorum.storage.backend import Backend
 from kvorum.storage.buckets import CLUSTER, CLUSTER_VERSION, MEMBERS, MEMBERS_REMOVED
-
-
-@pytest.fixture
-def backend(tmp_path: Path) -> Iterator[Backend]:
-    with Backend.open(tmp_path / "db", fsync=False) as backend:
-        yield backend
 
 
 @pytest.fixture

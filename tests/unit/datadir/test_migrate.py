@@ -89,6 +89,8 @@ def test_export_keeps_keys_and_writes_members_to_snapshot(tmp_path: Path, target
     contents = read_wal(data_dir / "member" / "wal", place)
     assert contents.entries == []
     assert contents.hard_state.commit == place.index
+    names = {path.name for path in (data_dir / "member" / "snap").iterdir()}
+    assert {name for name in names if not name.endswith(".snap")} == {"db"}, "no file of Kvorum's"
 
 
 @pytest.mark.parametrize(
@@ -234,13 +236,6 @@ def test_migrate_removes_leftovers_of_killed_run(tmp_path: Path) -> None:
     left.write_bytes(b"half")
     to_stock(data_dir, V3_5)
     assert not left.exists()
-
-
-def test_export_leaves_no_kvorum_files(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path)
-    to_stock(data_dir, V3_5)
-    names = {path.name for path in (data_dir / "member" / "snap").iterdir()}
-    assert {name for name in names if not name.endswith(".snap")} == {"db"}
 
 
 def test_migrate_to_current_format_does_nothing(stock: StockDirectory) -> None:

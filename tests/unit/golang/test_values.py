@@ -129,6 +129,9 @@ def test_bool_parses_false_spellings(text: str) -> None:
         ("+1s", 1_000_000_000),
         ("0", 0),
         ("1µs", 1_000),
+        ("1.5us", 1_500),
+        ("1h15m30.918273645s", 4_530_918_273_645),
+        ("9223372036854775807ns", 2**63 - 1),
         # Fractions are multiplied in floating point: not 1_199_999_999_999.
         ("0.3333333333333333333h", 1_200_000_000_000),
         ("0.9223372036854775807h", 3_320_413_933_267),
@@ -146,6 +149,11 @@ def test_durations_are_parsed(text: str, nanoseconds: int) -> None:
         ("-", 'time: invalid duration "-"'),
         (".s", 'time: invalid duration ".s"'),
         ("5", 'time: missing unit in duration "5"'),
+        ("1h30", 'time: missing unit in duration "1h30"'),
+        ("1 s", 'time: unknown unit " s" in duration "1 s"'),
+        ("1h-5m", 'time: unknown unit "h-" in duration "1h-5m"'),
+        ("s", 'time: invalid duration "s"'),
+        ("9223372036854775808ns", 'time: invalid duration "9223372036854775808ns"'),
         ("5parsecs", 'time: unknown unit "parsecs" in duration "5parsecs"'),
         ("9999999h", 'time: invalid duration "9999999h"'),
         ("9999999h5", 'time: invalid duration "9999999h5"'),
@@ -181,7 +189,7 @@ def test_durations_are_formatted(nanoseconds: int, text: str) -> None:
     assert format_duration(nanoseconds) == text
 
 
-@given(st.integers(-(2**62), 2**62))
+@given(st.integers(-(2**63) + 1, 2**63 - 1))
 def test_duration_round_trips(nanoseconds: int) -> None:
     assert parse_duration_ns(format_duration(nanoseconds)) == nanoseconds
 
@@ -199,6 +207,7 @@ def test_duration_round_trips(nanoseconds: int) -> None:
         (9_949, "9.9 kB"),
         (9_950, "10 kB"),
         (2_097_152, "2.1 MB"),
+        (9_960_000, "10 MB"),
         (999_999, "1000 kB"),
         (10**12, "1.0 TB"),
     ],

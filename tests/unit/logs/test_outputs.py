@@ -3,8 +3,6 @@ from __future__ import annotations
 import json
 import logging
 import re
-from collections.abc import Sequence
-from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
@@ -13,16 +11,8 @@ from kvorum.errors import ConfigError
 from kvorum.logs.line_queue import count_dropped_lines
 from kvorum.logs.logger import NO_LOG, Event, Level, Logger
 from kvorum.logs.outputs import encode_console, encode_json, open_log, stdlib_logger
+from tests.unit.logs.test_outputs_destinations import Settings
 from tests.waiting import wait_until
-
-
-@dataclass
-class Settings:
-    log_level: str = "info"
-    log_format: str = "json"
-    log_outputs: Sequence[str] = field(default_factory=lambda: ("default",))
-    enable_log_rotation: bool = False
-    log_rotation_config_json: str = ""
 
 
 def event(**fields: object) -> Event:
@@ -61,7 +51,7 @@ def test_line_has_etcds_keys_in_etcds_order(tmp_path: Path) -> None:
 
 def test_lines_below_the_level_are_not_written(tmp_path: Path) -> None:
     path = tmp_path / "log"
-    log = open_log(Settings("warn", log_outputs=(str(path),)))
+    log = open_log(Settings(log_level="warn", log_outputs=(str(path),)))
     log.logger.debug("a")
     log.logger.info("b")
     log.logger.warn("c")
@@ -191,7 +181,7 @@ def test_library_logs_are_captured_until_close(tmp_path: Path) -> None:
     path = tmp_path / "log"
     library = logging.getLogger("h2corn")
     library.setLevel(logging.DEBUG)
-    log = open_log(Settings("info", log_outputs=(str(path),)))
+    log = open_log(Settings(log_level="info", log_outputs=(str(path),)))
     log.route_libraries(["h2corn"])
     library.info("bound to %s", "127.0.0.1:1")
     library.debug("noise")

@@ -39,12 +39,16 @@ def append(index: int, to: int = B, from_: int = A) -> Message:
     return Message(MessageType.APP, to, from_, 1, 1, index - 1, [Entry(0, 1, index, b"x")])
 
 
+async def connect(a: Endpoint, b: Endpoint) -> None:
+    a.add_peers(b)
+    b.add_peers(a)
+    await wait_active(a, b)
+
+
 @pytest.mark.parametrize("version", [Version(3, 4), Version(3, 5), Version(3, 6)])
 async def test_messages_of_every_kind_arrive_once_and_in_order(version: Version) -> None:
     async with Endpoint(A, version=version) as a, Endpoint(B, version=version) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         for number in range(1, 200):
             a.transport.send([append(number), vote(number)])
         await async_wait_until(lambda: len(b.port.messages) == 398)
@@ -70,9 +74,7 @@ async def test_without_streams_messages_are_posted() -> None:
 
 async def test_batch_sends_only_last_acknowledgement() -> None:
     async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         batch = [Message(MessageType.APP_RESP, B, A, 1, index=index) for index in range(5)]
         refusal = Message(MessageType.APP_RESP, B, A, 1, index=2, reject=True)
         a.transport.send([batch[0], refusal, *batch[1:]])
@@ -150,9 +152,7 @@ async def test_silent_stream_is_redialed() -> None:
 @pytest.mark.usefixtures("idle_clock")
 async def test_heartbeats_keep_idle_streams() -> None:
     async with Endpoint(A, timeout_s=0.3) as a, Endpoint(B, timeout_s=0.3) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         since = a.transport.active_since(B)
         peer = a.transport.peer(B)
         before = peer.received_bytes
@@ -354,9 +354,7 @@ async def test_stream_without_server_version_is_rejected(head: bytes) -> None:
 async def test_stream_reader_crash_is_logged() -> None:
     """What the member raises for a message is told, and the stream goes on."""
     async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         b.port.removed.add(A)
         a.transport.send([vote(1)])
         await async_wait_until(
@@ -386,9 +384,7 @@ async def test_peer_fails_over_to_working_url() -> None:
 
 async def test_removed_peer_is_not_contacted() -> None:
     async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         a.transport.remove_peer(B)
         a.transport.send([vote(1)])
         assert a.port.unreachable == []
@@ -406,9 +402,7 @@ async def test_remotes_are_bounded() -> None:
 
 async def test_messages_are_flushed_within_loop_iteration() -> None:
     async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
+        await connect(a, b)
         before = a.service.metrics.sent_bytes(B)
         a.transport.send([append(1), vote(1)])
         assert a.service.metrics.sent_bytes(B) > before

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shutil
 import stat
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -32,14 +33,11 @@ def open_at(folder: Path) -> OpenedMember:
 
 
 async def test_new_directory_gets_bootstrap_entries(tmp_path: Path) -> None:
-    opened = open_at(tmp_path)
-    try:
+    with closing(open_at(tmp_path)) as opened:
         assert opened.is_new
         assert opened.cluster.id == PLAN.cluster_id
         assert opened.member_id == PLAN.members[0].id
         assert (opened.storage.first_index(), opened.storage.last_index()) == (1, 1)
-    finally:
-        opened.close()
 
 
 async def test_created_directories_are_private(tmp_path: Path) -> None:
@@ -60,13 +58,10 @@ async def test_first_start_sets_cluster_version(
 async def test_restart_keeps_identity_and_attributes(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         identity = (server.member_id, server.state.cluster.id)
-    opened = open_at(tmp_path)
-    try:
+    with closing(open_at(tmp_path)) as opened:
         assert (opened.member_id, opened.cluster.id) == identity
         (member,) = opened.cluster.members()
         assert (member.name, tuple(member.client_urls)) == ("m1", CLIENT_URLS)
-    finally:
-        opened.close()
 
 
 async def test_interrupted_first_start_is_completed(tmp_path: Path) -> None:
@@ -89,14 +84,6 @@ async def test_wal_without_database_is_replayed(tmp_path: Path) -> None:
         assert rows(server) == before
 
 
-async def test_database_without_wal_is_rejected(tmp_path: Path) -> None:
-    async with running(tmp_path) as server:
-        await put(server, b"a")
-    shutil.rmtree(tmp_path / "member" / "wal")
-    with pytest.raises(CorruptionError, match="the WAL is missing, but the database"):
-        open_at(tmp_path)
-
-
 async def test_database_ahead_of_wal_is_rejected(tmp_path: Path) -> None:
     """The log is an older one, say from a backup of half the directory."""
     async with running(tmp_path / "d") as server:
@@ -109,13 +96,13 @@ async def test_database_ahead_of_wal_is_rejected(tmp_path: Path) -> None:
         open_at(copy)
 
 
-async def test_rejected_directory_opens_after_repair(tmp_path: Path) -> None:
+async def test_database_without_wal_is_rejected_until_repaired(tmp_path: Path) -> None:
     """Nothing stays locked behind a refusal."""
     async with running(tmp_path, backend_batch_interval_s=NEVER_S) as server:
         await put(server, b"a")
     aside = tmp_path / "aside"
     (tmp_path / "member" / "wal").rename(aside)
-    with pytest.raises(CorruptionError):
+    with pytest.raises(CorruptionError, match="the WAL is missing, but the database"):
         open_at(tmp_path)
     aside.rename(tmp_path / "member" / "wal")
     async with running(tmp_path) as server:

@@ -297,19 +297,14 @@ def test_segments_of_another_wal_are_rejected(tmp_path: Path) -> None:
         contents(tmp_path / "a")
 
 
-def test_conflicting_metadata_is_rejected(directory: Path) -> None:
-    wal = create(directory)
-    wal._append(wal._encoder.record(METADATA_KIND, b"\x08\x63"), sync=True)
-    wal.close()
-    with pytest.raises(CorruptionError, match="wal: conflicting metadata found"):
-        contents(directory)
-
-
-def test_record_of_an_unknown_type_is_rejected(directory: Path) -> None:
-    wal = create(directory)
-    wal._append(wal._encoder.record(9, b"?"), sync=True)
-    wal.close()
-    with pytest.raises(CorruptionError, match="unexpected block type 9"):
+@pytest.mark.parametrize(
+    ("kind", "error"),
+    [(METADATA_KIND, "wal: conflicting metadata found"), (9, "unexpected block type 9")],
+)
+def test_unexpected_record_is_rejected(directory: Path, kind: int, error: str) -> None:
+    with create(directory) as wal:
+        wal._append(wal._encoder.record(kind, b"\x08\x63"), sync=True)
+    with pytest.raises(CorruptionError, match=error):
         contents(directory)
 
 

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from typing import Any
 
 import pytest
@@ -78,6 +80,17 @@ def refusing(*errors: WireError) -> FakeMember:
     return member
 
 
+@asynccontextmanager
+async def two_members(first: FakeMember, **options: Any) -> AsyncIterator[Any]:
+    """Yield `first`, a member that answers, and a client of both."""
+    async with (
+        serving(first),
+        serving(answering()) as other,
+        Client([first.endpoint, other.endpoint], **options) as client,
+    ):
+        yield first, other, client
+
+
 async def test_failover_on_dial_timeout(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -101,11 +114,7 @@ async def test_undialable_endpoint_is_skipped() -> None:
 
 
 async def test_round_robin_alternates_endpoints() -> None:
-    async with (
-        serving(answering()) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint]) as client,
-    ):
+    async with two_members(answering()) as (one, other, client):
         while not other.calls:  # until its connection is ready
             await client.kv.get(b"k")
         one.calls.clear()
@@ -116,10 +125,10 @@ async def test_round_robin_alternates_endpoints() -> None:
 
 
 async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
-    async with (
-        serving(answering()) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint], options=ClientOptions(spread=False)) as client,
+    async with two_members(answering(), options=ClientOptions(spread=False)) as (
+        one,
+        other,
+        client,
     ):
         for _ in range(5):
             await client.kv.get(b"k")
@@ -206,24 +215,18 @@ async def test_write_is_not_retried_after_connection_loss() -> None:
 
 
 async def test_unapplied_write_is_retried_on_next_endpoint() -> None:
-    async with (
-        serving(refusing(NoLeaderError())) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint]) as client,
-    ):
+    async with two_members(refusing(NoLeaderError())) as (one, other, client):
         await client.kv.put(b"k", b"v")
         assert (len(one.calls), len(other.calls)) == (1, 1)
 
 
-async def test_write_with_unknown_outcome_is_not_retried() -> None:
-    async with (
-        serving(refusing(LeaderChangedError())) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint]) as client,
-    ):
-        with pytest.raises(LeaderChangedError):
+@pytest.mark.parametrize("error", [LeaderChangedError, UnhealthyClusterError])
+async def test_write_with_unknown_outcome_is_not_retried(error: type[WireError]) -> None:
+    """Nor is one on an unhealthy cluster, where every member would say the same."""
+    async with two_members(refusing(error())) as (one, other, client):
+        with pytest.raises(error):
             await client.kv.put(b"k", b"v")
-        assert len(other.calls) == 0
+        assert (len(one.calls), len(other.calls)) == (1, 0)
 
 
 async def test_read_with_unknown_outcome_is_retried() -> None:
@@ -235,11 +238,7 @@ async def test_read_with_unknown_outcome_is_retried() -> None:
 async def test_request_rejected_by_learner_fails_over(
     refusal: type[WireError],
 ) -> None:
-    async with (
-        serving(refusing(*(refusal() for _ in range(9)))) as learner,
-        serving(answering()) as voter,
-        Client([learner.endpoint, voter.endpoint]) as client,
-    ):
+    async with two_members(refusing(*(refusal() for _ in range(9)))) as (learner, voter, client):
         await client.kv.put(b"k", b"v")
         for _ in range(3):
             assert await client.kv.get(b"k") == ANSWER
@@ -257,26 +256,10 @@ async def test_lone_learner_error_is_raised_without_deadline(
         assert len(member.calls) == 3
 
 
-async def test_unhealthy_cluster_error_is_not_retried() -> None:
-    """Every member would say the same."""
-    async with (
-        serving(refusing(UnhealthyClusterError())) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint]) as client,
-    ):
-        with pytest.raises(UnhealthyClusterError):
-            await client.kv.put(b"k", b"v")
-        assert (len(one.calls), len(other.calls)) == (1, 0)
-
-
 async def test_server_side_deadline_does_not_retry_write() -> None:
     """Stock members of 3.6 say so after seven seconds, whatever time the client had."""
     early = StatusError(Code.DEADLINE_EXCEEDED, "context deadline exceeded")
-    async with (
-        serving(refusing(early)) as one,
-        serving(answering()) as other,
-        Client([one.endpoint, other.endpoint]) as client,
-    ):
+    async with two_members(refusing(early)) as (one, other, client):
         with pytest.raises(DeadlineExceededError) as caught:
             await client.kv.put(b"k", b"v", timeout_s=30)
         assert caught.value.message == "context deadline exceeded"

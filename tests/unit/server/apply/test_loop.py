@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections.abc import Sequence
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -279,14 +280,11 @@ async def test_failed_batch_is_not_partly_committed(tmp_path: Path) -> None:
             server.state.backend.commit()
         await asyncio.gather(*lost, return_exceptions=True)
     options = options_of(tmp_path)
-    opened = open_member(options, founding, NO_LOG)
-    try:
+    with closing(open_member(options, founding, NO_LOG)) as opened:
         assert opened.applied_index == index
         server = EtcdServer(options, opened, NO_LOG)
         assert rows(server) == before
         await server.stop()
-    finally:
-        opened.close()
 
 
 @pytest.mark.parametrize("version", [Version(3, 5, 1), Version(3, 6, 0)])

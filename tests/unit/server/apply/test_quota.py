@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 from kvorum.errors import CorruptClusterError, NoSpaceError, StatusError, WireError
-from kvorum.golang.text import format_size
 from kvorum.logs.logger import Event, Logger
 from kvorum.proto.rpc_pb2 import (
     AlarmRequest,
@@ -259,11 +258,3 @@ def test_effective_quota_is_logged(
     events: list[Event] = []
     log_quota(Logger(events.append), configured, limit)
     assert [(event.message, event.fields.get("quota-size")) for event in events] == lines
-
-
-@pytest.mark.parametrize(
-    ("size", "text"),
-    [(0, "0 B"), (999, "999 B"), (1000, "1.0 kB"), (20_480, "20 kB"), (9_960_000, "10 MB")],
-)
-def test_sizes_use_decimal_units(size: int, text: str) -> None:
-    assert format_size(size) == text

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import threading
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
@@ -67,20 +68,15 @@ async def test_snapshots_follow_count_and_old_ones_are_purged(tmp_path: Path) ->
         assert 1 <= len(files_of(tmp_path)) <= 2
         newest = max(SnapshotFiles(tmp_path / "member" / "snap").indexes(), default=None)
         assert newest == server._snapshotter._index > 600
+        storage = server.node._storage
+        assert storage.first_index() >= newest - 10, "the log in memory is compacted too"
+        assert storage.last_index() - storage.first_index() < 200
 
 
 async def test_zero_limits_keep_all_files(tmp_path: Path) -> None:
     async with running(tmp_path, snapshot_count=50, max_wals=0, max_snapshots=0) as server:
         await fill(server, rounds=8)
         assert len(files_of(tmp_path)) == 8
-
-
-async def test_snapshot_compacts_memory_log(tmp_path: Path) -> None:
-    async with running(tmp_path, **SMALL) as server:
-        await fill(server)
-        storage = server.node._storage
-        assert storage.first_index() >= server._snapshotter._index - 10
-        assert storage.last_index() - storage.first_index() < 200
 
 
 async def test_snapshot_needs_no_further_write(tmp_path: Path) -> None:
@@ -137,13 +133,10 @@ async def test_restart_resumes_from_newest_snapshot(tmp_path: Path) -> None:
         await fill(server)
         await put(server, b"last")
         before, index = rows(server), server._snapshotter._index
-    opened = open_member(options_of(tmp_path), founding, NO_LOG)
-    try:
+    with closing(open_member(options_of(tmp_path), founding, NO_LOG)) as opened:
         assert opened.snapshot_index == index
         assert opened.storage.first_index() == index + 1
         assert opened.applied_index > index
-    finally:
-        opened.close()
     async with running(tmp_path, **SMALL) as server:
         assert rows(server) == before
         assert await put(server, b"new") == max(r for _, r in before.values()) + 1

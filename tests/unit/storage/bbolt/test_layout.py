@@ -134,6 +134,7 @@ def test_size_is_known_before_writing() -> None:
     chunks = list(layout.chunks())
     assert layout.size_bytes == sum(map(len, chunks))
     assert layout.size_bytes % 4096 == 0
+    assert list(layout.chunks()) == chunks, "it can be written twice"
 
 
 @pytest.mark.parametrize("count", [0, 1, 5000])
@@ -150,11 +151,6 @@ def test_file_output_equals_stream_in_one_pass(count: int, tmp_path: Path) -> No
     assert passes == [1]
     assert sizes[-1] == path.stat().st_size
     assert path.read_bytes() == build({b"key": rows_of(count, 500), b"lease": []}, 4096)
-
-
-def test_layout_can_be_written_twice() -> None:
-    layout = BoltLayout([(b"key", lambda: iter([rows_of(5000)]))])
-    assert list(layout.chunks()) == list(layout.chunks())
 
 
 @rounds(8_000, 64_000)
