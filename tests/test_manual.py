@@ -41,7 +41,7 @@ def test_output_may_differ_in_ids_times_sizes_and_padding() -> None:
     assert matches(SHOWN, output)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("right", "wrong"),
     [
         ("m1 ", "m3 "),
@@ -111,7 +111,7 @@ def test_every_command_block_is_run_and_its_output_checked(page: str) -> None:
     assert not [step.command for step in steps if step.shown and not re.search(r"\w", step.shown)]
 
 
-@pytest.mark.parametrize("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md"])
+@for_each("page", [*PROCEDURE_PAGES, "kubernetes.md", "helm.md"])
 def test_parts_of_a_procedure_are_in_order(page: str) -> None:
     """Each part is optional, so that none has to be filled with what belongs elsewhere."""
     for section in re.split(r"^## ", (DOCS / page).read_text(), flags=re.MULTILINE)[1:]:

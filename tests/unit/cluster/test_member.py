@@ -6,6 +6,7 @@ from hypothesis import strategies as st
 
 from kvorum.cluster.member import Member
 from kvorum.errors import DecodeError
+from tests.cases import for_each
 
 _TEXT = st.text(st.characters(exclude_categories=["Cs"]), max_size=10)
 
@@ -51,7 +52,7 @@ def test_member_json_round_trips(
     assert Member.decode(member.encode()) == member
 
 
-@pytest.mark.parametrize(
+@for_each(
     "data",
     [
         b'{"id":-1}',

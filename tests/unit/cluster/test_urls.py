@@ -58,7 +58,7 @@ def test_scheme_is_case_insensitive() -> None:
     assert parse_url("HTTP://h:1").text == "http://h:1"
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "host", "port", "secure"),
     [
         ("http://[::1]:2379", "::1", 2379, False),
@@ -96,7 +96,7 @@ def test_host_and_port_round_trip(host: str, port: int) -> None:
     assert split_host_port(join_host_port(host, port)) == (host, str(port))
 
 
-@pytest.mark.parametrize("address", ["h", "a:b:1", "[::1]", "[::1]x", "[::1]:1:2", ""])
+@for_each("address", ["h", "a:b:1", "[::1]", "[::1]x", "[::1]:1:2", ""])
 def test_address_without_a_port_is_rejected(address: str) -> None:
     with pytest.raises(ConfigError, match="host:port"):
         split_host_port(address)

@@ -17,6 +17,7 @@ from kvorum.errors import DecodeError
 from kvorum.proto.raftpb import ConfState, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.proto.wire import delimited, varint
+from tests.cases import for_each
 from tests.stock import start_stock_etcd
 
 A = Member(id=0xA, peer_urls=("http://a:1",), name="a", client_urls=("http://a:2",))
@@ -97,7 +98,7 @@ def test_v2_user_data_is_reported() -> None:
     assert decode(json.dumps(tree).encode()).user_keys == ("/1/dir/key",)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("data", "reason"),
     [
         (b"", "v2 store is not JSON"),

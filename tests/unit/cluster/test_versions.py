@@ -11,6 +11,7 @@ from kvorum.proto.versions import (
     parse_version,
     server_version,
 )
+from tests.cases import for_each
 
 
 def test_versions_round_trip_and_compare_numerically() -> None:
@@ -22,7 +23,7 @@ def test_versions_round_trip_and_compare_numerically() -> None:
     assert Version(3, 5, 9).short == "3.5"
 
 
-@pytest.mark.parametrize("text", ["", "3", "3.x", "3.4.5.6", "v3.4", "03.4", "not_decided", "3.4 "])
+@for_each("text", ["", "3", "3.x", "3.4.5.6", "v3.4", "03.4", "not_decided", "3.4 "])
 def test_invalid_version_is_rejected(text: str) -> None:
     with pytest.raises(ConfigError, match="is not a version"):
         parse_version(text)

@@ -128,7 +128,7 @@ def test_value_of_the_wrong_type_in_the_file_is_rejected(flag: Flag, tmp_path: P
     assert refusal_of(f"--config-file={path}") == expected
 
 
-@pytest.mark.parametrize("flag", UNSUPPORTED, ids=lambda flag: flag.name)
+@for_each("flag", UNSUPPORTED)
 def test_no_op_flag_accepts_only_its_neutral_value(flag: Flag) -> None:
     for text in (flag.default, *flag.inert):
         assert (

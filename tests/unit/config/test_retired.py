@@ -9,6 +9,7 @@ import pytest
 from kvorum.cli.etcd.flags import Exit, load
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG, Event, Logger
+from tests.cases import for_each
 
 
 @pytest.mark.parametrize(
@@ -53,7 +54,7 @@ def test_old_flag_without_effect_warns(flag: str) -> None:
     assert "has no effect" in warning.message
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("version", "flags", "refusal"),
     [
         ("3.5", "--enable-v2", "does not serve the v2 API"),

@@ -9,9 +9,10 @@ from kvorum.config.values import (
     parse_uint,
 )
 from kvorum.errors import ConfigError
+from tests.cases import for_each
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "number"),
     [("0", 0), ("10", 10), ("0x1F", 31), ("0b101", 5), ("0o17", 15), ("010", 8), ("1_000", 1000)],
 )
@@ -20,7 +21,7 @@ def test_numbers_are_read_in_gos_bases(text: str, number: int) -> None:
     assert parse_int(f"-{text}") == -number
 
 
-@pytest.mark.parametrize("text", ["", "x", "-1", "+1", " 1", "1 ", "1.5", "1__0", "_1", "08", "٣"])
+@for_each("text", ["", "x", "-1", "+1", " 1", "1 ", "1.5", "1__0", "_1", "08", "٣"])
 def test_invalid_unsigned_number_is_a_parse_error(text: str) -> None:
     with pytest.raises(ConfigError) as caught:
         parse_uint(text)

@@ -10,6 +10,7 @@ from kvorum.cluster.ids import hex_id
 from kvorum.config.config import Config
 from kvorum.embed.bootstrap import build_new_cluster
 from kvorum.errors import ConfigError
+from tests.cases import for_each
 
 _PEER = "http://127.0.0.1:45971"
 
@@ -36,7 +37,7 @@ def test_empty_initial_cluster_means_single_member() -> None:
     assert (member.name, member.peer_urls) == ("a", (_PEER,))
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("more", "refusal"),
     [
         (

@@ -36,7 +36,7 @@ def test_quote_round_trips(value: bytes) -> None:
     assert to_bytes(to_text(value)) == value
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("literal", "value"),
     [
         (rb'"\x41\101\u00e9\U0001f600"', "AAé\U0001f600".encode()),
@@ -72,7 +72,7 @@ def test_invalid_literal_is_rejected(literal: bytes) -> None:
         unquote(literal)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "quoted"), [("x", "'x'"), ("'", r"'\''"), ('"', "'\"'"), ("é", "'Ã'"), ("\n", r"'\n'")]
 )
 def test_flag_is_named_by_its_first_byte(text: str, quoted: str) -> None:

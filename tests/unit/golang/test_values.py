@@ -73,8 +73,8 @@ def test_number_of_more_than_64_bits_is_out_of_range() -> None:
     )
 
 
-@pytest.mark.parametrize("prefix", ["", "-", "+"])
-@pytest.mark.parametrize("base", [0, 10, 16])
+@for_each("prefix", ["", "-", "+"])
+@for_each("base", [0, 10, 16])
 def test_number_of_very_many_digits_is_out_of_range(prefix: str, base: int) -> None:
     """Python itself would not read one of more than 4300."""
     text = prefix + "9" * 5000
@@ -87,7 +87,7 @@ def test_number_of_very_many_digits_is_out_of_range(prefix: str, base: int) -> N
     assert parse_duration_ns(f"0.{'3' * 5000}s") == 333_333_333
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "reason"),
     [
         ("99999999999999999999x", "value out of range"),  # told before the letter is looked at
@@ -105,19 +105,19 @@ def test_number_reports_first_error(text: str, reason: str) -> None:
     assert str(caught.value) == f'strconv.ParseInt: parsing "{text}": {reason}'
 
 
-@pytest.mark.parametrize("text", ["1", "t", "T", "TRUE", "true", "True"])
+@for_each("text", ["1", "t", "T", "TRUE", "true", "True"])
 def test_bool_parses_true_spellings(text: str) -> None:
     assert parse_bool(text) is True
     with pytest.raises(GoParseError):
         parse_bool(text + "x")
 
 
-@pytest.mark.parametrize("text", ["0", "f", "F", "FALSE", "false", "False"])
+@for_each("text", ["0", "f", "F", "FALSE", "false", "False"])
 def test_bool_parses_false_spellings(text: str) -> None:
     assert parse_bool(text) is False
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "nanoseconds"),
     [
         ("5s", 5_000_000_000),
@@ -169,7 +169,7 @@ def test_invalid_duration_has_gos_error(text: str, error: str) -> None:
     assert str(caught.value) == error
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("nanoseconds", "text"),
     [
         (0, "0s"),
@@ -224,8 +224,8 @@ def test_unsigned_numbers_are_parsed(text: str, base: int, value: int) -> None:
     assert parse_uint(text, base) == value
 
 
-@pytest.mark.parametrize("text", ["-1", "+1", "", "x"])
-@pytest.mark.parametrize("base", [0, 10])
+@for_each("text", ["-1", "+1", "", "x"])
+@for_each("base", [0, 10])
 def test_unsigned_number_rejects_sign(text: str, base: int) -> None:
     with pytest.raises(GoParseError) as caught:
         parse_uint(text, base)

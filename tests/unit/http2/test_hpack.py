@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 from kvorum.http2 import hpack as ours
 from kvorum.http2.errors import ErrorCode, Http2Error
 from kvorum.http2.hpack import HeaderDecoder, indexed_literal, literal
+from tests.cases import for_each
 
 NAMES = st.one_of(
     st.sampled_from([b":path", b":method", b"content-type", b"te", b"grpc-timeout", b"x"]),
@@ -84,7 +85,7 @@ def test_arbitrary_bytes_decode_or_are_rejected(block: bytes) -> None:
         assert refused in {ErrorCode.COMPRESSION_ERROR, ErrorCode.ENHANCE_YOUR_CALM}
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("block", "reason"),
     [
         (b"\x80", "index out of range"),

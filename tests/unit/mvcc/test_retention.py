@@ -43,7 +43,7 @@ def test_period_is_given_in_hours_or_as_duration(text: str, period_ns: int) -> N
     assert (retention.mode, retention.amount) == ("periodic", period_ns)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "revisions"),
     [
         ("1", 1),
@@ -81,7 +81,7 @@ def test_malformed_retention_fails_with_stock_error_text(mode: str, text: str, e
     assert str(caught.value) == error
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("mode", "text", "error"),
     [
         ("foo", "0", 'unknown auto-compaction-mode "foo"'),

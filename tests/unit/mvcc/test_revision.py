@@ -43,7 +43,7 @@ def test_bound_separates_revision_from_earlier_rows(main: int, sub: int) -> None
     assert first_row(main) < row_key(main, sub) + TOMBSTONE_MARK < first_row(main + 1)
 
 
-@pytest.mark.parametrize(
+@for_each(
     "row",
     [
         b"",

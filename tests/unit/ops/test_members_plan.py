@@ -25,6 +25,7 @@ from kvorum.ops.members.plan import (
     plan_scale,
 )
 from kvorum.proto.rpc_pb2 import StatusResponse
+from tests.cases import for_each
 from tests.seeds import seeds
 
 LEADER = 1
@@ -65,7 +66,7 @@ def reported(steps: list[Step]) -> list[str]:
 JOIN = ["add m4", "join m4", "promote m4"]
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("members", "steps"),
     [
         (["m1", "m2", "m3 gone"], ["remove m3", *JOIN]),

@@ -8,6 +8,7 @@ from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, Unusable, format_time
 from kvorum.ops.errors import OperationError
 from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
+from tests.cases import for_each
 
 
 def backup(
@@ -48,7 +49,7 @@ FIRST = backup("first", 100, 1000, 210, 2050)
 SECOND = backup("second", 200, 2000, 300, 3000)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("goal", "expected"),
     [
         (RestoreTarget(), "second"),

@@ -71,7 +71,7 @@ def test_common_get_matches_protobuf() -> None:
         assert compact(get) == compact(request)
 
 
-@pytest.mark.parametrize(
+@for_each(
     "fields",
     [
         {},

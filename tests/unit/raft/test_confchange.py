@@ -27,6 +27,7 @@ from kvorum.raft.confchange import (
     refusal,
     simple,
 )
+from tests.cases import for_each
 
 ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
 UPDATE, LEARN = ConfChangeType.UPDATE_NODE, ConfChangeType.ADD_LEARNER_NODE
@@ -49,7 +50,7 @@ def config(*voters: int, learners: set[int] | None = None) -> Configuration:
     return Configuration(voters=frozenset(voters), learners=frozenset(learners or ()))
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("singles", "expected"),
     [
         ([(ADD, 4)], config(1, 2, 3, 4)),
@@ -98,7 +99,7 @@ def test_demoted_voter_becomes_learner_after_leaving_joint() -> None:
     assert leave_joint(joint) == config(1, 2, learners={3})
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("make", "text"),
     [
         (lambda: simple(THREE, change((ADD, 4), (ADD, 5)).changes), "more than one voter changed"),
@@ -117,7 +118,7 @@ def test_invalid_change_is_rejected(make, text: str) -> None:  # type: ignore[no
         make()
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("before", "what", "text"),
     [
         (THREE, change((ADD, 4)), None),
@@ -163,7 +164,7 @@ def test_old_and_new_quorums_intersect(
         assert len(THREE.voters ^ after.voters) <= 1
 
 
-@pytest.mark.parametrize(
+@for_each(
     "state",
     [
         ConfState(voters=[1], learners=[1]),

@@ -7,6 +7,7 @@ import pytest
 
 from kvorum.errors import ConfigError
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD, Config, MemoryStorage
+from tests.cases import for_each
 
 
 def config(**options: Any) -> Config:
@@ -20,7 +21,7 @@ def config(**options: Any) -> Config:
     return Config(**(given | options))
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("options", "text"),
     [
         ({"id": 0}, "id 0"),

@@ -19,6 +19,7 @@ from kvorum.proto.raftpb import (
     MessageType,
 )
 from kvorum.raft import StateRole, TraceKind
+from tests.cases import for_each
 from tests.unit.raft.group import (
     ELECTION_TICKS,
     Group,
@@ -182,10 +183,8 @@ def test_vote_is_sent_only_after_it_is_durable() -> None:
     assert [(m.type, m.to, m.reject) for m in write.responses] == [(VOTE_RESP, 2, False)]
 
 
-@pytest.mark.parametrize(
-    ("last", "granted"), [((1, 9), False), ((2, 2), False), ((2, 3), True), ((3, 1), True)]
-)
-@pytest.mark.parametrize("kind", [VOTE, PRE_VOTE])
+@for_each(("last", "granted"), [((1, 9), False), ((2, 2), False), ((2, 3), True), ((3, 1), True)])
+@for_each("kind", [VOTE, PRE_VOTE])
 def test_vote_requires_up_to_date_log(
     last: tuple[int, int], granted: bool, kind: MessageType
 ) -> None:
@@ -210,8 +209,8 @@ def test_messages_of_lower_terms_have_no_effect() -> None:
     assert member.log == [(1, 1), (2, 2), (3, 3)]
 
 
-@pytest.mark.parametrize("kind", [MessageType.APP, MessageType.HEARTBEAT])
-@pytest.mark.parametrize("option", ["check_quorum", "pre_vote"])
+@for_each("kind", [MessageType.APP, MessageType.HEARTBEAT])
+@for_each("option", ["check_quorum", "pre_vote"])
 def test_stale_leader_gets_higher_term_in_response(kind: MessageType, option: str) -> None:
     """Thesis 9.6: a member that came back with a higher term would otherwise never be heard."""
     member = node(1, 2, 3, **{option: True})

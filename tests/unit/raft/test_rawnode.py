@@ -52,13 +52,13 @@ ANSWERS = [
 ]
 
 
-@pytest.mark.parametrize("kind", LOCAL)
+@for_each("kind", LOCAL)
 def test_local_message_types_are_rejected_from_peers(kind: MessageType) -> None:
     with pytest.raises(LocalMessageError, match="cannot step raft local message"):
         Node(storage_of()).step(Message(kind, 1, 2))
 
 
-@pytest.mark.parametrize("kind", ANSWERS)
+@for_each("kind", ANSWERS)
 def test_responses_are_accepted_only_from_members(kind: MessageType) -> None:
     with pytest.raises(PeerNotFoundError, match="cannot step as peer not found"):
         Node(storage_of()).step(Message(kind, 1, 9, 1))

@@ -40,7 +40,7 @@ def test_next_time_matches_cron(text: str, expected: str) -> None:
     assert f"{Schedule(text).next(BEGIN):%Y-%m-%d %H:%M}" == expected
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "told"),
     [
         ("* * * *", "five fields"),
@@ -58,7 +58,7 @@ def test_invalid_schedule_is_rejected(text: str, told: str) -> None:
         Schedule(text)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("weekdays", "expected"),
     [("7", "0"), ("5-7", "0,5,6"), ("1-7/2,tue", "0,1,3,5,tue"), ("*/7", "*/7"), ("1-5", "1-5")],
 )

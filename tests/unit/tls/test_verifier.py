@@ -40,6 +40,7 @@ from kvorum.tls.info import TlsInfo
 from kvorum.tls.trust import CLIENT_AUTH, Trust
 from kvorum.tls.verifier import Verifier
 from tests import chains
+from tests.cases import for_each
 from tests.chains import Case, Template, authority, encode, member, sequence
 from tests.programs import run_program
 from tests.seeds import seeds
@@ -113,7 +114,7 @@ ACCEPTED: dict[str, Callable[[], Case]] = {
     "two CAs of one name": lambda: issued(member(), beside=(authority("ca", "p384"),)),
     "subject of the CA": lambda: issued(member(), replace(CA, subject=member().subject)),
     "any usage": lambda: issued(member().add(usage(chains.ANY))),
-    "no digitalSignature": lambda: issued(ENCIPHERS_ONLY(member("rsa2048"))),
+    "no digitalSignature": lambda: issued(ENCIPHERS_ONLY(member("rsa1024"))),
     "Netscape type": lambda: issued(with_raw(member(), "2.16.840.1.113730.1.1", b"\3\2\6\x40")),
     "RSA of 1024 bits": lambda: issued(member("rsa1024"), authority("ca", "rsa1024")),
     "serial number 0": lambda: issued(member(serial=0), authority("x" * 70, serial=0)),
@@ -158,7 +159,7 @@ async def test_acceptor_has_closed_unfinished_handshakes_when_it_stops(tmp_path:
         assert handshake.client.fileno() == -1
 
 
-@pytest.mark.parametrize("reason", REJECTED)
+@for_each("reason", REJECTED)
 def test_invalid_chain_is_rejected(reason: str) -> None:
     case = REJECTED[reason]()
     with pytest.raises(RejectedError, match=reason):

@@ -266,7 +266,7 @@ def test_bad_urls_of_a_file_end_the_program_without_a_log_line(tmp_path: Path) -
     )
 
 
-@pytest.mark.parametrize("flag", ["-h", "--help", "-help", "--help=false"])
+@for_each("flag", ["-h", "--help", "-help", "--help=false"])
 def test_help_prints_the_usage_on_stderr_and_the_flags_on_stdout(flag: str) -> None:
     with pytest.raises(Exit) as caught:
         config(flag, "--nosuch")

@@ -8,6 +8,7 @@ import sys
 
 import pytest
 
+from tests.cases import for_each
 from tests.programs import run_program, run_python
 from tests.servers import server_environment
 
@@ -21,7 +22,7 @@ def test_version_prints_emulated_version() -> None:
     assert result.stdout == "etcdctl version: 3.6.16\nAPI version: 3.6\n"
 
 
-@pytest.mark.parametrize(
+@for_each(
     "words",
     [
         [],

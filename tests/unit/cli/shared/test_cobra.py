@@ -37,7 +37,7 @@ def test_command_is_found_among_flags(line: str, path: tuple[str, ...], rest: st
     assert (found.path, found.line, found.unknown) == (path, rest.split(), None)
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "word"),
     [
         ("nosuch", "nosuch"),
@@ -84,7 +84,7 @@ def test_every_command_can_be_loaded_and_no_flag_hides_a_global_one(
     assert seen >= count
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("one", "other", "expected"),
     [("", "", 0), ("a", "", 1), ("kitten", "sitting", 3), ("get", "gte", 2), ("get", "get", 0)],
 )

@@ -55,7 +55,7 @@ def test_commands_flags_and_values_are_offered(line: str, expected: list[str]) -
     assert words(ETCDUTL, line) == expected
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "expected"),
     [
         ("etcdutl snapshot status ", True),
@@ -111,8 +111,8 @@ def test_complete_command_prints_candidates() -> None:
     ]
 
 
-@pytest.mark.parametrize("program", ["etcdutl", "etcdctl"])
-@pytest.mark.parametrize("shell", ["bash", "zsh", "fish", "powershell"])
+@for_each("program", ["etcdutl", "etcdctl"])
+@for_each("shell", ["bash", "zsh", "fish", "powershell"])
 def test_script_names_its_program(program: str, shell: str) -> None:
     script = run(program, "completion", shell).stdout
     assert f"# Completion of {program} for" in script

@@ -36,7 +36,7 @@ def test_endpoint_is_parsed_as_in_etcd(text: str, target: str, tls: TlsUse) -> N
     assert endpoint.text == text
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "problem"),
     [
         ("", "missing address"),

@@ -66,7 +66,7 @@ def test_every_kind_of_field_is_written_as_stock_does() -> None:
     assert to_json(rpc.HashResponse(hash=2**32 - 1)) == b'{"hash":4294967295}'
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "written"),
     [
         ("plain", '"plain"'),
@@ -97,9 +97,7 @@ def test_both_name_styles_are_accepted_and_camel_case_wins() -> None:
     assert read(rpc.RangeRequest, '{"rangeEnd":null,"range_end":"YQ=="}').range_end == b""
 
 
-@pytest.mark.parametrize(
-    "text", ["", "  ", "null", "{}", '{"KEY":"YQ==","x":[{}]}', '{"key":null}']
-)
+@for_each("text", ["", "  ", "null", "{}", '{"KEY":"YQ==","x":[{}]}', '{"key":null}'])
 def test_empty_input_is_empty_message(text: str) -> None:
     assert read(rpc.RangeRequest, text) == rpc.RangeRequest()
 
@@ -274,7 +272,7 @@ def test_base64_ignores_line_breaks(data: bytes, cuts: st.DataObject) -> None:
     assert from_base64(text[:at] + "\r\n" + text[at:]) == data
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("text", "at"),
     [
         ("!!", 0),
@@ -295,7 +293,7 @@ def test_invalid_base64_reports_offset(text: str, at: int) -> None:
         from_base64(text)
 
 
-@pytest.mark.parametrize("counts", [[], [0], [1], [3, 0, 2]])
+@for_each("counts", [[], [0], [1], [3, 0, 2]])
 def test_range_in_parts_is_encoded_without_joining(counts: list[int]) -> None:
     messages = [
         rpc.RangeResponse(header=rpc.ResponseHeader(revision=7)),

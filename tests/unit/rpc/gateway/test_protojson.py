@@ -24,7 +24,7 @@ def test_empty_body_is_empty_message_and_null_is_rejected() -> None:
     assert refusal("null") == "proto: syntax error (line 1:1): unexpected token null"
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("written", "meant"),
     [
         ("YQ==", b"a"),
@@ -40,13 +40,13 @@ def test_bytes_are_base64_of_either_alphabet_padded_or_not(written: str, meant: 
     assert read_message(rpc.RangeRequest, f'{{"key":"{written}"}}').key == meant
 
 
-@pytest.mark.parametrize("written", ["!!", "Zm9v=", "Z===", "Zg=v", "Zg==\\nZg", "+/_-", "YQ="])
+@for_each("written", ["!!", "Zm9v=", "Z===", "Zg=v", "Zg==\\nZg", "+/_-", "YQ="])
 def test_invalid_bytes_error_quotes_input(written: str) -> None:
     found = refusal(f'{{"key":"{written}"}}')
     assert found == f'proto: (line 1:8): invalid value for bytes field key: "{written}"'
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("written", "meant"),
     [("1.0", 1), ('"1e3"', 1000), ("1.50e1", 15), ("150e-1", 15), ('"5 6"', 5), ('"-7"', -7)],
 )
@@ -98,7 +98,7 @@ def test_two_fields_of_oneof_are_rejected_unless_one_is_null() -> None:
     assert read.success[0].request_range.key == b"a"
 
 
-@pytest.mark.parametrize("item", ["null", "5", '"x"', "["])
+@for_each("item", ["null", "5", '"x"', "["])
 def test_list_holds_messages_only(item: str) -> None:
     text = f'{{"success":[{item}{"]" if item == "[" else ""}]}}'
     found = refusal(text, rpc.TxnRequest)

@@ -9,6 +9,7 @@ import pytest
 
 from kvorum.errors import Code, DeadlineError, StatusError
 from kvorum.rpc.grpc.metadata import parse_timeout_s
+from tests.cases import for_each
 from tests.unit.rpc.peer import (
     BUG,
     DATA,
@@ -133,7 +134,7 @@ async def test_cancelled_call_gets_no_response() -> None:
     assert not client.server.connection.streams
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("value", "seconds"),
     [("1H", 3600), ("2M", 120), ("5S", 5), ("5m", 0.005), ("99999999u", 99.999999), ("7n", 7e-9)],
 )
@@ -141,7 +142,7 @@ def test_timeout_is_read_in_its_unit(value: str, seconds: float) -> None:
     assert parse_timeout_s(value.encode()) == pytest.approx(seconds)
 
 
-@pytest.mark.parametrize("value", ["", "S", "5", "-5S", "5s", "1.5S", "123456789S", "²S", "\xffS"])
+@for_each("value", ["", "S", "5", "-5S", "5s", "1.5S", "123456789S", "²S", "\xffS"])
 def test_malformed_timeout_is_rejected(value: str) -> None:
     with pytest.raises(StatusError, match="malformed grpc-timeout"):
         parse_timeout_s(value.encode("latin-1"))
@@ -209,8 +210,8 @@ def test_all_streams_can_be_ended() -> None:
     assert client.server.output() == b""
 
 
-@pytest.mark.parametrize("path", [ECHO, STREAM])
-@pytest.mark.parametrize("size", [1, 3, 5, 6, 9])
+@for_each("path", [ECHO, STREAM])
+@for_each("size", [1, 3, 5, 6, 9])
 def test_message_may_span_frames(path: str, size: int) -> None:
     client = H2Client()
     stream = client.open(path)
@@ -225,7 +226,7 @@ def test_message_may_span_frames(path: str, size: int) -> None:
     assert client.server.connection.held_bytes == 0
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("path", "body", "status"),
     [
         (ECHO, b"", ("2", "EOF")),

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from kvorum.histogram import Histogram
@@ -83,7 +82,7 @@ def test_metric_names_are_unique() -> None:
     assert names == sorted(set(names))
 
 
-@pytest.mark.parametrize("old", ALIASES, ids=lambda family: family.name)
+@for_each("old", ALIASES)
 def test_alias_repeats_the_samples_of_the_new_name(old):
     value = Histogram(old.bounds) if old.bounds else 7
     text = render(FAMILIES, {old.alias_of: {("x",) * len(old.labels): value}}).decode()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import pytest
-
 from kvorum.golang.text import duration_text
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest, RequestHeader
 from kvorum.proto.rpc_pb2 import (
@@ -18,6 +16,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
 )
 from kvorum.server.metrics.request_text import compact, entry_text, quoted, request_text
+from tests.cases import for_each
 
 HEADER = RequestHeader(ID=11547407559096950021)
 HEAD = "header:<ID:11547407559096950021 >"
@@ -40,7 +39,7 @@ TXN_TEXT = (
 )
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("entry", "text"),
     [
         ({"put": PutRequest(key=b"a", value=b"b")}, f'{HEAD} put:<key:"a" value_size:1 >'),
@@ -76,7 +75,7 @@ def test_bytes_are_quoted_as_in_go() -> None:
     assert quoted(b'a"\\\n\t\x00\xff~') == '"a\\"\\\\\\n\\t\\000\\377~"'
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("seconds", "text"),
     [
         (0, "0s"),

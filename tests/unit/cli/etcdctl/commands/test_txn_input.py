@@ -39,7 +39,7 @@ def test_invalid_literal_is_an_input_error() -> None:
     assert caught.value.code is Exit.INVALID_INPUT
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "comparison"),
     [
         ('mod("k") > "5"', Compare(target=2, result=1, key=b"k", mod_revision=5)),
@@ -55,7 +55,7 @@ def test_comparison_is_parsed(line: str, comparison: Compare) -> None:
     assert parse_comparison(line.encode()) == comparison
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("line", "text"),
     [
         # Stock 3.5.1 panics at both.

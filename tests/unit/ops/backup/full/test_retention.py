@@ -20,6 +20,7 @@ from kvorum.ops.backup.full.retention import (
 )
 from kvorum.ops.backup.stores.errors import MANIFEST, Upload
 from kvorum.ops.backup.stores.store import DirectoryStore
+from tests.cases import for_each
 
 NOW = datetime(2026, 12, 17, 12, 0, tzinfo=UTC)
 HOUR = timedelta(hours=1)
@@ -203,7 +204,7 @@ def test_tiered_retention_with_the_clock_a_year_ahead_keeps_the_history(tmp_path
     assert remove_expired(store, Retention(tiered=True), newest, (), NOW + year) == []
 
 
-@pytest.mark.parametrize(
+@for_each(
     ("name", "idle_s", "is_alive", "needs_room", "expected"),
     [
         (f"{directory(1, HOUR)}/full.db.zst.1.part", 60, None, True, False),
