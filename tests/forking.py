@@ -6,6 +6,9 @@ of a template process that has only imported the commands: 0.03 s and 0.1 s. Fro
 fork behaves as a new process: it has its own arguments, environment, working directory and file
 descriptors, its parent is the test, and it handles signals alike.
 
+Each backup is verified by a temporary member, which is a fork too. A process can adopt only its own
+descendants, so a command that may need one first forks a template for itself.
+
 A new process is started where a difference could show: on a terminal, with other resource limits,
 with other variables that Python or a library reads at startup, and with unusual `Popen` arguments.
 `KVORUM_TEST_FORKS=0` disables the fork server.
@@ -21,6 +24,7 @@ import json
 import os
 import pkgutil
 import resource
+import runpy
 import signal
 import socket
 import struct
@@ -28,13 +32,24 @@ import subprocess
 import sys
 import threading
 from collections.abc import Callable, Mapping
+from functools import partial
 from typing import Any, NoReturn
 
 import kvorum.cli
 
 PROGRAMS = {f"kvorum.cli.{name}" for name in ("etcd", "etcdctl", "etcdutl", "kvorum")}
 PROGRAMS |= {"tests.forked_worker"}
-PRELOADED = ("uvloop", "kvorum.embed.member", "kvorum.tls.contexts")
+TEMPORARY_MEMBER = "kvorum.embed.offline_member"
+WITH_TEMPORARY_MEMBER = [["kvorum.cli.kvorum", name] for name in ("backup", "recover-quorum")]
+PRELOADED = (
+    "_strptime",
+    "cryptography.hazmat.backends.openssl.backend",
+    "encodings.idna",
+    "kvorum.client.calls.handshake",
+    "kvorum.embed.member",
+    "kvorum.tls.contexts",
+    "uvloop",
+)
 """Besides all modules of `kvorum.cli`, and what these import."""
 SWITCH = "KVORUM_TEST_FORKS"
 READ_AT_START = ("PYTHON", "LC_", "LANG", "LD_", "MALLOC_", "GRPC_", "OPENSSL_", "SSLKEYLOGFILE")
@@ -48,11 +63,11 @@ _PR_SET_CHILD_SUBREAPER = 36
 
 
 class Template:
-    """The fork server, started on first use."""
+    """The fork server, started on first use unless there is a `connection` to one."""
 
-    def __init__(self) -> None:
+    def __init__(self, connection: socket.socket | None = None) -> None:
         self._lock = threading.Lock()
-        self._socket: socket.socket | None = None
+        self._socket = connection
         self._prctl = ctypes.CDLL(None, use_errno=True).prctl
         self.inherited = _inherited(os.environ)
 
@@ -98,10 +113,9 @@ class Popen(subprocess.Popen):
             for standard, given in enumerate((stdin_read, stdout_write, stderr_write))
         ]
         env = os.environ if env is None else env
+        argv = _forkable_argv(args)
         usual = (
-            not isinstance(args, str | bytes | os.PathLike)
-            and tuple(args[:2]) == (sys.executable, "-m")
-            and args[2] in PROGRAMS
+            argv
             and (executable, preexec, bool(close_fds), bool(pass_fds), bool(shell))
             == (None, None, True, False, False)
             and restore_signals
@@ -113,7 +127,6 @@ class Popen(subprocess.Popen):
         if not usual:
             super()._execute_child(args, *more)  # type: ignore[misc]
             return
-        argv = [os.fsdecode(word) for word in args[2:]]
         request = {"argv": argv, "cwd": os.fsdecode(cwd or os.getcwd()), "env": dict(env)}
         self.pid = self.template.fork(request, files)
         self._child_created = True
@@ -122,11 +135,21 @@ class Popen(subprocess.Popen):
         )
 
 
-def install() -> None:
+def install(connection: socket.socket | None = None) -> None:
     """Make `subprocess` use the fork server."""
     if os.environ.get(SWITCH) != "0":
-        Popen.template = Template()
+        Popen.template = Template(connection)
         subprocess.Popen = Popen  # type: ignore[misc]
+
+
+def _forkable_argv(args: Any) -> list[str]:
+    """Return the module and its arguments, if the template can run them."""
+    match args:
+        case [sys.executable, "-m", module, *arguments] if module in PROGRAMS:
+            return [module, *map(os.fsdecode, arguments)]
+        case [sys.executable, "-P", "-m", module, *arguments] if module == TEMPORARY_MEMBER:
+            return [module, *map(os.fsdecode, arguments)]
+    return []
 
 
 def _inherited(variables: Mapping[str, str]) -> object:
@@ -157,7 +180,9 @@ def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoR
     os.environ.clear()
     os.environ.update(request["env"])
     module, *arguments = request["argv"]
-    directory = os.path.dirname(str(sys.modules[module].__file__))
+    if request["argv"][:2] in WITH_TEMPORARY_MEMBER:
+        install(_fork_template(mains))
+    directory = os.path.join(kvorum.__path__[0], *module.split(".")[1:])
     sys.argv = [os.path.join(directory, "__main__.py"), *arguments]
     sys.orig_argv = [sys.executable, "-m", module, *arguments]
     try:
@@ -168,6 +193,19 @@ def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoR
             raise
         code = leave.code
     _exit(code)
+
+
+def _fork_template(mains: Mains) -> socket.socket:
+    """Fork a template that ends with this process, and return the connection to it."""
+    ours, theirs = socket.socketpair()
+    if os.fork() == 0:
+        ours.close()
+        null = os.open(os.devnull, os.O_RDWR)
+        for standard in range(3):  # a test may wait for the end of the command's output
+            os.dup2(null, standard)
+        _serve(mains, theirs)
+    theirs.close()
+    return ours
 
 
 def _exit(code: int) -> NoReturn:
@@ -207,6 +245,7 @@ def _preload() -> Mains:
     """Import the commands, and return their entry points."""
     # First these: `kvorum.cli.etcd.main` is a function until the module of that name is imported.
     mains = {name: importlib.import_module(name).main for name in PROGRAMS}
+    mains[TEMPORARY_MEMBER] = partial(runpy.run_module, TEMPORARY_MEMBER, run_name="__main__")
     inside = (one.name for one in pkgutil.walk_packages(kvorum.cli.__path__, "kvorum.cli."))
     for name in (*PRELOADED, *inside):
         if not name.endswith(".__main__"):

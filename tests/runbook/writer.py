@@ -11,7 +11,7 @@ from kvorum.errors import WireError
 from tests.robustness.calls import Calls
 from tests.waiting import wait_until
 
-PAUSE_S = 0.04
+PAUSE_S = 0.1
 """Between writes, except while a test waits for them."""
 FOLLOW_S = 0.2
 
