@@ -3,9 +3,10 @@ from __future__ import annotations
 import pytest
 
 from tests.compat.releases import RELEASES, Release
+from tests.interop.params import extended
 
-# The first two commits are both 0.1.0, for which the later one stands in CI.
-PARAMS = (pytest.param(RELEASES[0], marks=pytest.mark.extended), *RELEASES[1:])
+# Between them, these two write every version of each format, except of the journal.
+PARAMS = [one if one in (RELEASES[1], RELEASES[-1]) else extended(one) for one in RELEASES]
 
 
 @pytest.fixture(scope="session", params=PARAMS, ids=lambda release: release.commit[:7])

@@ -27,7 +27,6 @@ class Release:
     has_auth: bool = True
     has_backup_store: bool = True
     has_saved_index: bool = True
-    has_lineages: bool = True
     has_journal: bool = True
     folder: Path = ROOT
 
@@ -84,10 +83,9 @@ RELEASES = (
         has_auth=False,
         has_backup_store=False,
         has_saved_index=False,
-        has_lineages=False,
         has_journal=False,
     ),
-    Release("eaea29ac893312b386e715a33b38009b00ee44d4", has_lineages=False, has_journal=False),
+    Release("eaea29ac893312b386e715a33b38009b00ee44d4", has_journal=False),
     Release("6b488abe18c4253c6f9f9ab11a703b34f3773cc1", has_journal=False),
     Release("a2564b02155845fde2ad4f0bbdc0afb37630e097"),
     Release("9cd7f6e810a98ddf065e1d11b3bf56680b95717f"),

@@ -10,18 +10,10 @@ from pathlib import Path
 import pytest
 
 from tests.certificates import Certificates
-from tests.compat.releases import RELEASES, TODAY, Release
-from tests.interop.params import extended
+from tests.compat.releases import TODAY, Release
 from tests.servers import Server, free_port, start_server
 from tests.test_examples import started
 
-# The releases in between show mostly the same programs.
-pytestmark = pytest.mark.parametrize(
-    "release",
-    [one if one in (RELEASES[1], RELEASES[-1]) else extended(one) for one in RELEASES],
-    ids=lambda release: release.commit[:7],
-    indirect=True,
-)
 # A fragment with a bare `await` continues a page that has a client, and a key to read.
 AROUND_FRAGMENT = """
 from kvorum.client import Client

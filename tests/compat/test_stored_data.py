@@ -22,6 +22,7 @@ from kvorum.storage.layouts import SPLIT, WHOLE
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.cluster import start_cluster
 from tests.compat.releases import DEADLINE_S, RELEASES, TODAY, Release
+from tests.interop.params import extended
 from tests.servers import free_port, is_healthy, server_environment, start_server
 from tests.waiting import in_time, wait_until
 
@@ -300,10 +301,14 @@ def test_backup_store_restores_whole(written: Written, tmp_path: Path) -> None:
         check_served(data_dir, written.release, written.at_stop)
 
 
+@pytest.mark.parametrize(
+    "release",  # lineages began in 0.2.0
+    [RELEASES[2], *map(extended, RELEASES[3:-1]), RELEASES[-1]],
+    ids=lambda release: release.commit[:7],
+)
 def test_backup_store_keeps_its_lineages(release: Release, tmp_path: Path) -> None:
     """Today's code restores each lineage of a release, and continues the last one."""
-    if not release.has_lineages:
-        return
+    release = release.extract()
     store, anonymous = tmp_path / "store", replace(release, has_auth=False)
     store.mkdir()
 

@@ -19,7 +19,6 @@ from tests.waiting import wait_until
 HEALTHY_S = 60.0
 """Strict checks want every member to have been connected for 5 s."""
 CALL_S = 20.0
-UNHEALTHY = "etcdserver: unhealthy cluster"
 UNUSED = ("url", "other", "third")
 """Names of the peer URLs of members that are never started.
 
@@ -167,7 +166,7 @@ def test_member_commands_match_stock(stock: Cluster, ours: Cluster) -> None:
         (["stock3.4", "stock3.4", "kvorum3.4"], "kvorum3.4"),
         (["kvorum3.4", "kvorum3.4", "stock3.4"], "stock3.4"),
         extended(["stock3.6", "stock3.6", "kvorum"], "kvorum"),
-        (["kvorum", "kvorum", "stock3.6"], "stock3.6"),
+        extended(["kvorum", "kvorum", "stock3.6"], "stock3.6"),
     ],
 )
 def test_learner_is_added_promoted_and_removed(kinds: list[str], joiner: str) -> None:

@@ -15,14 +15,13 @@ from kvorum.proto.auth_pb2 import Permission
 from tests.cluster import Cluster, start_cluster
 from tests.interop.auth_matrix import LEASES, Step, Target
 from tests.interop.backups import rows_of
+from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 STOCK = 2
 KINDS = ("kvorum3.5", "kvorum3.5", "stock3.5")
-LEASE_ENDS_S = 20.0
-LOGIN_S = 10.0
 COMMAND_S = 30.0
 SALTED = re.compile(rb"(?<=\$2a\$04\$)[./A-Za-z0-9]{53}")
 DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
@@ -103,7 +102,7 @@ def test_mixed_cluster_replicates_users_and_roles() -> None:
 
 @pytest.mark.parametrize(
     "kinds",
-    [("kvorum3.4", "stock3.4"), ("kvorum3.5", "stock3.5"), ("kvorum", "stock3.6")],
+    [("kvorum3.4", "stock3.4"), extended(("kvorum3.5", "stock3.5")), ("kvorum", "stock3.6")],
     ids=lambda kinds: kinds[1],
 )
 def test_mixed_cluster_enforces_same_permissions(kinds: tuple[str, str]) -> None:

@@ -14,12 +14,13 @@ import pytest
 from kvorum.proto.rpc_pb2 import CompactionRequest, HashKVRequest
 from tests.cluster import Cluster, is_kvorum, start_cluster
 from tests.interop.clients import Watching, put_for_sure, use_every_kind_of_write
+from tests.interop.params import extended
 from tests.robustness.calls import DEADLINE_S, Calls
 
 WRITES = 40
 
 ARRANGEMENTS = [
-    ("kvorum3.5", "kvorum3.5", "stock3.5.1"),
+    extended(("kvorum3.5", "kvorum3.5", "stock3.5.1")),
     ("kvorum3.4", "stock3.4", "stock3.4"),
     ("kvorum3.5", "stock3.4", "stock3.5"),
     ("kvorum", "kvorum", "stock3.6"),

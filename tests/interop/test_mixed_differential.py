@@ -179,7 +179,7 @@ def run(seed, kinds, folder):
     "kinds",
     [
         ("stock3.6", "kvorum", "kvorum"),
-        ("stock3.5", "kvorum3.5", "kvorum"),
+        extended(("stock3.5", "kvorum3.5", "kvorum")),
         ("stock3.7", "kvorum3.7", "kvorum3.7"),
         extended(("stock3.6", "kvorum3.5", "kvorum")),
         ("kvorum3.5", OLD_STOCK, "stock3.6"),

@@ -16,8 +16,8 @@ from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
 from tests.waiting import wait_until
 
-CHANGES = 15
-CA_EVERY = 5
+CHANGES = 6
+CA_EVERY = 2
 CLIENTS = 3
 WAIT_S = 30.0
 

@@ -4,11 +4,13 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 from random import Random
 
+import pytest
+
+from tests.interop.params import extended
 from tests.random_requests import LEASES, ROUTES, Connection, Refused, Requests, jwt_flag
 from tests.seeds import seeds
 from tests.servers import start_server
 
-STEPS = 1200
 GRANTS = {
     "app": {b"a": "READWRITE", b"r": "READ", b"w": "WRITE"},
     "writer": {b"a": "WRITE", b"w": "WRITE"},
@@ -55,7 +57,7 @@ def log_in(member, *, expire):
     return tokens | {user: member.login(user) for user in ("root", *GRANTS)}
 
 
-def run(seed, folder):
+def run(seed, steps, folder):
     random, is_signed = Random(seed), seed % 2 == 0
     flags = ["--bcrypt-cost=4", "--unsafe-no-fsync", *VARIANTS[seed % len(VARIANTS)]]
     flags += [jwt_flag(folder)] if is_signed else []
@@ -66,7 +68,7 @@ def run(seed, folder):
         for member in members:
             member.enable_auth(GRANTS)
         sides = [(member, log_in(member, expire=is_signed)) for member in members]
-        for step in range(STEPS):
+        for step in range(steps):
             if step % 25 == 0:
                 for member, tokens in sides:
                     requests.revision = change_secrets(member, tokens["root"], random)
@@ -81,9 +83,10 @@ def run(seed, folder):
             )
             assert one == other, (seed, step, caller, route, method, fields)
             seen[one[1] if isinstance(one, tuple) else "ok"] += 1
-    assert min(seen["ok"], seen["etcdserver: permission denied"]) > STEPS / 10, seen
+    assert min(seen["ok"], seen["etcdserver: permission denied"]) > steps / 10, seen
 
 
-def test_outcomes_do_not_depend_on_unreadable_keys(tmp_path):
+@pytest.mark.parametrize("steps", [400, extended(1200)])
+def test_outcomes_do_not_depend_on_unreadable_keys(steps, tmp_path):
     for seed in seeds(len(VARIANTS)):
-        run(seed, tmp_path)
+        run(seed, steps, tmp_path)

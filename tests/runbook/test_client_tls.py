@@ -14,6 +14,7 @@ import pytest
 from kvorum.client import Client, TlsOptions
 from tests.certificates import Certificates
 from tests.cluster import Cluster
+from tests.interop.params import extended
 from tests.runbook.commands import CLIENTS, etcdctl, output_of
 
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
@@ -68,7 +69,7 @@ def test_C3_B6_etcdctl_uses_mutual_tls(
     assert etcdctl(at_first, *stranger, *quick, client=client).returncode != 0
 
 
-@pytest.mark.parametrize("client", CLIENTS)
+@pytest.mark.parametrize("client", ["kvorum", *map(extended, CLIENTS[1:])])
 def test_C6_etcdctl_fails_over_between_tls_endpoints(
     client: str, cluster: Cluster, certificates: Certificates
 ) -> None:

@@ -22,7 +22,7 @@ def become(cluster, index, kind):
 @pytest.mark.parametrize(
     ("old", "new", "position"),
     [
-        ("3.5", "3.6", 1),
+        extended("3.5", "3.6", 1),
         *(
             extended(*pair, index)
             for pair in (("3.2", "3.3"), ("3.6", "3.7"))
