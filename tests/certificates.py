@@ -87,6 +87,12 @@ class Certificates:
         )
         return pair
 
+    def flags(self, pair: Pair, side: str = "") -> list[str]:
+        """Return a member's flags for mutual TLS with clients, or with `side` "peer-" its peers."""
+        files = {"cert": pair.cert, "key": pair.key, "trusted-ca": self.ca}
+        flags = [f"--{side}{name}-file={path}" for name, path in files.items()]
+        return [*flags, f"--{side}client-cert-auth"]
+
     def crl(self, *revoked: Pair) -> Path:
         """A list of revoked certificates, `ca.crl`; called again, it is replaced."""
         path = self.folder / "ca.crl"

@@ -34,6 +34,11 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 # command could be forked.
 resource.setrlimit(resource.RLIMIT_NOFILE, [resource.getrlimit(resource.RLIMIT_NOFILE)[1]] * 2)
 os.environ.pop("PYTHONWARNINGS", None)
+
+# The developer's own cluster is no business of the programs under test.
+for name in [name for name in os.environ if name.startswith("ETCDCTL_")]:
+    del os.environ[name]
+
 forking.install()
 
 # Examples depend on the seed alone: not on timing, on earlier runs, or on the constants of the

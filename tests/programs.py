@@ -1,10 +1,12 @@
-"""Runs a program to its end, on this build of Kvorum and without the caller's `ETCD_*`."""
+"""Runs a program on this build of Kvorum and without the caller's `ETCD_*`."""
 
 from __future__ import annotations
 
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
 from typing import Any
 
 from tests.servers import server_environment
@@ -26,3 +28,24 @@ def run_program(
 
 def run_python(*arguments: Any, **options: Any) -> subprocess.CompletedProcess[Any]:
     return run_program(sys.executable, *arguments, **options)
+
+
+def run_merged(*command: Any, **options: Any) -> subprocess.CompletedProcess[str]:
+    """Capture both streams as `stdout`. Here `env` is the whole environment."""
+    streams = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT}
+    return subprocess.run(command, text=True, check=False, **streams, **options)
+
+
+@contextmanager
+def start_program(
+    *command: Any, env: Mapping[str, str] | None = None, log: Path | None = None, **options: Any
+) -> Iterator[subprocess.Popen[Any]]:
+    """Run it during the block, and then kill it. Both streams are appended to `log`, if given."""
+    with ExitStack() as stack:
+        options.setdefault("stdin", subprocess.DEVNULL)
+        if log is not None:
+            options["stdout"] = options["stderr"] = stack.enter_context(log.open("ab"))
+        process = subprocess.Popen(command, env=server_environment(env), **options)
+        stack.enter_context(process)
+        stack.callback(process.kill)
+        yield process

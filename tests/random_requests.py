@@ -181,6 +181,14 @@ class Connection:
             raise Refused(error.code().value[0], error.details()) from None
         return message_factory.GetMessageClass(described.output_type).FromString(answer)
 
+    def refusal(self, method, token="", /, **fields):
+        """Return the code and text of the call's error, or None."""
+        try:
+            self.call(method, token, **fields)
+        except Refused as refused:
+            return refused.args
+        return None
+
     def post(self, method, token="", /, **fields):
         """As `call`, through the gateway."""
         described = METHODS[method]

@@ -5,7 +5,7 @@
 
 The default kind, `"kvorum"`, is the server under test: `python -m kvorum.cli.etcd`, or the etcd
 binary that KVORUM_TEST_SERVER names, which validates the tests themselves against stock etcd.
-`"stock"` is stock etcd 3.5; any other kind is the path of an etcd binary.
+`"stock3.6"` is that version of stock etcd, and `"stock"` 3.5. Any other kind is a binary's path.
 
 Servers listen on 127.0.0.1, and are stopped by pid when the `with` block ends.
 """
@@ -18,17 +18,21 @@ import importlib.util
 import itertools
 import json
 import os
+import re
 import shutil
 import signal
 import socket
+import ssl
 import subprocess
 import sys
 import tempfile
 import urllib.request
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 from random import SystemRandom
+from typing import Any, NamedTuple
 
 from tests.waiting import wait_until
 
@@ -78,10 +82,10 @@ def server_command(kind: str = "kvorum") -> list[str]:
         kind = os.environ.get("KVORUM_TEST_SERVER", "")
         if not kind:
             return [sys.executable, "-m", "kvorum.cli.etcd"]
-    if kind == "stock":
+    if stock := re.fullmatch(r"stock([\d.]*)", kind):
         from tests.stock import require_stock  # noqa: PLC0415 - it imports this module
 
-        return [str(require_stock("3.5").etcd)]
+        return [str(require_stock(stock[1] or "3.5").etcd)]
     return [kind]
 
 
@@ -258,6 +262,15 @@ class Server:
             timeout_s=deadline_s,
         )
 
+    def request(self, path: str, body: bytes | str | None = None, **options: Any) -> Response:
+        """Send an HTTP request to the client port; see `http_request`."""
+        return http_request(self.target, path, body, **options)
+
+    def metric(self, series: str) -> float:
+        """Return the value of the only series that matches a regular expression."""
+        (value,) = re.findall(rf"(?m)^{series} (\S+)$", self.request("/metrics").text)
+        return float(value)
+
     def pids(self) -> list[int]:
         """The process and its descendants."""
         return [self.pid, *descendants(self.pid)]
@@ -276,17 +289,41 @@ class Server:
         return f"; end of its log:\n{self.log_text()[-LOG_TAIL_CHARS:]}"
 
 
+class Response(NamedTuple):
+    status: int
+    headers: http.client.HTTPMessage
+    body: bytes
+
+    @property
+    def text(self) -> str:
+        return self.body.decode()
+
+
+def http_request(
+    target: str,
+    path: str,
+    body: bytes | str | None = None,
+    *,
+    method: str = "",
+    headers: Mapping[str, str] | None = None,
+    tls: ssl.SSLContext | None = None,
+    timeout_s: float = READY_DEADLINE_S,
+) -> Response:
+    """Send one request to `host:port` on a new connection: by default GET, or POST with a body."""
+    kind = partial(http.client.HTTPSConnection, context=tls) if tls else http.client.HTTPConnection
+    with contextlib.closing(kind(target, timeout=timeout_s)) as connection:
+        connection.request(method or ("GET" if body is None else "POST"), path, body, headers or {})
+        response = connection.getresponse()
+        return Response(response.status, response.headers, response.read())
+
+
 def is_healthy(port: int, *, host: str = "127.0.0.1", timeout_s: float = 5.0) -> bool:
     """Whether GET /health on `host`:`port` answers `"health":"true"`."""
-    connection = http.client.HTTPConnection(host, port, timeout=timeout_s)
     try:
-        connection.request("GET", "/health")
-        body = connection.getresponse().read()
+        body = http_request(f"{host}:{port}", "/health", timeout_s=timeout_s).body
         return bool(json.loads(body).get("health") == "true")
     except (OSError, http.client.HTTPException, ValueError):
         return False
-    finally:
-        connection.close()
 
 
 @contextlib.contextmanager

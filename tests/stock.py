@@ -18,6 +18,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import run_program
 from tests.servers import Server, start_server
 from tests.tiers import STOCK_TIERS, require_tier
 
@@ -132,15 +133,8 @@ class StockEtcd:
 
     def etcdctl(self, *args: str, stdin: str | None = None) -> str:
         """Run the member's own etcdctl (v3 API) against it; the standard output."""
-        done = subprocess.run(
-            [str(self.bin_dir.etcdctl), f"--endpoints={self.client_url}", *args],
-            env={"PATH": os.defpath, "ETCDCTL_API": "3"},
-            input=stdin,
-            capture_output=True,
-            text=True,
-            timeout=COMMAND_S,
-            check=False,
-        )
+        command = [self.bin_dir.etcdctl, f"--endpoints={self.client_url}", *args]
+        done = run_program(*command, env={"ETCDCTL_API": "3"}, input=stdin)
         assert done.returncode == 0, f"etcdctl {' '.join(args)}: {done.stderr or done.stdout}"
         return done.stdout
 

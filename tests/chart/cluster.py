@@ -20,6 +20,7 @@ import yaml
 from tests.chart.kubelet import NODE_ADDRESS, POD_NETWORK, ROOT, Kubelet, Pod, ip
 from tests.kubernetes.control_plane import WAIT_S, ControlPlane
 from tests.network import namespace
+from tests.programs import run_merged
 from tests.runbook.transcript import DOCS, matches, steps_of
 from tests.stock import require_helm, require_kubernetes, require_stock_36
 from tests.waiting import wait_until
@@ -155,17 +156,8 @@ class Operator:
         self.plane.request("POST", path, {"metadata": {"name": name}, **fields})
 
     def attempt(self, script: str) -> subprocess.CompletedProcess[str]:
-        return subprocess.run(
-            ["bash", "-euo", "pipefail", "-c", script],
-            cwd=self.home,
-            env=self._env,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            timeout=WAIT_S,
-            check=False,
-        )
+        command = ["bash", "-euo", "pipefail", "-c", script]
+        return run_merged(*command, cwd=self.home, env=self._env, timeout=WAIT_S)
 
     def run(self, script: str) -> str:
         done = self.attempt(script)

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import subprocess
-import sys
 import tempfile
 from dataclasses import dataclass, replace
 from pathlib import Path
 
 import pytest
 
-from tests.servers import server_environment
+from tests.programs import run_python
 
 ROOT = Path(__file__).parents[2]
 CHECKOUTS = ROOT / "build" / "releases"
@@ -47,15 +46,7 @@ class Release:
 
     def python(self, *arguments: str | Path, cwd: Path | None = None) -> str:
         """Run Python with this release on its path, and return the output."""
-        done = subprocess.run(
-            [sys.executable, *map(str, arguments)],
-            cwd=cwd,
-            env=server_environment(self.variables),
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_S,
-            check=False,
-        )
+        done = run_python(*arguments, cwd=cwd, env=self.variables)
         assert done.returncode == 0, done.stdout + done.stderr
         return done.stdout
 

@@ -15,8 +15,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+from tests.programs import start_program
 from tests.runbook.ops_cli import KVORUM
-from tests.servers import server_environment
 
 DEADLINE_S = 120.0
 CHROMIUM_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
@@ -93,23 +93,15 @@ def start_console(
     *flags: str, program: Sequence[str] = KVORUM, env: Mapping[str, str] | None = None
 ) -> Iterator[Console]:
     """In the end it must stop cleanly on SIGTERM, and have logged nothing."""
+    command = [*program, "console", "--listen=127.0.0.1:0", *flags]
     with (
         tempfile.TemporaryFile() as log,
-        subprocess.Popen(
-            [*program, "console", "--listen=127.0.0.1:0", *flags],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=log,
-            env=server_environment(env),
-        ) as process,
+        start_program(*command, stdout=subprocess.PIPE, stderr=log, env=env) as process,
     ):
-        try:
-            assert process.stdout is not None
-            if line := process.stdout.readline().decode():
-                yield Console(line.split()[-1])
-                process.send_signal(signal.SIGTERM)
-            process.wait(DEADLINE_S)
-        finally:
-            process.kill()
+        assert process.stdout is not None
+        if line := process.stdout.readline().decode():
+            yield Console(line.split()[-1])
+            process.send_signal(signal.SIGTERM)
+        process.wait(DEADLINE_S)
         log.seek(0)
         assert (process.returncode, log.read().decode()) == (0, "")

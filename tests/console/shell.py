@@ -3,21 +3,12 @@
 from __future__ import annotations
 
 import shlex
-import subprocess
 
-from tests.console.running import DEADLINE_S
+from tests.programs import run_program
 from tests.runbook.ops_cli import KVORUM
-from tests.servers import server_environment
 
 
 def run_commands(text: str) -> None:
     script = f'set -e; kvorum() {{ {shlex.join(KVORUM)} "$@"; }}\n{text}'
-    done = subprocess.run(
-        ["bash", "-c", script],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        env=server_environment(None),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    done = run_program("bash", "-c", script, input=b"", text=False)
     assert done.returncode == 0, done.stderr[-2000:]

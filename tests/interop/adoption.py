@@ -11,7 +11,7 @@ from pathlib import Path
 import grpc
 
 from kvorum.proto import rpc_pb2 as rpc
-from kvorum.storage.files import open_database
+from tests.interop import backups
 from tests.robustness.calls import DEADLINE_S, Calls
 from tests.servers import (
     LOG_TAIL_CHARS,
@@ -124,12 +124,8 @@ def state_of(server: Server) -> State:
 
 def rows_of(data_dir: Path) -> dict[bytes, list[tuple[bytes, bytes]]]:
     """The rows of a stopped member's database, of the buckets that clients filled."""
-    with open_database(data_dir / "member" / "snap" / "db") as file:
-        return {
-            name: [row for part in file.rows(name) for row in part]
-            for name in file.bucket_names()
-            if name not in OWN_BUCKETS
-        }
+    rows = backups.rows_of(data_dir / "member" / "snap" / "db")
+    return {name: rows[name] for name in rows.keys() - OWN_BUCKETS}
 
 
 def etcdctl(server: Server, *args: str, stdin: str | None = None) -> str:

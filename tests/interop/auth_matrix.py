@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable, Iterator
+from contextlib import closing, contextmanager
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -17,6 +18,8 @@ from kvorum.proto import health_pb2 as health
 from kvorum.proto import lock_pb2 as lock
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
+from tests.cluster import start_member
+from tests.servers import Server
 
 ANSWER_S: Final = 60.0
 PASSWORD: Final = "pw"
@@ -24,6 +27,10 @@ NO_TOKEN, WRONG, EXPIRED = "no token", "wrong token", "expired token"
 USERS: Final = ("nobody", "reader", "writer", "both", "root")
 """`reader` and `writer` may read and write what begins with `a`, and `both` may do both."""
 CALLERS: Final = (NO_TOKEN, WRONG, EXPIRED, *USERS)
+
+DENIED: Final = "PERMISSION_DENIED: etcdserver: permission denied"
+NOT_LOGGED_IN: Final = "INVALID_ARGUMENT: etcdserver: user name is empty"
+BAD_TOKEN: Final = "UNAUTHENTICATED: etcdserver: invalid auth token"
 
 LEASES: Final = {"empty": 101, "of a": 102, "of b": 103}
 """Leases by the keys that are attached to them."""
@@ -123,6 +130,22 @@ class Target:
         except grpc.RpcError as error:
             return f"{error.code().name}: {_anonymous(error.details())}"
         return "nothing" if found is None else step.told(step.response.FromString(found))
+
+
+@contextmanager
+def secured(kind: str, *flags: str) -> Iterator[tuple[Server, Target]]:
+    """Run a member with the users of the matrix."""
+    with (
+        start_member(kind, "--bcrypt-cost=4", *flags) as server,
+        closing(Target(server.target)) as target,
+    ):
+        target.prepare()
+        yield server, target
+
+
+def step(method: str, request: Any, told: Any = lambda _: "ok", **more: bool) -> Step:
+    response = getattr(rpc, type(request).__name__.replace("Request", "Response"))
+    return Step(method, f"/etcdserverpb.{method}", request, response, told, **more)
 
 
 def _metadata(token: str) -> tuple[tuple[str, str], ...]:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 from dataclasses import dataclass
 from pathlib import Path
@@ -11,9 +10,9 @@ from typing import Any
 
 from kvorum.storage.files import open_database
 from kvorum.storage.snapshot_stream import SnapshotStream
+from tests.programs import run_program
 from tests.stock import BinDir, require_stock_35
 
-COMMAND_S = 60
 Rows = dict[bytes, list[tuple[bytes, bytes]]]
 # Rows of `meta` that are the member's own, not the data's.
 OWN_META = {b"consistent_index", b"term", b"confState"}
@@ -22,14 +21,7 @@ OWN_BUCKETS = {b"members", b"members_removed", b"meta"}
 
 def run(binary: Path, *args: object, ok: bool = True) -> subprocess.CompletedProcess[str]:
     """Run a stock program; with `ok`, it must succeed."""
-    done = subprocess.run(
-        [str(binary), *map(str, args)],
-        env={"PATH": os.defpath, "ETCDCTL_API": "3"},
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_S,
-        check=False,
-    )
+    done = run_program(binary, *map(str, args), env={"ETCDCTL_API": "3"})
     assert not ok or done.returncode == 0, f"{args}: {done.stderr or done.stdout}"
     return done
 

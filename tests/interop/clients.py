@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import threading
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
-from types import TracebackType
 
 import grpc
 
@@ -52,22 +52,14 @@ def swap(calls: Calls, key: bytes) -> None:
 
 def put_quickly(target: str, prefix: bytes, count: int, *, clients: int = 16) -> None:
     """Many small puts, one after the other for each client; each is tried until it is taken."""
-    failures: list[BaseException] = []
 
     def run(client: int) -> None:
-        try:
-            with Calls(target) as calls:
-                for number in range(client, count, clients):
-                    put_for_sure(calls, b"%b/%06d" % (prefix, number), b"v" * 40)
-        except BaseException as error:
-            failures.append(error)
+        with Calls(target) as calls:
+            for number in range(client, count, clients):
+                put_for_sure(calls, b"%b/%06d" % (prefix, number), b"v" * 40)
 
-    threads = [threading.Thread(target=run, args=(client,)) for client in range(clients)]
-    for thread in threads:
-        thread.start()
-    for thread in threads:
-        thread.join()
-    assert not failures, failures[0]
+    with ThreadPoolExecutor(clients) as pool:
+        list(pool.map(run, range(clients)))
 
 
 def put_for_sure(calls: Calls, key: bytes, value: bytes) -> int:
@@ -106,12 +98,7 @@ class Watching:
         self._thread.start()
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self._stop.set()
         if self._call is not None:
             self._call.cancel()  # type: ignore[attr-defined]

@@ -19,6 +19,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from tests.interop.etcdctl_steps import DEAD_ENDPOINT, Script, Step
+from tests.servers import server_environment
 from tests.waiting import wait_until
 
 STEP_DEADLINE_S = 60.0
@@ -47,7 +48,6 @@ def run_script(
     endpoint: str,
     script: Script,
     *,
-    environment: Mapping[str, str] | None = None,
     names: Mapping[str, str] | None = None,
     modern: bool = True,
 ) -> list[Outcome]:
@@ -57,29 +57,35 @@ def run_script(
         client: the command that etcdctl is.
         endpoint: `host:port` of a fresh server.
         script: the steps.
-        environment: variables that the client needs.
         names: more of what `{name}` in a line may stand for.
         modern: False leaves out the steps that a client before 3.5 does not know.
     """
-    runner = _Runner(client, endpoint, dict(environment or {}))
+    runner = _Runner(client, endpoint)
     runner.names |= dict(names or {})
     return [runner.step(step) for step in script.steps if modern or not step.modern]
+
+
+def assert_same(expected: Sequence[Outcome], actual: Sequence[Outcome]) -> None:
+    different = [
+        f"etcdctl {one.line}\n  expected {one}\n  actual   {other}"
+        for one, other in zip(expected, actual, strict=True)
+        if one != other
+    ]
+    assert not different, "\n".join(different)
 
 
 class _Runner:
     """One client on one server."""
 
-    def __init__(self, client: Sequence[str], endpoint: str, environment: dict[str, str]) -> None:
+    def __init__(self, client: Sequence[str], endpoint: str) -> None:
         self._client, self._endpoint = list(client), endpoint
-        self._environment = environment
         self.names = {"ep": endpoint, "dead": DEAD_ENDPOINT}
         self._normaliser = Normaliser(endpoint)
 
     def step(self, step: Step) -> Outcome:
         line = self._filled(step.line)
         words = shlex.split(line)
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
-        environment |= self._environment
+        environment = server_environment()
         if "--endpoints" not in line:
             environment["ETCDCTL_ENDPOINTS"] = self._endpoint
         environment |= {name: self._filled(value) for name, value in step.env.items()}

@@ -13,6 +13,7 @@ import pytest
 
 from kvorum.cli.etcd.proxy_commands import run
 from kvorum.logs.line_queue import flush_logs
+from tests.programs import run_merged, run_program, start_program
 from tests.servers import STOP_DEADLINE_S, free_port, server_command, server_environment
 from tests.waiting import wait_until
 
@@ -42,26 +43,15 @@ def start_proxy(
     port = port or free_port()
     with tempfile.TemporaryDirectory() as folder:
         log = Path(folder, "log")
-        command = [
-            *server_command(kind),
-            subcommand,
-            "start",
-            f"--listen-addr=127.0.0.1:{port}",
-            *flags,
-        ]
-        with log.open("wb") as output:
-            process = subprocess.Popen(
-                command, stdout=output, stderr=output, cwd=folder, env=server_environment(env)
-            )
-        proxy = ProxyProcess(process, port, log)
-        try:
+        command = [*server_command(kind), subcommand, "start", f"--listen-addr=127.0.0.1:{port}"]
+        with start_program(*command, *flags, log=log, cwd=folder, env=env) as process:
+            proxy = ProxyProcess(process, port, log)
             wait_until(
                 lambda: READY[subcommand] in proxy.log_text() or process.poll() is not None,
                 "it serves",
             )
             assert process.poll() is None, proxy.log_text()
             yield proxy
-        finally:
             process.terminate()
             process.wait(STOP_DEADLINE_S)
         assert "Traceback" not in proxy.log_text(), proxy.log_text()
@@ -72,15 +62,8 @@ def stock_startup_error(subcommand: str, *flags: str) -> tuple[int, str]:
 
     Some of these lines go to standard output; all of ours are errors.
     """
-    done = subprocess.run(
-        [*server_command("stock"), subcommand, "start", *flags],
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        env=server_environment(),
-        text=True,
-        timeout=30,
-        check=False,
-    )
+    command = [*server_command("stock"), subcommand, "start", *flags]
+    done = run_merged(*command, env=server_environment(), timeout=30)
     return done.returncode, _last_line(done.stdout)
 
 
@@ -100,13 +83,7 @@ def _last_line(text: str) -> str:
 
 def flag_defaults(binary: str, subcommand: str) -> dict[str, str]:
     """The flags that a stock binary lists, and the defaults that its help tells."""
-    done = subprocess.run(
-        [binary, subcommand, "start", "--help"],
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=True,
-    )
+    done = run_program(binary, subcommand, "start", "--help", check=True)
     found = {}
     for line in done.stdout.splitlines():
         row = re.match(r" +(?:-h, )?--(\S+)(.*)", line)

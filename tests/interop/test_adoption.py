@@ -7,8 +7,6 @@ put into it; then its directory goes round twice.
 
 from __future__ import annotations
 
-import contextlib
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -19,6 +17,7 @@ from kvorum.datadir.wal_version import V3_4
 from kvorum.errors import ConfigError
 from kvorum.logs.logger import NO_LOG
 from kvorum.server.bootstrap import open_member
+from tests.cluster import start_cluster
 from tests.interop.adoption import (
     STOCK_FLAGS,
     Client,
@@ -33,6 +32,7 @@ from tests.interop.adoption import (
     stock_binary,
     write,
 )
+from tests.interop.backups import stock_restore
 from tests.interop.clients import put_for_sure
 from tests.interop.params import extended
 from tests.servers import (
@@ -42,6 +42,7 @@ from tests.servers import (
     start_server,
     under_test_is_stock,
 )
+from tests.stock import require_stock
 from tests.unit.server.members import founding, options_of
 
 pytestmark = [
@@ -145,11 +146,7 @@ def test_adoption_accepts_directory_restored_by_stock(version: str, tmp_path: Pa
         etcdctl(source, "snapshot", "save", str(snapshot))
     peer = f"http://127.0.0.1:{free_port()}"
     restored = tmp_path / "restored"
-    tool = Path(stock_binary(version)).with_name("etcdctl" if version == "3.4" else "etcdutl")
-    command = [str(tool), "snapshot", "restore", str(snapshot), f"--data-dir={restored}"]
-    command += ["--name=fresh", f"--initial-cluster=fresh={peer}"]
-    command += [f"--initial-advertise-peer-urls={peer}"]
-    subprocess.run(command, env={"ETCDCTL_API": "3"}, check=True, capture_output=True)
+    stock_restore(require_stock(version), snapshot, restored, "fresh", peer)
     with start_server("kvorum", data_dir=restored, name="fresh") as server:
         found = state_of(server)
         assert found.keys == expected.keys
@@ -161,45 +158,27 @@ def test_adoption_accepts_directory_restored_by_stock(version: str, tmp_path: Pa
 
 
 @pytest.mark.extended
-def test_adoption_keeps_cluster_membership(tmp_path: Path) -> None:
+def test_adoption_keeps_cluster_membership() -> None:
     """Three members, one of which was removed; nobody serves yet, so the files are looked at."""
-    names = ("a", "b", "c")
-    ports = {name: (free_port(), free_port()) for name in names}
-    cluster = ",".join(f"{name}=http://127.0.0.1:{ports[name][1]}" for name in names)
-    flags = [*STOCK_FLAGS, f"--initial-cluster={cluster}", "--strict-reconfig-check=false"]
-    with contextlib.ExitStack() as stack:
-        servers = {
-            name: stack.enter_context(
-                start_server(
-                    stock_binary("3.5"),
-                    data_dir=tmp_path / name,
-                    name=name,
-                    extra_flags=flags,
-                    client_port=ports[name][0],
-                    peer_port=ports[name][1],
-                    wait=False,
-                )
-            )
-            for name in names
-        }
-        for server in servers.values():
-            server.wait_ready()
-        write(servers["a"], "cluster", 150)
-        removed = state_of(servers["c"]).member_id
-        etcdctl(servers["a"], "member", "remove", f"{removed:x}")
-        with Client(servers["b"].target) as client:  # the removed member may have been the leader
+    flags = [*STOCK_FLAGS, "--strict-reconfig-check=false"]
+    with start_cluster(["stock3.5"] * 3, flags=flags) as cluster:
+        first, second, third = cluster.members
+        write(first, "cluster", 150)
+        removed = state_of(third).member_id
+        etcdctl(first, "member", "remove", f"{removed:x}")
+        with Client(second.target) as client:  # the removed member may have been the leader
             put_for_sure(client, b"there is a leader", b"")
-        write(servers["b"], "cluster", 20)
-        expected = state_of(servers["a"])
-        for server in servers.values():
+        write(second, "cluster", 20)
+        expected = state_of(first)
+        for server in cluster.members:
             server.stop()
-        for name in ("a", "b"):
-            check_adopted(tmp_path / name, expected, removed)
-            migrate(tmp_path / name, format="stock", log=NO_LOG)
-            servers[name].start()
-        for name in ("a", "b"):
-            servers[name].wait_ready()
-        found = state_of(servers["b"])
+
+        for server in (first, second):
+            check_adopted(server.data_dir, expected, removed)
+            migrate(server.data_dir, format="stock", log=NO_LOG)
+            server.start()
+        cluster.wait_healthy(0, 1)
+        found = state_of(second)
         assert (found.keys, found.hash_kv) == (expected.keys, expected.hash_kv)
         assert found.members == expected.members
 
@@ -208,7 +187,7 @@ def check_adopted(data_dir: Path, expected: State, removed: int) -> None:
     opened = open_member(options_of(data_dir, unsafe_no_fsync=False), founding, NO_LOG)
     try:
         ids = [member[0] for member in expected.members]
-        assert {member.name for member in opened.cluster.members()} == {"a", "b"}
+        assert {member.name for member in opened.cluster.members()} == {"m1", "m2"}
         assert [member.id for member in opened.cluster.members()] == ids
         assert opened.cluster.removed_ids() == [removed]
         assert sorted(opened.storage.initial_state()[1].voters) == ids

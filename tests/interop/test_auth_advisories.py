@@ -13,11 +13,8 @@ from typing import Any
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import LEASES, Step, Target
+from tests.interop.auth_matrix import DENIED, LEASES, NOT_LOGGED_IN, Step, Target, step
 from tests.servers import Server, start_server, under_test_is_stock
-
-DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
-NOT_LOGGED_IN = "INVALID_ARGUMENT: etcdserver: user name is empty"
 
 
 @pytest.fixture(scope="module")
@@ -33,11 +30,6 @@ def target(server: Server) -> Iterator[Target]:
     target.prepare()
     yield target
     target.close()
-
-
-def step(method: str, request: Any, told: Any = lambda _: "ok", **more: bool) -> Step:
-    response = getattr(rpc, type(request).__name__.replace("Request", "Response"))
-    return Step(method, f"/etcdserverpb.{method}", request, response, told, **more)
 
 
 def txn(*operations: rpc.RequestOp) -> Step:

@@ -2,13 +2,10 @@
 
 from __future__ import annotations
 
-import http.client
-import json
 import ssl
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cache
-from typing import Any
 
 import grpc
 import pytest
@@ -25,8 +22,8 @@ from tests.waiting import wait_until
 UNKNOWN = "unknown"
 NAMES = {name: CALLERS.index(name) for name in ("nobody", "reader", "both")} | {UNKNOWN: 0}
 ODD_NAMES = ("ROOT", "root ", "root\0", "nobody\nroot", "root,O=x", '{"user":"root"}', "rööt")
-ANSWER_S = 20.0
 GET = Step("", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=b"a1"), rpc.RangeResponse)
+RANGE = '{"key": "YTE="}'
 PASSED_OVER = "CommonName of client sending a request against gateway will be ignored"
 
 
@@ -116,8 +113,8 @@ def test_cert_auth_yields_to_token_and_is_ignored_by_gateway(
         # Over HTTP it refuses who may believe to be the user of his certificate.
         context = ssl.create_default_context(cafile=str(certificates.ca))
         context.load_cert_chain(*pair_of("root", certificates))
-        assert PASSED_OVER in ask(server, context, "/v3/kv/range", {"key": "YTE="})
-        assert "etcdserver" in ask(server, context, "/version")
+        assert PASSED_OVER in server.request("/v3/kv/range", RANGE, tls=context).text
+        assert "etcdserver" in server.request("/version", tls=context).text
 
 
 def test_cert_names_no_user_without_client_cert_auth(
@@ -128,17 +125,4 @@ def test_cert_names_no_user_without_client_cert_auth(
         assert root.answer(GET, root.token("reader")) == "ok"
         context = ssl.create_default_context(cafile=str(certificates.ca))
         context.load_cert_chain(*pair_of("root", certificates))
-        assert "user name is empty" in ask(server, context, "/v3/kv/range", {"key": "YTE="})
-
-
-def ask(
-    server: Server, context: ssl.SSLContext, path: str, body: dict[str, Any] | None = None
-) -> str:
-    connection = http.client.HTTPSConnection(
-        server.host, server.client_port, timeout=ANSWER_S, context=context
-    )
-    try:
-        connection.request("GET" if body is None else "POST", path, body and json.dumps(body))
-        return connection.getresponse().read().decode()
-    finally:
-        connection.close()
+        assert "user name is empty" in server.request("/v3/kv/range", RANGE, tls=context).text

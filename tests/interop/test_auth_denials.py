@@ -14,10 +14,9 @@ from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat
 from kvorum.proto import election_pb2 as election
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import start_cluster
-from tests.interop.auth_matrix import Step, Target
+from tests.interop.auth_matrix import Step, Target, secured, step
 from tests.interop.params import extended
-from tests.interop.test_auth_advisories import step
-from tests.interop.test_auth_fixes import get, secured
+from tests.interop.test_auth_fixes import get
 from tests.unit.auth.key_files import key_of
 
 _LEADER = Step(

@@ -14,22 +14,20 @@ import grpc
 import pytest
 
 from kvorum.auth.permissions import is_range
-from kvorum.proto import rpc_pb2
 from kvorum.proto.auth_pb2 import Permission, UserAddOptions
-from kvorum.proto.rpc_pb2 import AuthStatusResponse
 from tests.interop.backups import rows_of
 from tests.interop.params import extended, stock_versions
+from tests.random_requests import Connection, Refused
 from tests.seeds import SEED
-from tests.servers import Server, start_server
+from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35, require_stock_36
 
 STEPS = 300
-ANSWER_S = 20
 
 VERSIONS = {"3.4": require_stock_34, "3.5": require_stock_35, "3.6": require_stock_36}
 
 BUCKETS = (b"auth", b"authUsers", b"authRoles")
-INVALID_RANGE = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: invalid auth management")
+INVALID_RANGE = (grpc.StatusCode.INVALID_ARGUMENT.value[0], "etcdserver: invalid auth management")
 QUICK = "--bcrypt-cost=4"
 HASH = re.compile(rb"\x12<\$2a\$04\$[./A-Za-z0-9]{53}")
 """A password in a row of authUsers: its salt differs each time."""
@@ -76,31 +74,14 @@ class Requests:
         return {"key": key, "range_end": self._random.choice((b"", b"c", b"\0"))}
 
 
-class Caller:
-    """Calls a server, and tells its answers without its ids."""
-
-    def __init__(self, server: Server) -> None:
-        self._channel = grpc.insecure_channel(server.target)
-
-    def call(self, method: str, fields: dict[str, Any]) -> object:
-        name = method if method.startswith("Auth") else f"Auth{method}"
-        request = getattr(rpc_pb2, f"{name}Request")(**fields)
-        try:
-            raw = self._channel.unary_unary(f"/etcdserverpb.Auth/{method}")(
-                request.SerializeToString(), timeout=ANSWER_S
-            )
-        except grpc.RpcError as error:
-            return error.code(), error.details()
-        response = getattr(rpc_pb2, f"{name}Response").FromString(raw)
-        response.header.ClearField("cluster_id")
-        response.header.ClearField("member_id")
-        return response
-
-    def revision(self) -> int:
-        response = self.call("AuthStatus", {})
-        assert isinstance(response, AuthStatusResponse), response
-        assert not response.enabled
-        return response.authRevision
+def outcome(member: Connection, method: str, fields: dict[str, Any]) -> object:
+    """Return the response without the member's IDs, or the code and text of the error."""
+    try:
+        response = member.call(method, **fields)
+    except Refused as refusal:
+        return refusal.args
+    response.header.cluster_id = response.header.member_id = 0
+    return response
 
 
 def auth_rows(data_dir: Path, version: str) -> dict[bytes, list[tuple[bytes, bytes]]]:
@@ -121,18 +102,21 @@ def test_auth_responses_and_rows_match_stock(version: str, seed: int, tmp_path: 
     with (
         start_server(stock, data_dir=tmp_path / "stock", extra_flags=[QUICK]) as theirs,
         start_server("kvorum", data_dir=tmp_path / "kvorum", extra_flags=flags) as ours,
+        Connection(theirs) as reference,
+        Connection(ours) as member,
     ):
-        reference, member = Caller(theirs), Caller(ours)
         for step in range(STEPS):
             method, fields = requests.any()
             if version == "3.4" and "perm" in fields and not is_range(fields["perm"]):
                 # Old stock stores an empty range and new stock does not, so we never propose one.
-                assert member.call(method, fields) == INVALID_RANGE
+                assert outcome(member, method, fields) == INVALID_RANGE
                 continue
-            expected = reference.call(method, fields)
-            assert member.call(method, fields) == expected, (step, method, fields)
+            expected = outcome(reference, method, fields)
+            assert outcome(member, method, fields) == expected, (step, method, fields)
             if version != "3.4":
-                assert member.revision() == reference.revision(), (step, method, fields)
+                status = outcome(reference, "AuthStatus", {})
+                assert outcome(member, "AuthStatus", {}) == status, (step, method, fields)
+                assert not status.enabled
         theirs.terminate()
         ours.terminate()
         assert auth_rows(tmp_path / "kvorum", version) == auth_rows(tmp_path / "stock", version)

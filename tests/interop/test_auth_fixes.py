@@ -17,24 +17,20 @@ from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
 from tests.cluster import Cluster, start_cluster, start_member
 from tests.compat.releases import TODAY
-from tests.interop.auth_matrix import PASSWORD, Step, Target
-from tests.interop.test_auth_advisories import DENIED, NOT_LOGGED_IN, step
-from tests.servers import Server
+from tests.interop.auth_matrix import (
+    BAD_TOKEN,
+    DENIED,
+    NOT_LOGGED_IN,
+    PASSWORD,
+    Step,
+    Target,
+    secured,
+    step,
+)
 from tests.waiting import wait_until
 
 DEADLINE_S = 30.0
-BAD_TOKEN = "UNAUTHENTICATED: etcdserver: invalid auth token"
 STATUS = step("Auth/AuthStatus", rpc.AuthStatusRequest(), lambda status: status.authRevision)
-
-
-@contextmanager
-def secured(kind: str, *flags: str) -> Iterator[tuple[Server, Target]]:
-    with (
-        start_member(kind, "--bcrypt-cost=4", *flags) as server,
-        closing(Target(server.target)) as target,
-    ):
-        target.prepare()
-        yield server, target
 
 
 def put(key: bytes, value: bytes = b"") -> Step:

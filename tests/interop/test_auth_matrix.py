@@ -14,11 +14,9 @@ from tests.interop.auth_matrix import (
     USERS,
     WRONG,
     Step,
-    Target,
+    secured,
     steps,
 )
-from tests.servers import start_server
-from tests.stock import require_stock_35, require_stock_36
 from tests.waiting import wait_until
 
 TTL_S = 3
@@ -31,16 +29,10 @@ Answers = dict[tuple[str, str], object]
 @cache
 def answers(version: str, *, stock: bool) -> Answers:
     """The answer to each step, for each caller."""
-    flags = ["--bcrypt-cost=4", "--unsafe-no-fsync", f"--auth-token-ttl={TTL_S}"]
-    kind = "kvorum"
-    if stock:
-        kind = str({"3.5": require_stock_35, "3.6": require_stock_36}[version]().etcd)
-    else:
-        flags.append(f"--emulated-version={version}")
+    flags = ["--unsafe-no-fsync", f"--auth-token-ttl={TTL_S}"]
+    kind = ("stock" if stock else "kvorum") + version
     found: Answers = {}
-    with start_server(kind, extra_flags=flags) as server:
-        target = Target(server.target)
-        target.prepare()
+    with secured(kind, *flags) as (_, target):
         tokens = {NO_TOKEN: "", WRONG: "wrong.1", EXPIRED: target.token("root")}
         # To use a token is to renew it, so later ones tell when the first has run out.
         later = [target.token("root") for _ in range(TOKENS)]
@@ -53,7 +45,6 @@ def answers(version: str, *, stock: bool) -> Answers:
             for step in steps(number):
                 token = target.token(caller) if caller in USERS else tokens[caller]
                 found[step.name, caller] = target.answer(step, token)
-        target.close()
     return found
 
 

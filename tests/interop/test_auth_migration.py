@@ -2,27 +2,20 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
-from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import PASSWORD, Step, Target
+from tests.cluster import start_member
+from tests.interop.auth_matrix import DENIED, PASSWORD, Target, secured, step
 from tests.interop.params import extended
-from tests.servers import Server, server_command, server_environment, start_server
-from tests.stock import BinDir, require_stock_35, require_stock_36
+from tests.programs import run_program
+from tests.runbook.commands import etcdutl_output, output_of
+from tests.servers import Server, server_command
+from tests.stock import require_stock
 
-DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
-STOCK = {"3.5": require_stock_35, "3.6": require_stock_36}
-COMMAND_S = 60.0
-READ, HIDDEN = (
-    Step("", "/etcdserverpb.KV/Range", rpc.RangeRequest(key=key), rpc.RangeResponse)
-    for key in (b"a1", b"b1")
-)
+READ, HIDDEN = (step("KV/Range", rpc.RangeRequest(key=key)) for key in (b"a1", b"b1"))
 
 
 def check_users(server: Server) -> None:
@@ -40,13 +33,10 @@ def run_as(server: Server, kind: str, *flags: str) -> None:
     server.restart()
 
 
-@pytest.mark.parametrize("version", STOCK)
+@pytest.mark.parametrize("version", ["3.5", "3.6"])
 def test_adoption_round_trip_keeps_users(version: str) -> None:
-    stock = str(STOCK[version]().etcd)
-    with start_server(stock, extra_flags=["--bcrypt-cost=4"]) as server:
-        target = Target(server.target)
-        target.prepare()
-        target.close()
+    stock = str(require_stock(version).etcd)
+    with secured(f"stock{version}") as (server, _):
         server.terminate()
         run_as(server, "kvorum", f"--emulated-version={version}", "--leave-format=etcd")
         check_users(server)
@@ -61,44 +51,21 @@ def test_adoption_round_trip_keeps_users(version: str) -> None:
         target.close()
 
 
-def run(command: Sequence[str | Path]) -> None:
-    environment = {**server_environment(), "ETCDCTL_API": "3", "PATH": os.defpath}
-    done = subprocess.run(
-        command, env=environment, capture_output=True, text=True, timeout=COMMAND_S, check=False
-    )
-    assert done.returncode == 0, (command, done.stderr)
-
-
 @pytest.mark.parametrize("version", [extended("3.5"), "3.6"])
 @pytest.mark.parametrize("source", ["kvorum", "stock"])
 def test_snapshot_restore_across_implementations_keeps_users(
     source: str, version: str, tmp_path: Path
 ) -> None:
-    folder: BinDir = STOCK[version]()
-    kinds = {"kvorum": "kvorum", "stock": str(folder.etcd)}
-    tools: dict[str, tuple[list[str | Path], list[str | Path]]] = {
-        "kvorum": (
-            [sys.executable, "-m", "kvorum.cli.etcdctl"],
-            [sys.executable, "-m", "kvorum.cli.etcdutl"],
-        ),
-        "stock": ([folder.etcdctl], [folder.etcdutl]),
-    }
+    backup, data_dir = str(tmp_path / "backup"), f"--data-dir={tmp_path / 'data'}"
+    client = "kvorum" if source == "kvorum" else f"stock{version}"
+    with secured(source + version) as (server, _):
+        flags = f"--endpoints={server.target}", f"--user=root:{PASSWORD}"
+        output_of(*flags, "snapshot", "save", backup, client=client)
+    restore = "snapshot", "restore", backup, data_dir
+    if source == "kvorum":
+        run_program(require_stock(version).etcdutl, *restore, check=True)
+    else:
+        etcdutl_output(*restore)
     other = "stock" if source == "kvorum" else "kvorum"
-    backup, data = tmp_path / "backup", tmp_path / "data"
-    flags = {"kvorum": [f"--emulated-version={version}"], "stock": []}
-    with start_server(kinds[source], extra_flags=["--bcrypt-cost=4", *flags[source]]) as server:
-        target = Target(server.target)
-        target.prepare()
-        target.close()
-        asked = [f"--endpoints={server.target}", f"--user=root:{PASSWORD}"]
-        run([*tools[source][0], *asked, "snapshot", "save", backup])
-    with start_server(kinds[other], wait=False, extra_flags=["--bcrypt-cost=4"]) as server:
-        server.kill9()  # it was there for its ports
-        names = [f"--name={server.name}", f"--initial-advertise-peer-urls={server.peer_url}"]
-        cluster = f"--initial-cluster={server.name}={server.peer_url}"
-        run(
-            [*tools[other][1], "snapshot", "restore", backup, f"--data-dir={data}", *names, cluster]
-        )
-        server.data_dir = data
-        run_as(server, kinds[other], *flags[other])
+    with start_member(other + version, data_dir) as server:
         check_users(server)

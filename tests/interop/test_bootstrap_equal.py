@@ -7,35 +7,25 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.cluster import Cluster, start_cluster
+from tests.cluster import Cluster, command_of, start_cluster
 from tests.interop.params import extended
 from tests.runbook.commands import output_of
-from tests.servers import Server, free_port, server_command
-from tests.stock import require_stock_34, require_stock_35
+from tests.servers import Server, free_port
 
 TOLD = {"failed to start etcd", "discovery failed", "failed to start"}
+JOINS = "--initial-cluster-state=existing"
 MEMBER = re.compile(r"&\{ID:.*?\}\}")
-
-
-@pytest.fixture(scope="module")
-def running() -> Iterator[Cluster]:
-    """A stock cluster of one."""
-    require_stock_35()
-    with start_cluster(["stock3.5"]) as cluster:
-        yield cluster
 
 
 def starts(folder: Path, kind: str, flags: list[str], ports: tuple[int, int]) -> Server:
     """A server named x, not started. Flags may use {own} for its peer URL."""
-    is_ours = kind.startswith("kvorum")
-    command = server_command() if is_ours else [str(require_stock_35().etcd)]
+    command, own = command_of(kind)
     if kind == "stock3.4":
-        command = [str(require_stock_34().etcd), "--logger=zap"]
+        own.append("--logger=zap")
     server = Server(
         command=command,
         name="x",
@@ -44,11 +34,7 @@ def starts(folder: Path, kind: str, flags: list[str], ports: tuple[int, int]) ->
         client_port=ports[0],
         peer_port=ports[1],
     )
-    emulated = f"--emulated-version={kind.removeprefix('kvorum')}"
-    server.extra_flags = [
-        *(flag.replace("{own}", server.peer_url) for flag in flags),
-        *([emulated] if is_ours else []),
-    ]
+    server.extra_flags = [*(flag.replace("{own}", server.peer_url) for flag in flags), *own]
     return server
 
 
@@ -88,33 +74,25 @@ def compare(
     return stock
 
 
-def peer_of(cluster: Cluster) -> str:
-    return f"m1={cluster.members[0].peer_url}"
+def join_flags(cluster: Cluster) -> list[str]:
+    return [f"--initial-cluster={cluster.initial_cluster},x={{own}}", JOINS]
 
 
-def test_bootstrap_rejects_name_missing_from_initial_cluster(tmp_path: Path) -> None:
-    told = compare(tmp_path, ["--initial-cluster=y={own}"])
-    assert "couldn't find local name" in told[1][0][1]
-
-
-def test_bootstrap_rejects_members_sharing_url(tmp_path: Path) -> None:
-    told = compare(tmp_path, ["--initial-cluster=x={own},y={own}"])
-    assert "has duplicate url" in told[1][0][1]
-
-
-def test_bootstrap_rejects_repeated_url(tmp_path: Path) -> None:
-    told = compare(tmp_path, ["--initial-cluster=x={own},x={own}"])
-    assert "failed to resolve" in told[1][0][1]
-
-
-def test_bootstrap_rejects_empty_initial_cluster(tmp_path: Path) -> None:
-    told = compare(tmp_path, ["--initial-cluster="])
-    assert "couldn't find local name" in told[1][0][1]
-
-
-@pytest.mark.parametrize("text", ["m1=http://127.0.0.1:1", "x={own},y={own}"])
-def test_join_rejects_invalid_initial_cluster(tmp_path: Path, text: str) -> None:
-    compare(tmp_path, [f"--initial-cluster={text}", "--initial-cluster-state=existing"])
+@pytest.mark.parametrize(
+    ("members", "flags", "text"),
+    [
+        ("y={own}", [], "couldn't find local name"),
+        ("", [], "couldn't find local name"),
+        ("x={own},y={own}", [], "has duplicate url"),
+        ("x={own},x={own}", [], "failed to resolve"),
+        ("x={own}", ["--initial-advertise-peer-urls=http://127.0.0.1:1"], ""),
+        ("m1=http://127.0.0.1:1", [JOINS], ""),
+        ("x={own},y={own}", [JOINS], ""),
+        ("m1=http://127.0.0.1:1,x={own}", [JOINS], "could not retrieve cluster information"),
+    ],
+)
+def test_invalid_initial_cluster_fails_as_in_stock(members, flags, text, tmp_path):
+    assert text in compare(tmp_path, [f"--initial-cluster={members}", *flags])[1][0][1]
 
 
 def test_startup_warns_of_permissive_data_dir(tmp_path: Path) -> None:
@@ -139,32 +117,13 @@ def test_startup_warns_of_permissive_data_dir(tmp_path: Path) -> None:
     assert "drwxr-xr-x" in told[1][0]
 
 
-def test_bootstrap_rejects_advertised_url_missing_from_initial_cluster(tmp_path: Path) -> None:
-    flags = ["--initial-cluster=x={own}", "--initial-advertise-peer-urls=http://127.0.0.1:1"]
-    compare(tmp_path, flags)
-
-
-def test_join_without_member_add_fails(running: Cluster, tmp_path: Path) -> None:
-    flags = [f"--initial-cluster={peer_of(running)},x={{own}}", "--initial-cluster-state=existing"]
-    told = compare(tmp_path, flags)
-    assert "member count is unequal" in told[1][0][1]
-
-
-def test_join_of_unreachable_cluster_fails(tmp_path: Path) -> None:
-    flags = ["--initial-cluster=m1=http://127.0.0.1:1,x={own}", "--initial-cluster-state=existing"]
-    told = compare(tmp_path, flags)
-    assert "could not retrieve cluster information" in told[1][0][1]
-
-
-def test_join_with_other_peer_urls_fails(tmp_path: Path) -> None:
-    require_stock_35()
+def test_join_without_member_add_or_with_other_peer_urls_fails(tmp_path: Path) -> None:
     with start_cluster(["stock3.5"]) as cluster:
+        flags = join_flags(cluster)
+        (early := tmp_path / "early").mkdir()
+        assert "member count is unequal" in compare(early, flags)[1][0][1]
         at = f"--endpoints={cluster.targets[0]}"
         output_of(at, "member", "add", "x", "--peer-urls=http://127.0.0.1:1")
-        flags = [
-            f"--initial-cluster={peer_of(cluster)},x={{own}}",
-            "--initial-cluster-state=existing",
-        ]
         told = compare(tmp_path, flags)
     assert "no match found for existing member" in told[1][0][1]
 
@@ -186,15 +145,11 @@ def test_bootstrap_after_data_loss_fails_as_already_bootstrapped(kind: str, tmp_
 @pytest.mark.parametrize("kind", ["stock3.4", "kvorum3.4"])
 def test_join_with_older_version_fails(tmp_path: Path, kind: str) -> None:
     """Stock 3.4 is asked for its text; the cluster's version is 3.5."""
-    require_stock_35()
     with start_cluster(["stock3.5"]) as cluster:
         ports = free_port(), free_port()
         at = f"--endpoints={cluster.targets[0]}"
         output_of(at, "member", "add", "x", f"--peer-urls=http://127.0.0.1:{ports[1]}")
-        flags = [
-            f"--initial-cluster={peer_of(cluster)},x={{own}}",
-            "--initial-cluster-state=existing",
-        ]
+        flags = join_flags(cluster)
         server = starts(tmp_path, kind, flags, ports)
         code, _ = failure_of(server)
         assert code == 1
@@ -204,7 +159,6 @@ def test_join_with_older_version_fails(tmp_path: Path, kind: str) -> None:
 @pytest.mark.parametrize("kind", [extended("stock3.5"), "kvorum3.5"])
 def test_cluster_id_mismatch_is_logged_on_both_sides(kind: str) -> None:
     """The same URLs, founded with another token, beside a member of the other kind."""
-    require_stock_35()
     other = "kvorum3.5" if kind == "stock3.5" else "stock3.5"
     with start_cluster([kind, other, other]) as cluster:
         strayed = cluster.members[0]

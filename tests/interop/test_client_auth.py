@@ -20,6 +20,7 @@ from tests.interop.params import extended
 from tests.servers import Server
 
 KINDS = ("stock3.5", extended("stock3.6"), extended("kvorum3.5"), "kvorum")
+pytestmark = pytest.mark.parametrize("kind", KINDS)
 DEADLINE_S = 60.0
 LEASE_S = 3600
 
@@ -39,11 +40,6 @@ async def member_with_users(kind: str, *more: str) -> AsyncIterator[tuple[Server
             await auth.user_grant_role("root", "root")
             await auth.enable()
             yield server, root
-
-
-@pytest.fixture(params=KINDS)
-def kind(request: pytest.FixtureRequest) -> str:
-    return str(request.param)
 
 
 def client_of(server: Server, user: str) -> Client:

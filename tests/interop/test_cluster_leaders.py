@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import threading
-import urllib.request
 from collections.abc import Iterator
 
 import grpc
@@ -27,9 +26,7 @@ def endpoints_of(cluster: Cluster, *indexes: int) -> str:
 
 
 def version_of(cluster: Cluster, index: int) -> dict[str, str]:
-    with urllib.request.urlopen(f"{cluster.endpoints[index]}/version", timeout=CALL_S) as answer:
-        told: dict[str, str] = json.load(answer)
-    return told
+    return json.loads(cluster.members[index].request("/version").body)
 
 
 # Leases.
@@ -59,20 +56,14 @@ def test_lease_keep_alive_works_through_any_member(kinds: list[str]) -> None:
 # Leaders.
 
 
-@pytest.fixture(scope="module")
-def ours() -> Iterator[Cluster]:
+def test_leader_shutdown_transfers_leadership() -> None:
     with start_cluster() as cluster:
-        yield cluster
-
-
-def test_leader_shutdown_transfers_leadership(ours: Cluster) -> None:
-    leader = ours.wait_leader()
-    ours.stop(leader)
-    assert "leadership transfer finished" in ours.members[leader].log_text()
-    assert ours.wait_leader(other_than=leader) != leader
-    followers = [index for index in range(3) if index != leader]
-    assert etcdctl(endpoints_of(ours, *followers), "put", "a", "b").returncode == 0
-    ours.restart(leader)
+        leader = cluster.wait_leader()
+        cluster.stop(leader)
+        assert "leadership transfer finished" in cluster.members[leader].log_text()
+        assert cluster.wait_leader(other_than=leader) != leader
+        assert etcdctl(endpoints_of(cluster, *cluster.running()), "put", "a", "b").returncode == 0
+        cluster.restart(leader)
 
 
 def test_require_leader_streams_end_on_leader_loss() -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 
 import grpc
 import pytest
@@ -73,18 +72,6 @@ SCRIPT = (
 )
 
 
-@pytest.fixture(scope="module")
-def stock() -> Iterator[Cluster]:
-    with start_cluster(["stock3.5"] * 3) as cluster:
-        yield cluster
-
-
-@pytest.fixture(scope="module")
-def ours() -> Iterator[Cluster]:
-    with start_cluster(["kvorum3.5"] * 3) as cluster:
-        yield cluster
-
-
 def member_ids(cluster: Cluster) -> list[str]:
     """In the order of `cluster.members`."""
     done = etcdctl(f"--endpoints={','.join(cluster.endpoints)}", "member", "list")
@@ -150,11 +137,12 @@ def normal(text: str, cluster: Cluster, values: dict[str, str]) -> str:
     return "\n".join(sorted(re.sub(r" +|[-+]{3,}", " ", line) for line in text.splitlines()))
 
 
-def test_member_commands_match_stock(stock: Cluster, ours: Cluster) -> None:
-    expected = run("stock3.5", stock)
-    for client in ("kvorum", "stock3.5"):
-        for got, wanted in zip(run(client, ours), expected, strict=True):
-            assert got == wanted
+def test_member_commands_match_stock() -> None:
+    with start_cluster(["stock3.5"] * 3) as stock, start_cluster(["kvorum3.5"] * 3) as ours:
+        expected = run("stock3.5", stock)
+        for client in ("kvorum", "stock3.5"):
+            for got, wanted in zip(run(client, ours), expected, strict=True):
+                assert got == wanted
 
 
 @pytest.mark.parametrize(

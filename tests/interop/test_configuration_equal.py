@@ -10,7 +10,6 @@ import pytest
 
 from kvorum.config.deprecated import DEPRECATED
 from tests.servers import free_port, start_server
-from tests.stock import require_stock_35, require_stock_36
 
 SAMPLE = """
 name: default
@@ -71,11 +70,6 @@ V2_PHASES = ["write-only", "write-only-skip-check", "write-only-drop-data", "gon
 STARTING = "starting an etcd server"
 
 
-def stock(version: str) -> str:
-    """The server of `tests.servers` that stock is."""
-    return str((require_stock_36() if version == "3.6" else require_stock_35()).etcd)
-
-
 def events(kind: str, *flags: str) -> list[dict[str, Any]]:
     """What a member logs until it serves."""
     with start_server(kind, extra_flags=flags) as server:
@@ -90,7 +84,7 @@ def test_sample_config_file_starts_member(version: str, tmp_path: Path) -> None:
     path.write_text(SAMPLE.format(client=client, peer=peer))
     text = path.read_text().replace("data-dir:", f"data-dir: {tmp_path}/data", 1)
     path.write_text(text)
-    kind = stock(version) if version else OURS
+    kind = f"stock{version}" if version else OURS
     with start_server(kind, extra_flags=[f"--config-file={path}"], client_port=client) as server:
         server.wait_log("ready to serve client requests")
 
@@ -118,13 +112,13 @@ def test_deprecated_flag_warnings_match_stock() -> None:
 
     ours = warnings(OURS)
     assert ours == set(DEPRECATED.values())
-    assert ours == warnings(stock("3.6"))
+    assert ours == warnings("stock3.6")
 
 
 @pytest.mark.parametrize("phase", V2_PHASES)
 def test_v2_deprecation_phases_match_stock(phase: str) -> None:
     flag = f"--v2-deprecation={phase}"
-    for kind in (OURS, stock("3.6")):
+    for kind in (OURS, "stock3.6"):
         (start,) = [one for one in events(kind, flag) if one["msg"] == STARTING]
         enforced = phase if phase == "write-only-skip-check" else "write-only"
         assert start["v2-deprecation"] == enforced
@@ -144,7 +138,7 @@ def test_startup_log_fields_match_stock(version: str, tmp_path: Path) -> None:
         f"--wal-dir={tmp_path}/{{}}",
     ]
     found = []
-    for kind in (OURS, stock(version)):
+    for kind in (OURS, f"stock{version}"):
         more = [f"--emulated-version={version}"] if kind == OURS else []
         told = events(kind, *(flag.format(len(found)) for flag in flags), *more)
         (start,) = [one for one in told if one["msg"] == STARTING]

@@ -8,15 +8,15 @@ import shlex
 import subprocess
 import sys
 import urllib.request
-from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.upgrade.process_lookup import Process
+from tests.cluster import start_cluster
 from tests.network.namespace import why_not
-from tests.servers import Server, free_port, server_command, server_environment, start_server
+from tests.servers import Server, free_port, server_environment, start_server
 from tests.stock import require_stock
 
 
@@ -105,17 +105,9 @@ def test_wal_dir_may_be_a_mount_point(tmp_path: Path) -> None:
     mount = f'{shlex.join(["mount", "--bind", str(disk), str(place)])} && exec "$@"'
     mounted = ["unshare", "--mount", "sh", "-c", mount, "sh"]
     backup, restored = str(tmp_path / "backup.db"), tmp_path / "restored"
-    server = Server(
-        command=[*mounted, *server_command()],
-        name="m",
-        data_dir=tmp_path / "data",
-        log_path=tmp_path / "log",
-        client_port=free_port(),
-        peer_port=free_port(),
-        extra_flags=[f"--wal-dir={place}"],
-    )
-    with ExitStack() as stack:
-        stack.callback(server.stop)
+    with start_cluster((), wait=False) as cluster:
+        server = cluster.members[cluster.add_server("kvorum", flags=[f"--wal-dir={place}"])]
+        server.command = [*mounted, *server.command]
         server.restart()
         etcdctl(server, "put", "a", "1")
         etcdctl(server, "snapshot", "save", backup)
@@ -124,7 +116,11 @@ def test_wal_dir_may_be_a_mount_point(tmp_path: Path) -> None:
             file.unlink()
         restore = [sys.executable, "-m", "kvorum.cli.etcdutl", "snapshot", "restore", backup]
         places = [f"--data-dir={restored}", f"--wal-dir={place}"]
-        founding = [flag for flag in server.flags() if flag.startswith(("--name", "--initial"))]
+        founding = [
+            flag
+            for flag in server.flags()
+            if flag.startswith(("--name", "--initial-adv", "--initial-cluster="))
+        ]
         subprocess.run(
             [*mounted, *restore, *places, *founding], check=True, env=server_environment()
         )

@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import urllib.request
 from collections.abc import Iterator, Sequence
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -13,13 +14,11 @@ import pytest
 from tests.cluster import Cluster
 from tests.interop.params import extended
 from tests.servers import start_server
-from tests.stock import require_stock_35
 
 
 @pytest.fixture
 def token() -> Iterator[str]:
     """URL of a token for three members."""
-    require_stock_35()
     with start_server("stock", extra_flags=["--enable-v2=true"]) as server:
         url = f"{server.client_url}/v2/keys/discovery/6c007a14"
         ask(f"{url}/_config/size", b"value=3")
@@ -38,22 +37,14 @@ def ask(url: str, form: bytes | None = None) -> Any:
 def add(cluster: Cluster, kinds: Sequence[str], token: str, *more: str) -> None:
     """Start members that know the service alone."""
     for kind in kinds:
-        index = cluster.add_server(kind, flags=[f"--discovery={token}", *more])
-        cluster.kinds[index:] = [kind]
-        flags = cluster.members[index].extra_flags
-        # An empty --initial-cluster takes the place of the one that the helper gives.
-        flags[:] = [flag for flag in flags if "cluster-state" not in flag]
-        flags.append("--initial-cluster=")
-        cluster.members[index].start()
+        flags = ["--initial-cluster=", f"--discovery={token}", *more]
+        cluster.start(cluster.add_server(kind, flags=flags))
 
 
 @pytest.fixture
 def cluster(tmp_path: Path) -> Iterator[Cluster]:
-    made = Cluster(tmp_path, [])
-    try:
+    with closing(Cluster(tmp_path, [])) as made:
         yield made
-    finally:
-        made.close()
 
 
 @pytest.mark.parametrize("kinds", [extended(["kvorum"] * 3), ["kvorum", "stock3.6", "stock3.6"]])

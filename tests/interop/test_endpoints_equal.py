@@ -5,18 +5,15 @@
 
 from __future__ import annotations
 
-import http.client
 import json
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from dataclasses import dataclass
 
 import pytest
 
 from tests.interop.etcdctl_runner import SAME_IDENTITY
-from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35
+from tests.servers import Server, free_port, http_request, start_server
 
 CLIENT, METRICS = "client port", "metrics port"
 METHODS = ("GET", "HEAD", "POST", "PUT", "DELETE", "OPTIONS")
@@ -61,42 +58,27 @@ OWN_BODY = ("/metrics", "/debug/vars", "/debug/pprof/", "/debug/pprof/cmdline")
 """Answers that tell of the process itself: only their form is compared."""
 
 
-@dataclass(frozen=True)
-class Answer:
-    status: int
-    headers: tuple[tuple[str, str | None], ...]
-    body: bytes
+Answer = tuple[int, dict[str, str | None], bytes]
 
 
-@dataclass(frozen=True)
-class Pair:
-    """A stock member and ours, each with its metrics port."""
-
-    ports: dict[str, tuple[int, int]]
+Pair = dict[str, tuple[int, int]]
+"""The ports of a stock member and of ours, by their purpose."""
 
 
 def ask(port: int, method: str, target: str, *, is_stock: bool = False) -> Answer:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    try:
-        connection.request(method, target)
-        response = connection.getresponse()
-        body = response.read()
-        if target in OWN_BODY and response.status == 200:
-            body = b"(its own)"
-        headers = tuple((name, response.headers[name]) for name in HEADERS)
+    status, headers, body = http_request(f"127.0.0.1:{port}", target, method=method)
+    if target in OWN_BODY and status == 200:
+        body = b"(its own)"
+    if is_stock:
         # Stock is built with Go 1.26 here, which redirects with 307. The releases have 301.
-        status = 301 if response.status == 307 and is_stock else response.status
-        if is_stock:
-            body = body.replace(b"3.5.36", b"3.5.26")
-            body = body.replace(b"Temporary Redirect", b"Moved Permanently")
-        return Answer(status, headers, body)
-    finally:
-        connection.close()
+        status = 301 if status == 307 else status
+        body = body.replace(b"Temporary Redirect", b"Moved Permanently")
+        body = body.replace(b"3.5.36", b"3.5.26")
+    return status, {name: headers[name] for name in HEADERS}, body
 
 
 @pytest.fixture(scope="module")
 def pair() -> Iterator[Pair]:
-    require_stock_35()
     with ExitStack() as stack:
 
         def start(kind: str, *flags: str) -> tuple[Server, int]:
@@ -107,12 +89,10 @@ def pair() -> Iterator[Pair]:
 
         stock, stock_metrics = start("stock")
         ours, our_metrics = start("kvorum", "--emulated-version=3.5")
-        yield Pair(
-            {
-                CLIENT: (stock.client_port, ours.client_port),
-                METRICS: (stock_metrics, our_metrics),
-            }
-        )
+        yield {
+            CLIENT: (stock.client_port, ours.client_port),
+            METRICS: (stock_metrics, our_metrics),
+        }
 
 
 @pytest.mark.parametrize("port", [CLIENT, METRICS])
@@ -122,7 +102,7 @@ def test_http_endpoints_match_stock(pair: Pair, port: str, method: str) -> None:
     paths = [path for path in PATHS[port] if path != "/config/local/log" or method == "OPTIONS"]
 
     def both(path: str) -> tuple[Answer, Answer]:
-        stock, ours = pair.ports[port]
+        stock, ours = pair[port]
         return ask(stock, method, path, is_stock=True), ask(ours, method, path)
 
     with ThreadPoolExecutor(4) as pool:
@@ -132,13 +112,8 @@ def test_http_endpoints_match_stock(pair: Pair, port: str, method: str) -> None:
 
 
 def test_debug_vars_have_the_keys_of_stock(pair: Pair) -> None:
-    shown = []
-    for port in pair.ports[CLIENT]:
-        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-        connection.request("GET", "/debug/vars")
-        shown.append(json.load(connection.getresponse()))
-        connection.close()
-    stock, ours = shown
+    responses = (http_request(f"127.0.0.1:{port}", "/debug/vars") for port in pair[CLIENT])
+    stock, ours = (json.loads(response.body) for response in responses)
     assert list(ours) == list(stock)
     assert list(ours["raft.status"]) == list(stock["raft.status"])
     assert ours["raft.status"]["id"] == stock["raft.status"]["id"]

@@ -16,8 +16,8 @@ from pathlib import Path
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
+from tests.programs import run_program
 from tests.robustness.calls import Calls
-from tests.servers import server_environment
 from tests.stock import BinDir, StockEtcd, require_stock_36, start_stock_etcd
 from tests.waiting import wait_until
 
@@ -80,15 +80,7 @@ def member(stock: BinDir) -> Iterator[StockEtcd]:
 def run(program: str, *words: str, stock: BinDir | None = None) -> subprocess.CompletedProcess[str]:
     """A run of our etcdctl or etcdutl, or of stock's."""
     ours = [sys.executable, "-m", f"kvorum.cli.{program}"]
-    environment = {k: v for k, v in server_environment().items() if not k.startswith("ETCDCTL_")}
-    return subprocess.run(
-        [*(ours if stock is None else [str(stock / program)]), *words],
-        capture_output=True,
-        text=True,
-        check=False,
-        timeout=60,
-        env=environment,
-    )
+    return run_program(*(ours if stock is None else [stock / program]), *words)
 
 
 def told(done: subprocess.CompletedProcess[str]) -> tuple[int, str, list[str]]:

@@ -4,20 +4,19 @@ from __future__ import annotations
 
 import json
 import re
-import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.servers import free_port, server_environment
+from tests.programs import run_program
+from tests.servers import free_port
 from tests.stock import StockEtcd, require_stock, start_stock_etcd
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 
-COMMAND_S = 60.0
 READS = (
     "member list -w table",
     "member list -w json --hex",
@@ -48,14 +47,7 @@ def member() -> Iterator[StockEtcd]:
 def output(program: str, *words: str, of: StockEtcd | None = None) -> str:
     """Run stock's program, or without `of` ours."""
     command = [str(of.bin_dir / program)] if of else [sys.executable, "-m", f"kvorum.cli.{program}"]
-    return subprocess.run(
-        [*command, *words],
-        env=server_environment(),
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_S,
-        check=False,
-    ).stdout
+    return run_program(*command, *words).stdout
 
 
 @pytest.mark.parametrize("line", READS)

@@ -7,11 +7,8 @@ replaced by a name.
 
 from __future__ import annotations
 
-import os
 import re
 import shlex
-import subprocess
-import sys
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -24,14 +21,13 @@ import pytest
 from kvorum.proto.rpc_pb2 import MemberAddRequest
 from tests.cluster import Cluster, start_cluster
 from tests.interop.etcdctl_steps import FORMATS
+from tests.programs import run_program
 from tests.robustness.calls import Calls
-from tests.servers import server_environment
+from tests.runbook.commands import OURS
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 KINDS = ("stock3.5", "kvorum3.5")
-OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
-COMMAND_S = 60.0
 MEMBERS_COUNT = 3
 
 ALL_UP = (
@@ -192,15 +188,7 @@ class Named:
 
     def run(self, client: Sequence[str], line: str) -> tuple[int, list[str], list[str]]:
         """Exit code, standard output and standard error; repeated lines of the log once."""
-        environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
-        environment |= {"PYTHONPATH": server_environment()["PYTHONPATH"]}
-        done = subprocess.run(
-            [*client, *self.filled(line)],
-            capture_output=True,
-            env=environment,
-            check=False,
-            timeout=COMMAND_S,
-        )
+        done = run_program(*client, *self.filled(line), text=False)
         out, err = self.normal(done.stdout), self.normal(done.stderr)
         if "health" in line or len(self.order) > MEMBERS_COUNT:
             out, err = _in_order(out), _in_order(err)

@@ -3,17 +3,15 @@
 from __future__ import annotations
 
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
-from tests.servers import server_environment, start_server
+from tests.programs import run_program
+from tests.runbook.commands import OURS
+from tests.servers import start_server
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
-
-OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 
 
 @pytest.fixture(scope="module")
@@ -22,9 +20,7 @@ def endpoint() -> Iterator[str]:
     with start_server("stock") as server:
         urls = "http://127.0.0.1:9998,http://127.0.0.1:9999"
         add = ("member", "add", "new", "--learner", f"--peer-urls={urls}")
-        subprocess.run(
-            [stock, f"--endpoints={server.target}", *add], check=True, capture_output=True
-        )
+        run_program(stock, f"--endpoints={server.target}", *add, check=True)
         yield server.target
 
 
@@ -32,12 +28,8 @@ def endpoint() -> Iterator[str]:
 @pytest.mark.parametrize("command", ["member list", "endpoint status --cluster"])
 def test_member_output_matches_stock(endpoint: str, command: str, form: str) -> None:
     def run(*client: str) -> tuple[int, bytes, bytes]:
-        done = subprocess.run(
-            [*client, f"--endpoints={endpoint}", *command.split(), "-w", *form.split()],
-            capture_output=True,
-            check=False,
-            env=server_environment(),
-        )
+        words = [*command.split(), "-w", *form.split()]
+        done = run_program(*client, f"--endpoints={endpoint}", *words, text=False)
         assert done.stdout or done.returncode
         # 3.5.26 prints the term a second time, and the reference no longer does.
         stdout = re.sub(rb'("RaftIndex" : \d+\n)"RaftTerm" : \d+\n', rb"\1", done.stdout)

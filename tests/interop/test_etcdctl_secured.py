@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import shlex
 import subprocess
-import sys
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 
 import pytest
@@ -13,30 +12,17 @@ import pytest
 from tests.certificates import Certificates, Pair
 from tests.cluster import start_member
 from tests.dns import name_server
-from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
+from tests.interop.etcdctl_runner import SAME_IDENTITY, assert_same, run_script
 from tests.interop.etcdctl_table import AUTH, AUTH_SETUP, TLS
 from tests.interop.params import extended
-from tests.servers import Server, free_port, server_environment
+from tests.programs import run_program, start_program
+from tests.runbook.commands import OURS
+from tests.servers import Server, free_port
 from tests.stock import require_stock, require_stock_35
 from tests.waiting import wait_until
 
 KINDS = (extended("stock3.5"), "kvorum3.5")
 """Servers that both clients are compared on: the outputs are those of 3.5."""
-
-OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
-DEADLINE_S = 30.0
-
-
-def environment() -> dict[str, str]:
-    return {"PYTHONPATH": server_environment()["PYTHONPATH"]}
-
-
-def differences(theirs: Sequence[Outcome], ours: Sequence[Outcome]) -> list[str]:
-    return [
-        f"etcdctl {one.line}\n  stock {one}\n  ours  {other}"
-        for one, other in zip(theirs, ours, strict=True)
-        if one != other
-    ]
 
 
 @contextmanager
@@ -65,24 +51,15 @@ def server_with_tls(kind: str, pair: Pair, *flags: str) -> Iterator[Server]:
 
 
 def ours(*words: str, stdin: str = "") -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [*OURS, *words],
-        capture_output=True,
-        text=True,
-        input=stdin,
-        check=False,
-        env=server_environment() | environment(),
-        timeout=DEADLINE_S,
-    )
+    return run_program(*OURS, *words, input=stdin)
 
 
 def test_etcdctl_with_auth_matches_stock() -> None:
     outcomes = []
     for client in ([str(require_stock_35().etcdctl)], OURS):
         with server_with_users("stock3.5") as server:
-            outcomes.append(run_script(client, server.target, AUTH, environment=environment()))
-    different = differences(*outcomes)
-    assert not different, "\n".join(different)
+            outcomes.append(run_script(client, server.target, AUTH))
+    assert_same(*outcomes)
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -99,11 +76,8 @@ def test_etcdctl_with_tls_matches_stock(kind: str, certificates: Certificates) -
     outcomes = []
     for client in ([str(require_stock("3.5.1").etcdctl)], OURS):
         with server_with_tls(kind, pair, *flags) as server:
-            outcomes.append(
-                run_script(client, server.target, TLS, environment=environment(), names=names)
-            )
-    different = differences(*outcomes)
-    assert not different, "\n".join(different)
+            outcomes.append(run_script(client, server.target, TLS, names=names))
+    assert_same(*outcomes)
 
 
 @pytest.mark.parametrize(
@@ -178,25 +152,18 @@ def test_each_endpoint_is_verified_against_its_own_name(
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_make_mirror_logs_in_at_destination(kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_make_mirror_logs_in_at_destination(kind: str) -> None:
     with start_member(kind) as source, server_with_users(kind) as theirs:
         mirror = (f"--endpoints={source.target}", "make-mirror", theirs.target)
         wrong = ours(*mirror, "--dest-user=u", stdin="bad\n")
         assert (wrong.returncode, wrong.stdout) == (2, "Destination Password: \n")
         ours(f"--endpoints={source.target}", "put", "foo", "mirrored")
-        monkeypatch.setenv("ETCDCTL_DEST_USER", "u")
-        monkeypatch.setenv("ETCDCTL_DEST_PASSWORD", "pw")
-        process = subprocess.Popen(
-            [*OURS, *mirror], stderr=subprocess.PIPE, env=server_environment() | environment()
-        )
-        monkeypatch.undo()
-        try:
+        env = {"ETCDCTL_DEST_USER": "u", "ETCDCTL_DEST_PASSWORD": "pw"}
+        with start_program(*OURS, *mirror, stderr=subprocess.PIPE, env=env) as process:
             reading = (f"--endpoints={theirs.target}", "--user=u:pw", "get", "foo")
             wait_until(lambda: ours(*reading).stdout == "foo\nmirrored\n", "nothing was mirrored")
-        finally:
             process.kill()
-            _, errors = process.communicate()
-        assert errors == b""
+            assert process.communicate()[1] == b""
 
 
 def test_make_mirror_uses_destination_certificates(certificates: Certificates) -> None:
@@ -217,16 +184,13 @@ def test_make_mirror_uses_destination_certificates(certificates: Certificates) -
         there = (f"--endpoints={theirs.secure_url}", *files(other))
         assert ours(*here, "put", "foo", "mirrored").stdout == "OK\n"
         mirror = [*OURS, *here, "make-mirror", theirs.secure_url, *files(other, "dest-")]
-        process = subprocess.Popen(mirror, stderr=subprocess.PIPE, env=server_environment())
-        try:
+        with start_program(*mirror, stderr=subprocess.PIPE) as process:
             wait_until(
                 lambda: ours(*there, "get", "foo").stdout == "foo\nmirrored\n",
                 "nothing was mirrored",
             )
-        finally:
             process.kill()
-            _, errors = process.communicate()
-        assert errors == b""
+            assert process.communicate()[1] == b""
 
 
 def test_debug_output_hides_secrets(monkeypatch: pytest.MonkeyPatch) -> None:

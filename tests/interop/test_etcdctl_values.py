@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import subprocess
-import sys
 import unicodedata
 from collections.abc import Iterator
 from random import Random
@@ -12,11 +10,12 @@ from random import Random
 import pytest
 
 from kvorum.client import Client
+from tests.programs import run_program
+from tests.runbook.commands import OURS
 from tests.seeds import SEED
-from tests.servers import server_environment, start_server
+from tests.servers import start_server
 from tests.stock import require_stock_35
 
-OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 RANDOM_VALUES_COUNT = 200
 HARD_CHARACTERS = 'ab"\\`$<>&\n\t\x00\x7f\xe9\u200b\u65e5\U0001f600\u0301\ufffd\u2028'
 
@@ -46,7 +45,6 @@ async def fill(endpoint: str) -> None:
 
 @pytest.fixture(scope="module")
 def endpoint() -> Iterator[str]:
-    require_stock_35()
     with start_server("stock") as server:
         asyncio.run(fill(server.target))
         yield server.target
@@ -57,13 +55,9 @@ def endpoint() -> Iterator[str]:
     ["", "--hex", "-w=fields", "-w=json", "-w=protobuf", "--print-value-only", "--keys-only"],
 )
 def test_value_output_matches_stock(endpoint: str, flags: str) -> None:
+    words = [f"--endpoints={endpoint}", "get", "v", "--prefix", *flags.split()]
     stock, ours = (
-        subprocess.run(
-            [*client, f"--endpoints={endpoint}", "get", "v", "--prefix", *flags.split()],
-            check=True,
-            capture_output=True,
-            env=server_environment(),
-        ).stdout
+        run_program(*client, *words, check=True, text=False).stdout
         for client in ((str(require_stock_35().etcdctl),), OURS)
     )
     assert len(stock) > 1000
@@ -92,9 +86,7 @@ def test_value_output_matches_stock(endpoint: str, flags: str) -> None:
 )
 def test_invalid_flag_errors_match_stock(flag: str) -> None:
     stock, ours = (
-        subprocess.run(
-            [*client, "get", "k", flag], check=False, capture_output=True, env=server_environment()
-        )
+        run_program(*client, "get", "k", flag, text=False)
         for client in ((str(require_stock_35().etcdctl),), OURS)
     )
     assert b"invalid argument" in stock.stderr

@@ -3,11 +3,9 @@
 from __future__ import annotations
 
 import json
-import os
 import re
 import shlex
 import shutil
-import subprocess
 import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
@@ -16,12 +14,11 @@ from pathlib import Path
 import pytest
 
 from tests.interop.etcdutl_table import RUNS, Run
+from tests.programs import run_program
 from tests.robustness.calls import Calls
-from tests.servers import server_environment
 from tests.stock import BinDir, require_stock_35, start_stock_etcd
 
 OURS = {name: (sys.executable, "-m", f"kvorum.cli.{name}") for name in ("etcdutl", "etcdctl")}
-DEADLINE_S = 60
 HASH_BYTES = 32
 
 
@@ -63,17 +60,7 @@ def files(stock: BinDir, tmp_path_factory: pytest.TempPathFactory) -> Iterator[P
 
 def execute(command: tuple[str, ...], run: Run, files: Path, folder: Path) -> Outcome:
     shutil.copytree(files, folder)
-    environment = {k: v for k, v in os.environ.items() if not k.startswith("ETCD")}
-    done = subprocess.run(
-        [*command, *shlex.split(run.line)],
-        cwd=folder,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        env=environment | {"PYTHONPATH": server_environment()["PYTHONPATH"]} | dict(run.env),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    done = run_program(*command, *shlex.split(run.line), cwd=folder, input="", env=dict(run.env))
     stdout, stderr = done.stdout, done.stderr
     if run.usage:
         stdout, stderr = ("<usage>" if stdout else ""), without_usage(stderr)

@@ -46,7 +46,6 @@ def test_gateway_flags_and_defaults_match_stock(stock: object) -> None:
 def test_gateway_startup_errors_match_stock(
     flags: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    require_stock_35()
     flags = [f"--listen-addr=127.0.0.1:{free_port()}", *flags]
     assert kvorum_startup_error(capfd, "gateway", *flags) == stock_startup_error("gateway", *flags)
 
@@ -54,7 +53,6 @@ def test_gateway_startup_errors_match_stock(
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_gateway_rejects_itself_as_endpoint(host: str, capfd: pytest.CaptureFixture[str]) -> None:
     """CVE-2020-15114: one client made it connect to itself until it had no files left."""
-    require_stock_35()
     port = free_port()
     flags = [f"--listen-addr=127.0.0.1:{port}", f"--endpoints=127.0.0.1:1,{host}:{port}"]
     assert kvorum_startup_error(capfd, "gateway", *flags) == stock_startup_error("gateway", *flags)
@@ -96,7 +94,6 @@ def test_gateway_leaves_tls_verification_to_client(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("client", CLIENTS)
 def test_gateway_forwards_and_skips_dead_endpoint(client: str) -> None:
-    require_stock_35()
     dead = f"127.0.0.1:{free_port()}"
     with (
         start_server("stock") as server,

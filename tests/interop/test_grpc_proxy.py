@@ -24,7 +24,7 @@ from kvorum.proxy.cache import AGE_S_MAX
 from kvorum.tls.authority import Usage
 from tests.certificates import Certificates
 from tests.cluster import start_cluster
-from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
+from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script
 from tests.interop.params import extended
 from tests.interop.proxy_processes import (
@@ -78,7 +78,6 @@ def test_proxy_flags_and_defaults_match_stock() -> None:
 def test_proxy_startup_errors_match_stock(
     flags: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    require_stock_35()
     flags = [f"--listen-addr=127.0.0.1:{free_port()}", *flags]
     assert kvorum_startup_error(capfd, "grpc-proxy", *flags) == stock_startup_error(
         "grpc-proxy", *flags
@@ -88,7 +87,6 @@ def test_proxy_startup_errors_match_stock(
 def test_proxy_rejects_client_cert_with_common_name(
     tmp_path: Path, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    require_stock_35()
     certificates = Certificates(tmp_path)
     cert, key = certificates.client
     flags = [f"--cacert={certificates.ca}", f"--cert={cert}", f"--key={key}"]
@@ -121,18 +119,11 @@ def run_through(flags: Sequence[str] | None, script: Script, kind: str = "stock"
 )
 def test_proxy_does_not_change_etcdctl_output(script: Script) -> None:
     direct, through = (run_through(flags, script) for flags in (None, LIKE_A_MEMBER))
-    different = [
-        f"etcdctl {one.line}\n  direct  {one.returncode} {one.stdout!r} {one.stderr!r}"
-        f"\n  through {other.returncode} {other.stdout!r} {other.stderr!r}"
-        for one, other in zip(direct, through, strict=True)
-        if one != other
-    ]
-    assert not different, "\n".join(different)
+    assert_same(direct, through)
 
 
 @pytest.fixture(scope="module", params=["kvorum", extended("stock")])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    require_stock_35()
     with start_server(request.param) as server:
         yield server
 
@@ -202,10 +193,7 @@ async def test_proxy_cache_is_invalidated_by_own_write_and_age(
 
 def watchers_of(server: Server) -> int:
     """How many watches the member has."""
-    _, told = get("127.0.0.1", "/metrics", server.client_port)
-    found = re.search(r"^etcd_debugging_mvcc_watcher_total (\d+)", told, re.MULTILINE)
-    assert found is not None
-    return int(found[1])
+    return int(server.metric("etcd_debugging_mvcc_watcher_total"))
 
 
 async def test_proxy_coalesces_watches_without_losing_events(

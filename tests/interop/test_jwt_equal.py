@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 from base64 import urlsafe_b64encode
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 from random import Random
 from typing import Any
@@ -16,11 +15,9 @@ import pytest
 from kvorum.auth.options import METHODS
 from kvorum.clock import unix_ms
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_member
-from tests.interop.auth_matrix import PASSWORD, Target
+from tests.interop.auth_matrix import BAD_TOKEN, PASSWORD, secured, step
 from tests.interop.params import extended
-from tests.interop.test_auth_advisories import step
-from tests.interop.test_auth_fixes import BAD_TOKEN, STATUS, put, secured
+from tests.interop.test_auth_fixes import STATUS, put
 from tests.seeds import seeds
 from tests.unit.auth.key_files import write_keys
 
@@ -123,11 +120,7 @@ def test_empty_auth_token_turns_password_logins_off_as_in_stock() -> None:
     request = rpc.AuthenticateRequest(name="root", password=PASSWORD)
     login, answers = step("Auth/Authenticate", request), []
     for kind in ("stock3.6", "kvorum"):
-        with (
-            start_member(kind, "--bcrypt-cost=4", "--auth-token=") as server,
-            closing(Target(server.target)) as target,
-        ):
-            target.prepare()
+        with secured(kind, "--auth-token=") as (_, target):
             answers.append((target.answer(login), target.answer(put(b"a1"), "abc.1")))
     assert answers[0] == answers[1]
     assert "authentication failed" in str(answers[1])

@@ -7,7 +7,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager
 from typing import Any
 
 import grpc
@@ -15,10 +15,11 @@ import pytest
 from google.protobuf.message_factory import GetMessageClass
 
 from kvorum.proto import election_pb2 as election
+from tests.programs import start_program
 from tests.random_requests import METHODS
 from tests.runbook.commands import etcdctl_command, output_of
-from tests.servers import Server, server_environment, start_server
-from tests.stock import ALONE_FLAGS, require_stock_35
+from tests.servers import Server, start_server
+from tests.stock import ALONE_FLAGS
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
@@ -75,12 +76,6 @@ def told(future: Any) -> str:
     assert header.raft_term
     header.cluster_id = header.member_id = header.raft_term = 0
     return str(response)
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as started:
-        yield started
 
 
 @pytest.fixture
@@ -218,7 +213,6 @@ def given_up_by(api: Api, method: str, prefix: bytes) -> Iterator[str]:
     ids=lambda steps: steps.__name__,
 )
 def test_lock_and_election_services_match_stock(steps: Callable[[Api], Iterator[str]]) -> None:
-    require_stock_35()
     answers = []
     for kind in ("kvorum", "stock"):
         with start_server(kind, extra_flags=ALONE_FLAGS if kind == "stock" else ()) as server:
@@ -256,26 +250,12 @@ def test_shutdown_cancels_lock_waiters() -> None:
         api.close()
 
 
-@contextmanager
 def running_etcdctl(
     server: Server, client: str, *arguments: str
-) -> Iterator[subprocess.Popen[str]]:
+) -> AbstractContextManager[subprocess.Popen[str]]:
     """An etcdctl in a process group of its own, as a shell would start it."""
-    process = subprocess.Popen(
-        [*etcdctl_command(client), f"--endpoints={server.target}", *arguments],
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.PIPE,
-        text=True,
-        env=server_environment({"ETCDCTL_API": "3"}),
-        start_new_session=True,
-    )
-    try:
-        yield process
-    finally:
-        if process.poll() is None:
-            process.kill()
-        process.communicate(timeout=DEADLINE_S)
+    command = [*etcdctl_command(client), f"--endpoints={server.target}", *arguments]
+    return start_program(*command, stdout=subprocess.PIPE, text=True, start_new_session=True)
 
 
 def line_of(process: subprocess.Popen[str]) -> str:

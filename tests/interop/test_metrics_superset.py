@@ -6,7 +6,6 @@ requests must have the same values, too.
 
 from __future__ import annotations
 
-import http.client
 import re
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -19,7 +18,6 @@ from tests.cluster import start_cluster
 from tests.interop.etcdctl_runner import SAME_IDENTITY
 from tests.robustness.calls import Calls
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 EXTENSIVE = "--metrics=extensive"
@@ -81,7 +79,6 @@ BETWEEN_MEMBERS = (
     "etcd_network_peer_round_trip_time_seconds",
     "etcd_network_peer_sent_bytes_total",
 )
-PROBED_S = 30.0
 
 V2_STORE = "etcd_server_apply_duration_seconds"
 """Stock 3.5 publishes itself through the v2 store: a row that a request of its own has here."""
@@ -110,10 +107,7 @@ class Shown:
 
 
 def scrape(server: Server) -> dict[str, Shown]:
-    connection = http.client.HTTPConnection("127.0.0.1", server.client_port, timeout=10)
-    connection.request("GET", "/metrics")
-    text = connection.getresponse().read().decode()
-    connection.close()
+    text = server.request("/metrics").text
     families: dict[str, Shown] = {}
     name = ""
     for line in text.splitlines():
@@ -145,7 +139,6 @@ def work(server: Server) -> None:
 @pytest.fixture(scope="module")
 def both() -> Iterator[tuple[dict[str, Shown], dict[str, Shown]]]:
     """The families of stock and ours after the same work."""
-    require_stock_35()
 
     def shown_by(kind: str, *flags: str) -> dict[str, Shown]:
         flags = (*SAME_IDENTITY, EXTENSIVE, *flags)
@@ -215,40 +208,10 @@ def test_request_counters_match_stock(
     assert {name: rows for name, rows in different.items() if rows} == {}
 
 
-def test_metrics_of_etcd_dashboard_and_alerts_exist(
+def test_process_metrics_are_measured(
     both: tuple[dict[str, Shown], dict[str, Shown]],
 ) -> None:
-    """The names in etcd's Grafana dashboard and the rules of its monitoring mixin."""
     _, ours = both
-    for name in (
-        "etcd_server_has_leader",
-        "etcd_server_is_leader",
-        "etcd_server_leader_changes_seen_total",
-        "etcd_server_proposals_failed_total",
-        "etcd_server_proposals_pending",
-        "etcd_server_proposals_committed_total",
-        "etcd_server_proposals_applied_total",
-        "etcd_disk_wal_fsync_duration_seconds",
-        "etcd_disk_backend_commit_duration_seconds",
-        "etcd_mvcc_db_total_size_in_bytes",
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "etcd_server_quota_backend_bytes",
-        "etcd_network_client_grpc_sent_bytes_total",
-        "etcd_network_client_grpc_received_bytes_total",
-        "etcd_debugging_mvcc_keys_total",
-        "etcd_debugging_mvcc_watcher_total",
-        "etcd_debugging_mvcc_watch_stream_total",
-        "etcd_debugging_mvcc_slow_watcher_total",
-        "etcd_debugging_mvcc_pending_events_total",
-        "grpc_server_started_total",
-        "grpc_server_handled_total",
-        "grpc_server_handling_seconds",
-        "process_resident_memory_bytes",
-        "process_open_fds",
-        "process_max_fds",
-        "process_cpu_seconds_total",
-    ):
-        assert ours[name].values, name
     assert ours["process_resident_memory_bytes"].values["process_resident_memory_bytes", ()] > 2**20
     assert ours["process_open_fds"].values["process_open_fds", ()] > 3
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-import subprocess
 from itertools import product
 from pathlib import Path
 from typing import Any
@@ -13,44 +12,30 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from kvorum.proto.auth_pb2 import Permission
 from tests.cluster import Cluster, start_cluster
-from tests.interop.auth_matrix import LEASES, Step, Target
+from tests.interop.auth_matrix import DENIED, LEASES, Step, Target, step
 from tests.interop.backups import rows_of
 from tests.interop.params import extended
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 STOCK = 2
 KINDS = ("kvorum3.5", "kvorum3.5", "stock3.5")
-COMMAND_S = 30.0
 SALTED = re.compile(rb"(?<=\$2a\$04\$)[./A-Za-z0-9]{53}")
-DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
-LIFE = Step(
-    "",
-    "/etcdserverpb.Lease/LeaseTimeToLive",
+LIFE = step(
+    "Lease/LeaseTimeToLive",
     rpc.LeaseTimeToLiveRequest(ID=LEASES["of a"], keys=True),
-    rpc.LeaseTimeToLiveResponse,
     lambda response: list(response.keys),
 )
-PROMOTE = Step(
-    "",
-    "/etcdserverpb.Cluster/MemberPromote",
-    rpc.MemberPromoteRequest(ID=1),
-    rpc.MemberPromoteResponse,
-)
+PROMOTE = step("Cluster/MemberPromote", rpc.MemberPromoteRequest(ID=1))
 BUCKETS = (b"auth", b"authUsers", b"authRoles")
 
 
 def at(cluster: Cluster, index: int, *arguments: str | bytes, fails: bool = False) -> str:
     """What stock's etcdctl prints when a member is asked, or the error that it tells."""
-    done = subprocess.run(
-        [require_stock_35().etcdctl, f"--endpoints={cluster.targets[index]}", *arguments],
-        env={"ETCDCTL_API": "3"},
-        capture_output=True,
-        errors="replace",
-        timeout=COMMAND_S,
-        check=False,
-    )
+    endpoints = f"--endpoints={cluster.targets[index]}"
+    done = run_program(require_stock_35().etcdctl, endpoints, *arguments, errors="replace")
     assert (done.returncode != 0) == fails, (arguments, done.stdout, done.stderr)
     return done.stderr if fails else done.stdout
 
@@ -143,11 +128,11 @@ def test_mixed_cluster_agrees_on_txn_with_empty_range(end: bytes, expected: str)
         targets[0].auth("RoleGrantPermission", root, name="writer", perm=one_more)
         writer = targets[0].token("writer")
         read = rpc.RangeRequest(key=b"a1")
-        value = _step("Range", read, rpc.RangeResponse, lambda answer: answer.kvs[0].value)
+        value = step("KV/Range", read, lambda answer: answer.kvs[0].value)
         for target, text in zip(targets, (b"by ours", b"by theirs"), strict=True):
             change = rpc.RequestOp(request_put=rpc.PutRequest(key=b"a1", value=text))
             request = rpc.TxnRequest(success=[nothing, change])
-            assert target.answer(_step("Txn", request, rpc.TxnResponse), writer) == expected
+            assert target.answer(step("KV/Txn", request), writer) == expected
             kept = text if expected == "ok" else b"v"
             assert [one.answer(value, root) for one in targets] == [kept, kept]
         for target in targets:
@@ -194,19 +179,15 @@ def _wait_known(stock: Target, token: str) -> None:
     )
 
 
-def _step(method: str, request: Any, response: Any, told: Any = lambda _: "ok") -> Step:
-    return Step(method, f"/etcdserverpb.KV/{method}", request, response, told)
-
-
 def put(key: bytes, **fields: Any) -> Step:
-    return _step("Put", rpc.PutRequest(key=key, value=b"v", **fields), rpc.PutResponse)
+    return step("KV/Put", rpc.PutRequest(key=key, value=b"v", **fields))
 
 
 def get(key: bytes) -> Step:
-    return _step("Range", rpc.RangeRequest(key=key), rpc.RangeResponse, lambda r: r.count)
+    return step("KV/Range", rpc.RangeRequest(key=key), lambda r: r.count)
 
 
 def nested(key: bytes) -> Step:
     put = rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=b"v"))
     inner = rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put]))
-    return _step("Txn", rpc.TxnRequest(success=[inner]), rpc.TxnResponse)
+    return step("KV/Txn", rpc.TxnRequest(success=[inner]))

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import http.client
 import re
-import subprocess
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
@@ -26,13 +25,13 @@ from tests.interop.peer_rows import (
     Row,
     heartbeat,
 )
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.servers import Server
-from tests.stock import require_stock_34, require_stock_35
+from tests.stock import require_stock
 from tests.waiting import wait_until
 
 ANSWER_S = 10.0
-CHANGE_S = 30.0
 STOCK, OURS = 0, 1
 COMPARED_HEADERS = (
     "content-type",
@@ -86,16 +85,10 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 
 def remove_a_learner(cluster: Cluster, version: str) -> str:
     """Add a member that never starts, and remove it again. Returns its id."""
-    folder = require_stock_35() if version == "3.5" else require_stock_34()
 
     def etcdctl(*args: str) -> str | None:
-        done = subprocess.run(
-            [str(folder.etcdctl), f"--endpoints={cluster.members[STOCK].client_url}", *args],
-            env={"ETCDCTL_API": "3", "PATH": "/bin"},
-            capture_output=True,
-            text=True,
-            timeout=CHANGE_S,
-            check=False,
+        done = run_program(
+            require_stock(version).etcdctl, f"--endpoints={cluster.endpoints[STOCK]}", *args
         )
         return done.stdout if done.returncode == 0 else None
 

@@ -10,21 +10,12 @@ import pytest
 from kvorum.errors import CompactedError
 from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended
-from tests.random_requests import Connection, Refused, jwt_flag
+from tests.random_requests import Connection, jwt_flag
 
 KINDS = ["kvorum3.4", "kvorum3.5", extended("stock3.5")]
 QUICK = "--bcrypt-cost=4"
 LONG_PASSWORD = "x" * 73
 STALE = "etcdserver: revision of auth store is old"
-
-
-def refusal(member: Connection, method: str, token: str = "", /, **fields: object) -> str:
-    """Return the text of the call's error, or an empty string."""
-    try:
-        member.call(method, token, **fields)
-    except Refused as refused:
-        return str(refused.args[1])
-    return ""
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -33,8 +24,10 @@ def test_limits_are_those_of_the_reported_patch(kind: str) -> None:
         server.wait_versions()
         revision = [member.call("Put", key=b"a/1") for _ in range(3)][1].header.revision
         member.call("Compact", revision=revision, physical=True)
-        assert refusal(member, "HashKV", revision=revision) == ""
-        assert "exceeds 72 bytes" in refusal(member, "UserAdd", name="ann", password=LONG_PASSWORD)
+        assert not member.refusal("HashKV", revision=revision)
+        assert (
+            "exceeds 72 bytes" in member.refusal("UserAdd", name="ann", password=LONG_PASSWORD)[1]
+        )
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -44,7 +37,7 @@ def test_ended_token_gets_the_error_on_which_clients_log_in(kind: str, tmp_path:
         member.enable_auth({"app": {b"a": "READWRITE"}})
         stale = member.login("app")
         member.call("RoleAdd", member.login("root"), name="unrelated")
-        assert refusal(member, "Put", stale, key=b"a/1") == STALE
+        assert member.refusal("Put", stale, key=b"a/1")[1] == STALE
         for token, reason in ((stale, STALE), ("wrong", "etcdserver: invalid auth token")):
             watch = member.call("Watch", token, create_request={"key": b"a/1"})
             assert watch.cancel_reason.endswith(reason)
@@ -62,7 +55,7 @@ def test_member_rejects_at_apply_what_a_stock_35_neighbor_rejects() -> None:
         cluster.wait_version(0, "3.5")
         stock.call("RoleAdd", name="role")
         empty = {"key": b"b", "range_end": b"a"}
-        assert "invalid auth" in refusal(stock, "RoleGrantPermission", name="role", perm=empty)
+        assert "invalid auth" in stock.refusal("RoleGrantPermission", name="role", perm=empty)[1]
         assert list(ours.call("RoleGet", role="role").perm) == []
 
 
@@ -74,4 +67,4 @@ def test_stock_35_neighbor_accepts_a_simple_token() -> None:
         ours.enable_auth({})
         token = ours.login("root")
         stock.login("root")  # so it has applied the login before
-        assert refusal(stock, "Put", token, key=b"a") == ""
+        assert not stock.refusal("Put", token, key=b"a")

@@ -23,6 +23,7 @@ from tests.interop.backups import (
 )
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
+from tests.runbook.commands import etcdutl_output
 from tests.servers import Server, free_port, start_server
 from tests.stock import (
     BinDir,
@@ -86,11 +87,6 @@ def raise_alarm(member: StockEtcd) -> None:
         if done.returncode:
             break
     assert "NOSPACE" in do("alarm", "list")
-
-
-def wait_serving(server: Server) -> None:
-    """Return once the member serves clients, healthy or not."""
-    server.wait_log("ready to serve client requests")
 
 
 def restored(snapshot: Path, data_dir: Path, peer_port: int, **more: object) -> Path:
@@ -193,7 +189,7 @@ def test_restore_keeps_alarms(tmp_path: Path) -> None:
     assert rows_of(tmp_path / "stocks/member/snap/db")[b"alarm"] == alarms
     # A member with an alarm is not healthy, which is what `wait` would wait for.
     with start_server("kvorum", data_dir=data_dir, peer_port=port, wait=False) as server:
-        wait_serving(server)
+        server.wait_log("ready to serve client requests")
         do = etcdctl(server.client_url)
         assert "NOSPACE" in do("alarm", "list")
         do("alarm", "disarm")
@@ -248,22 +244,10 @@ def test_restore_of_three_members_matches_stock(tmp_path: Path) -> None:
     cluster = ",".join(f"{name}={url}" for name, url in urls.items())
     found = []
     for name, url in urls.items():
-        for whose in ("ours", "stocks"):
-            data_dir = tmp_path / whose / name
-            if whose == "ours":
-                restore(
-                    RestoreOptions(
-                        snapshot=snapshot, data_dir=data_dir, name=name, initial_cluster=cluster,
-                        initial_advertise_peer_urls=url, initial_cluster_token="new",
-                    ),
-                    NO_LOG,
-                )  # fmt: skip
-            else:
-                run(
-                    require_stock_35().etcdutl, "snapshot", "restore", snapshot,
-                    "--data-dir", data_dir, "--name", name, "--initial-cluster", cluster,
-                    "--initial-advertise-peer-urls", url, "--initial-cluster-token", "new",
-                )  # fmt: skip
+        words = ["snapshot", "restore", snapshot, f"--name={name}", f"--initial-cluster={cluster}"]
+        words += [f"--initial-advertise-peer-urls={url}", "--initial-cluster-token=new"]
+        etcdutl_output(*words, f"--data-dir={tmp_path}/ours/{name}")
+        run(require_stock_35().etcdutl, *words, f"--data-dir={tmp_path}/stocks/{name}")
         logs = [
             (tmp_path / whose / name / "member/wal" / f"{0:016x}-{0:016x}.wal").read_bytes()
             for whose in ("ours", "stocks")

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import shutil
-import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -16,8 +14,9 @@ from cryptography.hazmat.primitives.serialization import Encoding
 
 from tests.certificates import Certificates, Pair
 from tests.interop.params import extended
+from tests.programs import run_program
 from tests.servers import Server, free_port, start_server
-from tests.stock import require_stock_35, require_stock_36
+from tests.stock import require_stock_35
 from tests.waiting import wait_until
 
 KINDS = ["kvorum", extended("stock3.5"), extended("stock3.6")]
@@ -27,10 +26,6 @@ CURL_S = 10
 
 @pytest.fixture(params=KINDS)
 def kind(request: pytest.FixtureRequest) -> str:
-    if request.param == "stock3.5":
-        return str(require_stock_35().etcd)
-    if request.param == "stock3.6":
-        return str(require_stock_36().etcd)
     return str(request.param)
 
 
@@ -47,11 +42,8 @@ def curl(url: str, ca: Path, pair: Pair | None = None, *more: str) -> tuple[bool
     if program is None:
         pytest.skip("no curl")
     shown = () if pair is None else ("--cert", str(pair.cert), "--key", str(pair.key))
-    done = subprocess.run(
-        [program, "-sS", "--max-time", str(CURL_S), "--cacert", str(ca), *shown, *more, url],
-        capture_output=True,
-        text=True,
-        check=False,
+    done = run_program(
+        program, "-sS", "--max-time", str(CURL_S), "--cacert", ca, *shown, *more, url
     )
     return done.returncode == 0, done.stdout or done.stderr
 
@@ -69,13 +61,7 @@ def test_client_port_serves_tls_and_plaintext(kind: str, certificates: Certifica
         files = [f"--cacert={certificates.ca}", f"--cert={client.cert}", f"--key={client.key}"]
 
         def run(*words: str) -> str:
-            done = subprocess.run(
-                [str(etcdctl), *words],
-                env={"PATH": os.defpath},
-                capture_output=True,
-                text=True,
-                check=False,
-            )
+            done = run_program(etcdctl, *words)
             return done.stdout if done.returncode == 0 else "refused"
 
         assert run(f"--endpoints={server.secure_url}", *files, "put", "k", "v") == "OK\n"
@@ -144,10 +130,7 @@ def test_peer_and_metrics_ports_verify_client_san(kind: str, certificates: Certi
     own = certificates.peer
     metrics = f"https://127.0.0.1:{free_port()}"
     flags = [
-        f"--peer-cert-file={own.cert}",
-        f"--peer-key-file={own.key}",
-        f"--peer-trusted-ca-file={certificates.ca}",
-        "--peer-client-cert-auth",
+        *certificates.flags(own, "peer-"),
         f"--cert-file={own.cert}",
         f"--key-file={own.key}",
         f"--trusted-ca-file={certificates.ca}",
@@ -203,10 +186,7 @@ def test_client_crl_applies_with_separate_http_port(certificates: Certificates) 
     revoked = certificates.pair("revoked")
     url = f"https://127.0.0.1:{free_port()}"
     flags = [
-        f"--cert-file={certificates.server.cert}",
-        f"--key-file={certificates.server.key}",
-        "--client-cert-auth",
-        f"--trusted-ca-file={certificates.ca}",
+        *certificates.flags(certificates.server),
         f"--client-crl-file={certificates.crl(revoked)}",
         f"--listen-client-http-urls={url}",
     ]

@@ -28,12 +28,7 @@ BEHIND = 500
 
 def peer_flags(certificates: Certificates) -> list[str]:
     """Of a member that lets no other in without a certificate."""
-    return [
-        f"--peer-cert-file={certificates.peer.cert}",
-        f"--peer-key-file={certificates.peer.key}",
-        f"--peer-trusted-ca-file={certificates.ca}",
-        "--peer-client-cert-auth",
-    ]
+    return certificates.flags(certificates.peer, "peer-")
 
 
 def write_led_by_each(cluster: Cluster, leaders: Sequence[int]) -> None:

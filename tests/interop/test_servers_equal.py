@@ -6,20 +6,18 @@ The clients are stock etcdctl 3.5 and 3.4, the servers stock 3.5.36 and 3.4.23. 
 
 from __future__ import annotations
 
-import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
 
-from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, run_script
+from tests.interop.etcdctl_runner import SAME_IDENTITY, Outcome, assert_same, run_script
 from tests.interop.etcdctl_table import SCRIPTS, Script, in_integration
 from tests.interop.params import extended
-from tests.servers import server_environment, start_server
+from tests.runbook.commands import OURS
+from tests.servers import start_server
 from tests.stock import require_stock_34, require_stock_35
 
-OURS = (sys.executable, "-m", "kvorum.cli.etcdctl")
 COSTLY = {"dead-endpoints", "globals", "roles", "users", "watch-interactive"}
 """Scripts that only the extended tier runs: most of their steps vary the syntax of others."""
 PATCHES = (b"3.5.36", b"3.5.26", b"3.5.0", b"3.4.23", b"3.4.33", b"3.4.0")
@@ -38,11 +36,9 @@ def run_on(
 ) -> list[Outcome]:
     emulated = (f"--emulated-version={version}",) if kind == "kvorum" else ()
     flags = (*SAME_IDENTITY, *script.server_flags, *emulated)
-    with ExitStack() as stack:
-        server = stack.enter_context(start_server(kind, extra_flags=flags))
+    with start_server(kind, extra_flags=flags) as server:
         server.wait_versions()
-        environment = {"PYTHONPATH": server_environment()["PYTHONPATH"]}
-        outcomes = run_script(client, server.target, script, environment=environment, modern=modern)
+        outcomes = run_script(client, server.target, script, modern=modern)
     return [replace(one, stdout=_without_patch(one.stdout)) for one in outcomes]
 
 
@@ -85,14 +81,7 @@ def assert_equal(
     with ThreadPoolExecutor(2) as pool:
         on_stock = pool.submit(run_on_stock, server, reference or client, script, modern=modern)
         on_ours = pool.submit(run_on, tested, client, script, modern=modern, version=version)
-        pairs = zip(on_stock.result(), on_ours.result(), strict=True)
-    different = [
-        f"etcdctl {one.line}\n  stock  {one.returncode} {one.stdout!r} {one.stderr!r}"
-        f"\n  kvorum {other.returncode} {other.stdout!r} {other.stderr!r}"
-        for one, other in pairs
-        if one != other
-    ]
-    assert not different, "\n".join(different)
+        assert_same(on_stock.result(), on_ours.result())
 
 
 @pytest.mark.parametrize("script", in_integration("binary"), ids=lambda script: script.name)

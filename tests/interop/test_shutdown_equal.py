@@ -4,24 +4,16 @@ from __future__ import annotations
 
 import contextlib
 import os
-import shutil
 import signal
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
-from tests.servers import Server, server_command, start_server
-from tests.stock import require_stock_35
+from tests.servers import Server, free_port, server_command, start_server
 
 TOLD = '"msg":"received signal; shutting down"'
 GO_NAMES = {signal.SIGTERM: "terminated", signal.SIGINT: "interrupt"}
-
-
-def kind_of(kind: str) -> str:
-    if kind == "stock":
-        require_stock_35()
-    return kind
 
 
 def end_by(server: Server, number: signal.Signals, pid: int) -> int:
@@ -37,7 +29,7 @@ def end_by(server: Server, number: signal.Signals, pid: int) -> int:
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 @pytest.mark.parametrize("number", list(GO_NAMES), ids=lambda number: number.name)
 def test_shutdown_by_signal_reraises_signal(kind: str, number: signal.Signals) -> None:
-    with start_server(kind_of(kind)) as server:
+    with start_server(kind) as server:
         if kind == "stock":  # it serves clients before it handles signals
             notified = "notifying init daemon"
             server.wait_log(notified)
@@ -47,13 +39,9 @@ def test_shutdown_by_signal_reraises_signal(kind: str, number: signal.Signals) -
 @pytest.mark.parametrize("kind", ["stock", "kvorum"])
 def test_shutdown_while_waiting_for_peers_exits(kind: str) -> None:
     """One of two: there is nobody to elect a leader with. Stock does not say why it ends."""
-    with start_server(kind_of(kind), wait=False) as server:
-        server.stop()
-        shutil.rmtree(server.data_dir, ignore_errors=True)
-        server.log_path.unlink()
-        others = f"{server.name}={server.peer_url},other=http://127.0.0.1:1"
-        server.extra_flags.append(f"--initial-cluster={others}")
-        server.start()
+    port = free_port()
+    flags = [f"--initial-cluster=m1=http://127.0.0.1:{port},other=http://127.0.0.1:1"]
+    with start_server(kind, peer_port=port, extra_flags=flags, wait=False) as server:
         server.wait_log("started remote peer")
         assert server.terminate() == -signal.SIGTERM
 
@@ -61,7 +49,7 @@ def test_shutdown_while_waiting_for_peers_exits(kind: str) -> None:
 @contextlib.contextmanager
 def first_process(kind: str) -> Iterator[tuple[Server, int]]:
     """A server that is the first process of a container, and its id as we see it."""
-    with start_server(kind_of(kind), wait=False) as server:
+    with start_server(kind, wait=False) as server:
         server.stop()
         server.log_path.unlink()
         namespace = ["--pid", "--fork", "--kill-child"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import subprocess
 import sys
 import threading
 from collections.abc import Callable
@@ -22,10 +21,11 @@ from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
 from tests.interop.params import extended
+from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import output_of
 from tests.seeds import SEED
-from tests.servers import Server, server_environment, start_server, workers_of
+from tests.servers import Server, start_server, workers_of
 from tests.stock import (
     BinDir,
     require_stock_34,
@@ -200,17 +200,10 @@ def test_snapshot_worker_exits_when_client_disconnects(
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 300, size=400_000))
         path = tmp_path / "s.db"
-        process = subprocess.Popen(
-            save_command(server.client_url, path),
-            stderr=subprocess.DEVNULL,
-            env=server_environment({}),
-        )
-        try:
+        with start_program(*save_command(server.client_url, path)) as process:
             wait_until(lambda: snapshot_workers(server), interval_s=0.005)
             process.send_signal(number)
             assert process.wait(DEADLINE_S) == -number
-        finally:
-            process.kill()
         wait_until(lambda: not snapshot_workers(server))
         if number is signal.SIGINT:
             assert os.listdir(tmp_path) == []
@@ -221,15 +214,9 @@ def test_snapshot_worker_exits_when_client_disconnects(
 def test_snapshot_worker_exits_when_member_is_killed(tmp_path: Path) -> None:
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 200, size=400_000))
-        process = subprocess.Popen(
-            save_command(server.client_url, tmp_path / "s.db"),
-            stderr=subprocess.PIPE,
-            env=server_environment({}),
-        )
-        wait_until(lambda: snapshot_workers(server), interval_s=0.005)
-        (command,) = snapshot_workers(server)
-        server.kill9()
-        with process:
+        with start_program(*save_command(server.client_url, tmp_path / "s.db")) as process:
+            (command,) = wait_until(lambda: snapshot_workers(server), interval_s=0.005)
+            server.kill9()
             assert process.wait(DEADLINE_S) == 5
         assert os.listdir(tmp_path) == []
         wait_until(lambda: not running_with(command))

@@ -21,6 +21,7 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltFile, BoltLayout
 from kvorum.storage.buckets import BUCKETS
 from tests.interop.params import extended
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.seeds import SEED
 from tests.stock import (
@@ -40,7 +41,6 @@ from tests.unit.storage.bbolt.forge import (
     set_header,
 )
 
-COMMAND_S = 60.0
 STOCK = pytest.mark.parametrize(
     "stock", [extended(require_stock_34), require_stock_35], ids=["3.4", "3.5"]
 )
@@ -49,13 +49,7 @@ Stock = Callable[[], BinDir]
 
 def status(path: Path) -> subprocess.CompletedProcess[str]:
     """`etcdutl snapshot status`, which runs bbolt's consistency check first."""
-    return subprocess.run(
-        [str(require_stock_35().etcdutl), "snapshot", "status", str(path), "-w", "json"],
-        capture_output=True,
-        text=True,
-        timeout=COMMAND_S,
-        check=False,
-    )
+    return run_program(require_stock_35().etcdutl, "snapshot", "status", path, "-w", "json")
 
 
 def hash_and_count(file: BoltFile) -> tuple[int, int]:

@@ -7,7 +7,6 @@ besides is listed here. What ours have besides is listed too, with the reason.
 from __future__ import annotations
 
 import re
-import subprocess
 from collections.abc import Iterator
 from functools import cache
 from typing import NamedTuple
@@ -18,6 +17,7 @@ from kvorum.cli.etcdctl.root import ROOT as ETCDCTL
 from kvorum.cli.etcdutl.root import ROOT as ETCDUTL
 from kvorum.cli.shared.cobra import Group, ResolvedCommand, find, flags_of
 from kvorum.cli.shared.helptext import help_of
+from tests.programs import run_program
 from tests.stock import BinDir, require_stock_36
 
 ROOTS = {"etcdctl": ETCDCTL, "etcdutl": ETCDUTL}
@@ -61,9 +61,7 @@ _FLAG = re.compile(r"^ +(?:-(\w), |)--([a-z][a-z-]*)(?:\[=(\w+)\]|=([^\t\n]*)|)"
 
 @cache
 def stock_help(binary: str, *words: str) -> str:
-    done = subprocess.run(
-        [binary, *words, "--help"], capture_output=True, text=True, check=True, timeout=30
-    )
+    done = run_program(binary, *words, "--help", check=True)
     return done.stdout
 
 

@@ -7,7 +7,7 @@ steps of random size, and at random read back from its rows.
 
 from __future__ import annotations
 
-import struct
+import shutil
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -41,6 +41,7 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.proto.wire import read_varint
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
+from tests.interop.backups import rows_of
 from tests.interop.params import extended, stock_versions
 from tests.rows import apply_range, hash_all
 from tests.seeds import SEED
@@ -81,7 +82,8 @@ class Stock:
     def hash_and_rows(self) -> tuple[int, dict[bytes, list[tuple[bytes, bytes]]]]:
         """Maintenance.Hash, which commits everything first, and every row of every bucket."""
         response = HashResponse.FromString(self.raw(HashRequest()))
-        return response.hash, BoltFile(self._database).buckets()
+        copy = self._database.with_name("copy")  # the member holds the lock of its own
+        return response.hash, rows_of(shutil.copy(self._database, copy))
 
     def answer(self, request: Any) -> Answer:
         try:
@@ -308,41 +310,6 @@ def sorts(request: Any) -> bool:
         for branch in (request.success, request.failure)
         for operation in branch
     )
-
-
-class BoltFile:
-    """Just enough of a reader of bbolt files to see every row.
-
-    Source: docs/facts/disk.md, "bbolt files".
-    """
-
-    def __init__(self, path: Path) -> None:
-        self._data = path.read_bytes()
-        (self._page_size,) = struct.unpack_from("<I", self._data, 24)
-        metas = [struct.unpack_from("<Q24xQ", self._data, n * self._page_size + 32) for n in (0, 1)]
-        self._root = max(metas, key=lambda meta: meta[1])[0]
-
-    def buckets(self) -> dict[bytes, list[tuple[bytes, bytes]]]:
-        return {name: self._bucket(value) for name, value in self._page(self._root)}
-
-    def _bucket(self, value: bytes) -> list[tuple[bytes, bytes]]:
-        (root,) = struct.unpack_from("<Q", value)
-        return list(self._page(root) if root else self._elements(value, 16))
-
-    def _page(self, page: int) -> Iterator[tuple[bytes, bytes]]:
-        return self._elements(self._data, page * self._page_size)
-
-    def _elements(self, data: bytes, start: int) -> Iterator[tuple[bytes, bytes]]:
-        flags, count = struct.unpack_from("<HH", data, start + 8)
-        for element in range(start + 16, start + 16 + 16 * count, 16):
-            if flags & 1:  # a branch
-                (child,) = struct.unpack_from("<Q", data, element + 8)
-                yield from self._page(child)
-            else:
-                place, key_size, value_size = struct.unpack_from("<III", data, element + 4)
-                key = element + place
-                value = key + key_size
-                yield data[key:value], data[value : value + value_size]
 
 
 VERSIONS = {

@@ -2,21 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
-from tests.servers import Server, start_server
+from tests.servers import Server
 
 pytestmark = [pytest.mark.extended, needs("aetcd")]
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as running:
-        yield running
 
 
 @pytest.mark.parametrize("scenario", ["keys", "transaction", "watch", "lease", "lock"])

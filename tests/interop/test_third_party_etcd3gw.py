@@ -5,29 +5,23 @@ The suites run on stock too, which shows that they are right.
 
 from __future__ import annotations
 
-import os
 import re
-import subprocess
-import sys
 from collections.abc import Iterator
 
 import pytest
 
 from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
+from tests.programs import run_python
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35
 
 pytestmark = [pytest.mark.extended, needs("etcd3gw", "oslotest")]
 
-SUITE_S = 120
 OWN_TESTS = 23
 
 
 @pytest.fixture(scope="module", params=["kvorum", "stock"])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    if request.param == "stock":
-        require_stock_35()
     with start_server(request.param) as running:
         yield running
 
@@ -38,18 +32,8 @@ def test_etcd3gw_works(server: Server, scenario: str) -> None:
 
 
 def test_etcd3gw_own_suite_passes(server: Server) -> None:
-    ran = subprocess.run(
-        [sys.executable, "-W", "ignore", "-m", "unittest", "etcd3gw.tests.test_etcd3gw"],
-        env={
-            **os.environ,
-            "TOOZ_TEST_HTTP_URL": server.client_url,
-            "TOOZ_TEST_ETCD_PORT": str(server.client_port),
-        },
-        capture_output=True,
-        text=True,
-        timeout=SUITE_S,
-        check=False,
-    )
+    env = {"TOOZ_TEST_HTTP_URL": server.client_url, "TOOZ_TEST_ETCD_PORT": str(server.client_port)}
+    ran = run_python("-W", "ignore", "-m", "unittest", "etcd3gw.tests.test_etcd3gw", env=env)
     assert ran.returncode == 0, ran.stderr[-4000:]
     found = re.search(r"Ran (\d+) tests", ran.stderr)
     assert found is not None

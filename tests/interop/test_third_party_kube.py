@@ -5,7 +5,6 @@ The program is `third_party/go_kube`; what it prints is compared line by line.
 
 from __future__ import annotations
 
-import subprocess
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -14,10 +13,9 @@ from pathlib import Path
 import pytest
 
 from tests.interop.proxy_processes import start_proxy
-from tests.interop.third_party import DEADLINE_S
 from tests.interop.third_party.go_program import build
+from tests.programs import run_program
 from tests.servers import free_port, start_server
-from tests.stock import require_stock_35
 
 pytestmark = pytest.mark.extended
 
@@ -51,7 +49,6 @@ def program() -> Path:
 @pytest.fixture(scope="module")
 def endpoints() -> Iterator[dict[str, str]]:
     """Each way of SAME, to a member of its own."""
-    require_stock_35()
     with ExitStack() as stack:
         found = {}
         for kind in ("stock", "kvorum"):
@@ -75,13 +72,7 @@ def endpoints() -> Iterator[dict[str, str]]:
 
 
 def transcript(program: Path, endpoint: str, scenario: str) -> str:
-    ran = subprocess.run(
-        [str(program), f"--endpoint={endpoint}", scenario],
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    ran = run_program(program, f"--endpoint={endpoint}", scenario)
     assert ran.returncode == 0, f"{endpoint}:\n{ran.stdout}{ran.stderr}"
     return ran.stdout
 

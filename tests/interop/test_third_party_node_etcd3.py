@@ -6,13 +6,12 @@ import hashlib
 import os
 import shutil
 import subprocess
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.interop.third_party import run_scenario
-from tests.servers import Server, start_server
+from tests.servers import Server
 
 pytestmark = pytest.mark.extended
 
@@ -44,12 +43,6 @@ def modules() -> Path:
         assert ran.returncode == 0, ran.stdout + ran.stderr
         (folder / "installed").touch()
     return folder
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as running:
-        yield running
 
 
 @pytest.mark.parametrize("scenario", ["keys", "transaction", "watch", "lease", "lock", "users"])

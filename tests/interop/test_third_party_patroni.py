@@ -14,7 +14,6 @@ import pytest
 from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35
 
 pytestmark = [pytest.mark.extended, needs("patroni", "psycopg")]
 
@@ -23,8 +22,6 @@ SERVERS = ["kvorum", "stock"]
 
 @pytest.fixture(scope="module", params=SERVERS)
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    if request.param == "stock":
-        require_stock_35()
     with start_server(request.param) as running:
         yield running
 

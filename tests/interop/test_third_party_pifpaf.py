@@ -11,10 +11,9 @@ from pathlib import Path
 import pytest
 
 from tests.interop.packages import needs
-from tests.servers import free_port, server_environment
+from tests.programs import run_python
+from tests.servers import free_port
 from tests.stock import require_stock_35
-
-RUN_S = 120
 
 pytestmark = [pytest.mark.extended, needs("pifpaf")]
 
@@ -41,14 +40,8 @@ def commands(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
 
 
 def pifpaf(commands: Path, *flags: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(
-        [sys.executable, "-m", "pifpaf", "run", "etcd", *flags, "--", "sh", "-c", USE],
-        env={**server_environment(), "PATH": f"{commands}{os.pathsep}{os.environ['PATH']}"},
-        capture_output=True,
-        text=True,
-        timeout=RUN_S,
-        check=False,
-    )
+    env = {"PATH": f"{commands}{os.pathsep}{os.environ['PATH']}"}
+    return run_python("-m", "pifpaf", "run", "etcd", *flags, "--", "sh", "-c", USE, env=env)
 
 
 def test_pifpaf_runs_a_member(commands: Path) -> None:

@@ -2,24 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from tests.interop.packages import needs
 from tests.interop.third_party import run_scenario, suite_command
-from tests.servers import Server, start_server
+from tests.servers import Server
 
 pytestmark = [pytest.mark.extended, needs("etcd3")]
 
 # Why: the docstring of the suite.
 PURE_PYTHON = {"PROTOCOL_BUFFERS_PYTHON_IMPLEMENTATION": "python"}
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as running:
-        yield running
 
 
 @pytest.mark.parametrize("scenario", ["keys", "transaction", "watch", "lease", "lock", "cluster"])

@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import os
-import subprocess
-import sys
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
@@ -13,8 +11,8 @@ import pytest
 
 from tests.interop.packages import needs
 from tests.interop.third_party import ROOT
+from tests.programs import run_python
 from tests.servers import Server, start_server
-from tests.stock import require_stock_35
 
 SUITE_S = 300
 OWN_PASSES = 65
@@ -32,15 +30,8 @@ QUICK = [
 pytestmark = [pytest.mark.extended, needs("tooz")]
 
 
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as running:
-        yield running
-
-
 @pytest.fixture
 def stock() -> Iterator[Server]:
-    require_stock_35()
     with start_server("stock") as running:
         yield running
 
@@ -49,15 +40,9 @@ def outcomes(server: Server, *names: str) -> dict[str, str]:
     path = os.pathsep.join(filter(None, [str(ROOT), os.environ.get("PYTHONPATH", "")]))
     # A test holds a lock without renewing it while it spawns Python. The default TTL is 30 s.
     url = f"etcd3+{server.client_url}?lock_timeout={SUITE_S}"
-    ran = subprocess.run(
-        [sys.executable, "-W", "ignore", "-m", "tests.interop.third_party.tooz_suite", *names],
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": path, "TOOZ_TEST_URL": url},
-        capture_output=True,
-        text=True,
-        timeout=SUITE_S,
-        check=False,
-    )
+    words = ["-W", "ignore", "-m", "tests.interop.third_party.tooz_suite", *names]
+    env = {"PYTHONPATH": path, "TOOZ_TEST_URL": url}
+    ran = run_python(*words, cwd=ROOT, env=env, timeout=SUITE_S)
     assert ran.returncode == 0, ran.stderr[-4000:]
     found: dict[str, str] = json.loads(ran.stdout)
     return found

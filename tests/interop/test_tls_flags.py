@@ -15,7 +15,6 @@ from tests.certificates import Certificates
 from tests.interop.test_secured_clients import BOTH, curl, reaches_member
 from tests.interop.test_secured_clusters import peer_flags
 from tests.servers import READY_DEADLINE_S, Server, start_server
-from tests.stock import require_stock_36
 
 pytestmark = pytest.mark.parametrize(
     "kind", ["kvorum", pytest.param("stock3.6", marks=pytest.mark.soak)]
@@ -32,9 +31,8 @@ def secured(kind: str, certificates: Certificates, *flags: str) -> Iterator[Serv
     """A member with TLS for clients and for other members."""
     pair = certificates.server
     own = (f"--cert-file={pair.cert}", f"--key-file={pair.key}", *peer_flags(certificates))
-    program = kind if kind == "kvorum" else str(require_stock_36().etcd)
     with start_server(
-        program, extra_flags=[*own, *flags], client_schemes=BOTH, peer_scheme="https"
+        kind, extra_flags=[*own, *flags], client_schemes=BOTH, peer_scheme="https"
     ) as server:
         yield server
 

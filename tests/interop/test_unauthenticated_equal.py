@@ -10,14 +10,13 @@ import http.client
 import json
 import socket
 from collections.abc import Iterator
-from contextlib import closing, contextmanager
+from contextlib import closing
 
 import grpc
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.cluster import start_member
-from tests.interop.auth_matrix import ANSWER_S, Step, Target
+from tests.interop.auth_matrix import ANSWER_S, Step, Target, secured
 from tests.robustness.fuzz.requests import StrangerTarget, text_request
 from tests.servers import Server
 
@@ -35,16 +34,9 @@ UNANSWERED = (b"g/etcdserverpb.Watch/", b"jPOST /v3/watch", b"rGET", b"rPRI", b"
 request, HTTP/2 that does not acknowledge the settings, and TLS on a plain port."""
 
 
-@contextmanager
-def with_users(kind: str) -> Iterator[tuple[Server, Target]]:
-    with start_member(kind, "--bcrypt-cost=4") as server, closing(Target(server.target)) as target:
-        target.prepare()
-        yield server, target
-
-
 @pytest.fixture(scope="module")
 def members() -> Iterator[list[tuple[Server, Target]]]:
-    with with_users("kvorum") as ours, with_users("stock3.6") as theirs:
+    with secured("kvorum") as ours, secured("stock3.6") as theirs:
         yield [ours, theirs]
 
 

@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 
 import pytest
@@ -13,25 +10,11 @@ from tests.certificates import Certificates
 from tests.cluster import start_cluster
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
-from tests.servers import server_environment, start_server
-from tests.stock import require_stock_35
+from tests.runbook.commands import output_of
+from tests.servers import start_server
 
-OURS = [sys.executable, "-m", "kvorum.cli.etcdctl"]
 STOCK_URL = "unix://m{number}:1"
 """Stock's members find each other by files in the working directory alone."""
-
-
-def run(command: list[str], *arguments: str) -> str:
-    done = subprocess.run(
-        [*command, *arguments],
-        env=server_environment({"ETCDCTL_API": "3"}),
-        capture_output=True,
-        text=True,
-        timeout=30,
-        check=False,
-    )
-    assert done.returncode == 0, done.stderr
-    return done.stdout
 
 
 @pytest.mark.parametrize("server_kind", ["kvorum", "stock"])
@@ -39,19 +22,20 @@ def test_etcdctl_reaches_a_member_by_its_socket(
     server_kind: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """3.5.1 knows only files in its working directory, named like `host:port`."""
-    stock = [os.fspath(require_stock_35().etcdctl)]
     monkeypatch.chdir(tmp_path)
     url = "unix://localhost:2379"
     with start_server(server_kind, extra_flags=["--advertise-client-urls", url]) as server:
         server.terminate()
         server.extra_flags.append(f"--listen-client-urls={server.client_url},{url}")
         server.restart()
-        for number, client in enumerate([OURS, stock]):
+        for number, client in enumerate(["kvorum", "stock3.5"]):
             for endpoint in (url, "unix:localhost:2379", f"unix://{tmp_path}/localhost:2379"):
-                run(client, f"--endpoints={endpoint}", "put", f"k{number}", endpoint)
-                text = run(client, f"--endpoints={endpoint}", "get", f"k{number}")
+                output_of(f"--endpoints={endpoint}", "put", f"k{number}", endpoint, client=client)
+                text = output_of(f"--endpoints={endpoint}", "get", f"k{number}", client=client)
                 assert text == f"k{number}\n{endpoint}\n"
-            health = run(client, f"--endpoints={url}", "endpoint", "health", "--cluster")
+            health = output_of(
+                f"--endpoints={url}", "endpoint", "health", "--cluster", client=client
+            )
             assert health.startswith(f"{url} is healthy")
 
 

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import socket
-import subprocess
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -15,7 +13,8 @@ from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.rpc.listener import bind
 from tests.certificates import Certificates
 from tests.network.namespace import Namespace, why_not
-from tests.servers import is_healthy, server_command, server_environment
+from tests.programs import start_program
+from tests.servers import is_healthy, server_command
 from tests.waiting import wait_until
 
 WILDCARDS = ["0.0.0.0", "[::]"]
@@ -31,17 +30,9 @@ def namespace() -> Iterator[Namespace]:
     made.close()
 
 
-@contextmanager
-def running(namespace: Namespace, folder: Path, *argv: str) -> Iterator[subprocess.Popen[bytes]]:
+def running(namespace, folder, *argv):
     words = [*namespace.command(), *server_command(), *argv]
-    with (
-        (folder / "log").open("ab") as log,
-        subprocess.Popen(words, cwd=folder, env=server_environment(), stderr=log) as process,
-    ):
-        try:
-            yield process
-        finally:
-            process.kill()
+    return start_program(*words, cwd=folder, log=folder / "log")
 
 
 def wait_healthy(namespace: Namespace, host: str, port: int) -> None:
@@ -110,7 +101,7 @@ def test_ipv4_peers_pass_the_certificate_check_on_a_wildcard(
     namespace: Namespace, tmp_path: Path
 ) -> None:
     certificates = Certificates(tmp_path / "pki")
-    cert, key = certificates.pair("peer", hosts=["127.0.0.1"])
+    pair = certificates.pair("peer", hosts=["127.0.0.1"])
 
     def flags(n: int) -> list[str]:
         return [
@@ -120,10 +111,7 @@ def test_ipv4_peers_pass_the_certificate_check_on_a_wildcard(
             f"--listen-peer-urls=https://[::]:238{n}",
             f"--initial-advertise-peer-urls=https://127.0.0.1:238{n}",
             "--initial-cluster=m1=https://127.0.0.1:2381,m2=https://127.0.0.1:2382",
-            f"--peer-cert-file={cert}",
-            f"--peer-key-file={key}",
-            f"--peer-trusted-ca-file={certificates.ca}",
-            "--peer-client-cert-auth",
+            *certificates.flags(pair, "peer-"),
         ]
 
     with running(namespace, tmp_path, *flags(1)), running(namespace, tmp_path, *flags(2)):

@@ -6,7 +6,6 @@ No retries and no failover: a test sees the status the server sent. The messages
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import TracebackType
 from typing import Any
 
 import grpc
@@ -66,12 +65,7 @@ class Calls:
     def __enter__(self) -> Calls:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.channel.close()
 
     def _unary(self, method: str, request: Any, response: Any) -> Any:

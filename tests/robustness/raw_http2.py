@@ -11,7 +11,6 @@ import struct
 import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from types import TracebackType
 from urllib.parse import unquote
 
 import h2.config
@@ -78,12 +77,7 @@ class RawHttp2:
     def __enter__(self) -> RawHttp2:
         return self
 
-    def __exit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    def __exit__(self, *_: object) -> None:
         self.socket.close()
 
     def flush(self) -> None:

@@ -265,6 +265,3 @@ def travel(cluster: Cluster, *, crowd_size: int) -> Iterator[Trip]:
             trip = Trip(cluster, pulses, watches, crowd_size)
             yield trip
         trip.check_all()
-
-
-__all__ = ["HeartbeatThread", "Replaced", "Trip", "change_program", "travel"]

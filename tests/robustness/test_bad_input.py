@@ -18,6 +18,7 @@ from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import DEADLINE_S, Calls, Status, status_of
 from tests.robustness.fuzz.requests import text_request
 from tests.servers import Server, start_server, under_test_is_stock
+from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 
 INVALID_ARGUMENT = 3
 NOT_FOUND = 5
@@ -67,22 +68,6 @@ def calls(server: Server) -> Iterator[Calls]:
 def everything(calls: Calls) -> tuple[int, list[tuple[bytes, bytes, int, int]]]:
     answer = calls.get(b"\0", b"\0")
     return answer.header.revision, [(k.key, k.value, k.mod_revision, k.lease) for k in answer.kvs]
-
-
-def put_op(key: bytes, **fields: Any) -> Any:
-    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, **fields))
-
-
-def delete_op(key: bytes, range_end: bytes = b"") -> Any:
-    return rpc.RequestOp(request_delete_range=rpc.DeleteRangeRequest(key=key, range_end=range_end))
-
-
-def range_op(key: bytes, **fields: Any) -> Any:
-    return rpc.RequestOp(request_range=rpc.RangeRequest(key=key, **fields))
-
-
-def txn_op(**branches: Any) -> Any:
-    return rpc.RequestOp(request_txn=rpc.TxnRequest(**branches))
 
 
 def txn(calls: Calls, **branches: Any) -> Any:
@@ -161,7 +146,7 @@ BAD: dict[str, tuple[Callable[[Calls], Any], Status]] = {
         TOO_MANY_OPS,
     ),
     "too many operations inside": (
-        lambda c: txn(c, success=[txn_op(success=puts(MAX_OPS))]),
+        lambda c: txn(c, success=[txn_op(*puts(MAX_OPS))]),
         TOO_MANY_OPS,
     ),
     "one key put twice": (lambda c: txn(c, success=[*puts(3), put_op(b"new1")]), DUPLICATE_KEY),
@@ -174,7 +159,7 @@ BAD: dict[str, tuple[Callable[[Calls], Any], Status]] = {
         DUPLICATE_KEY,
     ),
     "a key put twice over nesting": (
-        lambda c: txn(c, success=[put_op(b"new"), txn_op(success=[put_op(b"new")])]),
+        lambda c: txn(c, success=[put_op(b"new"), txn_op(put_op(b"new"))]),
         DUPLICATE_KEY,
     ),
     "range at a compacted revision": (

@@ -75,26 +75,13 @@ def check_advice(text: str) -> None:
         assert re.search(r"restore|replace|remove|stop|choose|move|change", text), text
 
 
-def test_start_reports_client_port_in_use(taken_port: int) -> None:
-    with start_server(client_port=taken_port, wait=False) as server:
-        assert server.wait_exit(EXIT_S) == 1
-        assert (
-            f"listen tcp 127.0.0.1:{taken_port}: bind: address already in use" in server.log_text()
-        )
-
-
-def test_start_reports_peer_port_in_use(taken_port: int) -> None:
-    with start_server(peer_port=taken_port, wait=False) as server:
-        assert server.wait_exit(EXIT_S) == 1
-        assert (
-            f"listen tcp 127.0.0.1:{taken_port}: bind: address already in use" in server.log_text()
-        )
-
-
-def test_start_can_be_repeated_after_bind_failure(taken_port: int, tmp_path: Path) -> None:
+@pytest.mark.parametrize("port", ["client_port", "peer_port"])
+def test_start_reports_port_in_use_and_can_be_repeated(tmp_path, taken_port, port):
     """What a failed start leaves in the data directory is no obstacle to the next."""
-    with start_server(data_dir=tmp_path / "d", client_port=taken_port, wait=False) as failed:
-        failed.wait_exit(EXIT_S)
+    with start_server(data_dir=tmp_path / "d", wait=False, **{port: taken_port}) as failed:
+        assert failed.wait_exit(EXIT_S) == 1
+        text = f"listen tcp 127.0.0.1:{taken_port}: bind: address already in use"
+        assert text in failed.log_text()
     with start_server(data_dir=tmp_path / "d") as server:
         fill(server)
         check_filled(server)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 import socket
 import ssl
 import threading
@@ -72,16 +71,11 @@ class Client(threading.Thread):
 
     def run(self) -> None:
         while not self.ends.is_set():
-            connection = http.client.HTTPSConnection(
-                "127.0.0.1", self._server.client_port, context=self._files.context(), timeout=WAIT_S
-            )
             try:
-                connection.request("GET", "/health")
-                assert connection.getresponse().read().startswith(b'{"health":"true"')
+                response = self._server.request("/health", tls=self._files.context())
+                assert response.text.startswith('{"health":"true"')
             except Exception as error:
                 self.problems.append(error)
-            finally:
-                connection.close()
             self.requests += 1
 
 

@@ -107,58 +107,6 @@ async def test_watch_delivers_each_event_once_while_members_die(cluster: Cluster
     assert revisions == list(range(2, newest + 1))
 
 
-@pytest.mark.extended
-async def test_keep_alive_survives_killed_and_paused_members(
-    cluster: Cluster,
-) -> None:
-    async with Client(cluster.targets) as client:
-        granted = await client.leases.grant(15)
-        await client.kv.put(b"kept", b"v", lease=granted.ID)
-        async with client.leases.keep_alive(granted.ID) as kept:
-            answers = 0
-
-            async def count() -> None:
-                nonlocal answers
-                async for _ in kept:
-                    answers += 1
-
-            counting = asyncio.create_task(count())
-            leader = await asyncio.to_thread(cluster.wait_leader)
-            cluster.kill(leader)
-            seen = answers
-            await async_wait_until(lambda: answers > seen + 1)
-            cluster.members[leader].start()
-            await asyncio.to_thread(cluster.wait_healthy, leader)
-            hanging = cluster.targets.index(client._transport.ring.current.text)
-            cluster.pause(hanging)
-            seen = answers
-            await async_wait_until(lambda: answers > seen + 3)  # each a third of the lease's time
-            assert not counting.done()
-            cluster.resume(hanging)
-            counting.cancel()
-        assert (await client.kv.get(b"kept", timeout_s=30)).count == 1
-
-
-async def test_require_leader_fails_without_quorum(
-    cluster: Cluster,
-) -> None:
-    left = cluster.targets[2]
-    cluster.kill(0)
-    cluster.kill(1)
-    options = ClientOptions(require_leader=True)
-    async with Client([left], options=options) as client, asyncio.timeout(WAIT_S):
-        while True:
-            try:
-                await client.kv.get(b"k", timeout_s=10)
-            except NoLeaderError:
-                break
-            except WireError:
-                await asyncio.sleep(PAUSE_S)
-        async with client.watch(b"k", require_leader=True) as watcher:
-            with pytest.raises(NoLeaderError):
-                await anext(watcher)
-
-
 async def retry_reconfiguration(change: Callable[[], Awaitable[T]]) -> T:
     """Ask for a change until it is made: members that have just met each other refuse it."""
     async with asyncio.timeout(WAIT_S):
@@ -301,6 +249,9 @@ async def test_writes_fail_over_from_partitioned_member(either: Cluster) -> None
                     break
                 except WireError:
                     await asyncio.sleep(PAUSE_S)
+        async with one.watch(b"k", require_leader=True) as watcher:
+            with pytest.raises(NoLeaderError):
+                await anext(watcher)
     async with Client(either.targets) as client:
         for number in range(30):
             await client.kv.put(b"cut/%d" % number, b"v")

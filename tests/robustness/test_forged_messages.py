@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import http.client
 from collections.abc import Iterator
 
 import pytest
@@ -12,7 +11,7 @@ from kvorum.proto.raftpb import ConfState, Entry, Message, MessageType, Snapshot
 from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD
 from tests.robustness.calls import Calls
-from tests.servers import Server, start_server
+from tests.servers import Server, http_request, start_server
 
 OWN, STRANGER = 0, 0x1234
 FAR = 1000
@@ -73,9 +72,6 @@ NO_MEMBERS = (
 
 
 def post(server: Server, cluster_id: int, message: Message) -> int:
-    connection = http.client.HTTPConnection(server.host, server.peer_port)
     headers = {"X-Etcd-Cluster-ID": f"{cluster_id:x}", "X-Server-Version": "3.5.1"}
-    connection.request("POST", "/raft", message.encode(), headers)
-    status = connection.getresponse().status
-    connection.close()
-    return status
+    target = f"{server.host}:{server.peer_port}"
+    return http_request(target, "/raft", message.encode(), headers=headers).status

@@ -36,12 +36,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 @pytest.fixture
 def server(certificates: Certificates) -> Iterator[Server]:
-    flags = [
-        f"--cert-file={certificates.server.cert}",
-        f"--key-file={certificates.server.key}",
-        f"--trusted-ca-file={certificates.ca}",
-        "--client-cert-auth",
-    ]
+    flags = certificates.flags(certificates.server)
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as running:
         yield running
 
@@ -61,16 +56,10 @@ def is_answered(server: Server, certificates: Certificates, *, shown: bool = Tru
     context = ssl.create_default_context(cafile=certificates.ca)
     if shown:
         context.load_cert_chain(*certificates.client)
-    connection = http.client.HTTPSConnection(
-        "127.0.0.1", server.client_port, context=context, timeout=WAIT_S
-    )
     try:
-        connection.request("GET", "/health")
-        return connection.getresponse().status == 200
+        return server.request("/health", tls=context).status == 200
     except (OSError, http.client.HTTPException):
         return False
-    finally:
-        connection.close()
 
 
 @contextmanager

@@ -12,11 +12,12 @@ from threading import Event
 import pytest
 
 from kvorum.mvcc.long_reads import HELD_BYTES_MAX
-from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, TxnRequest
 from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.seeds import SEED
 from tests.servers import start_server
+from tests.unit.mvcc.stores import put_op
 from tests.waiting import wait_until
 
 KEYS = 60_000
@@ -26,10 +27,6 @@ ROUNDS = 3
 ENDS = (b"first", b"last")  # "key…" stands between them
 DEADLINE_S = 120.0
 EVERYTHING = RangeRequest(key=b"\0", range_end=b"\0")
-
-
-def put_op(key: bytes, value: bytes) -> RequestOp:
-    return RequestOp(request_put=PutRequest(key=key, value=value))
 
 
 def fill(calls: Calls) -> None:
@@ -59,11 +56,7 @@ def list_everything(target: str) -> None:
 
 
 def held_bytes(cluster: Cluster, index: int) -> float:
-    with urllib.request.urlopen(f"{cluster.endpoints[index]}/metrics", timeout=10) as answer:
-        lines = answer.read().decode().splitlines()
-    return next(
-        float(line.split()[1]) for line in lines if line.startswith("kvorum_long_reads_held_bytes ")
-    )
+    return cluster.members[index].metric("kvorum_long_reads_held_bytes")
 
 
 @pytest.mark.extended

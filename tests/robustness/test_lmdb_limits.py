@@ -2,18 +2,18 @@
 
 from __future__ import annotations
 
-import re
-import subprocess
 import sys
 from pathlib import Path
-from urllib.request import urlopen
+from subprocess import PIPE
 
 from kvorum.client import Client
+from tests.programs import start_program
 from tests.robustness.calls import Calls
-from tests.servers import Server, server_environment, start_server
+from tests.servers import start_server
 from tests.waiting import wait_until
 
 DEADLINE_S = 30.0
+READERS = "etcd_mvcc_db_open_read_transactions"
 READER = """
 import pathlib, sys
 from kvorum.storage.lmdb_file import LmdbFile
@@ -23,27 +23,14 @@ with LmdbFile.open(pathlib.Path(sys.argv[1]), live=True):
 """
 
 
-def count_readers(server: Server) -> int:
-    with urlopen(f"{server.client_url}/metrics", timeout=DEADLINE_S) as response:
-        metrics = response.read().decode()
-    (count,) = re.findall(r"^etcd_mvcc_db_open_read_transactions (\d+)", metrics, re.MULTILINE)
-    return int(count)
-
-
 def test_stale_reader_of_a_killed_process_is_cleared() -> None:
     with start_server() as server, Calls(server.target) as calls:
         calls.put(b"key")
-        with subprocess.Popen(
-            [sys.executable, "-c", READER, server.data_dir / "member/snap/db"],
-            env=server_environment(),
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-        ) as reader:
-            assert reader.stdout is not None
+        command = [sys.executable, "-c", READER, server.data_dir / "member/snap/db"]
+        with start_program(*command, stdin=PIPE, stdout=PIPE) as reader:
             assert reader.stdout.readline() == b"reading\n"
-            assert count_readers(server) == 2
-            reader.kill()
-        wait_until(lambda: count_readers(server) <= 1, "the reader stays in the lock table")
+            assert server.metric(READERS) == 2
+        wait_until(lambda: server.metric(READERS) <= 1, "the reader stays in the lock table")
 
 
 async def test_address_space_limit_allows_start_defrag_and_snapshot(tmp_path: Path) -> None:

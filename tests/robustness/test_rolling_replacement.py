@@ -16,7 +16,7 @@ from tests.cluster import Cluster, start_cluster
 from tests.robustness.calls import Calls
 from tests.robustness.replacing import Trip, change_program, travel
 from tests.runbook.commands import etcdctl, get, output_of
-from tests.servers import Server, under_test_is_stock
+from tests.servers import under_test_is_stock
 from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(under_test_is_stock(), reason="stock etcd adopts nothing")
@@ -27,7 +27,6 @@ GAP_S_MAX = 2 * 2 * ELECTION_S
 """Two elections: members wait one to two timeouts before each. A lead that is handed over needs
 none, and is gone for some 10 ms; a member that starts beside the others on two busy cores costs
 them more (0.1 to 0.5 s were usual and 1.7 s the most, with a load of 20)."""
-PENDING = "etcd_server_proposals_pending "
 LOG_TAIL_CHARS = 6000
 # So that directories change hands with raft snapshots in them and a log that has been cut.
 FLAGS = ("--snapshot-count=300",)
@@ -80,7 +79,7 @@ def test_graceful_stop_answers_requests_in_flight() -> None:
             cluster.pause(leader)
             asked = calls.put_async(b"asked", b"before")
             member = cluster.members[follower]
-            wait_received(member)
+            wait_until(lambda: member.metric("etcd_server_proposals_pending") == 1)
             assert member.process is not None
             member.process.terminate()
             cluster.wait_log(follower, "closing etcd server")
@@ -89,17 +88,6 @@ def test_graceful_stop_answers_requests_in_flight() -> None:
         assert member.wait_exit() == -15
         with Calls(cluster.targets[leader]) as calls:
             assert calls.get(b"asked").kvs[0].value == b"before"
-
-
-def wait_received(member: Server) -> None:
-    """Return when the put that waits has arrived."""
-
-    def received() -> bool:
-        text = get("127.0.0.1", "/metrics", member.client_port)[1]
-        (line,) = (one for one in text.splitlines() if one.startswith(PENDING))
-        return float(line.rpartition(" ")[2]) == 1
-
-    wait_until(received, "the put does not arrive")
 
 
 @pytest.mark.extended

@@ -11,7 +11,8 @@ from pathlib import Path
 import pytest
 
 from tests.dns import NameServer
-from tests.servers import free_port, is_healthy, server_command, server_environment
+from tests.programs import start_program
+from tests.servers import free_port, is_healthy, server_command
 from tests.waiting import TIMEOUT_S, wait_until
 
 Start = Callable[..., "subprocess.Popen[bytes]"]
@@ -38,10 +39,7 @@ def start(names: NameServer, tmp_path: Path) -> Iterator[Start]:
 
     def start(*arguments: str) -> subprocess.Popen[bytes]:
         command = [*prefix, *server_command(), *arguments]
-        process = subprocess.Popen(command, cwd=tmp_path, env=server_environment())
-        stack.enter_context(process)
-        stack.callback(process.kill)
-        return process
+        return stack.enter_context(start_program(*command, cwd=tmp_path))
 
     with names.serving(host, 53), ExitStack() as stack:
         yield start

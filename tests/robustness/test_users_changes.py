@@ -12,7 +12,17 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import start_cluster
-from tests.interop.auth_matrix import ANSWER_S, LEASES, PASSWORD, Step, Target
+from tests.interop.auth_matrix import (
+    ANSWER_S,
+    BAD_TOKEN,
+    LEASES,
+    PASSWORD,
+    Step,
+    Target,
+    secured,
+    step,
+)
+from tests.random_requests import jwt_flag
 from tests.servers import start_server
 
 NOT_LOGGED_IN = "etcdserver: user name is empty"
@@ -129,28 +139,18 @@ def test_password_change_invalidates_jwt_tokens(
     tmp_path: Path,
 ) -> None:
     """Stock looks at their revision where keys are asked for, and nowhere else."""
-    secret = tmp_path / "secret"
-    secret.write_text("of all members")
-    secret.chmod(0o600)
-    signed = f"--auth-token=jwt,sign-method=HS256,priv-key={secret}"
-    with start_server(extra_flags=["--bcrypt-cost=4", signed]) as server:
-        target = Target(server.target)
-        target.prepare()
+    with secured("kvorum", jwt_flag(tmp_path)) as (_, target):
         stolen = target.token("root")
         target.auth("RoleAdd", stolen, name="one")
         target.auth("RoleAdd", stolen, name="two")  # with one login, as with stock
         target.auth("UserChangePassword", stolen, name="root", password="new")
-        add = rpc.AuthRoleAddRequest(name="three")
-        step = Step("", "/etcdserverpb.Auth/RoleAdd", add, rpc.AuthRoleAddResponse)
-        assert target.answer(step, stolen) == "UNAUTHENTICATED: etcdserver: invalid auth token"
-        assert target.answer(step, target.token("root", "new")) == "ok"
-        target.close()
+        add = step("Auth/RoleAdd", rpc.AuthRoleAddRequest(name="three"))
+        assert target.answer(add, stolen) == BAD_TOKEN
+        assert target.answer(add, target.token("root", "new")) == "ok"
 
 
 def test_authenticated_stream_survives_auth_disable(opened: Opened) -> None:
-    with start_server(extra_flags=["--bcrypt-cost=4"]) as server:
-        target = Target(server.target)
-        target.prepare()
+    with secured("kvorum") as (_, target):
         token = target.token("reader")
         watching = opened(target, "Watch/Watch", rpc.WatchResponse, token)
         keeping = opened(target, "Lease/LeaseKeepAlive", rpc.LeaseKeepAliveResponse, token)
@@ -160,7 +160,6 @@ def test_authenticated_stream_survives_auth_disable(opened: Opened) -> None:
         assert keeping.ask(rpc.LeaseKeepAliveRequest(ID=LEASES["of b"])).TTL
         answer = watching.ask(watch(b"b9"))
         assert (answer.created, answer.canceled) == (True, False)
-        target.close()
 
 
 def test_failed_login_costs_the_same_for_unknown_user() -> None:
@@ -176,10 +175,9 @@ def test_failed_login_costs_the_same_for_unknown_user() -> None:
             return int(fields[11]) + int(fields[12])
 
         def rejection_cost(name: str) -> int:
-            login = rpc.AuthenticateRequest(name=name, password="wrong")
-            step = Step("", "/etcdserverpb.Auth/Authenticate", login, rpc.AuthenticateResponse)
+            login = step("Auth/Authenticate", rpc.AuthenticateRequest(name=name, password="wrong"))
             before = cpu_ticks()
-            assert "invalid user ID or password" in str(target.answer(step))
+            assert "invalid user ID or password" in str(target.answer(login))
             return cpu_ticks() - before
 
         rejection_cost("unknown")

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
-import os
 import random
 import subprocess
 import sys
@@ -30,10 +28,11 @@ from kvorum.proto.rpc_pb2 import (
     RequestOp,
     TxnRequest,
 )
+from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import KVORUM
 from tests.seeds import SEED
-from tests.servers import free_port, server_environment
+from tests.servers import free_port, http_request
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
@@ -98,26 +97,12 @@ class History:
         self.states[response.header.revision] = keys
 
 
-@contextlib.contextmanager
 def backup_service(
     store: str, *flags: str, log: Path, env: Mapping[str, str] | None = None
-) -> Iterator[subprocess.Popen[bytes]]:
+) -> contextlib.AbstractContextManager[subprocess.Popen[bytes]]:
     """The service; killed when the block ends, if it runs still."""
     own = ["--incremental-interval=200ms", f"--work-dir={log.parent}"]
-    with log.open("ab") as file:
-        process = subprocess.Popen(
-            [*KVORUM, "backup", f"--store={store}", *own, *flags],
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=file,
-            env=server_environment(env),
-        )
-    try:
-        yield process
-    finally:
-        if process.poll() is None:
-            process.kill()
-        process.wait(DEADLINE_S)
+    return start_program(*KVORUM, "backup", f"--store={store}", *own, *flags, log=log, env=env)
 
 
 def job_of(client: Client, stores: Sequence[Store], work_dir: Path) -> BackupJob:
@@ -173,29 +158,15 @@ def object_store(
         "AWS_SECRET_ACCESS_KEY": "mine",
         "AWS_DEFAULT_REGION": "us-east-1",
     }
-    with log.open("wb") as file:
-        process = subprocess.Popen(
-            [sys.executable, "-m", module, "-H", "127.0.0.1", "-p", str(port)],
-            stdin=subprocess.DEVNULL,
-            stdout=file,
-            stderr=file,
-            env=os.environ | dict(server_env or {}),
-        )
-    try:
+    command = [sys.executable, "-m", module, "-H", "127.0.0.1", "-p", str(port)]
+    with start_program(*command, log=log, env=server_env) as process:
         wait_until(lambda: _makes_bucket(port) or process.poll() is not None, "the S3 server")
         assert process.poll() is None, log.read_text()
         yield ObjectStore("s3://backups/of/etcd", env, process)
-    finally:
-        process.kill()
-        process.wait(DEADLINE_S)
 
 
 def _makes_bucket(port: int) -> bool:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=DEADLINE_S)
-    try:
-        connection.request("PUT", "/backups", headers={"Host": "127.0.0.1"})
-        return connection.getresponse().status == 200
-    except OSError:
-        return False
-    finally:
-        connection.close()
+    with contextlib.suppress(OSError):
+        target, headers = f"127.0.0.1:{port}", {"Host": "127.0.0.1"}
+        return http_request(target, "/backups", method="PUT", headers=headers).status == 200
+    return False

@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
 import itertools
-import json
 import os
 import re
 import subprocess
@@ -13,7 +11,8 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 
-from tests.servers import server_command, server_environment
+from tests.programs import run_program, start_program
+from tests.servers import http_request, is_healthy, server_command, server_environment
 from tests.stock import require_stock
 from tests.waiting import wait_until
 
@@ -41,15 +40,8 @@ def etcdctl(
     env: Mapping[str, str] | None = None,
 ) -> subprocess.CompletedProcess[str]:
     """One run of an etcdctl; nothing is said about its exit code."""
-    environment = {k: v for k, v in server_environment().items() if not k.startswith("ETCDCTL_")}
-    done = subprocess.run(
-        [*etcdctl_command(client), *arguments],
-        input=stdin,
-        capture_output=True,
-        env=environment | {"ETCDCTL_API": "3"} | dict(env or {}),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    command, variables = etcdctl_command(client), {"ETCDCTL_API": "3", **(env or {})}
+    done = run_program(*command, *arguments, input=stdin, env=variables, text=False)
     return subprocess.CompletedProcess(
         done.args, done.returncode, done.stdout.decode(), done.stderr.decode()
     )
@@ -79,20 +71,12 @@ def own_address() -> str:
 
 def get(address: str, path: str, port: int = 2379) -> tuple[int, str]:
     """Status and body of a plain HTTP request."""
-    connection = http.client.HTTPConnection(address, port, timeout=DEADLINE_S)
-    try:
-        connection.request("GET", path)
-        response = connection.getresponse()
-        return response.status, response.read().decode()
-    finally:
-        connection.close()
+    response = http_request(f"{address}:{port}", path)
+    return response.status, response.text
 
 
 def is_well(address: str, port: int = 2379) -> bool:
-    try:
-        return bool(json.loads(get(address, "/health", port)[1]).get("health") == "true")
-    except (OSError, http.client.HTTPException, ValueError):
-        return False
+    return is_healthy(port, host=address, timeout_s=DEADLINE_S)
 
 
 def shell_blocks(page: str, heading: str = "") -> list[str]:
@@ -116,22 +100,11 @@ def running_etcd(
 ) -> Iterator[subprocess.Popen[bytes]]:
     """`etcd` with exactly these flags, run in `folder`; it is well when the block begins."""
     log_path = folder / "log"
-    with log_path.open("wb") as log:
-        process = subprocess.Popen(
-            [*server_command(), *flags],
-            cwd=folder,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            env=server_environment(env),
-        )
-    try:
+    with start_program(*server_command(), *flags, cwd=folder, log=log_path, env=env) as process:
         wait_until(
             lambda: is_well(address, port) or process.poll() is not None, "the member is well"
         )
         assert process.poll() is None, log_path.read_text()[-LOG_TAIL_CHARS:]
         yield process
-    finally:
-        if process.poll() is None:
-            process.terminate()
+        process.terminate()
         process.wait(DEADLINE_S)

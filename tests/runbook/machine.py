@@ -24,6 +24,7 @@ from shutil import which
 
 import pytest
 
+from tests.programs import run_merged
 from tests.servers import server_environment
 from tests.waiting import wait_until
 
@@ -75,16 +76,9 @@ class Machine:
     def run(self, commands: str, *, trace: bool = True) -> subprocess.CompletedProcess[str]:
         """Run commands as its root, in a shell that ends with the first that fails."""
         options = "-exc" if trace else "-ec"
-        return subprocess.run(
-            ["nsenter", f"--target={self.pid}", "--all", "sh", options, commands],
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            text=True,
-            env={"PATH": f"/opt/kvorum/bin:{os.environ['PATH']}"},
-            timeout=COMMAND_S,
-            check=False,
-        )
+        command = ["nsenter", f"--target={self.pid}", "--all", "sh", options, commands]
+        env = {"PATH": f"/opt/kvorum/bin:{os.environ['PATH']}"}
+        return run_merged(*command, env=env, timeout=COMMAND_S)
 
 
 @contextlib.contextmanager

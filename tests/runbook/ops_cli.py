@@ -11,7 +11,7 @@ import tempfile
 from collections.abc import Mapping
 from typing import Any
 
-from tests.servers import server_environment
+from tests.programs import run_program
 
 KVORUM = (sys.executable, "-m", "kvorum.cli.kvorum")
 _WITH_MANIFEST = """
@@ -38,16 +38,7 @@ def kvorum(
     *arguments: str, env: Mapping[str, str] | None = None, typed: str = ""
 ) -> subprocess.CompletedProcess[str]:
     """One run of `kvorum`; nothing is said about its exit code."""
-    known = {k: v for k, v in server_environment().items() if not k.startswith("ETCDCTL_")}
-    return subprocess.run(
-        [*KVORUM, *arguments],
-        input=typed,
-        capture_output=True,
-        text=True,
-        env=known | STATE | dict(env or {}),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    return run_program(*KVORUM, *arguments, input=typed, env=STATE | dict(env or {}))
 
 
 def answer_of(*arguments: str, code: int = DONE, env: Mapping[str, str] | None = None) -> Any:

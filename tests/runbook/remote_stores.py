@@ -7,11 +7,12 @@ import os
 import socket
 import subprocess
 import sys
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from shutil import which
 
-from tests.runbook.backups import DEADLINE_S, ObjectStore
+from tests.programs import start_program
+from tests.runbook.backups import ObjectStore
 from tests.servers import free_port
 from tests.waiting import wait_until
 
@@ -36,27 +37,20 @@ ACCOUNT_KEY = (
 
 
 @contextlib.contextmanager
-def running(
-    command: Sequence[str], folder: Path, ready: Callable[[], object]
-) -> Iterator[subprocess.Popen[bytes]]:
-    """A server; `ready` may raise an OSError until it is."""
+def running(command: Sequence[str], folder: Path, port: int) -> Iterator[subprocess.Popen[bytes]]:
+    """A server, once it listens on `port`."""
 
     def is_ready() -> bool:
         with contextlib.suppress(OSError):
-            ready()
+            socket.create_connection(("127.0.0.1", port)).close()
             return True
         return process.poll() is not None
 
     log = folder / "server.log"
-    with log.open("wb") as file:
-        process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=file, stderr=file)
-    try:
+    with start_program(*command, log=log) as process:
         wait_until(is_ready, f"{command[0]} answers")
         assert process.poll() is None, log.read_text()
         yield process
-    finally:
-        process.kill()
-        process.wait(DEADLINE_S)
 
 
 @contextlib.contextmanager
@@ -79,13 +73,9 @@ def sftp_server(folder: Path) -> Iterator[ObjectStore]:
     config.write_text(SSHD_CONFIG.format(port=port, folder=folder))
     if os.geteuid() == 0:
         Path("/run/sshd").mkdir(exist_ok=True)  # where it shuts its helper in
-    with running([SSHD, "-D", "-e", "-f", str(config)], folder, lambda: _dial(port)) as process:
+    with running([SSHD, "-D", "-e", "-f", str(config)], folder, port) as process:
         env = {"HOME": str(folder / "home"), "SSH_AUTH_SOCK": ""}
         yield ObjectStore(f"sftp://vault{store}", env, process)
-
-
-def _dial(port: int) -> None:
-    socket.create_connection(("127.0.0.1", port)).close()
 
 
 @contextlib.contextmanager
@@ -98,7 +88,7 @@ def google_server(folder: Path) -> Iterator[ObjectStore]:
     }
     program = [sys.executable, "-m", "gcp_storage_emulator", "start"]
     flags = ["--host=127.0.0.1", f"--port={port}", "--in-memory", "--default-bucket=backups"]
-    with running([*program, *flags], folder, lambda: _dial(port)) as process:
+    with running([*program, *flags], folder, port) as process:
         yield ObjectStore("gs://backups/of/etcd", env, process)
 
 
@@ -116,7 +106,7 @@ def azure_server(folder: Path) -> Iterator[ObjectStore]:
     )
     flags = ["--silent", "--inMemoryPersistence", "--skipApiVersionCheck"]
     place = ["--blobHost=127.0.0.1", f"--blobPort={port}"]
-    with running([program, *flags, *place], folder, lambda: _dial(port)) as process:
+    with running([program, *flags, *place], folder, port) as process:
         with BlobServiceClient.from_connection_string(connection) as client:
             client.create_container("backups")
         env = {"AZURE_STORAGE_CONNECTION_STRING": connection}

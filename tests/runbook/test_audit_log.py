@@ -4,8 +4,6 @@ from __future__ import annotations
 
 import json
 import re
-import urllib.error
-import urllib.request
 from base64 import b64encode
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -31,16 +29,8 @@ def call(server: Server, path: str, token: str = "", **fields: Any) -> dict[str,
         name: b64encode(value).decode() if isinstance(value, bytes) else value
         for name, value in fields.items()
     }
-    request = urllib.request.Request(
-        f"{server.client_url}/v3/{path}",
-        json.dumps(body).encode(),
-        {"Authorization": token} if token else {},
-    )
-    try:
-        with urllib.request.urlopen(request, timeout=10) as response:
-            return dict(json.load(response))
-    except urllib.error.HTTPError as error:
-        return dict(json.load(error))
+    headers = {"Authorization": token} if token else {}
+    return dict(json.loads(server.request(f"/v3/{path}", json.dumps(body), headers=headers).body))
 
 
 def enable_users(server: Server) -> str:
@@ -111,10 +101,7 @@ async def test_audit_records_user_and_certificate_without_secrets(tmp_path: Path
     audit = tmp_path / "audit.log"
     flags = (
         f"--audit-log={audit}",
-        f"--cert-file={certificates.peer.cert}",
-        f"--key-file={certificates.peer.key}",
-        f"--trusted-ca-file={certificates.ca}",
-        "--client-cert-auth",
+        *certificates.flags(certificates.peer),
     )
     alice = certificates.pair("alice")
     tls = TlsOptions(
@@ -214,13 +201,8 @@ def test_write_that_a_shutdown_aborts_is_audited(tmp_path: Path, route: str) -> 
             cluster.pause(leader)
             put = {"request_put": {"key": b"/pending"}}
             pool.submit(getattr(member, route), "Txn", success=[*PADDING, put], failure=PADDING)
-            wait_until(lambda: is_proposing(follower), "the write is pending")
+            wait_until(lambda: follower.metric("etcd_server_proposals_pending") == 1)
             follower.terminate()
         cluster.resume(leader)
         assert "Traceback" not in follower.log_text()
     assert '{"put":"/pending"}' in path.read_text()
-
-
-def is_proposing(server: Server) -> bool:
-    with urllib.request.urlopen(f"{server.client_url}/metrics", timeout=10) as response:
-        return b"\netcd_server_proposals_pending 1" in response.read()

@@ -5,16 +5,13 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import random
-import re
 import signal
 import subprocess
-import sys
 import threading
 import time
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
-from urllib.request import urlopen
 
 import pytest
 
@@ -37,6 +34,7 @@ from kvorum.ops.verify.verdict import Verdict
 from kvorum.rules.schedule import Schedule
 from tests.cluster import start_member
 from tests.interop.params import extended
+from tests.programs import run_python, start_program
 from tests.robustness.calls import Calls
 from tests.robustness.test_cluster_disk_full import small_disk
 from tests.runbook.backups import (
@@ -49,7 +47,8 @@ from tests.runbook.backups import (
     newest_of,
 )
 from tests.runbook.ops_cli import KVORUM, answer_of, kvorum
-from tests.servers import server_environment, start_server
+from tests.runbook.test_backup_integrity import serving
+from tests.servers import start_server
 from tests.unit.cli.kvorum.test_kvorum_interface import BACKUP
 from tests.waiting import async_wait_until, in_time, wait_until
 
@@ -98,16 +97,11 @@ def test_killed_backup_is_complete_or_absent(kills: int, tmp_path: Path) -> None
         took_s = time.monotonic() - begun_s
         for number in range(kills):
             calls.put(b"key", b"%d" % number)
-            process = subprocess.Popen(
-                [*KVORUM, "backup", "--once", *flags],
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                env=server_environment(),
-            )
-            with contextlib.suppress(subprocess.TimeoutExpired):
+            with (
+                start_program(*KVORUM, "backup", "--once", *flags) as process,
+                contextlib.suppress(subprocess.TimeoutExpired),
+            ):
                 process.wait(random.uniform(0.4, 1.1) * took_s)
-            process.kill()
-            process.wait()
             newest = backups_of(str(store))[-1].revision
             answer_of("restore", flags[0], f"--save-snapshot={snapshot}")
             assert keys_in(snapshot) == ({b"key": b"%d" % (newest - 2)} if newest > 1 else {})
@@ -124,7 +118,7 @@ def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: 
             with Calls(server.target) as calls:
                 calls.put(b"stable", b"v")
                 calls.put(b"read", b"and not stored yet")
-            wait_until(lambda: watch_events(server) == 2, "the service has the events")
+            wait_until(lambda: server.metric("etcd_debugging_mvcc_events_total") == 2)
             service.send_signal(signal.SIGSTOP)
             server.restart()
             with Calls(server.target) as calls:
@@ -136,17 +130,10 @@ def test_lost_history_is_a_recorded_gap_and_followed_by_a_full_backup(tmp_path: 
     assert backups_of(str(store))[1].gap == [4, 7]
 
 
-def watch_events(server) -> int:
-    with urlopen(f"{server.client_url}/metrics") as page:
-        return int(re.search(rb"\netcd_debugging_mvcc_events_total (\d+)", page.read())[1])
-
-
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5")])
 async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Path) -> None:
     """Kubernetes compacts every few minutes, so that often happens while a backup is taken."""
-    place = tmp_path / "place"
-    place.mkdir()
-    with start_member(kind) as server:
+    with start_member(kind) as server, work_directory(tmp_path) as place:
         with History(server.target) as history:
             wait_until(lambda: history.newest > 150, "some changes")
         async with Client([server.target]) as client:
@@ -163,9 +150,7 @@ async def test_backup_verifies_while_member_is_compacted(kind: str, tmp_path: Pa
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock3.5")])
 async def test_backup_directly_after_compaction_is_verified(kind: str, tmp_path: Path) -> None:
     """As after `kvorum defrag` at night."""
-    place = tmp_path / "place"
-    place.mkdir()
-    with start_member(kind) as server:
+    with start_member(kind) as server, work_directory(tmp_path) as place:
         with Calls(server.target) as calls:
             for value in (b"old", b"new"):
                 calls.put(b"key", value)
@@ -249,24 +234,13 @@ async def test_backup_schedule_survives_clock_going_back(
 ) -> None:
     now = datetime(2026, 12, 17, 13, 45, tzinfo=UTC)
     monkeypatch.setattr(service_module, "utc_now", lambda: now)
-    place = tmp_path / "place"
-    place.mkdir()
-    figures, ending = ServiceMetrics(healthy_s_max=10), asyncio.Event()
-    pace = IncrementalOptions(interval_s=0.1, size_bytes_max=1000, verify_interval_s=1)
-    schedule = Schedule("@hourly")
-    store = DirectoryStore(tmp_path)
-    with start_server() as server:
-        async with Client([server.target]) as client:
-            service = Service(job_of(client, [store], place), schedule, pace, figures)
-            running = asyncio.create_task(service.run(ending))
-            await async_wait_until(lambda: figures.next_full == "2026-12-17T14:00:00Z")
-            now -= timedelta(days=1)
-            await async_wait_until(lambda: figures.next_full == "2026-12-16T14:00:00Z")
-            assert figures.full_backups_total == 1
-            now += timedelta(minutes=16)
-            await async_wait_until(lambda: figures.full_backups_total == 2)
-            ending.set()
-            await running
+    async with serving(DirectoryStore(tmp_path), cron="@hourly") as (_, figures):
+        await async_wait_until(lambda: figures.next_full == "2026-12-17T14:00:00Z")
+        now -= timedelta(days=1)
+        await async_wait_until(lambda: figures.next_full == "2026-12-16T14:00:00Z")
+        assert figures.full_backups_total == 1
+        now += timedelta(minutes=16)
+        await async_wait_until(lambda: figures.full_backups_total == 2)
 
 
 class HangingStore(DirectoryStore):
@@ -313,12 +287,5 @@ def test_daemon_thread_call_does_not_block_exit() -> None:
         "from kvorum.ops.backup.stores.fanout import to_daemon_thread\n"
         "asyncio.run(asyncio.wait_for(to_daemon_thread(time.sleep, 1000), 0.1))\n"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", code],
-        env=server_environment(),
-        stderr=subprocess.PIPE,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    done = run_python("-c", code)
     assert done.stderr.endswith("TimeoutError\n")

@@ -36,17 +36,16 @@ from tests.waiting import async_wait_until, wait_until
 
 
 @asynccontextmanager
-async def serving(*stores, verify_interval_s=3600, before=lambda server: None):
+async def serving(*stores, verify_interval_s=3600, cron="0 0 29 2 *", before=lambda server: None):
     """A member and a service in this process, once its first full backup is stored."""
     figures, ending = ServiceMetrics(healthy_s_max=DEADLINE_S), asyncio.Event()
     pace = IncrementalOptions(
         interval_s=0.1, size_bytes_max=1 << 20, verify_interval_s=verify_interval_s
     )
-    schedule = Schedule("0 0 29 2 *")
     with start_server() as server, work_directory() as place:
         before(server)
         async with Client([server.target]) as client:
-            service = Service(job_of(client, stores, place), schedule, pace, figures)
+            service = Service(job_of(client, stores, place), Schedule(cron), pace, figures)
             running = asyncio.create_task(service.run(ending))
             try:
                 await async_wait_until(lambda: figures.healthy or running.done())

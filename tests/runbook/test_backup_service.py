@@ -7,7 +7,6 @@ import json
 import random
 import shutil
 import signal
-from collections.abc import Iterator
 from datetime import UTC, datetime
 from pathlib import Path
 from urllib.request import urlopen
@@ -237,9 +236,7 @@ def test_backup_continues_while_one_store_is_down(tmp_path: Path) -> None:
 
 def page(url: str) -> dict[str, object]:
     with contextlib.suppress(OSError), urlopen(url) as response:
-        found = json.load(response)
-        assert isinstance(found, dict)
-        return found
+        return dict(json.load(response))
     return {"healthy": False, "last_error": ""}
 
 
@@ -292,12 +289,6 @@ def test_restore_skips_incomplete_and_rejects_damaged_backup(tmp_path: Path) -> 
     assert "SHA-256 mismatch" in done.stderr
 
 
-@pytest.fixture(scope="module")
-def idle_server() -> Iterator[Server]:
-    with start_server() as server:
-        yield server
-
-
 @pytest.mark.parametrize(
     ("words", "told"),
     [
@@ -331,9 +322,9 @@ def idle_server() -> Iterator[Server]:
     ],
 )
 def test_backup_and_restore_usage_errors_exit_with_2(
-    idle_server: Server, words: list[str], told: str
+    server: Server, words: list[str], told: str
 ) -> None:
-    more = [f"--endpoints={idle_server.target}"] if words[0] == "backup" else []
+    more = [f"--endpoints={server.target}"] if words[0] == "backup" else []
     done = kvorum(*words, *more)
     assert done.returncode == 2, done.stderr
     assert told in done.stderr

@@ -15,6 +15,7 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import HashKVRequest
 from tests.cluster import Cluster, start_cluster
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, etcdctl, output_of
 from tests.runbook.test_snapshot_restore import etcdutl
@@ -100,12 +101,7 @@ def test_B5_volume_snapshot_starts_member(tmp_path: Path) -> None:
 def decrypt(encrypted: Path, key: Path, plain: Path) -> bool:
     """openssl enc -d … -in etcd-….db.enc -out backup.db"""
     words = ("-d", "-aes-256-cbc", "-pbkdf2", "-pass", f"file:{key}")
-    done = subprocess.run(
-        ["openssl", "enc", *words, "-in", str(encrypted), "-out", str(plain)],
-        capture_output=True,
-        timeout=30,
-        check=False,
-    )
+    done = run_program("openssl", "enc", *words, "-in", encrypted, "-out", plain)
     return done.returncode == 0
 
 
@@ -160,46 +156,23 @@ def snapshot(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return path
 
 
-def damaged(snapshot: Path, folder: Path) -> Path:
-    data = bytearray(snapshot.read_bytes())
-    data[len(data) // 2] ^= 1
-    path = folder / "damaged.db"
-    path.write_bytes(data)
-    return path
-
-
-def cut(snapshot: Path, folder: Path) -> Path:
-    path = folder / "cut.db"
-    path.write_bytes(snapshot.read_bytes()[: 8192 + 32])
-    return path
-
-
-def without_hash(snapshot: Path, folder: Path) -> Path:
-    path = folder / "bare.db"
-    path.write_bytes(snapshot.read_bytes()[:-32])
-    return path
-
-
-def foreign(snapshot: Path, folder: Path) -> Path:
-    path = folder / "foreign.db"
-    path.write_bytes(b"This is a letter and not a database.\n" * 300)
-    return path
+def flip_a_bit(data: bytes) -> bytes:
+    middle = len(data) // 2
+    return data[:middle] + bytes([data[middle] ^ 1]) + data[middle + 1 :]
 
 
 @pytest.mark.parametrize(
-    ("make", "says"),
+    ("damage", "says"),
     [
-        (damaged, "expected sha256 ["),
-        (cut, "the file is truncated"),
-        (without_hash, "snapshot missing hash but --skip-hash-check=false"),
-        (foreign, "foreign.db"),
+        (flip_a_bit, "expected sha256 ["),
+        (lambda data: data[: 8192 + 32], "the file is truncated"),
+        (lambda data: data[:-32], "snapshot missing hash but --skip-hash-check=false"),
+        (lambda _: b"This is a letter and not a database.\n" * 300, "damaged.db"),
     ],
 )
-def test_B8_restore_refuses_a_damaged_file(
-    make: object, says: str, snapshot: Path, tmp_path: Path
-) -> None:
-    assert callable(make)
-    path = make(snapshot, tmp_path)
+def test_B8_restore_refuses_a_damaged_file(snapshot, tmp_path, damage, says):
+    path = tmp_path / "damaged.db"
+    path.write_bytes(damage(snapshot.read_bytes()))
     done = restore(path, tmp_path / "data")
     assert done.returncode == 1
     assert done.stderr.splitlines()[-1].startswith("Error: ")

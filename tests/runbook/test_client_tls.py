@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Iterator
+from contextlib import closing
 from pathlib import Path
 
 import pytest
@@ -20,11 +21,6 @@ from tests.runbook.commands import CLIENTS, etcdctl, output_of
 HOSTS = ("127.0.0.2", "127.0.0.3", "127.0.0.4")
 
 
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
-
-
 @pytest.fixture
 def cluster(certificates: Certificates, tmp_path: Path) -> Iterator[Cluster]:
     """Three members, each with a certificate for its own address alone."""
@@ -32,19 +28,12 @@ def cluster(certificates: Certificates, tmp_path: Path) -> Iterator[Cluster]:
     started.folder.mkdir()
     for host in HOSTS:
         pair = certificates.pair(host, hosts=(host,))
-        flags = [
-            f"--cert-file={pair.cert}",
-            f"--key-file={pair.key}",
-            "--client-cert-auth=true",
-            f"--trusted-ca-file={certificates.ca}",
-        ]
+        flags = certificates.flags(pair)
         started.add_server("kvorum", host=host, client_schemes=("http", "https"), flags=flags)
-    try:
+    with closing(started):
         started.start()
         started.wait_healthy()
         yield started
-    finally:
-        started.close()
 
 
 def files(certificates: Certificates) -> list[str]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import json
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -49,21 +49,6 @@ def test_T1_S3_static_cluster_tolerates_minority_failure(size: int) -> None:
         assert output_of(last, "get", "after") == "after\nv\n"
 
 
-@contextlib.contextmanager
-def found_members(folder: Path, flags: Sequence[str], env: dict[str, str]) -> Iterator[Cluster]:
-    """Three members that are told where to look, and not who they are; healthy."""
-    cluster = Cluster(folder, ["kvorum"] * 3)
-    try:
-        for _ in range(3):
-            index = cluster.add_server("kvorum")
-            member = cluster.members[index]
-            member.extra_flags = ["--initial-cluster=", *flags]
-            member.env = env
-        yield cluster
-    finally:
-        cluster.close()
-
-
 def test_S4_dns_srv_records_bootstrap_cluster(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -73,7 +58,9 @@ def test_S4_dns_srv_records_bootstrap_cluster(
         server = f"127.0.0.1:{dns_port}"
         env = {"KVORUM_DNS_SERVER": server}
         flags = ["--discovery-srv=example.com", "--initial-cluster-token=etcd-cluster-1"]
-        with found_members(tmp_path, flags, env) as cluster:
+        with contextlib.closing(Cluster(tmp_path, [], env=env)) as cluster:
+            for _ in range(3):
+                cluster.add_server("kvorum", flags=["--initial-cluster=", *flags])
             for service in ("server", "client"):
                 ports = [
                     one.peer_port if service == "server" else one.client_port

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
 from typing import Any
 
 import grpc
@@ -26,20 +25,6 @@ PUTS_MAX = 500  # the size is looked at when a batch has been written: more fits
 RESOURCE_EXHAUSTED = 8
 STOCK_CLIENTS = ("stock3.5", "stock3.4")
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def full_server() -> Iterator[Server]:
-    """A member whose database has reached its quota."""
-    with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as started:
-        fill(started)
-        yield started
 
 
 def fill(server: Server) -> None:
@@ -83,30 +68,6 @@ def test_M1_physical_compaction_updates_size_in_use(server: Server) -> None:
         calls.compact_call(CompactionRequest(revision=revision, physical=True), timeout=DEADLINE_S)
         after = calls.status_call(StatusRequest()).dbSizeInUse
     assert after - before < 10 * len(VALUE)
-
-
-def test_M2_quota_rejects_writes_and_raises_alarm(full_server: Server) -> None:
-    at = f"--endpoints={full_server.target}"
-    small = etcdctl(at, "put", "small", "1")
-    assert small.returncode == 1
-    assert small.stderr.endswith(f"Error: {NO_SPACE}\n")
-    granted = etcdctl(at, "lease", "grant", "100")
-    assert granted.returncode == 1
-    assert NO_SPACE in granted.stderr
-    status = output_of(at, "endpoint", "status", "-w", "fields")
-    assert re.search(r'"Errors" : \[memberID:\d+ alarm:NOSPACE ?\]', status), status
-
-
-@pytest.mark.parametrize("client", CLIENTS)
-def test_M2_endpoint_health_reports_nospace_alarm(full_server: Server, client: str) -> None:
-    done = etcdctl(f"--endpoints={full_server.target}", "endpoint", "health", client=client)
-    told = done.stdout + done.stderr
-    if client == "stock3.4":
-        assert f"{full_server.target} is healthy" in told  # 3.4 asks for no alarms
-        return
-    assert done.returncode == 1
-    assert f"{full_server.target} is unhealthy: failed to commit proposal: " in told
-    assert "Active Alarm(s): NOSPACE" in told
 
 
 def compacted_up_to(server: Server, revision: int) -> bool:

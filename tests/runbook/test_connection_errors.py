@@ -15,11 +15,6 @@ SECURED_PORT = 2389
 
 
 @pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))
-
-
-@pytest.fixture(scope="module")
 def revoked(certificates: Certificates) -> Pair:
     return certificates.pair("revoked")
 
@@ -35,10 +30,7 @@ def address(
         f"--listen-client-urls=http://{address}:2379,https://{address}:{SECURED_PORT}",
         f"--advertise-client-urls=https://{address}:{SECURED_PORT}",
         f"--listen-peer-urls=http://{address}:2380",
-        f"--cert-file={pair.cert}",
-        f"--key-file={pair.key}",
-        "--client-cert-auth",
-        f"--trusted-ca-file={certificates.ca}",
+        *certificates.flags(pair),
         f"--client-crl-file={certificates.crl(revoked)}",
     ]
     with running_etcd(tmp_path_factory.mktemp("member"), flags, address=address):

@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 import signal
 import subprocess
-import sys
 from collections.abc import Sequence
 
 import grpc
@@ -19,6 +18,7 @@ from kvorum.errors import CompactedError
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, DeleteRangeRequest, MemberAddRequest
 from tests.cluster import Cluster, start_cluster
 from tests.interop.params import extended
+from tests.programs import run_python, start_program
 from tests.robustness.calls import Calls
 from tests.runbook.ops_cli import (
     DEADLINE_S,
@@ -33,7 +33,7 @@ from tests.runbook.ops_cli import (
 )
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.writer import Writer
-from tests.servers import free_port, server_environment, start_server
+from tests.servers import free_port, start_server
 from tests.waiting import wait_until
 
 RULE = "dbQuotaUsage > 0.8 || dbSize - dbSizeInUse > 1024*1024"
@@ -171,19 +171,12 @@ def test_defrag_skips_learner(kind: str) -> None:
 def test_defrag_can_be_killed_and_rerun() -> None:
     with start_cluster() as cluster:
         write_old_revisions(cluster)
+        words = "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster"
         with Writer(cluster.targets) as writer:
             for text in ("compacted", "defragmenting", "defragmented"):
-                process = subprocess.Popen(
-                    [*KVORUM, "defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster"],
-                    env=server_environment(),
-                    stderr=subprocess.PIPE,
-                    text=True,
-                )
-                assert process.stderr is not None
-                with process:
+                with start_program(*KVORUM, *words, stderr=subprocess.PIPE, text=True) as process:
                     assert any(text in line for line in process.stderr)
-                    process.kill()
-            told = answer_of("defrag", f"--endpoints={cluster.endpoints[0]}", "--cluster")
+            told = answer_of(*words)
         assert [one["outcome"] for one in told["members"]] == ["done"] * 3
         cluster.wait_equal_hashes()
         assert not writer.missing(cluster.targets[0])
@@ -235,14 +228,7 @@ runpy.run_module("kvorum.cli.kvorum", run_name="__main__")
 def test_interrupted_defrag_says_how_to_resume() -> None:
     with start_server() as server:
         words = ("defrag", f"--endpoints={server.target}")
-        done = subprocess.run(
-            [sys.executable, "-c", INTERRUPTED_DEFRAG, *words],
-            env=server_environment(STATE),
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_S,
-            check=False,
-        )
+        done = run_python("-c", INTERRUPTED_DEFRAG, *words, env=STATE)
         assert done.returncode == -signal.SIGINT
         assert done.stderr.endswith("until you run the same command again\n")
         assert kvorum(*words).returncode == DONE

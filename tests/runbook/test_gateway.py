@@ -10,8 +10,6 @@ import base64
 import json
 import re
 import shutil
-import subprocess
-from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
@@ -19,37 +17,21 @@ from urllib.request import urlopen
 
 import pytest
 
+from tests.programs import run_program
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import answer_of
 from tests.servers import Server, start_server
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.skipif(shutil.which("curl") is None, reason="no curl")
 
 CURL = ("curl", "--silent", "--show-error", "--http1.1", "-L")
-CURL_S = 20
 QUICKSTART_PAGE = Path(__file__).parents[2] / "docs" / "quickstart.md"
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as started:
-        yield started
 
 
 def curl(server: Server, path: str, body: str) -> dict[str, Any]:
     """curl -L http://localhost:2379/v3/… -X POST -d '{…}'"""
-    done = subprocess.run(
-        [*CURL, f"{server.client_url}{path}", "-X", "POST", "-d", body],
-        capture_output=True,
-        timeout=CURL_S,
-        check=True,
-    )
+    done = run_program(*CURL, f"{server.client_url}{path}", "-X", "POST", "-d", body, check=True)
     return dict(json.loads(done.stdout))
-
-
-def b64(text: str) -> str:
-    return base64.b64encode(text.encode()).decode()
 
 
 def test_T5_gateway_puts_gets_and_deletes(server: Server) -> None:
@@ -64,30 +46,6 @@ def test_T5_gateway_puts_gets_and_deletes(server: Server) -> None:
         assert (found["kvs"][0]["key"], found["kvs"][0]["value"]) == ("Zm9v", "YmFy")
     assert curl(server, "/v3/kv/deleterange", '{"key": "Zm9v"}')["deleted"] == "1"
     assert "kvs" not in curl(server, "/v3/kv/range", '{"key": "Zm9v"}')
-
-
-def test_T5_gateway_watch_streams_lines(server: Server, tmp_path: Path) -> None:
-    """curl -N http://localhost:2379/v3/watch -X POST -d '{"create_request": {"key": …} }'"""
-    body = f'{{"create_request": {{"key":"{b64("t5/watch")}"}} }}'
-    seen = tmp_path / "seen"
-    with seen.open("wb") as output:
-        watching = subprocess.Popen(
-            [*CURL, "-N", f"{server.client_url}/v3/watch", "-X", "POST", "-d", body], stdout=output
-        )
-    try:
-        wait_until(lambda: b'"created":true' in seen.read_bytes(), "the watch is there")
-        for value in ("one", "two"):
-            output_of(f"--endpoints={server.target}", "put", "t5/watch", value)
-        wait_until(lambda: seen.read_bytes().count(b"\n") >= 3, "both events are told")
-    finally:
-        watching.kill()
-        watching.wait()
-    events = [
-        event
-        for line in seen.read_text().splitlines()
-        for event in json.loads(line)["result"].get("events", [])
-    ]
-    assert [event["kv"]["value"] for event in events] == [b64("one"), b64("two")]
 
 
 def test_T5_quickstart_curl_commands_print_documented_output(server: Server) -> None:

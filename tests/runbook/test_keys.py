@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from kvorum.proto.rpc_pb2 import DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest
-from tests.cluster import command_of
+from tests.cluster import start_member
 from tests.interop.params import extended
 from tests.robustness.calls import DEADLINE_S, Calls
 from tests.runbook.ops_cli import NOT_CHECKED, REFUSED, WRONG_USE, answer_of, kvorum
@@ -22,9 +22,7 @@ from tests.servers import Server, start_server
 
 @pytest.fixture(scope="module", params=["kvorum", "stock3.4", extended("stock3.5"), "stock3.6"])
 def server(request: pytest.FixtureRequest) -> Iterator[Server]:
-    (command, *_), flags = command_of(request.param)
-    kind = "kvorum" if request.param == "kvorum" else command
-    with start_server(kind, extra_flags=flags) as started:
+    with start_member(request.param) as started:
         yield started
 
 

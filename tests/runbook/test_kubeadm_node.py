@@ -18,11 +18,11 @@ from tests.cluster import Cluster
 from tests.crictl import Crictl, image
 from tests.kubectl import Kubectl
 from tests.network.namespace import why_not
+from tests.programs import run_program
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import DEADLINE_S, DONE, FAILED, KVORUM_ON_NODE, NOT_CHECKED, REFUSED
 from tests.runbook.test_upgrade_command import at
 from tests.runbook.test_upgrade_local import local_cluster
-from tests.servers import server_environment
 
 IMAGE, STOCK_IMAGE = "localhost/kvorum/etcd:3.6.16-0", "registry.k8s.io/etcd:3.6.5-0"
 UID, KEY = "6d1c6a1e", "/registry/configmaps/kube-system/kubeadm-config"
@@ -52,15 +52,7 @@ class Node:
         self, words: str, code: int = DONE, stdin: int = subprocess.DEVNULL
     ) -> subprocess.CompletedProcess[str]:
         env = {"PATH": str(self.bin), "XDG_STATE_HOME": str(self.folder), "KUBECONFIG": ""}
-        done = subprocess.run(
-            [*KVORUM_ON_NODE, self.manifest, *words.split()],
-            env=server_environment() | env,
-            stdin=stdin,
-            capture_output=True,
-            text=True,
-            timeout=DEADLINE_S,
-            check=False,
-        )
+        done = run_program(*KVORUM_ON_NODE, self.manifest, *words.split(), env=env, stdin=stdin)
         assert done.returncode == code, (done.stdout, done.stderr)
         return done
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 import shlex
 import shutil
 import signal
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -13,6 +12,7 @@ import pytest
 from kvorum.ops.local.cluster import LocalCluster
 from tests.cluster import Cluster, start_cluster
 from tests.interop.params import extended
+from tests.programs import start_program
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import FAILED, REFUSED, WRONG_USE, answer_of, kvorum
@@ -143,13 +143,8 @@ def test_member_add_works_with_tls(tmp_path: Path) -> None:
             *("member", "add", "m2", *urls, f"--endpoints={cluster.endpoints[0]}"),
             env=cluster.client_variables,
         )
-        with (tmp_path / "m2.log").open("wb") as log:
-            process = subprocess.Popen(run.command_of("m2"), stdout=log, stderr=log)
-        try:
+        with start_program(*run.command_of("m2")):
             run.wait_done()
-        finally:
-            process.kill()
-            process.wait()
 
 
 def test_member_commands_refuse_unsafe_changes() -> None:

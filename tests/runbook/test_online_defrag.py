@@ -1,12 +1,12 @@
 """Online defragmentation: what clients, stock's and ours, see of it, and what it leaves.
 
-Promises M2 and M3: docs/facts/promises.md, "Maintaining".
+Promise M3: docs/facts/promises.md, "Maintaining".
 """
 
 from __future__ import annotations
 
 import json
-import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import grpc
@@ -14,9 +14,7 @@ import pytest
 
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.robustness.calls import Calls
-from tests.runbook.commands import CLIENTS, etcdctl, output_of
-from tests.runbook.test_compaction_and_quota import NO_SPACE, QUOTA_BYTES, status_fields
-from tests.runbook.test_compaction_and_quota import fill as exceed_quota
+from tests.runbook.commands import CLIENTS, output_of
 from tests.runbook.writer import Writer
 from tests.servers import Server, start_server, under_test_is_stock
 from tests.waiting import wait_until
@@ -73,105 +71,39 @@ def test_M3_online_defrag_shrinks_database(client: str) -> None:
                 assert file.check() == []
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-def test_M2_nospace_recovery_needs_no_restart(client: str) -> None:
-    with start_server(extra_flags=[f"--quota-backend-bytes={QUOTA_BYTES}"]) as server:
-        at = f"--endpoints={server.target}"
-
-        def run(*arguments: str) -> str:
-            return output_of(at, *arguments, client=client)
-
-        exceed_quota(server)
-        assert "alarm:NOSPACE" in run("alarm", "list")
-        refused = etcdctl(at, "put", "new", "value", client=client)
-        assert (refused.returncode, NO_SPACE in refused.stderr) == (1, True)
-        run("del", "--prefix", "big/")
-        revision = status_fields(server)["header"]["revision"]
-        run("compaction", str(revision), "--physical")
-        assert status_fields(server)["dbSize"] >= QUOTA_BYTES
-        assert run("defrag") == f"Finished defragmenting etcd member[{server.target}]\n"
-        assert status_fields(server)["dbSize"] < QUOTA_BYTES // 2
-        assert "alarm:NOSPACE" in run("alarm", "disarm")
-        assert run("alarm", "list") == ""
-        assert run("put", "new", "value") == "OK\n"
-        assert run("get", "new") == "new\nvalue\n"
-
-
-def test_defrag_loses_no_concurrent_writes() -> None:
+def test_concurrent_defrags_and_snapshots_all_succeed_and_lose_no_write(tmp_path: Path) -> None:
     with start_server() as server:
         fill(server)
-        with Writer([server.target], timeout_s=60) as writer:
-            for _ in range(3):
-                writer.wait_written()
-                output_of(f"--endpoints={server.target}", "defrag")
+        at = f"--endpoints={server.target}"
+        with Writer([server.target], timeout_s=60) as writer, ThreadPoolExecutor(7) as pool:
+            writer.wait_written()
+            runs = [pool.submit(output_of, at, "defrag") for _ in range(4)]
+            for name in "abc":
+                runs.append(pool.submit(output_of, at, "snapshot", "save", str(tmp_path / name)))
+            for run in runs:
+                run.result()
         assert not writer.failures
         assert not writer.missing(server.target)
         assert not list((server.data_dir / "member" / "snap").glob("db.tmp*"))
 
 
-def test_defrag_does_not_break_snapshot_save(tmp_path: Path) -> None:
-    with start_server() as server:
-        fill(server)
-        at = f"--endpoints={server.target}"
-        done: list[int] = []
-
-        def save(number: int) -> None:
-            saved = etcdctl(at, "snapshot", "save", str(tmp_path / str(number)))
-            done.append(saved.returncode)
-
-        threads = [threading.Thread(target=save, args=(number,)) for number in range(3)]
-        for thread in threads:
-            thread.start()
-        for _ in range(3):
-            output_of(at, "defrag")
-        for thread in threads:
-            thread.join()
-        assert done == [0, 0, 0]
-
-
-def test_concurrent_defrags_all_succeed() -> None:
-    with start_server() as server:
-        fill(server)
-        codes: list[int] = []
-
-        def defrag() -> None:
-            at = f"--endpoints={server.target}"
-            codes.append(etcdctl(at, "defrag", "--command-timeout=50s").returncode)
-
-        threads = [threading.Thread(target=defrag) for _ in range(4)]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
-            thread.join()
-        assert codes == [0, 0, 0, 0]
-
-
 def test_defrag_with_feature_gate_reports_not_serving() -> None:
     flags = ("--feature-gates=StopGRPCServiceOnDefrag=true",)
     with start_server(extra_flags=flags) as server, grpc.insecure_channel(server.target) as channel:
-        told: list[bytes] = []
         watch = channel.unary_stream(f"{HEALTH}/Watch")(b"")
-        thread = threading.Thread(target=lambda: _collect(watch, told))
-        thread.start()
-        wait_until(lambda: told == [SERVING])
+        assert next(watch) == SERVING
         output_of(f"--endpoints={server.target}", "defrag")
-        wait_until(lambda: told == [SERVING, NOT_SERVING, SERVING])
+        assert (next(watch), next(watch)) == (NOT_SERVING, SERVING)
         assert channel.unary_unary(f"{HEALTH}/Check")(b"") == SERVING
-        watch.cancel()
-        thread.join()
 
 
-def test_defrag_without_feature_gate_keeps_serving() -> None:
-    with start_server() as server, grpc.insecure_channel(server.target) as channel:
-        told: list[bytes] = []
+def test_defrag_without_feature_gate_keeps_serving(server: Server) -> None:
+    with ThreadPoolExecutor(1) as pool, grpc.insecure_channel(server.target) as channel:
         watch = channel.unary_stream(f"{HEALTH}/Watch")(b"")
-        thread = threading.Thread(target=lambda: _collect(watch, told))
-        thread.start()
-        wait_until(lambda: told == [SERVING])
+        assert next(watch) == SERVING
+        change = pool.submit(next, watch)
         output_of(f"--endpoints={server.target}", "defrag")
-        watch.cancel()
-        thread.join()
-        assert told == [SERVING]
+        assert not change.done()
 
 
 def test_bootstrap_defrag_runs_only_above_threshold() -> None:
@@ -191,10 +123,3 @@ def test_bootstrap_defrag_runs_only_above_threshold() -> None:
         server.stop()
         server.restart()
         server.wait_log("Skipping defragmentation")
-
-
-def _collect(watch: object, told: list[bytes]) -> None:
-    try:
-        told.extend(watch)  # type: ignore[call-overload]
-    except grpc.RpcError:
-        return

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import subprocess
 from pathlib import Path
 from urllib.request import urlopen
 
@@ -16,40 +15,16 @@ from kvorum.cli.kvorum.commands.console import LISTEN
 from tests.certificates import Certificates
 from tests.cluster import Cluster
 from tests.interop.params import extended
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, shell_blocks
 from tests.runbook.manual_operator import Operator
 from tests.runbook.ops_cli import DEADLINE_S, answer_of
-from tests.servers import free_port, server_environment, start_server
-from tests.stock import require_stock_35
+from tests.servers import free_port, start_server
 from tests.test_up import read_welcome, run_up
 from tests.waiting import wait_until
 
 QUOTA_BYTES = 4 << 20
-
-
-def commands_of(page: str) -> str:
-    return "".join(shell_blocks(page))
-
-
-def run(commands: str, folder: Path, path: str, endpoints: list[str]) -> str:
-    """Run commands in a shell that ends with the first that fails."""
-    environment = {"PATH": path}
-    if endpoints:
-        environment["ETCDCTL_ENDPOINTS"] = ",".join(endpoints)
-    done = subprocess.run(
-        ["sh", "-exc", commands],
-        cwd=folder,
-        env=server_environment(environment),
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout
-    return done.stdout
 
 
 def test_maintenance_page(operator: Operator) -> None:
@@ -97,7 +72,9 @@ def test_keys_and_troubleshooting_pages_and_readme(operator: Operator, shell_pat
     with Calls(cluster.targets[0]) as calls:
         assert calls.get(b"/config/app").kvs[0].value == b"first"
 
-    run(commands_of("../README.md"), operator.home, shell_path, cluster.endpoints)
+    env = {"PATH": shell_path, "ETCDCTL_ENDPOINTS": ",".join(cluster.endpoints)}
+    readme = "".join(shell_blocks("../README.md"))
+    run_program("sh", "-exc", readme, cwd=operator.home, env=env, input="", check=True)
 
     cluster.stop(2)
     operator.open("troubleshooting.md", "kvorum doctor")
@@ -179,8 +156,6 @@ def command_of_job(name: str, places: dict[str, str]) -> list[str]:
 
 @pytest.mark.parametrize("kind", ["kvorum", extended("stock")])
 def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
-    if kind == "stock":
-        require_stock_35()
     certificates = Certificates(tmp_path)
     server_cert, client_cert = certificates.server, certificates.client
     port = free_port()
@@ -188,10 +163,7 @@ def test_cron_jobs_work_with_mutual_tls(kind: str, tmp_path: Path) -> None:
     secured = [
         f"--listen-client-urls={url}",
         f"--advertise-client-urls={url}",
-        f"--cert-file={server_cert.cert}",
-        f"--key-file={server_cert.key}",
-        f"--trusted-ca-file={certificates.ca}",
-        "--client-cert-auth",
+        *certificates.flags(server_cert),
     ]
     places = {
         "https://127.0.0.1:2379": url,

@@ -15,6 +15,7 @@ import pytest
 import kvorum as package
 from kvorum.proto.rpc_pb2 import CORRUPT, AlarmRequest, AlarmResponse, DeleteRangeRequest
 from tests.cluster import start_cluster
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import OURS, output_of
@@ -64,14 +65,8 @@ COMPLETED = {
 def run(line: str, endpoint: str = "", code: int = 0) -> str:
     """Run a printed command line, and return all that it prints."""
     program, *words = shlex.split(line)
-    done = subprocess.run(
-        [*{"kvorum": KVORUM, "etcdctl": OURS}[program], *words],
-        env=server_environment({"ETCDCTL_ENDPOINTS": endpoint} if endpoint else {}) | STATE,
-        capture_output=True,
-        text=True,
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    env = {"ETCDCTL_ENDPOINTS": endpoint} if endpoint else {}
+    done = run_program(*{"kvorum": KVORUM, "etcdctl": OURS}[program], *words, env=env | STATE)
     assert done.returncode == code, (line, done.stdout, done.stderr)
     return done.stdout + done.stderr
 

@@ -7,23 +7,17 @@ What of T1 needs several members is in test_clusters.
 from __future__ import annotations
 
 import json
-import subprocess
 import sys
 import textwrap
-from collections.abc import Iterator
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
 from kvorum.client import Client
+from tests.programs import start_program
 from tests.runbook.commands import CLIENTS, output_of
-from tests.servers import Server, free_port, server_environment, start_server
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as started:
-        yield started
+from tests.servers import Server, free_port
 
 
 def status(server: Server) -> dict[str, int]:
@@ -62,13 +56,6 @@ async def test_T6_client_skips_dead_endpoint(
         assert (await client.kv.get(b"t6")).kvs[0].value == b"1"
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-def test_T6_etcdctl_skips_dead_endpoint(server: Server, client: str) -> None:
-    dead = f"127.0.0.1:{free_port()}"
-    at = f"--endpoints={dead},{server.target}"
-    assert output_of(at, "put", "t6/ctl", "1", client=client) == "OK\n"
-
-
 def test_T6_embedded_member_serves_other_processes(tmp_path: Path) -> None:
     """The embedding program serves whoever comes, as `etcd` does."""
     program = textwrap.dedent(
@@ -88,18 +75,9 @@ def test_T6_embedded_member_serves_other_processes(tmp_path: Path) -> None:
         asyncio.run(main())
         """
     )
-    process = subprocess.Popen(
-        [sys.executable, "-c", program, str(tmp_path / "data")],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env=server_environment(),
-    )
-    assert process.stdout is not None
-    try:
+    command = [sys.executable, "-c", program, tmp_path / "data"]
+    with start_program(*command, stdin=PIPE, stdout=PIPE) as process:
         url = process.stdout.readline().decode().strip()
         assert output_of(f"--endpoints={url}", "put", "a", "1") == "OK\n"
         process.communicate(timeout=20)
         assert process.returncode == 0
-    finally:
-        process.kill()
-        process.communicate()

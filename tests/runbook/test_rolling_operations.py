@@ -31,16 +31,15 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeRequest,
 )
 from tests.cluster import start_cluster, start_member
+from tests.programs import start_program
 from tests.robustness.bad_states import subject_of
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.ops_cli import DONE, FAILED, NOT_CHECKED, REFUSED, STATE, answer_of, kvorum
 from tests.runbook.test_corruption import damage
-from tests.servers import free_port, server_command, server_environment
+from tests.servers import free_port, server_command
 from tests.stock import require_stock
 from tests.waiting import wait_until
-
-pytestmark = pytest.mark.integration
 
 
 def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
@@ -342,17 +341,10 @@ def test_local_runs_end_on_their_own_machines_and_take_turns():
             home = cluster.folder / f"home{index}"
             home.mkdir(exist_ok=True)
             member_id = str(subject.headers[index].member_id)
-            with (home / "output").open("w") as output:
-                process = subprocess.Popen(
-                    [sys.executable, "-c", ON_ONE_MACHINE, member_id, *words],
-                    env=server_environment({"XDG_STATE_HOME": str(home)}),
-                    cwd=home,
-                    stdout=output,
-                    stderr=output,
-                )
-            stack.enter_context(process)
-            stack.callback(process.kill)
-            return process, home / "output"
+            command = [sys.executable, "-c", ON_ONE_MACHINE, member_id, *words]
+            (log := home / "output").unlink(missing_ok=True)
+            run = start_program(*command, env={"XDG_STATE_HOME": str(home)}, cwd=home, log=log)
+            return stack.enter_context(run), log
 
         def finish(process, output):
             assert process.wait() == DONE, output.read_text()

@@ -7,7 +7,6 @@ Stopping the old process and starting the new one is here a restart with another
 
 from __future__ import annotations
 
-import http.client
 import json
 import re
 import time
@@ -78,13 +77,7 @@ def back_up(cluster: Cluster, path: Path) -> None:
 
 def gateway_status(cluster: Cluster, index: int, prefix: str) -> int:
     """HTTP status of a read of a key."""
-    port = cluster.members[index].client_port
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=10)
-    try:
-        connection.request("POST", f"{prefix}/kv/range", '{"key":"Zm9v"}')
-        return connection.getresponse().status
-    finally:
-        connection.close()
+    return cluster.members[index].request(f"{prefix}/kv/range", '{"key":"Zm9v"}').status
 
 
 def test_U1_U2_U3_U6_U7_rolling_upgrade_follows_guide(cluster: Cluster, tmp_path: Path) -> None:

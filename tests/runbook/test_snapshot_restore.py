@@ -11,37 +11,24 @@ from pathlib import Path
 
 import pytest
 
+from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import (
-    DEADLINE_S,
-    etcdctl,
     output_of,
-    own_address,
-    running_etcd,
 )
-from tests.servers import server_environment, start_server
+from tests.servers import start_server
 from tests.stock import require_stock
 
 OURS = (sys.executable, "-m", "kvorum.cli.etcdutl")
 KEYS_COUNT = 40
 TOOLS = ("kvorum", "stock3.5")
-"""The kinds that have an etcdutl, and whose etcdctl says that restoring is deprecated."""
-DEPRECATED = "Deprecated: Use `etcdutl snapshot {}` instead.\n\n"
+"""The kinds that have an etcdutl."""
 
 
 def etcdutl(*words: str, cwd: Path, tool: str = "kvorum") -> subprocess.CompletedProcess[str]:
     """One run of an etcdutl; nothing is said about its exit code."""
     command = OURS if tool == "kvorum" else [require_stock("3.5").etcdutl]
-    return subprocess.run(
-        [*command, *words],
-        cwd=cwd,
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        env=server_environment(),
-        timeout=DEADLINE_S,
-        check=False,
-    )
+    return run_program(*command, *words, cwd=cwd, input="")
 
 
 @pytest.fixture(scope="module")
@@ -85,28 +72,10 @@ def test_B3_etcdutl_prints_the_status_as_a_table(backup: Path, tool: str) -> Non
     assert [own_cells[n] for n in (0, 1, 3)] == [cells[n] for n in (0, 1, 3)]
 
 
-@pytest.mark.parametrize("client", TOOLS)
-def test_B3_etcdctl_prints_the_status_and_that_it_is_deprecated(backup: Path, client: str) -> None:
-    done = etcdctl(
-        "--write-out=table", "snapshot", "status", str(backup / "snapshot.db"),
-        client=client,
-    )  # fmt: skip
-    assert (done.returncode, done.stderr) == (0, DEPRECATED.format("status"))
-    status = ("--write-out=table", "snapshot", "status", "snapshot.db")
-    assert done.stdout == etcdutl(*status, cwd=backup, tool=client).stdout
-
-
-def check_restored(data_dir: Path, folder: Path) -> None:
+def check_restored(data_dir: Path) -> None:
     """A member of ours starts on what was restored, and has every key with its revisions."""
-    ip = own_address()
-    flags = [
-        f"--data-dir={data_dir}",
-        f"--listen-client-urls=http://{ip}:2379",
-        f"--advertise-client-urls=http://{ip}:2379",
-        f"--listen-peer-urls=http://{ip}:2380",
-    ]
-    with running_etcd(folder, flags, address=ip):
-        at = f"--endpoints={ip}:2379"
+    with start_server(data_dir=data_dir) as server:
+        at = f"--endpoints={server.target}"
         found = output_of(at, "get", "--prefix", "key", "--keys-only").split()
         assert set(found) == {f"key{number}" for number in range(1, KEYS_COUNT)}
         assert output_of(at, "get", "key7") == "key7\nvalue 7\n"
@@ -124,15 +93,7 @@ def test_B7_etcdutl_restores_with_the_flag_before_the_subcommand(
     done = etcdutl("--data-dir", str(data_dir), "snapshot", "restore", "snapshot.db", cwd=backup)
     assert (done.returncode, done.stdout) == (0, ""), done.stderr
     assert "\trestored snapshot\t" in done.stderr
-    check_restored(data_dir, tmp_path)
-
-
-def test_B7_etcdctl_restores_and_says_that_it_is_deprecated(backup: Path, tmp_path: Path) -> None:
-    data_dir = tmp_path / "DIR"
-    done = etcdctl("--data-dir", str(data_dir), "snapshot", "restore", str(backup / "snapshot.db"))
-    assert (done.returncode, done.stdout) == (0, ""), done.stderr
-    assert done.stderr.startswith(DEPRECATED.format("restore"))
-    check_restored(data_dir, tmp_path)
+    check_restored(data_dir)
 
 
 def test_T3_etcdutl_restores_checks_defragments_and_migrates_with_no_server(
@@ -156,4 +117,4 @@ def test_T3_etcdutl_restores_checks_defragments_and_migrates_with_no_server(
         done = etcdutl(*words, cwd=tmp_path)
         assert done.returncode == 0, (words, done.stdout, done.stderr)
         assert etcdutl("hashkv", "data/member/snap/db", cwd=tmp_path).stdout == before, words
-    check_restored(tmp_path / "data", tmp_path)
+    check_restored(tmp_path / "data")

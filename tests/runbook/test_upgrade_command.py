@@ -8,13 +8,10 @@ from kvorum.datadir.status import snapshot_status
 from tests.cluster import Cluster, start_cluster
 from tests.runbook.background import Run, background_runs
 from tests.runbook.ops_cli import FAILED, REFUSED, answer_of, kvorum
+from tests.runbook.test_member_changes import at
 from tests.runbook.test_upgrade_notes import put_v2
 from tests.runbook.writer import Writer
 from tests.waiting import wait_until
-
-
-def at(cluster: Cluster) -> str:
-    return f"--endpoints={','.join(cluster.endpoints)}"
 
 
 def test_upgrade_check_names_blockers(tmp_path: Path) -> None:

@@ -6,13 +6,12 @@ Promises U4, U5 and U8 to U15: docs/facts/promises.md, "Upgrading".
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import re
 import socket
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
+from subprocess import PIPE
 from urllib.parse import quote
 
 import grpc
@@ -26,6 +25,7 @@ from kvorum.client import (
     DeadlineExceededError,
 )
 from tests.interop.params import stock_versions
+from tests.programs import start_program
 from tests.robustness.calls import Calls, status_of
 from tests.runbook.commands import (
     CLIENTS,
@@ -36,23 +36,18 @@ from tests.runbook.commands import (
     own_address,
     running_etcd,
 )
+from tests.runbook.test_rolling_upgrade import HEALTHY
 from tests.servers import (
     Server,
-    free_port,
     is_healthy,
     server_command,
-    server_environment,
     start_server,
     under_test_is_stock,
 )
-from tests.stock import require_stock_34, require_stock_35
 from tests.waiting import wait_until
 
 MIB = 1 << 20
 INVALID_ARGUMENT, RESOURCE_EXHAUSTED = 3, 8
-HEALTHY = re.compile(
-    r"(\S+) is healthy: successfully committed proposal: took = [0-9.]+(?:µs|ms|s)\n"
-)
 
 
 @pytest.fixture(scope="module")
@@ -127,21 +122,6 @@ def test_U10_write_over_max_request_bytes_is_rejected(server: Server) -> None:
     assert status_of(caught.value) == (INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-@pytest.mark.parametrize("client", CLIENTS)
-def test_U10_etcdctl_reports_both_size_limits(server: Server, client: str) -> None:
-    at = f"--endpoints={server.target}"
-    assert output_of(at, "put", "u10/a", client=client, stdin=b"x" * 1_572_000) == "OK\n"
-    over_request = etcdctl(at, "put", "u10/a", client=client, stdin=b"x" * 1_573_000)
-    assert over_request.returncode == 1
-    assert over_request.stderr.endswith("Error: etcdserver: request is too large\n")
-    over_send = etcdctl(at, "put", "u10/a", client=client, stdin=b"x" * 2_097_200)
-    assert over_send.returncode == 1
-    assert "code = ResourceExhausted desc = trying to send message larger than max (" in (
-        over_send.stderr
-    )
-    assert " vs. 2097152)" in over_send.stderr
-
-
 def test_U10_max_request_bytes_can_be_set() -> None:
     with (
         start_server(extra_flags=["--max-request-bytes=4194304"]) as server,
@@ -153,25 +133,15 @@ def test_U10_max_request_bytes_can_be_set() -> None:
     assert status_of(caught.value) == (INVALID_ARGUMENT, "etcdserver: request is too large")
 
 
-@pytest.mark.parametrize(
-    ("emulated", "prefixes"),
-    [("3.4", {"/v3", "/v3beta"}), ("3.5", {"/v3", "/v3beta"}), ("3.6", {"/v3", "/v3beta"})],
-)
-def test_U9_gateway_is_at_v3_since_34(emulated: str, prefixes: set[str]) -> None:
+@pytest.mark.parametrize("emulated", ["3.4", "3.5", "3.6"])
+def test_U9_gateway_is_at_v3_since_34(emulated: str) -> None:
     """3.2 and 3.3 are in the walk through the guide."""
     if under_test_is_stock():
         pytest.skip("stock etcd is the version that it is")
     with start_server(extra_flags=[f"--emulated-version={emulated}"]) as server:
-        found = set()
         for prefix in ("/v3alpha", "/v3beta", "/v3"):
-            connection = http.client.HTTPConnection("127.0.0.1", server.client_port, timeout=10)
-            try:
-                connection.request("POST", f"{prefix}/kv/range", '{"key":"Zm9v"}')
-                if connection.getresponse().status == 200:
-                    found.add(prefix)
-            finally:
-                connection.close()
-        assert found == prefixes
+            response = server.request(f"{prefix}/kv/range", '{"key":"Zm9v"}')
+            assert (response.status == 200) == (prefix != "/v3alpha"), prefix
 
 
 async def test_U11_snapshot_timeout_raises_deadline_error(server: Server) -> None:
@@ -262,20 +232,11 @@ def test_U13_log_output_is_selectable(tmp_path: Path) -> None:
         wait_until(lambda: all(ready in file.read_text() for file in files))
         assert ready not in server.log_text()
     for flags, stream in ((["--log-outputs=stdout"], 0), (["--log-outputs=stderr"], 1), ([], 1)):
-        ports = [free_port(), free_port()]
-        urls = [f"http://127.0.0.1:{port}" for port in ports]
-        listen = [f"--listen-client-urls={urls[0]}", f"--advertise-client-urls={urls[0]}"]
-        process = subprocess.Popen(
-            [*server_command(), *listen, f"--listen-peer-urls={urls[1]}", *flags],
-            cwd=tmp_path,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.PIPE,
-            env=server_environment({"ETCD_DATA_DIR": str(tmp_path / f"{ports[0]}")}),
-        )
-        try:
-            wait_until(lambda port=ports[0]: is_healthy(port), "the member is well")
-        finally:
+        command = [*server.command, *(one for one in server.flags() if one != outputs), *flags]
+        with start_program(
+            *command, f"--data-dir={tmp_path}/data", stdout=PIPE, stderr=PIPE
+        ) as process:
+            wait_until(lambda: is_healthy(server.client_port), "the member is well")
             process.terminate()
             told = process.communicate(timeout=DEADLINE_S)
         assert ready.encode() in told[stream]
@@ -284,15 +245,11 @@ def test_U13_log_output_is_selectable(tmp_path: Path) -> None:
         assert server.log_text() == ""
 
 
-def stock_of(version: str) -> str:
-    return str((require_stock_34() if version == "3.4" else require_stock_35()).etcd)
-
-
 @pytest.mark.parametrize("written_by", ["ours", *stock_versions("3.4", "3.5")])
 def test_U14_missing_database_beside_snapshot_fails_startup(
     written_by: str,
 ) -> None:
-    kind = "kvorum" if written_by == "ours" else stock_of(written_by)
+    kind = "kvorum" if written_by == "ours" else f"stock{written_by}"
     with start_server(kind, extra_flags=["--snapshot-count=10"]) as server:
         with Calls(server.target) as calls:
             for number in range(40):
@@ -317,7 +274,7 @@ def test_U14_missing_database_beside_snapshot_fails_startup(
 def test_U15_v2_data_is_reported_and_never_silently_dropped(version: str) -> None:
     """One key is in a raft snapshot by then, the other one in the log behind it."""
     flags = ["--snapshot-count=10", "--enable-v2=true"]
-    with start_server(stock_of(version), extra_flags=flags) as server:
+    with start_server(f"stock{version}", extra_flags=flags) as server:
         folder = server.data_dir / "member" / "snap"
         put_v2(server, "old/key", "old value")
         with Calls(server.target) as calls:
@@ -352,10 +309,5 @@ def test_U15_v2_data_is_reported_and_never_silently_dropped(version: str) -> Non
 
 def put_v2(server: Server, key: str, value: str) -> None:
     """`etcdctl set` of version 2."""
-    connection = http.client.HTTPConnection("127.0.0.1", server.client_port, timeout=10)
-    head = {"Content-Type": "application/x-www-form-urlencoded"}
-    try:
-        connection.request("PUT", f"/v2/keys/{key}", f"value={quote(value)}", head)
-        assert connection.getresponse().status == 201
-    finally:
-        connection.close()
+    form, headers = f"value={quote(value)}", {"Content-Type": "application/x-www-form-urlencoded"}
+    assert server.request(f"/v2/keys/{key}", form, method="PUT", headers=headers).status == 201

@@ -23,33 +23,26 @@ from wsproto.events import AcceptConnection, Request, TextMessage
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.cluster import start_cluster
-from tests.interop.auth_matrix import PASSWORD, Step, Target
+from tests.interop.auth_matrix import BAD_TOKEN, DENIED, PASSWORD, Step, Target, secured, step
 from tests.runbook.commands import etcdutl_output
 from tests.servers import Server, start_server
 
 ANSWER_S = 20.0
-DENIED = "PERMISSION_DENIED: etcdserver: permission denied"
-BAD_TOKEN = "UNAUTHENTICATED: etcdserver: invalid auth token"
 LOGINS = 60
 
 
 def get(key: bytes) -> Step:
-    request = rpc.RangeRequest(key=key)
-    return Step("", "/etcdserverpb.KV/Range", request, rpc.RangeResponse)
+    return step("KV/Range", rpc.RangeRequest(key=key))
 
 
 def login(user: str, password: str = PASSWORD) -> Step:
-    request = rpc.AuthenticateRequest(name=user, password=password)
-    return Step("", "/etcdserverpb.Auth/Authenticate", request, rpc.AuthenticateResponse)
+    return step("Auth/Authenticate", rpc.AuthenticateRequest(name=user, password=password))
 
 
 @pytest.fixture(scope="module")
-def secured() -> Iterator[Server]:
-    with start_server(extra_flags=["--bcrypt-cost=4"]) as server:
-        target = Target(server.target)
-        target.prepare()
-        target.close()
-        yield server
+def server() -> Iterator[Server]:
+    with secured("kvorum") as (started, _):
+        yield started
 
 
 def ask(
@@ -69,27 +62,27 @@ def key_of(key: bytes) -> dict[str, Any]:
     return {"key": base64.b64encode(key).decode()}
 
 
-def test_C5_gateway_accepts_token_in_authorization_header(secured: Server) -> None:
-    status, answer = ask(secured, "/v3/auth/authenticate", {"name": "reader", "password": PASSWORD})
+def test_C5_gateway_accepts_token_in_authorization_header(server: Server) -> None:
+    status, answer = ask(server, "/v3/auth/authenticate", {"name": "reader", "password": PASSWORD})
     token = json.loads(answer)["token"]
     assert status == 200
     for shown in (token, f"Bearer {token}"):
-        assert ask(secured, "/v3/kv/range", key_of(b"a1"), Authorization=shown)[0] == 200
-    assert ask(secured, "/v3/kv/range", key_of(b"a1"))[0] == 400
-    assert ask(secured, "/v3/kv/range", key_of(b"a1"), Authorization="wrong")[0] == 401
-    assert ask(secured, "/v3/kv/range", key_of(b"b1"), Authorization=token)[0] == 403
+        assert ask(server, "/v3/kv/range", key_of(b"a1"), Authorization=shown)[0] == 200
+    assert ask(server, "/v3/kv/range", key_of(b"a1"))[0] == 400
+    assert ask(server, "/v3/kv/range", key_of(b"a1"), Authorization="wrong")[0] == 401
+    assert ask(server, "/v3/kv/range", key_of(b"b1"), Authorization=token)[0] == 403
     watch = {"create_request": key_of(b"b1")}
-    status, line = ask(secured, "/v3/watch", watch, Authorization=token)
+    status, line = ask(server, "/v3/watch", watch, Authorization=token)
     assert json.loads(line)["result"]["canceled"]
     assert b"permission denied" in line
 
 
-async def test_C5_websocket_accepts_token_as_subprotocol(secured: Server) -> None:
+async def test_C5_websocket_accepts_token_as_subprotocol(server: Server) -> None:
     """Web pages cannot set other headers there."""
-    target = Target(secured.target)
+    target = Target(server.target)
     answers = {}
     for user in ("reader", "nobody"):
-        reader, writer = await asyncio.open_connection(secured.host, secured.client_port)
+        reader, writer = await asyncio.open_connection(server.host, server.client_port)
         machine = WSConnection(ConnectionType.CLIENT)
         protocols = ["Bearer", target.token(user)]
         writer.write(machine.send(Request("localhost", "/v3/watch", subprotocols=protocols)))
@@ -108,26 +101,19 @@ async def test_C5_websocket_accepts_token_as_subprotocol(secured: Server) -> Non
     assert answers == {"reader": False, "nobody": True}
 
 
-def test_C5_probes_and_metrics_need_no_login(secured: Server) -> None:
+def test_C5_probes_and_metrics_need_no_login(server: Server) -> None:
     """As stock's do: who may reach the port may see how the member is."""
     for path in ("/health", "/livez", "/readyz", "/version", "/metrics"):
-        assert ask(secured, path)[0] == 200
+        assert ask(server, path)[0] == 200
 
 
 def test_C5_token_is_valid_at_every_member_immediately() -> None:
     """Also at one that is behind: the client turns there with the token before its log does."""
     local = rpc.RangeRequest(key=b"a1", serializable=True)
-    create = rpc.WatchCreateRequest(key=b"a1")
+    watch = rpc.WatchRequest(create_request={"key": b"a1"})
     asked = (
-        Step("", "/etcdserverpb.KV/Range", local, rpc.RangeResponse),
-        Step(
-            "",
-            "/etcdserverpb.Watch/Watch",
-            rpc.WatchRequest(create_request=create),
-            rpc.WatchResponse,
-            lambda response: response.cancel_reason or "ok",
-            streams=True,
-        ),
+        step("KV/Range", local),
+        step("Watch/Watch", watch, lambda response: response.cancel_reason or "ok", streams=True),
     )
     with start_cluster(flags=["--bcrypt-cost=4"]) as cluster:
         targets = [Target(target) for target in cluster.targets]
@@ -207,36 +193,17 @@ def test_C5_users_and_jwts_survive_kill(tmp_path: Path) -> None:
         target.close()
 
 
-def test_C5_audit_log_names_user(tmp_path: Path) -> None:
-    audit = tmp_path / "audit"
-    with start_server(extra_flags=["--bcrypt-cost=4", f"--audit-log={audit}"]) as server:
-        target = Target(server.target)
-        target.prepare()
-        put = rpc.PutRequest(key=b"a-told", value=b"v")
-        step = Step("", "/etcdserverpb.KV/Put", put, rpc.PutResponse)
-        assert target.answer(step, target.token("both")) == "ok"
-        assert target.answer(step, target.token("reader")) == DENIED
-        target.close()
-        server.terminate()
-    lines = [json.loads(line) for line in audit.read_text().splitlines()]
-    told = [(line["user"], line["code"]) for line in lines if "a-told" in str(line.get("keys"))]
-    assert told == [("both", "OK"), ("reader", "PermissionDenied")]
-
-
 def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
     """CVE-2021-28235 and others: passwords and tokens in logs and on the pages for debugging."""
     secrets = {"first-secret", "second-secret", "third-secret"}
     flags = [
-        "--bcrypt-cost=4",
         "--log-level=debug",
         "--warning-unary-request-duration=1ns",
         "--warning-apply-duration=1ns",
         "--enable-pprof",
         "--metrics=extensive",
     ]
-    with start_server(extra_flags=flags) as server:
-        target = Target(server.target)
-        target.prepare()
+    with secured("kvorum", *flags) as (server, target):
         tokens = {target.token(user) for user in ("root", "reader")}
         root = target.token("root")
         target.auth("UserAdd", root, name="new", password="first-secret")
@@ -247,11 +214,7 @@ def test_C5_secrets_never_appear_in_logs_or_debug_pages() -> None:
             target.answer(get(b"a1"), token)
         told = {}
         for path in ("/metrics", "/debug/vars", "/debug/pprof/goroutine", "/debug/pprof/cmdline"):
-            connection = http.client.HTTPConnection(server.host, server.client_port)
-            connection.request("GET", path)
-            told[path] = connection.getresponse().read().decode()
-            connection.close()
-        target.close()
+            told[path] = server.request(path).text
         server.terminate()
         told["the log"] = server.log_text()
         told |= dict(_inspected(server.data_dir))

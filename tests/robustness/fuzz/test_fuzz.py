@@ -6,7 +6,6 @@ Some thousand inputs by default; `KVORUM_FUZZ_INPUTS=1000000` for so many for ea
 from __future__ import annotations
 
 import os
-import subprocess
 import sys
 import time
 from pathlib import Path
@@ -14,6 +13,7 @@ from random import Random
 
 import pytest
 
+from tests.programs import run_program, run_python
 from tests.robustness.fuzz import harness
 from tests.robustness.fuzz.harness import FuzzFailure, fuzz
 from tests.robustness.fuzz.targets import ASKED, TARGETS
@@ -34,15 +34,7 @@ def test_damaged_input_is_refused_with_a_reason(tmp_path: Path, reader: str) -> 
     inputs = int(os.environ.get(VARIABLE, default))
     command = [sys.executable, "-m", "tests.robustness.fuzz", f"--reader={reader}"]
     command += [f"--inputs={inputs}", f"--seed={SEED}", f"--keep={tmp_path}"]
-    done = subprocess.run(
-        command,
-        cwd=ROOT,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT / "src"), str(ROOT)])},
-        capture_output=True,
-        text=True,
-        timeout=120 + inputs / INPUTS_PER_S_MIN,
-        check=False,
-    )
+    done = run_program(*command, cwd=ROOT, timeout=120 + inputs / INPUTS_PER_S_MIN)
     assert done.returncode == 0, done.stdout + done.stderr
     assert done.stdout.startswith(f"{reader}: {inputs} inputs"), done.stdout
 
@@ -118,9 +110,5 @@ def test_huge_allocation_is_reported() -> None:
         "limit_memory()\n"
         "try:\n    bytes(1 << 30)\nexcept MemoryError:\n    print('refused')\n"
     )
-    done = subprocess.run(
-        [sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, timeout=30,
-        check=False,
-        env={**os.environ, "PYTHONPATH": os.pathsep.join([str(ROOT / "src"), str(ROOT)])},
-    )  # fmt: skip
+    done = run_python("-c", code, cwd=ROOT)
     assert done.stdout == "refused\n", done.stderr

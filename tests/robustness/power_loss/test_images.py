@@ -2,9 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import subprocess
-import sys
 from pathlib import Path
 from random import Random
 from shutil import rmtree
@@ -12,6 +9,7 @@ from textwrap import dedent
 
 import pytest
 
+from tests.programs import run_python
 from tests.robustness.power_loss.checking import differences
 from tests.robustness.power_loss.images import Disk
 from tests.robustness.power_loss.operations import read_operations
@@ -32,12 +30,7 @@ def disk(tmp_path: Path) -> WatchedDisk:
 
 
 def run(disk: WatchedDisk, program: str) -> None:
-    subprocess.run(
-        [sys.executable, "-c", BEGIN + dedent(program)],
-        check=True,
-        cwd=disk.folder,
-        env={**os.environ, **disk.environment()},
-    )
+    run_python("-c", BEGIN + dedent(program), check=True, cwd=disk.folder, env=disk.environment())
 
 
 def images(disk: WatchedDisk) -> list[dict[str, bytes]]:
