@@ -405,3 +405,13 @@ def workers_of(pid: int, module: str) -> dict[int, str]:
             if module in (command := Path(f"/proc/{child}/cmdline").read_text()):
                 commands[child] = command
     return commands
+
+
+def processes_with(text: str) -> list[str]:
+    """Return the pids of all processes whose command line contains `text`."""
+    pids = []
+    for path in Path("/proc").glob("[0-9]*/cmdline"):
+        with contextlib.suppress(OSError):
+            if text.encode() in path.read_bytes():
+                pids.append(path.parent.name)
+    return pids

@@ -47,16 +47,8 @@ def secured(
     """A server that wants certificates of its clients, with the users of the matrix; and `root`."""
     port, pair = free_port(), certificates.server
     url = f"https://127.0.0.1:{port}"
-    flags = {
-        "bcrypt-cost": 4,
-        "listen-client-urls": url,
-        "advertise-client-urls": url,
-        "client-cert-auth": str(names_users).lower(),
-        "cert-file": pair.cert,
-        "key-file": pair.key,
-        "trusted-ca-file": certificates.ca,
-    }
-    given = [f"--{name}={value}" for name, value in flags.items()]
+    given = ["--bcrypt-cost=4", f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
+    given += [*certificates.flags(pair), f"--client-cert-auth={str(names_users).lower()}"]
     with start_server(kind, extra_flags=[*given, *more], client_port=port, wait=False) as server:
         root = Certified(server, certificates, pair_of("root", certificates))
         wait_until(lambda: root.answer(GET) == "ok", "no answer")

@@ -7,7 +7,6 @@ import os
 import shlex
 import subprocess
 import sys
-import urllib.request
 from pathlib import Path
 
 import pytest
@@ -37,8 +36,7 @@ def test_title_starts_with_etcd_and_the_command_line_stays_known() -> None:
         assert process.args()[1:] == [script, *server.flags()]
         assert is_kvorum(process.args())
         assert process.variables()["KEPT"] == "c d"
-        with urllib.request.urlopen(f"{server.client_url}/debug/vars") as answer:
-            assert json.load(answer)["cmdline"] == process.args()
+        assert json.loads(server.request("/debug/vars").body)["cmdline"] == process.args()
         assert etcdctl(server, "put", "a", "1") == "OK\n"
 
 

@@ -19,7 +19,7 @@ from tests.interop.gateway_table import (
 )
 from tests.interop.params import extended
 from tests.servers import start_server
-from tests.stock import require_stock_34, require_stock_35, require_stock_36
+from tests.stock import require_stock_34, require_stock_36
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
@@ -73,7 +73,6 @@ def without_blanks(answer: object) -> object:
     "script", [SCRIPTS[0], *map(extended, SCRIPTS[1:])], ids=lambda script: script.name
 )
 def test_json_gateway_matches_stock_35(script: Script) -> None:
-    require_stock_35()
     found = differences(script.steps, "stock")
     assert not found, "\n".join(found)
 
@@ -99,13 +98,11 @@ def test_json_gateway_matches_stock_34(script: Script) -> None:
 
 @pytest.mark.parametrize("script", LATER_SCRIPTS, ids=lambda script: script.name)
 def test_json_gateway_newer_methods_match_stock(script: Script) -> None:
-    require_stock_35()
     found = differences(script.steps, "stock")
     assert not found, "\n".join(found)
 
 
 @pytest.mark.parametrize("script", FLAGS, ids=lambda script: script.flags[0])
 def test_json_gateway_flags_match_stock(script: FlagScript) -> None:
-    require_stock_35()
     found = differences(script.steps, "stock", flags=script.flags)
     assert not found, "\n".join(found)

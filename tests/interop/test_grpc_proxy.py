@@ -297,10 +297,7 @@ async def test_proxy_shares_one_keep_alive_stream_and_reconnects() -> None:
     ):
         async with asyncio.timeout(DEADLINE_S), Client([proxy.target]) as through:
             await renew_some(through)
-            _, told = get("127.0.0.1", "/metrics", server.client_port)
-            method = 'grpc_method="LeaseKeepAlive",grpc_service="etcdserverpb.Lease"'
-            streams = re.findall(rf"^grpc_server_started_total{{{method}.*}} (\d+)", told, re.M)
-            assert streams == ["1"]
+            assert server.metric('grpc_server_started_total{grpc_method="LeaseKeepAlive".*}') == 1
             server.kill9()
             server.restart()
             await renew_some(through)

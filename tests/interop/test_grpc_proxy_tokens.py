@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import re
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -16,7 +15,6 @@ from kvorum.proto.rpc_pb2 import PutRequest, WatchCreateRequest, WatchRequest
 from tests.interop.proxy_processes import ProxyProcess, start_proxy
 from tests.interop.test_grpc_proxy import DEADLINE_S, SLOW_BYTES, SLOW_EVENTS, watchers_of
 from tests.random_requests import PASSWORD, Connection, jwt_flag
-from tests.runbook.commands import get
 from tests.servers import Server, start_server
 from tests.waiting import async_wait_until
 
@@ -71,9 +69,7 @@ def test_request_with_a_stale_token_is_not_repeated(site: Site) -> None:
         put = channel.unary_unary("/etcdserverpb.KV/Put")
         with pytest.raises(grpc.RpcError, match="revision of auth store is old"):
             put(PutRequest(key=b"a/1").SerializeToString(), metadata=metadata, timeout=DEADLINE_S)
-    _, metrics = get("127.0.0.1", "/metrics", server.client_port)
-    puts = re.findall(r'^grpc_server_started_total{grpc_method="Put".*} (\d+)', metrics, re.M)
-    assert puts == ["1"]
+    assert server.metric('grpc_server_started_total{grpc_method="Put".*}') == 1
 
 
 @pytest.mark.parametrize("site", ["simple"], indirect=True)

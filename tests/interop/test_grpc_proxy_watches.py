@@ -13,16 +13,10 @@ from kvorum.proto.rpc_pb2 import WatchRequest
 from tests.interop.proxy_processes import start_proxy
 from tests.interop.test_grpc_proxy import DEADLINE_S
 from tests.seeds import seeds
-from tests.servers import Server, free_port, start_server
+from tests.servers import Server, free_port
 from tests.stock import require_stock_36
 
 KEYS_COUNT = 30
-
-
-@pytest.fixture
-def server():
-    with start_server() as running:
-        yield running
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock3.6"])

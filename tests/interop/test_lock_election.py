@@ -7,7 +7,7 @@ import re
 import signal
 import subprocess
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, closing
 from typing import Any
 
 import grpc
@@ -80,9 +80,8 @@ def told(future: Any) -> str:
 
 @pytest.fixture
 def api(server: Server) -> Iterator[Api]:
-    opened = Api(server.target)
-    yield opened
-    opened.close()
+    with closing(Api(server.target)) as opened:
+        yield opened
 
 
 def leader_key(name: bytes, lease: int, rev: int) -> election.LeaderKey:

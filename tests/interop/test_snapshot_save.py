@@ -25,7 +25,7 @@ from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import output_of
 from tests.seeds import SEED
-from tests.servers import Server, start_server, workers_of
+from tests.servers import Server, processes_with, start_server, workers_of
 from tests.stock import (
     BinDir,
     require_stock_34,
@@ -219,16 +219,6 @@ def test_snapshot_worker_exits_when_member_is_killed(tmp_path: Path) -> None:
             server.kill9()
             assert process.wait(DEADLINE_S) == 5
         assert os.listdir(tmp_path) == []
-        wait_until(lambda: not running_with(command))
+        wait_until(lambda: not processes_with(command))
         server.restart()
         ours(server.client_url, tmp_path / "s.db")
-
-
-def running_with(command: str) -> bool:
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            if path.read_bytes().decode(errors="replace") == command:
-                return True
-        except OSError:
-            continue
-    return False

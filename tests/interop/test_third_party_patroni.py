@@ -5,7 +5,6 @@ from __future__ import annotations
 import base64
 import json
 import time
-import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
@@ -51,9 +50,6 @@ def test_patroni_leader_survives_server_restart() -> None:
 
 def leader_key(server: Server) -> dict[str, Any]:
     """The key by which Patroni says who leads, asked for by the JSON gateway."""
-    body = json.dumps({"key": base64.b64encode(b"/service/nodes/leader").decode()}).encode()
-    with urllib.request.urlopen(
-        f"{server.client_url}/v3/kv/range", data=body, timeout=10
-    ) as answer:
-        (found,) = json.load(answer)["kvs"]
+    body = json.dumps({"key": base64.b64encode(b"/service/nodes/leader").decode()})
+    (found,) = json.loads(server.request("/v3/kv/range", body).body)["kvs"]
     return dict(found)

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 import os
 import socket
-import subprocess
 import threading
 import time
 from collections.abc import Iterator
@@ -14,6 +13,7 @@ import pytest
 
 from tests.network.namespace import Namespace, why_not
 from tests.network.network import Network, start_network
+from tests.programs import run_program
 from tests.waiting import wait_until
 
 COUNT = 1000
@@ -174,12 +174,9 @@ def test_full_queue_drops_packets(network: Network) -> None:
 
 
 def test_namespace_has_only_its_own_addresses(network: Network) -> None:
-    done = subprocess.run(
-        [*network.command(0), "cat", "/proc/net/fib_trie"], capture_output=True, check=True
-    )
-    told = done.stdout.decode()
-    assert network.address(0) in told
-    assert network.address(network.host) not in told
+    done = run_program(*network.command(0), "cat", "/proc/net/fib_trie", check=True)
+    assert network.address(0) in done.stdout
+    assert network.address(network.host) not in done.stdout
 
 
 def test_close_removes_namespaces_and_devices() -> None:

@@ -15,6 +15,7 @@ import pytest
 from kvorum.proto import rpc_pb2 as rpc
 from tests.robustness.calls import Calls, Status
 from tests.robustness.raw_http2 import RawHttp2, grpc_frame
+from tests.robustness.test_bad_input import everything
 from tests.servers import Server, start_server
 
 PUT = "/etcdserverpb.KV/Put"
@@ -46,11 +47,6 @@ def nothing_changes(server: Server) -> Iterator[None]:
     yield
     with Calls(server.target) as calls:
         assert everything(calls) == before
-
-
-def everything(calls: Calls) -> tuple[int, list[tuple[bytes, int]]]:
-    answer = calls.get(b"\0", b"\0")
-    return answer.header.revision, [(kv.key, kv.mod_revision) for kv in answer.kvs]
 
 
 @pytest.mark.parametrize(

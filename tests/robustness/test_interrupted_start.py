@@ -3,13 +3,12 @@
 import random
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 
 from kvorum.ops.local.cluster import LocalCluster
 from tests.seeds import seeds
-from tests.servers import free_port
+from tests.servers import free_port, processes_with
 
 DRIVER = """
 import signal, sys
@@ -35,24 +34,13 @@ KNOWN = [("Popen._internal_poll", 3), ("LocalMember.start", 13)]
 """With the lock of `Popen` just acquired; between the spawn and the pid file."""
 
 
-def processes_in(folder):
-    found = []
-    for path in Path("/proc").glob("[0-9]*/cmdline"):
-        try:
-            if bytes(folder) in path.read_bytes():
-                found.append(path.parent.name)
-        except OSError:
-            continue
-    return found
-
-
 def interrupt(folder, function, line):
     flags = [f"--dir={folder}", f"--client-ports={free_port()}", f"--peer-ports={free_port()}"]
     command = [sys.executable, "-c", DRIVER, function, str(line), "--size=1", *flags]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
     assert (done.returncode, done.stderr) == (0, ""), (function, line)
     assert done.stdout.endswith("Stopped.\n")
-    assert processes_in(folder) == [], (function, line)
+    assert processes_with(str(folder)) == [], (function, line)
     assert LocalCluster.opened(folder).running() == []
 
 

@@ -18,6 +18,7 @@ from tests.cluster import Cluster, start_cluster
 from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import DOCS, etcdctl, output_of
+from tests.runbook.test_backup_service import keys_of
 from tests.runbook.test_snapshot_restore import etcdutl
 from tests.runbook.writer import Writer
 from tests.servers import Server, server_environment, start_server
@@ -30,11 +31,6 @@ def fill(target: str) -> None:
     with Calls(target) as calls:
         for number in range(KEYS):
             calls.put(b"key%03d" % number, b"value %d" % number)
-
-
-def keys_of(target: str) -> dict[str, str]:
-    found = json.loads(output_of(f"--endpoints={target}", "get", "", "--from-key", "-w", "json"))
-    return {pair["key"]: pair["value"] for pair in found.get("kvs", [])}
 
 
 def hash_of(target: str) -> int:

@@ -13,7 +13,6 @@ import shutil
 from concurrent.futures import ThreadPoolExecutor, wait
 from pathlib import Path
 from typing import Any
-from urllib.request import urlopen
 
 import pytest
 
@@ -74,8 +73,7 @@ def test_keys_busy_counts_gateway_writes() -> None:
         )
         body = json.dumps({"key": base64.b64encode(b"/by/json").decode(), "value": ""})
         while not looking.done():
-            with urlopen(f"{server.client_url}/v3/kv/put", body.encode()) as response:
-                assert b"revision" in response.read()
+            assert "revision" in server.request("/v3/kv/put", body).text
             wait([looking], timeout=0.05)
         (key,) = looking.result()["keys"]
         assert (key["name"], key["writes"] > 0) == ("/by/json", True)

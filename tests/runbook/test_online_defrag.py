@@ -5,7 +5,6 @@ Promise M3: docs/facts/promises.md, "Maintaining".
 
 from __future__ import annotations
 
-import json
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
@@ -15,6 +14,7 @@ import pytest
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.robustness.calls import Calls
 from tests.runbook.commands import CLIENTS, output_of
+from tests.runbook.test_compaction_and_quota import status_fields
 from tests.runbook.writer import Writer
 from tests.servers import Server, start_server, under_test_is_stock
 from tests.waiting import wait_until
@@ -36,8 +36,7 @@ def fill(server: Server) -> None:
 
 
 def sizes(server: Server) -> tuple[int, int]:
-    told = output_of(f"--endpoints={server.target}", "endpoint", "status", "-w", "json")
-    status = json.loads(told)[0]["Status"]
+    status = status_fields(server)
     return status["dbSize"], status["dbSizeInUse"]
 
 

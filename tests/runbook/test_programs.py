@@ -6,7 +6,6 @@ What of T1 needs several members is in test_clusters.
 
 from __future__ import annotations
 
-import json
 import sys
 import textwrap
 from pathlib import Path
@@ -17,22 +16,18 @@ import pytest
 from kvorum.client import Client
 from tests.programs import start_program
 from tests.runbook.commands import CLIENTS, output_of
+from tests.runbook.test_compaction_and_quota import status_fields
 from tests.servers import Server, free_port
-
-
-def status(server: Server) -> dict[str, int]:
-    text = output_of(f"--endpoints={server.target}", "endpoint", "status", "-w", "json")
-    return dict(json.loads(text)[0]["Status"])
 
 
 def test_T1_single_member_leads_and_commits_through_raft(
     server: Server,
 ) -> None:
-    before = status(server)
-    assert before["leader"] == before["header"]["member_id"]  # type: ignore[index]
+    before = status_fields(server)
+    assert before["leader"] == before["header"]["member_id"]
     assert before["raftTerm"] >= 2
     output_of(f"--endpoints={server.target}", "put", "t1", "x")
-    assert status(server)["raftIndex"] == before["raftIndex"] + 1
+    assert status_fields(server)["raftIndex"] == before["raftIndex"] + 1
 
 
 @pytest.mark.parametrize("client", CLIENTS)
