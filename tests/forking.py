@@ -7,7 +7,7 @@ fork behaves as a new process: it has its own arguments, environment, working di
 descriptors, its parent is the test, and it handles signals alike.
 
 Each backup is verified by a temporary member, which is a fork too. A process can adopt only its own
-descendants, so a command that may need one first forks a template for itself.
+descendants, so `kvorum backup` first forks a template for itself.
 
 A new process is started where a difference could show: on a terminal, with other resource limits,
 with other variables that Python or a library reads at startup, and with unusual `Popen` arguments.
@@ -40,7 +40,6 @@ import kvorum.cli
 PROGRAMS = {f"kvorum.cli.{name}" for name in ("etcd", "etcdctl", "etcdutl", "kvorum")}
 PROGRAMS |= {"tests.forked_worker"}
 TEMPORARY_MEMBER = "kvorum.embed.offline_member"
-WITH_TEMPORARY_MEMBER = [["kvorum.cli.kvorum", name] for name in ("backup", "recover-quorum")]
 PRELOADED = (
     "_strptime",
     "cryptography.hazmat.backends.openssl.backend",
@@ -180,7 +179,7 @@ def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoR
     os.environ.clear()
     os.environ.update(request["env"])
     module, *arguments = request["argv"]
-    if request["argv"][:2] in WITH_TEMPORARY_MEMBER:
+    if request["argv"][:2] == ["kvorum.cli.kvorum", "backup"]:
         install(_fork_template(mains))
     directory = os.path.join(kvorum.__path__[0], *module.split(".")[1:])
     sys.argv = [os.path.join(directory, "__main__.py"), *arguments]

@@ -94,7 +94,7 @@ async def test_service_replaces_a_chain_that_the_store_has_lost(tmp_path, harm):
             segment.unlink()
         else:
             segment.write_bytes(segment.read_bytes()[::-1])
-        await async_wait_until(lambda: not figures.healthy)
+        await async_wait_until(lambda: not figures.healthy, interval_s=0.001)
         await async_wait_until(lambda: figures.full_backups_total == 2 and figures.healthy)
         await stored(client, figures, b"later")
     assert keys_in(restore(tmp_path)) == {b"key": b"value", b"later": b"value"}
