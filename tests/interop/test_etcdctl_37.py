@@ -13,7 +13,6 @@ import pytest
 from tests.programs import run_program
 from tests.servers import free_port
 from tests.stock import StockEtcd, require_stock, start_stock_etcd
-from tests.waiting import wait_until
 
 pytestmark = pytest.mark.extended
 
@@ -37,10 +36,7 @@ def member() -> Iterator[StockEtcd]:
         for key, value in (("job/b", "2"), ("job/a", "3"), ("a", "1"), ("job/c", "1")):
             started.etcdctl("put", key, value)
         started.etcdctl("compact", "3", "--physical")
-        wait_until(
-            lambda: "storageVersion" in started.etcdctl("endpoint", "status", "-w", "json"),
-            "the storage version is not set",
-        )
+        started.server.wait_versions()
         yield started
 
 
