@@ -116,7 +116,8 @@ class Trial:
         words.append(f"--backup={self.cluster.folder / 'backup.db'}")
         if case.sabotage:
             serves = case.sabotage == "none" or (case.size == 1 and "data_dir" in case.sabotage)
-            wait = "60s" if serves else "8s"
+            # With several members, the limit also applies to the sound restarts before the victim.
+            wait = "60s" if serves or case.size > 1 else "8s"
             return [*words, "--restart-command=echo restart $MEMBER", f"--wait={wait}"]
         binary = [f"--binary={require_stock('3.6').etcd}"] if self.to == "stock3.6" else []
         return [*words, "--local", "--wait=60s", *binary]
