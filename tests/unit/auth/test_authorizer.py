@@ -32,12 +32,11 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeRequest,
     PutRequest,
     RangeRequest,
-    RequestOp,
     TxnRequest,
 )
 from kvorum.storage import Backend
 from tests.seeds import seeds
-from tests.unit.mvcc.stores import put_op, range_op, txn_op
+from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.unit.proto.test_fast_path import kube_txn
 from tests.unit.rounds import rounds
 
@@ -93,14 +92,6 @@ def outcome(guard: Authorizer, who: AuthInfo, request: Any) -> type[WireError] |
     return None
 
 
-def delete(key: bytes, **fields: Any) -> RequestOp:
-    return RequestOp(request_delete_range=DeleteRangeRequest(key=key, **fields))
-
-
-def put(key: bytes, **fields: Any) -> RequestOp:
-    return RequestOp(request_put=PutRequest(key=key, **fields))
-
-
 PERMITTED: tuple[Any, ...] = (
     RangeRequest(key=b"a"),
     RangeRequest(key=b"a", range_end=b"m"),  # by two roles together
@@ -125,13 +116,13 @@ DENIED: tuple[Any, ...] = (
     TxnRequest(compare=[Compare(key=b"z")]),
     TxnRequest(success=[range_op(b"z")]),
     TxnRequest(failure=[put_op(b"z")]),
-    TxnRequest(success=[delete(b"z")]),
+    TxnRequest(success=[delete_op(b"z")]),
     parse_fast_txn(kube_txn(b"c").SerializeToString()),
     AuthDisableRequest(),
     requests.AuthUserAddRequest(name=b"new"),
 )
 HOLES: tuple[Any, ...] = (
-    TxnRequest(success=[put(b"a", lease=2)]),
+    TxnRequest(success=[put_op(b"a", lease=2)]),
     parse_fast_txn(kube_txn(b"a", lease=2).SerializeToString()),
     TxnRequest(success=[txn_op(put_op(b"z"))]),
     TxnRequest(failure=[txn_op(compare=[Compare(key=b"z")])]),

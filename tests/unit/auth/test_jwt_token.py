@@ -38,7 +38,6 @@ class Clock:
 
 def load(options: str, clock: Clock) -> JwtTokens:
     parsed = parse_auth_token(f"jwt,{options}")
-    assert parsed is not None
     return load_jwt_tokens(parsed, Version(3, 6), clock, NO_LOG)
 
 

@@ -13,6 +13,7 @@ from typing import Any
 import grpc
 import grpc.aio
 
+from kvorum.client import Client
 from kvorum.client.calls import methods
 from kvorum.client.calls.methods import Method
 from kvorum.errors import WireError, status_of
@@ -73,6 +74,14 @@ async def fail(context: grpc.aio.ServicerContext[Any, Any], error: WireError) ->
     await context.abort(code, error.message)
 
 
+def failing_stream(error: WireError) -> StreamHandler:
+    async def refuse(_: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
+        await fail(context, error)
+        yield
+
+    return refuse
+
+
 @contextlib.asynccontextmanager
 async def serving(member: FakeMember) -> AsyncIterator[FakeMember]:
     """`member` on a free port."""
@@ -86,17 +95,27 @@ async def serving(member: FakeMember) -> AsyncIterator[FakeMember]:
         await server.stop(None)
 
 
+@contextlib.asynccontextmanager
+async def client_of(*members: FakeMember, **options: Any) -> AsyncIterator[Client]:
+    """Serve the members, and yield a client of them all."""
+    async with contextlib.AsyncExitStack() as stack:
+        for member in members:
+            await stack.enter_async_context(serving(member))
+        async with Client([member.endpoint for member in members], **options) as client:
+            yield client
+
+
 class Proxy:
     """Forwards connections to `target` (host:port) until `cut` aborts them."""
 
-    def __init__(self, target: str) -> None:
-        self._host, _, port = target.rpartition(":")
-        self._port = int(port)
+    def __init__(self, target: str, port: int = 0) -> None:
+        self._host, _, target_port = target.rpartition(":")
+        self._port = int(target_port)
         self._writers: set[asyncio.StreamWriter] = set()
         self._server: asyncio.Server | None = None
         self._tasks: set[asyncio.Task[None]] = set()
-        self.port = 0
-        """The port to listen on; 0: any. Set it before the proxy is entered."""
+        self.port = port
+        """The port to listen on; 0: any."""
         self.endpoint = ""
         self.refuse = False
         """Break new connections at once."""

@@ -7,7 +7,6 @@ import random
 import sys
 import time
 from collections.abc import AsyncIterator
-from contextlib import AsyncExitStack
 from functools import partial
 from operator import le
 from typing import Any
@@ -34,7 +33,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from tests.seeds import seeds
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import FakeMember, Proxy, fail, serving
+from tests.unit.client.fakes import FakeMember, Proxy, client_of, fail, failing_stream, serving
 from tests.waiting import async_wait_until
 
 NO_PINGS = ClientOptions(keepalive_time_s=1e6)
@@ -70,7 +69,7 @@ class LeasingMember(FakeMember):
 
 async def test_keep_alive_renews_after_a_third_of_ttl(clock: Clock) -> None:
     member = LeasingMember(l1=3000)
-    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+    async with client_of(member, options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
         for count in (1, 2, 3):
             await anext(kept)
@@ -83,7 +82,7 @@ async def test_keep_alive_renews_after_a_third_of_ttl(clock: Clock) -> None:
 
 async def test_keep_alives_share_one_stream() -> None:
     member = LeasingMember(l1=60, l2=60, l3=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         kept = [client.leases.keep_alive(number) for number in (1, 2, 3)]
         for one in kept:
             assert (await anext(one)).TTL == 60
@@ -92,7 +91,7 @@ async def test_keep_alives_share_one_stream() -> None:
 
 async def test_keep_alive_of_unknown_lease_ends() -> None:
     member = LeasingMember(l2=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         lost, kept = client.leases.keep_alive(1), client.leases.keep_alive(2)
         with pytest.raises(LeaseNotFoundError):
             await anext(lost)
@@ -102,7 +101,7 @@ async def test_keep_alive_of_unknown_lease_ends() -> None:
 
 async def test_keep_alive_without_responses_ends_at_ttl(clock: Clock) -> None:
     member = LeasingMember(l1=3000)
-    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+    async with client_of(member, options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
         await anext(kept)
         member.silent = True
@@ -127,7 +126,7 @@ async def test_late_responses_of_only_member_count_after_new_stream(clock: Clock
             yield LeaseKeepAliveResponse(ID=request.ID, TTL=3000)
 
     member.streams[LEASE_KEEP_ALIVE.path] = answer_on_the_previous_stream
-    async with serving(member), Client(member.endpoint, options=NO_PINGS) as client:
+    async with client_of(member, options=NO_PINGS) as client:
         keep_alive = client.leases.keep_alive(7)
         await anext(keep_alive)
         clock.advance(1000)
@@ -161,7 +160,7 @@ async def test_broken_stream_is_reopened_and_all_leases_renewed() -> None:
 
 async def test_cancelled_keep_alive_stops_renewing(clock: Clock) -> None:
     member = LeasingMember(l1=3000, l2=3000)
-    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+    async with client_of(member, options=NO_PINGS) as client:
         async with client.leases.keep_alive(1) as one:
             await anext(one)
         with pytest.raises(ClientClosedError):
@@ -176,7 +175,7 @@ async def test_cancelled_keep_alive_stops_renewing(clock: Clock) -> None:
 
 async def test_unread_responses_are_bounded() -> None:
     member = LeasingMember(l1=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         kept = client.leases.keep_alive(1)
         for _ in range(100):
             kept.on_response(LeaseKeepAliveResponse(ID=1, TTL=60))
@@ -188,7 +187,7 @@ async def test_unread_responses_are_bounded() -> None:
 
 async def test_keep_alive_once_sends_one_request() -> None:
     member = LeasingMember(l1=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         assert (await client.leases.keep_alive_once(1)).TTL == 60
         with pytest.raises(LeaseNotFoundError):
             await client.leases.keep_alive_once(2)
@@ -198,7 +197,7 @@ async def test_keep_alive_once_sends_one_request() -> None:
 async def test_keep_alive_once_times_out() -> None:
     member = LeasingMember(l1=60)
     member.silent = True
-    async with serving(member), Client([member.endpoint], options=QUICK) as client:
+    async with client_of(member, options=QUICK) as client:
         with pytest.raises(DeadlineExceededError):
             await client.leases.keep_alive_once(1, timeout_s=0.1)
 
@@ -207,11 +206,7 @@ async def test_keep_alive_once_fails_over_from_silent_member(clock: Clock) -> No
     silent, member = LeasingMember(l1=60), LeasingMember(l1=60)
     silent.silent = True
     options = ClientOptions(read_attempt_s=100)
-    async with (
-        serving(silent),
-        serving(member),
-        Client([silent.endpoint, member.endpoint], options=options) as client,
-    ):
+    async with client_of(silent, member, options=options) as client:
         renewal = asyncio.create_task(client.leases.keep_alive_once(1, timeout_s=3600))
         await async_wait_until(lambda: silent.asked)
         clock.advance(100)
@@ -225,30 +220,20 @@ async def test_keep_alive_once_raises_no_leader_unless_another_member_has_one(
 ) -> None:
     """Also without a deadline; but there may be another one that has."""
     member = LeasingMember(l1=60)
-    refused = 0
-
-    async def refuse(
-        requests: AsyncIterator[LeaseKeepAliveRequest], context: Any
-    ) -> AsyncIterator[LeaseKeepAliveResponse]:
-        nonlocal refused
-        refused += 1
-        await fail(context, NoLeaderError())
-        yield LeaseKeepAliveResponse()
-
     leaderless = FakeMember()
-    leaderless.streams[LEASE_KEEP_ALIVE.path] = refuse
+    leaderless.streams[LEASE_KEEP_ALIVE.path] = failing_stream(NoLeaderError())
     async with serving(leaderless), serving(member), asyncio.timeout(60):
         async with Client([leaderless.endpoint]) as client:
             with pytest.raises(NoLeaderError):
                 await client.leases.keep_alive_once(1, timeout_s=timeout_s)
-        assert refused == 1
+        assert leaderless.calls == [LEASE_KEEP_ALIVE.path]
         async with Client([leaderless.endpoint, member.endpoint]) as client:
             assert (await client.leases.keep_alive_once(1, timeout_s=timeout_s)).TTL == 60
 
 
 async def test_unimplemented_lease_service_ends_keep_alives_at_their_deadline(clock: Clock) -> None:
     member = FakeMember()
-    async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+    async with client_of(member, options=NO_PINGS) as client:
         kept = client.leases.keep_alive(1)
         await async_wait_until(lambda: len(member.calls) > 2 and kept.last_error)
         await async_wait_until(lambda: clock.advance(0.2) or kept.is_done)
@@ -273,7 +258,7 @@ async def test_rejected_leases_do_not_hold_up_the_others(clock: Clock) -> None:
 
         member = LeasingMember()
         member.streams[LEASE_KEEP_ALIVE.path] = keep_alive
-        async with serving(member), Client([member.endpoint], options=NO_PINGS) as client:
+        async with client_of(member, options=NO_PINGS) as client:
             for number in range(1, 9):
                 await client.leases.grant(3000, lease_id=number)
             kept = {number: client.leases.keep_alive(number) for number in range(1, 9)}
@@ -303,19 +288,17 @@ async def test_revocation_reaches_the_last_of_five_members(clock: Clock) -> None
 
     members = [FakeMember() for _ in range(5)]
     options = ClientOptions(read_attempt_s=200, dial_timeout_s=1000)
-    async with AsyncExitStack() as stack:
-        for member in members:
-            member.unary[LEASE_REVOKE.path] = revoke
-            await stack.enter_async_context(serving(member))
-        async with Client([member.endpoint for member in members], options=options) as client:
-            await client.leases.revoke(1, timeout_s=500)
+    for member in members:
+        member.unary[LEASE_REVOKE.path] = revoke
+    async with client_of(*members, options=options) as client:
+        await client.leases.revoke(1, timeout_s=500)
     assert [len(member.calls) for member in members] == [1] * 5
 
 
 async def test_granted_lease_waits_its_whole_ttl_for_the_first_response() -> None:
     member = LeasingMember()
     member.silent = True
-    async with serving(member), Client([member.endpoint], options=QUICK) as client:
+    async with client_of(member, options=QUICK) as client:
         await client.leases.grant(60, lease_id=1)
         granted, unknown = client.leases.keep_alive(1), client.leases.keep_alive(2)
         over = asyncio.ensure_future(granted.wait_done())
@@ -329,7 +312,7 @@ async def test_blocked_loop_does_not_expire_first_response_wait(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     member = LeasingMember(l1=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         kept = client.leases.keep_alive(1)
         monkeypatch.setattr(keepalive, "monotonic", lambda: time.monotonic() + 10)
         assert (await anext(kept)).TTL == 60
@@ -337,7 +320,7 @@ async def test_blocked_loop_does_not_expire_first_response_wait(
 
 async def test_lease_expiry_counts_from_request_time() -> None:
     member = LeasingMember(l1=60)
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         kept = client.leases.keep_alive(1)
         await anext(kept)
         assert kept.ends_s <= member.times(1)[0] + 60
@@ -345,7 +328,7 @@ async def test_lease_expiry_counts_from_request_time() -> None:
 
 async def test_cancel_during_renewal_round_spares_other_leases() -> None:
     member = LeasingMember(**{f"l{number}": 60 for number in range(1, 21)})
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
+    async with client_of(member) as client, asyncio.timeout(60):
         kept = [client.leases.keep_alive(number) for number in range(1, 21)]
         while not kept[0].unanswered:  # noqa: ASYNC110 - the moment lasts one turn of the loop
             await asyncio.sleep(0)
@@ -366,7 +349,7 @@ async def test_crashed_background_task_fails_its_owners(
     member.silent = True
     member.streams["/etcdserverpb.Watch/Watch"] = never_answer
     monkeypatch.setattr(Stream, method, crash)
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
+    async with client_of(member) as client, asyncio.timeout(60):
         responses = client.leases.keep_alive(1) if owner == "lease" else client.watch(b"k")
         with pytest.raises(StatusError) as caught:
             await anext(responses)
@@ -398,7 +381,7 @@ async def test_renewal_work_is_independent_of_lease_count() -> None:
         return lines
 
     member = LeasingMember(**{f"l{number}": 3600 for number in range(1, 304)})
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         await anext(client.leases.keep_alive(301))
         alone = await count_lines(302)
         for number in range(1, 301):
@@ -414,11 +397,8 @@ async def test_lease_outlasts_the_stall_of_all_members_but_one(clock: Clock) -> 
         def asked_count(members: Any = members) -> int:
             return sum(len(member.asked) for member in members)
 
-        async with AsyncExitStack() as stack:
-            for member in members:
-                await stack.enter_async_context(serving(member))
+        async with client_of(*members, options=NO_PINGS) as client:
             endpoints = [member.endpoint for member in members]
-            client = await stack.enter_async_context(Client(endpoints, options=NO_PINGS))
             kept = client.leases.keep_alive(1)
             await anext(kept)
             first = endpoints.index(client.transport.ring.current.text)

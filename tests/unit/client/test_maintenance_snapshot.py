@@ -20,7 +20,7 @@ from kvorum.client import (
 from kvorum.client.calls.methods import AUTHENTICATE, SNAPSHOT
 from kvorum.errors import InvalidAuthTokenError, NoLeaderError, StatusError
 from kvorum.proto.rpc_pb2 import AuthenticateResponse, SnapshotResponse
-from tests.unit.client.fakes import FakeMember, fail, serving
+from tests.unit.client.fakes import FakeMember, client_of, fail, failing_stream
 from tests.waiting import in_time
 
 PIECES = [(6, b"abcd"), (2, b"efgh"), (0, b"ij"), (0, b"x" * 32)]
@@ -44,7 +44,7 @@ async def take_all(client: Client, **limits: Any) -> list[SnapshotPart]:
 
 
 async def test_snapshot_chunks_arrive_in_order_with_remaining_bytes() -> None:
-    async with serving(member_with(PIECES)) as member, Client([member.endpoint]) as client:
+    async with client_of(member_with(PIECES)) as client:
         parts = await take_all(client)
         assert [(part.remaining_bytes, part.blob) for part in parts] == PIECES
         assert {part.version for part in parts} == {"3.6.0"}
@@ -56,13 +56,13 @@ async def test_snapshot_chunks_arrive_in_order_with_remaining_bytes() -> None:
 async def test_snapshot_with_missing_chunks_is_rejected(
     pieces: list[tuple[int, bytes]],
 ) -> None:
-    async with serving(member_with(pieces)) as member, Client([member.endpoint]) as client:
+    async with client_of(member_with(pieces)) as client:
         with pytest.raises(StatusError, match="chunks of the snapshot are missing"):
             await take_all(client)
 
 
 async def test_snapshot_ending_early_raises() -> None:
-    async with serving(member_with(PIECES[:2])) as member, Client([member.endpoint]) as client:
+    async with client_of(member_with(PIECES[:2])) as client:
         with pytest.raises(ConnectionLostError, match="2 bytes too early"):
             await take_all(client)
 
@@ -70,7 +70,7 @@ async def test_snapshot_ending_early_raises() -> None:
 async def test_snapshot_timeout_is_a_deadline_error() -> None:
     """Promise U11 (docs/facts/promises.md, "Upgrading"): not an error of the transport."""
     hanging = member_with(PIECES[:2], hang=True)
-    async with serving(hanging) as member, Client([member.endpoint]) as client:
+    async with client_of(hanging) as client:
         with pytest.raises(DeadlineExceededError):
             await take_all(client, timeout_s=0.3)
 
@@ -84,31 +84,19 @@ async def test_snapshot_from_unreachable_member_is_a_deadline_error() -> None:
 
 
 async def test_snapshot_raises_members_error() -> None:
-    async with serving(member_with([])) as member, Client([member.endpoint]) as client:
-
-        async def refuse(_: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-            await fail(context, StatusError(13, "the snapshot could not be built: x"))
-            yield
-
-        member.streams[SNAPSHOT.path] = refuse
+    member, error = FakeMember(), StatusError(13, "the snapshot could not be built: x")
+    member.streams[SNAPSHOT.path] = failing_stream(error)
+    async with client_of(member) as client:
         with pytest.raises(StatusError, match="could not be built: x"):
             await take_all(client)
 
 
 async def test_snapshot_fails_over_before_first_chunk() -> None:
-    async with (
-        serving(member_with([])) as bad,
-        serving(member_with(PIECES)) as good,
-        Client([bad.endpoint, good.endpoint]) as client,
-    ):
-
-        async def refuse(_: AsyncIterator[Any], context: Any) -> AsyncIterator[Any]:
-            await fail(context, NoLeaderError())
-            yield
-
-        bad.streams[SNAPSHOT.path] = refuse
+    bad = FakeMember()
+    bad.streams[SNAPSHOT.path] = failing_stream(NoLeaderError())
+    async with client_of(bad, member_with(PIECES)) as client:
         assert len(await take_all(client)) == len(PIECES)
-        assert bad.calls == [SNAPSHOT.path]
+    assert bad.calls == [SNAPSHOT.path]
 
 
 async def test_snapshot_refreshes_expired_token() -> None:
@@ -126,7 +114,7 @@ async def test_snapshot_refreshes_expired_token() -> None:
 
     member.unary[AUTHENTICATE.path] = authenticate
     member.streams[SNAPSHOT.path] = refuse_first
-    async with serving(member), Client([member.endpoint], user="u", password="p") as client:
+    async with client_of(member, user="u", password="p") as client:
         assert len(await take_all(client)) == len(PIECES)
     tokens = [one["token"] for one in member.metadata if "token" in one]
     assert len(set(tokens)) == 2
@@ -144,7 +132,7 @@ async def test_closing_snapshot_iterator_cancels_call() -> None:
             ended.set()
 
     member.streams[SNAPSHOT.path] = snapshot
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         async with aclosing(client.maintenance.snapshot()) as parts:
             async for _ in parts:
                 break

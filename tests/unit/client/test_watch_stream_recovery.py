@@ -38,7 +38,7 @@ from kvorum.proto.rpc_pb2 import (
 from tests.interop.test_client_auth import ann, member_with_users, next_value
 from tests.servers import Server, free_port, start_server
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import Proxy, fail, serving
+from tests.unit.client.fakes import Proxy, client_of, fail, serving
 from tests.unit.client.watch_member import WatchMember, revisions
 from tests.unit.embed.test_member import config_of
 from tests.waiting import async_wait_until
@@ -107,7 +107,7 @@ async def test_progress_of_an_old_member_is_not_trusted() -> None:
     assert [is_reliable_version(one) for one in versions] == [False] * 4 + [True] * 4
     member = HistoryMember()
     member.version = "3.5.12"
-    async with serving(member), Client(member.endpoint, options=QUICK) as client:
+    async with client_of(member, options=QUICK) as client:
         watcher = client.watch(b"k", start_revision=5)
         await async_wait_until(lambda: watcher.stream._progress.is_reliable is False)
         watcher.request_progress()
@@ -117,7 +117,7 @@ async def test_progress_of_an_old_member_is_not_trusted() -> None:
 
 async def test_progress_that_predates_a_watch_does_not_advance_it() -> None:
     member = HistoryMember()
-    async with serving(member), Client(member.endpoint) as client, client.watch(b"a") as first:
+    async with client_of(member) as client, client.watch(b"a") as first:
         first.stream._progress.is_reliable = True
         first.stream._progress.requests_count += 1  # its response is late
         async with client.watch(b"k", start_revision=5) as second:
@@ -138,7 +138,7 @@ async def test_progress_that_predates_a_watch_does_not_advance_it() -> None:
 async def test_watch_is_retried_if_a_proxy_cannot_reach_its_member(reason: str) -> None:
     member = HistoryMember()
     member.refusal = WatchResponse(watch_id=-1, created=True, canceled=True, cancel_reason=reason)
-    async with serving(member), Client(member.endpoint, options=QUICK) as client:
+    async with client_of(member, options=QUICK) as client:
         watcher = client.watch(b"k", start_revision=5)
         await async_wait_until(lambda: len(member.created) > 1 or watcher.is_done)
         member.refusal = None
@@ -168,9 +168,7 @@ async def test_watch_moves_to_a_member_with_a_leader() -> None:
     one, other = HistoryMember(), HistoryMember()
     one.has_leader = other.has_leader = False
     async with (
-        serving(one),
-        serving(other),
-        Client([one.endpoint, other.endpoint], options=QUICK) as client,
+        client_of(one, other, options=QUICK) as client,
         client.watch(b"k") as watcher,  # served although nobody has a leader
     ):
         other.has_leader = True
@@ -286,7 +284,7 @@ async def test_watches_start_and_resume_together_after_the_first() -> None:
 
     member = WatchMember()
     member._answer = lambda _: None
-    async with serving(member), Client(member.endpoint) as client:
+    async with client_of(member) as client:
         watchers = {key: client.watch(key) for key in (b"a", b"b", b"cancelled", b"c", b"d")}
         watchers.pop(b"cancelled").cancel()
         for _ in range(2):
@@ -303,11 +301,9 @@ async def test_watches_start_and_resume_together_after_the_first() -> None:
 
 
 async def test_wait_behind_other_watches_does_not_count_as_a_timeout(clock: Clock) -> None:
-    member, options = (
-        WatchMember(),
-        ClientOptions(
-            timeout_s=100, read_attempt_s=1e4, keepalive_time_s=1e4, watch_progress_interval_s=1e4
-        ),
+    member = WatchMember()
+    options = ClientOptions(
+        timeout_s=100, read_attempt_s=1e4, keepalive_time_s=1e4, watch_progress_interval_s=1e4
     )
     member._answer = lambda _: None
     async with serving(member), AsyncEtcd(member.endpoint, options=options) as etcd:
@@ -367,11 +363,7 @@ async def test_login_moves_on_from_a_hung_member(server: Server) -> None:
 
 async def test_cache_with_one_endpoint_leaves_a_stream_without_a_leader() -> None:
     member = HistoryMember()  # as a load balancer, whose next stream may reach another member
-    async with (
-        serving(member),
-        Client([member.endpoint], options=QUICK) as client,
-        PrefixCache(client, b"k") as cache,
-    ):
+    async with client_of(member, options=QUICK) as client, PrefixCache(client, b"k") as cache:
         await async_wait_until(lambda: len(member.created) == 1)
         assert member.metadata[member.calls.index(WATCH.path)]["hasleader"] == "true"
         member.revision = member.read_revision = 60  # a new list would skip to this revision

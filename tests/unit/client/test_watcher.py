@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import Any
 
 import pytest
 
@@ -22,7 +23,7 @@ from kvorum.proto.rpc_pb2 import (
     ResponseHeader,
     WatchResponse,
 )
-from tests.unit.client.fakes import FakeMember, Proxy, serving
+from tests.unit.client.fakes import FakeMember, Proxy, client_of, serving
 from tests.unit.client.watch_member import WatchMember, revisions
 from tests.waiting import async_wait_until
 
@@ -37,6 +38,12 @@ async def member() -> AsyncIterator[WatchMember]:
 async def client(member: WatchMember) -> AsyncIterator[Client]:
     async with Client([member.endpoint]) as client:
         yield client
+
+
+async def watching(client: Client, key: bytes, **options: Any):
+    watcher = client.watch(key, **options)
+    await watcher.wait_created()
+    return watcher
 
 
 async def test_watches_share_one_stream_and_get_own_events(
@@ -55,8 +62,7 @@ async def test_watches_share_one_stream_and_get_own_events(
 
 async def test_watch_resumes_after_last_event(member: WatchMember) -> None:
     async with Proxy(member.endpoint) as proxy, Client([proxy.endpoint]) as client:
-        watcher = client.watch(b"k", start_revision=5)
-        await watcher.wait_created()
+        watcher = await watching(client, b"k", start_revision=5)
         member.send(watcher.watch_id, 5, 9)
         assert revisions(await anext(watcher)) == [5, 9]
         proxy.cut()
@@ -64,14 +70,9 @@ async def test_watch_resumes_after_last_event(member: WatchMember) -> None:
         assert [created.start_revision for created in member.created] == [5, 10]
 
 
-async def test_watch_from_now_resumes_at_creation_revision() -> None:
-    member = WatchMember()
+async def test_watch_from_now_resumes_at_creation_revision(member: WatchMember) -> None:
     member.revision = 41
-    async with (
-        serving(member),
-        Proxy(member.endpoint) as proxy,
-        Client([proxy.endpoint]) as client,
-    ):
+    async with Proxy(member.endpoint) as proxy, Client([proxy.endpoint]) as client:
         await client.watch(b"k").wait_created()
         proxy.cut()
         await async_wait_until(lambda: len(member.created) == 2)
@@ -93,8 +94,7 @@ async def test_watch_resumes_on_another_endpoint() -> None:
 
 
 async def test_watch_progress_advances_resume_revision(member: WatchMember, client: Client) -> None:
-    watcher = client.watch(b"k", start_revision=5, progress_notify=True)
-    await watcher.wait_created()
+    watcher = await watching(client, b"k", start_revision=5, progress_notify=True)
     header = ResponseHeader(revision=70)
     member.outgoing.put_nowait(WatchResponse(header=header, watch_id=watcher.watch_id))
     response = await anext(watcher)
@@ -105,7 +105,7 @@ async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -
     """Members before 3.4.25 and 3.5.8 send it while a watch is still catching up."""
     member = WatchMember()
     member.revision = 70
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         watchers = [client.watch(b"k", start_revision=5) for _ in range(3)]
         for watcher in watchers:
             await watcher.wait_created()
@@ -117,8 +117,7 @@ async def test_broadcast_progress_reaches_all_watches_without_advancing_them() -
 
 
 async def test_duplicate_events_are_delivered_once(member: WatchMember, client: Client) -> None:
-    watcher = client.watch(b"k", start_revision=5)
-    await watcher.wait_created()
+    watcher = await watching(client, b"k", start_revision=5)
     for sent in ((5, 6), (5, 6), (7,)):
         member.send(watcher.watch_id, *sent)
     assert revisions(await anext(watcher)) == [5, 6]
@@ -126,8 +125,7 @@ async def test_duplicate_events_are_delivered_once(member: WatchMember, client: 
 
 
 async def test_fragments_are_merged(member: WatchMember, client: Client) -> None:
-    watcher = client.watch(b"k", start_revision=1, fragment=True)
-    await watcher.wait_created()
+    watcher = await watching(client, b"k", start_revision=1, fragment=True)
     member.send(watcher.watch_id, 5, fragment=True)
     member.send(watcher.watch_id, 6, fragment=True)
     member.send(watcher.watch_id, 7)
@@ -139,8 +137,7 @@ async def test_fragments_are_merged(member: WatchMember, client: Client) -> None
 async def test_interrupted_fragments_are_requested_again(member: WatchMember) -> None:
     async with Proxy(member.endpoint) as proxy, Client([proxy.endpoint]) as client:
         watcher = client.watch(b"k", start_revision=5, fragment=True)
-        other = client.watch(b"k")
-        await other.wait_created()
+        other = await watching(client, b"k")
         member.send(watcher.watch_id, 5, fragment=True)
         member.send(other.watch_id, 6)
         await anext(other)  # so the fragment has arrived too
@@ -189,7 +186,7 @@ async def test_cancel_reason_is_raised(
     if at_once:
         answer.created, answer.watch_id = True, -1
         member.refusal = answer
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         watcher = client.watch(b"k", start_revision=5)
         if not at_once:
             await watcher.wait_created()
@@ -205,8 +202,7 @@ async def test_cancel_reason_is_raised(
 
 
 async def test_buffered_events_precede_the_error(member: WatchMember, client: Client) -> None:
-    watcher = client.watch(b"k", start_revision=5)
-    await watcher.wait_created()
+    watcher = await watching(client, b"k", start_revision=5)
     member.send(watcher.watch_id, 5)
     member.outgoing.put_nowait(
         WatchResponse(watch_id=watcher.watch_id, canceled=True, compact_revision=9)
@@ -231,10 +227,9 @@ async def test_cancelled_watch_spares_others(member: WatchMember, client: Client
 async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
     member = WatchMember()
     limits = WatchLimits(responses_max=3)
-    async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
+    async with client_of(member, watch_limits=limits) as client:
         slow = client.watch(b"k", start_revision=1)
-        quick = client.watch(b"k", start_revision=1)
-        await quick.wait_created()
+        quick = await watching(client, b"k", start_revision=1)
         for revision in range(1, 11):
             member.send(slow.watch_id, revision)
         member.send(quick.watch_id, 99)
@@ -252,9 +247,8 @@ async def test_slow_consumer_is_bounded_and_loses_nothing() -> None:
 async def test_slow_consumer_is_bounded_in_bytes() -> None:
     member = WatchMember()
     limits = WatchLimits(events_size_bytes_max=1000)
-    async with serving(member), Client([member.endpoint], watch_limits=limits) as client:
-        watcher = client.watch(b"k", start_revision=1)
-        await watcher.wait_created()
+    async with client_of(member, watch_limits=limits) as client:
+        watcher = await watching(client, b"k", start_revision=1)
         for revision in range(1, 6):
             member.send(watcher.watch_id, revision, value=b"x" * 600)
         await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
@@ -276,8 +270,7 @@ async def test_watch_cancelled_before_creation_is_cancelled_on_member(
 ) -> None:
     client.watch(b"k").cancel()
     await async_wait_until(lambda: len(member.created) == 1 and member.open_count == 0)
-    running = client.watch(b"k")
-    await running.wait_created()
+    await watching(client, b"k")
     client.watch(b"k").cancel()
     await async_wait_until(lambda: any(r.HasField("cancel_request") for r in member.requests))
     assert member.open_count == 1
@@ -285,16 +278,14 @@ async def test_watch_cancelled_before_creation_is_cancelled_on_member(
 
 async def test_watch_starts_after_all_others_ended(client: Client) -> None:
     for turn in range(5):
-        watcher = client.watch(b"k", start_revision=5)
-        await watcher.wait_created()
+        watcher = await watching(client, b"k", start_revision=5)
         watcher.cancel()
         for _ in range(turn):
             await asyncio.sleep(0)  # meet the stream at different stages of its end
 
 
 async def test_require_leader_raises_no_leader(member: WatchMember, client: Client) -> None:
-    strict = client.watch(b"k", require_leader=True)
-    await strict.wait_created()
+    strict = await watching(client, b"k", require_leader=True)
     member.outgoing.put_nowait(NoLeaderError())
     with pytest.raises(NoLeaderError):
         await anext(strict)
@@ -305,8 +296,7 @@ async def test_require_leader_raises_no_leader(member: WatchMember, client: Clie
 async def test_watch_without_require_leader_waits_for_leader(
     member: WatchMember, client: Client
 ) -> None:
-    watcher = client.watch(b"k", start_revision=7)
-    await watcher.wait_created()
+    await watching(client, b"k", start_revision=7)
     member.outgoing.put_nowait(NoLeaderError())
     await async_wait_until(lambda: len(member.created) == 2)
     assert member.created[1].start_revision == 7
@@ -314,7 +304,7 @@ async def test_watch_without_require_leader_waits_for_leader(
 
 async def test_unimplemented_watch_service_ends_watches() -> None:
     member = FakeMember()
-    async with serving(member), Client([member.endpoint]) as client:
+    async with client_of(member) as client:
         with pytest.raises(StatusError) as caught:
             await anext(client.watch(b"k"))
         assert caught.value.status is Code.UNIMPLEMENTED
@@ -322,8 +312,7 @@ async def test_unimplemented_watch_service_ends_watches() -> None:
 
 async def test_closing_the_client_ends_its_watches(member: WatchMember) -> None:
     client = Client([member.endpoint])
-    watcher = client.watch(b"k")
-    await watcher.wait_created()
+    watcher = await watching(client, b"k")
     waiting = asyncio.create_task(anext(watcher))
     await asyncio.sleep(0)
     await client.close()

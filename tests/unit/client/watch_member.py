@@ -48,7 +48,6 @@ class WatchMember(FakeMember):
                 response = await self.outgoing.get()
                 if isinstance(response, NoLeaderError):
                     await fail(context, response)
-                assert isinstance(response, WatchResponse)
                 yield response
         finally:
             reader.cancel()

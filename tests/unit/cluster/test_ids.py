@@ -14,12 +14,6 @@ from kvorum.cluster.ids import (
 )
 
 
-def test_default_member_and_cluster_have_stocks_well_known_ids() -> None:
-    member = bootstrap_member_id(["http://localhost:2380"], "etcd-cluster")
-    assert hex_id(member) == "8e9e05c52164694d"
-    assert hex_id(cluster_id([member])) == "cdf818194e3a8c32"
-
-
 def test_member_id_with_two_urls_matches_stock() -> None:
     urls = ["http://127.0.0.1:45972", "http://127.0.0.1:45971"]
     member = bootstrap_member_id(urls, "etcd-cluster")

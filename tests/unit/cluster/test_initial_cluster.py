@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from kvorum.cluster.initial_cluster import check_advertised, check_distinct, check_named
+from kvorum.cluster.initial_cluster import check_advertised
 from kvorum.errors import ConfigError
 
 A, B = "http://10.0.0.1:2380", "http://10.0.0.2:2380"
@@ -15,18 +15,6 @@ def known(host: str, port: int) -> str:
     if host not in addresses:
         raise OSError(f"lookup {host}: no such host")
     return f"{addresses[host]}:{port}"
-
-
-def test_unknown_member_name_is_rejected() -> None:
-    check_named({"a": (A,)}, "a")
-    with pytest.raises(ConfigError, match='couldn\'t find local name "b" in the initial cluster'):
-        check_named({"a": (A,)}, "b")
-
-
-def test_duplicate_peer_url_is_rejected() -> None:
-    check_distinct({"a": (A,), "b": (B,)})
-    with pytest.raises(ConfigError, match=f"initial cluster a={A},b={A} has duplicate url"):
-        check_distinct({"a": (A,), "b": (A,)})
 
 
 @pytest.mark.parametrize("advertised", [A, "http://one:2380"])

@@ -41,6 +41,12 @@ def given(**flags: str) -> dict[str, Given]:
     return {name: Given(FLAGS[name].parse(text), text) for name, text in named.items()}
 
 
+def refusal_of(**flags: str) -> str:
+    with pytest.raises(ConfigError) as caught:
+        assemble(given(**flags))
+    return str(caught.value)
+
+
 @pytest.mark.integration
 def test_flags_and_defaults_match_stock_help() -> None:
     stock = run_program(str(require_stock_35().etcd), "--help", check=True).stdout
@@ -71,14 +77,10 @@ def test_every_default_is_a_valid_value() -> None:
 
 
 def test_deprecated_and_new_name_together_are_rejected() -> None:
-    with pytest.raises(ConfigError) as caught:
-        assemble(
-            given(
-                experimental_watch_progress_notify_interval="1m",
-                watch_progress_notify_interval="2m",
-            )
-        )
-    assert str(caught.value) == (
+    refusal = refusal_of(
+        experimental_watch_progress_notify_interval="1m", watch_progress_notify_interval="2m"
+    )
+    assert refusal == (
         "cannot set --experimental-watch-progress-notify-interval and "
         "--watch-progress-notify-interval at the same time, please use "
         "--watch-progress-notify-interval only"
@@ -98,11 +100,10 @@ def test_gates_are_set_by_the_gate_or_by_the_old_flag() -> None:
 
 
 def test_gate_and_its_old_flag_together_are_rejected() -> None:
-    with pytest.raises(ConfigError) as caught:
-        assemble(
-            given(experimental_enable_lease_checkpoint="true", feature_gates="LeaseCheckpoint=true")
-        )
-    assert str(caught.value) == (
+    refusal = refusal_of(
+        experimental_enable_lease_checkpoint="true", feature_gates="LeaseCheckpoint=true"
+    )
+    assert refusal == (
         "cannot specify both flags: --experimental-enable-lease-checkpoint=true and "
         "--feature-gates=LeaseCheckpoint=true at the same time, please just use "
         "--feature-gates=LeaseCheckpoint=true"

@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
-from kvorum.config.assemble import Given, assemble
+from kvorum.config.assemble import assemble
 from kvorum.config.config import Config
-from kvorum.config.file import read_config_file
-from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
+from tests.unit.config.test_file import load as load_file
+from tests.unit.config.test_flags import given
 
 FILE = """
 name: infra0
@@ -27,11 +27,7 @@ discovery-config:
 
 
 def load(**flags: str) -> Config:
-    given = {
-        name.replace("_", "-"): Given(FLAGS[name.replace("_", "-")].parse(text), text)
-        for name, text in flags.items()
-    }
-    return assemble(given)
+    return assemble(given(**flags))
 
 
 def test_discovery_flags_are_parsed() -> None:
@@ -45,9 +41,7 @@ def test_discovery_flags_are_parsed() -> None:
 
 
 def test_discovery_file_section_equals_flags(tmp_path: Path) -> None:
-    path = tmp_path / "etcd.yml"
-    path.write_text(FILE)
-    config = assemble(read_config_file(str(path)).given, from_file=True)
+    config = load_file(tmp_path, FILE)
     assert config.discovery_endpoints == ("http://10.0.0.1:2379", "http://10.0.0.2:2379")
     assert config.discovery_token == "t"
     assert config.discovery_dial_timeout_s == 1.0
@@ -61,12 +55,11 @@ def test_discovery_file_section_equals_flags(tmp_path: Path) -> None:
 
 
 def test_invalid_discovery_section_is_rejected(tmp_path: Path) -> None:
-    path = tmp_path / "etcd.yml"
-    path.write_text("discovery-config: {client: [1]}")
     with pytest.raises(ConfigError, match="cannot unmarshal array into Go struct field"):
-        read_config_file(str(path))
-    path.write_text("discovery-config: {client: {secure: {insecure-skip-verify: true}}}")
-    config = assemble(read_config_file(str(path)).given, from_file=True)
+        load_file(tmp_path, "discovery-config: {client: [1]}")
+    config = load_file(
+        tmp_path, "discovery-config: {client: {secure: {insecure-skip-verify: true}}}"
+    )
     assert config.discovery_insecure_skip_tls_verify
 
 

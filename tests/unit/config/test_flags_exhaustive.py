@@ -198,7 +198,7 @@ def _usage() -> str:
 
 
 @pytest.mark.integration
-def test_invalid_value_errors_match_stock(tmp_path: Path) -> None:
+def test_invalid_value_errors_match_stock() -> None:
     compared = 0
     for flag in VALUED:
         case = case_of(flag)

@@ -7,6 +7,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from subprocess import PIPE
 
 from kvorum.datadir.restore import RestoreOptions
 from kvorum.mvcc.version_compat import V3_6
@@ -34,6 +35,7 @@ from kvorum.storage.buckets import (
 )
 from kvorum.storage.files import open_database
 from kvorum.storage.snapshot_stream import SnapshotStream
+from tests.programs import start_program
 from tests.servers import server_environment
 from tests.unit.mvcc.leases import LeaseBook
 from tests.unit.mvcc.stores import Client
@@ -103,7 +105,7 @@ def start_restore(snapshot: Path, data_dir: Path, *more: str) -> subprocess.Pope
     )
     process = subprocess.Popen(
         [sys.executable, "-c", code, str(snapshot), str(data_dir), *more],
-        stdout=subprocess.PIPE,
+        stdout=PIPE,
         env=server_environment(),
     )
     process.stdout.readline()
@@ -119,11 +121,7 @@ def blocked_restore(data_dir: Path, wal_dir: Path | None) -> Iterator[subprocess
         "staging = Staging(data_dir, *wal_dir or [None]); staging.make()\n"
         "print('ready', flush=True); sys.stdin.read()\n"
     )
-    with subprocess.Popen(
-        [sys.executable, "-c", code, *map(str, filter(None, (data_dir, wal_dir)))],
-        stdin=subprocess.PIPE,
-        stdout=subprocess.PIPE,
-        env=server_environment(),
-    ) as process:
+    paths = map(str, filter(None, (data_dir, wal_dir)))
+    with start_program(sys.executable, "-c", code, *paths, stdin=PIPE, stdout=PIPE) as process:
         assert process.stdout.readline()
         yield process

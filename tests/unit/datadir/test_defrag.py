@@ -1,11 +1,12 @@
 from __future__ import annotations
 
 import signal
-import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
 from random import Random
+from subprocess import PIPE
 
 import pytest
 
@@ -17,8 +18,8 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from kvorum.storage.files import open_database
+from tests.programs import start_program
 from tests.seeds import SEED
-from tests.servers import server_environment
 from tests.unit.datadir.files import make_database, make_snapshot, without_hash
 
 CODE = (
@@ -52,11 +53,7 @@ def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> Non
     reported: list[tuple[int, int]] = []
     sizes = defrag(tmp_path, lambda done, total: reported.append((done, total)))
     after = snapshot_status(database)
-    assert (after.hash, after.revision, after.total_keys) == (
-        before.hash,
-        before.revision,
-        before.total_keys,
-    )
+    assert replace(after, total_size_bytes=before.total_size_bytes) == before
     assert file_hash_kv(database) == hashed
     assert sizes.after_bytes == database.stat().st_size < sizes.before_bytes
     assert reported[-1][0] == reported[-1][1]
@@ -118,11 +115,7 @@ def test_kill9_leaves_old_or_new_file(kind: str, tmp_path: Path) -> None:
     expected = file_hash_kv(database)
     random = Random(SEED)
     for _ in range(6):
-        with subprocess.Popen(
-            [sys.executable, "-c", CODE, str(tmp_path)],
-            stdout=subprocess.PIPE,
-            env=server_environment(),
-        ) as process:
+        with start_program(sys.executable, "-c", CODE, str(tmp_path), stdout=PIPE) as process:
             process.stdout.readline()
             time.sleep(random.uniform(0, 0.1))  # a random point is what is wanted here
             process.kill()

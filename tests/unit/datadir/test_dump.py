@@ -159,12 +159,8 @@ def test_records_before_corruption_are_shown(log_dir: Path) -> None:
     path.write_bytes(content)
     seen = []
 
-    def look() -> None:
-        for line in dump_wal(log_dir):
-            seen.append(line)
-
     with pytest.raises(CorruptionError, match=f"{at.segment} at offset {at.offset}: wal: crc"):
-        look()
+        seen.extend(dump_wal(log_dir))
     assert seen == lines[: lines.index(at)]
 
 

@@ -60,7 +60,6 @@ def forced(
     added = []
     for entry in contents.entries:
         if entry.index > entries_count:
-            assert entry.data is not None
             one = ConfChange.decode(entry.data)
             added.append((entry.index, one.type, one.node_id))
     assert [(e.index, e.term, e.data) for e in read.entries] == [

@@ -73,12 +73,16 @@ def to_stock(data_dir: Path, target: Version | None, *, force: bool = False) -> 
     migrate(data_dir, format="stock", target_version=target, force=force, log=NO_LOG)
 
 
+@pytest.fixture
+def data_dir(tmp_path: Path) -> Path:
+    return ours(tmp_path)
+
+
 # Giving back.
 
 
 @pytest.mark.parametrize("target", [V3_4, V3_5, V3_6], ids=str)
-def test_export_keeps_keys_and_writes_members_to_snapshot(tmp_path: Path, target: Version) -> None:
-    data_dir = ours(tmp_path)
+def test_export_keeps_keys_and_writes_members_to_snapshot(data_dir: Path, target: Version) -> None:
     before = rows(data_dir, KEY)
     to_stock(data_dir, target)
     assert is_bolt(data_dir / "member" / "snap" / "db")
@@ -99,9 +103,8 @@ def test_export_keeps_keys_and_writes_members_to_snapshot(tmp_path: Path, target
     ids=["3.4", "3.5", "3.6"],
 )
 def test_export_omits_fields_unknown_to_target(
-    tmp_path: Path, target: Version, has: set[bytes]
+    data_dir: Path, target: Version, has: set[bytes]
 ) -> None:
-    data_dir = ours(tmp_path)
     to_stock(data_dir, target)
     assert rows(data_dir, META).keys() & {TERM, CONF_STATE, STORAGE_VERSION} == has
     assert rows(data_dir, CLUSTER)[CLUSTER_VERSION] == str(target).encode()
@@ -114,8 +117,7 @@ def test_export_defaults_to_cluster_version(tmp_path: Path) -> None:
     assert STORAGE_VERSION not in rows(data_dir, META)
 
 
-def test_export_and_import_round_trip(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path)
+def test_export_and_import_round_trip(data_dir: Path) -> None:
     before = rows(data_dir, KEY)
     to_stock(data_dir, V3_5)
     migrate(data_dir, format="kvorum", log=NO_LOG)
@@ -125,9 +127,8 @@ def test_export_and_import_round_trip(tmp_path: Path) -> None:
     assert len(rows(data_dir, KEY)) > len(before)
 
 
-def test_commit_index_covers_the_snapshot(tmp_path: Path) -> None:
+def test_commit_index_covers_the_snapshot(data_dir: Path) -> None:
     """The log's record of a snapshot counts only up to the commit index that the log knows."""
-    data_dir = ours(tmp_path)
     wal, contents = Wal.open(data_dir / "member" / "wal", WalSnapshot(), fsync=False)
     state = contents.hard_state
     wal.save(HardState(state.term, state.vote, 3), (), must_sync=False)  # as after a crash
@@ -136,8 +137,7 @@ def test_commit_index_covers_the_snapshot(tmp_path: Path) -> None:
     assert newest(data_dir)[1].index > 3
 
 
-def test_export_requires_unknown_entries_to_be_applied(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path)
+def test_export_requires_unknown_entries_to_be_applied(data_dir: Path) -> None:
     with Backend.open(data_dir / "member" / "snap" / "db") as backend:
         backend.put(META, b"consistent_index", (2).to_bytes(8, "big"))
     for target, needed in ((V3_4, V3_6), (V3_5, V3_6)):
@@ -202,14 +202,11 @@ def test_export_of_larger_cluster_at_target_version_succeeds(stock: StockDirecto
     assert newest(stock.path)[0].version == V3_5
 
 
-def test_running_member_is_rejected(tmp_path: Path) -> None:
-    async def run() -> None:
-        async with running(tmp_path):
-            for kind in ("stock", "kvorum", None):
-                with pytest.raises(ConfigError, match="in use by a running member"):
-                    migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)  # type: ignore[arg-type]
-
-    asyncio.run(run())
+async def test_running_member_is_rejected(tmp_path: Path) -> None:
+    async with running(tmp_path):
+        for kind in ("stock", "kvorum", None):
+            with pytest.raises(ConfigError, match="in use by a running member"):
+                migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)
     assert not is_bolt(tmp_path / "member" / "snap" / "db")
 
 
@@ -219,16 +216,14 @@ def test_directory_without_a_database_is_rejected(tmp_path: Path) -> None:
             migrate(tmp_path, format=kind, target_version=V3_5, log=NO_LOG)  # type: ignore[arg-type]
 
 
-def test_directory_without_a_log_is_rejected(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path)
+def test_directory_without_a_log_is_rejected(data_dir: Path) -> None:
     for segment in (data_dir / "member" / "wal").iterdir():
         segment.unlink()
     with pytest.raises(CorruptionError, match="the WAL is missing"):
         to_stock(data_dir, V3_5)
 
 
-def test_migrate_removes_leftovers_of_killed_run(tmp_path: Path) -> None:
-    data_dir = ours(tmp_path)
+def test_migrate_removes_leftovers_of_killed_run(data_dir: Path) -> None:
     left = data_dir / "member" / "snap" / MIGRATING
     left.write_bytes(b"half")
     open_member(options_of(data_dir), founding, NO_LOG).close()

@@ -10,6 +10,7 @@ from itertools import count
 from pathlib import Path
 from random import Random
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -21,7 +22,7 @@ from kvorum.datadir.status import snapshot_status
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.errors import ConfigError, CorruptionError, KvorumError
 from kvorum.logs.logger import NO_LOG, Event, Logger
-from kvorum.storage.files import DatabaseFile, Row, open_database
+from kvorum.storage.files import open_database
 from kvorum.wal import Wal
 from tests.seeds import SEED
 from tests.unit.datadir.files import (
@@ -31,6 +32,7 @@ from tests.unit.datadir.files import (
     options,
     start_restore,
 )
+from tests.unit.storage.bbolt.forge import all_rows
 
 PEER = "http://10.0.0.1:2380"
 
@@ -46,14 +48,14 @@ def test_all_backup_kinds_restore_same_member(
     assert file_hash_kv(database) == file_hash_kv(source)
     with open_database(source) as old, open_database(database) as new:
         for bucket in (b"key", b"lease", b"alarm", b"auth", b"authUsers", b"authRoles", b"cluster"):
-            assert rows_of(new, bucket) == rows_of(old, bucket), bucket
-        assert rows_of(new, b"members") == [
+            assert all_rows(new, bucket) == all_rows(old, bucket), bucket
+        assert all_rows(new, b"members") == [
             (
                 b"8e9e05c52164694d",
                 b'{"id":10276657743932975437,"peerURLs":["http://localhost:2380"],"name":"default"}',
             )
         ]
-        assert rows_of(new, b"members_removed") == []
+        assert all_rows(new, b"members_removed") == []
         assert new.get(b"meta", b"consistent_index") == (1).to_bytes(8, "big")
         assert new.get(b"meta", b"term") == (1).to_bytes(8, "big")
         voters = b'{"voters":[10276657743932975437],"auto_leave":false}'
@@ -78,10 +80,6 @@ def test_restored_files_have_member_modes(snapshot: Path, tmp_path: Path) -> Non
         "b/data/member/wal": 0o700,
         "b/data/member/wal/0000000000000000-0000000000000000.wal": 0o600,
     }
-
-
-def rows_of(database: DatabaseFile, bucket: bytes) -> list[Row]:
-    return [row for part in database.rows(bucket) for row in part]
 
 
 def umask() -> int:
@@ -288,13 +286,14 @@ def test_interrupted_restore_leaves_nothing_behind(
     if exists:
         (directory / "data").mkdir()
 
-    def interrupt(done: int, total: int) -> None:
-        raise KeyboardInterrupt
-
     before = names_below(directory)
     wal_dir = None if wal is None else directory / wal
     with pytest.raises(KeyboardInterrupt):
-        restore(options(snapshot, directory / "data", wal_dir=wal_dir), NO_LOG, interrupt)
+        restore(
+            options(snapshot, directory / "data", wal_dir=wal_dir),
+            NO_LOG,
+            Mock(side_effect=KeyboardInterrupt),
+        )
     assert names_below(directory) == before
 
 

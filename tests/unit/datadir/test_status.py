@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import fcntl
 import os
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -22,11 +23,7 @@ def test_database_and_its_snapshot_have_same_status(
     database: Path, snapshot: Path, bare: Path
 ) -> None:
     ours, stocks = snapshot_status(database), snapshot_status(snapshot)
-    assert (ours.hash, ours.revision, ours.total_keys) == (
-        stocks.hash,
-        stocks.revision,
-        stocks.total_keys,
-    )
+    assert replace(ours, total_size_bytes=stocks.total_size_bytes) == stocks
     assert snapshot_status(bare) == stocks
     assert stocks.total_size_bytes == bare.stat().st_size
     with Backend.open(database) as backend:

@@ -40,25 +40,8 @@ def flip(path: Path, at: int) -> None:
     path.write_bytes(content)
 
 
-def no_log(data_dir: Path) -> None:
-    (data_dir / SEGMENT).unlink()
-
-
-def damaged_log(data_dir: Path) -> None:
-    flip(data_dir / SEGMENT, 100)
-
-
-def damaged_snap(data_dir: Path) -> None:
-    flip(data_dir / SNAP, 100)
-
-
 def renamed_snap(data_dir: Path) -> None:
     (data_dir / SNAP).rename(data_dir / SNAP.replace("1.snap", "0.snap"))
-
-
-def no_snap(data_dir: Path) -> None:
-    """Not needed while the log begins at the beginning, so this is a sound directory."""
-    (data_dir / SNAP).unlink()
 
 
 def damaged_database(data_dir: Path) -> None:
@@ -111,9 +94,9 @@ def snapshot_beyond_the_commit(data_dir: Path) -> None:
 
 
 CASES: list[tuple[Callable[[Path], None], str]] = [
-    (no_log, "member/wal: wal: file not found"),
-    (damaged_log, f"{SEGMENT}: at offset 80: wal: crc mismatch"),
-    (damaged_snap, f"{SNAP}: snap: crc mismatch"),
+    (lambda data_dir: (data_dir / SEGMENT).unlink(), "member/wal: wal: file not found"),
+    (lambda data_dir: flip(data_dir / SEGMENT, 100), f"{SEGMENT}: at offset 80: wal: crc mismatch"),
+    (lambda data_dir: flip(data_dir / SNAP, 100), f"{SNAP}: snap: crc mismatch"),
     (renamed_snap, "it holds the snapshot of term 1, index 1"),
     (damaged_database, "member/snap/db: "),
     (database_ahead, "it has applied the WAL up to index 2, but the WAL ends at 1"),
@@ -129,7 +112,7 @@ CASES: list[tuple[Callable[[Path], None], str]] = [
 
 def test_verify_finds_no_problem_in_valid_member(data_dir: Path) -> None:
     assert verify_data_dir(data_dir) == []
-    no_snap(data_dir)
+    (data_dir / SNAP).unlink()  # not needed while the log begins at the beginning
     assert verify_data_dir(data_dir) == []
 
 

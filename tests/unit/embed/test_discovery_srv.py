@@ -30,22 +30,17 @@ def records(**services: list[Target]) -> LookupService:
     return lookup
 
 
-def config(**more: str) -> Config:
-    return Config(
-        name="m1",
-        discovery_srv="example.com",
-        initial_advertise_peer_urls=("http://10.0.0.1:2380",),
-        **more,  # type: ignore[arg-type]
-    )
+def discover(lookup: LookupService, **more: str) -> dict[str, tuple[str, ...]]:
+    urls = ("http://10.0.0.1:2380",)
+    own = Config(name="m1", discovery_srv="example.com", initial_advertise_peer_urls=urls, **more)
+    return srv_cluster(own, stdlib_logger(), lookup=lookup, resolve=resolve)
 
 
 BOTH = [Target("one.example.com", 2380), Target("two.example.com", 2380)]
 
 
 def test_srv_names_own_member_by_address_and_numbers_others() -> None:
-    found = srv_cluster(
-        config(), stdlib_logger(), lookup=records(etcd_server=BOTH), resolve=resolve
-    )
+    found = discover(records(etcd_server=BOTH))
     assert found == {
         "m1": ("http://one.example.com:2380",),
         "0": ("http://two.example.com:2380",),
@@ -53,24 +48,19 @@ def test_srv_names_own_member_by_address_and_numbers_others() -> None:
 
 
 def test_srv_service_name_takes_suffix() -> None:
-    found = srv_cluster(
-        config(discovery_srv_name="prod"),
-        stdlib_logger(),
-        lookup=records(etcd_server_prod=BOTH),
-        resolve=resolve,
-    )
+    found = discover(records(etcd_server_prod=BOTH), discovery_srv_name="prod")
     assert len(found) == 2
 
 
 def test_srv_without_own_record_is_rejected() -> None:
     others = records(etcd_server=[Target("two.example.com", 2380)])
     with pytest.raises(ConfigError, match='cannot find local etcd member "m1" in SRV records'):
-        srv_cluster(config(), stdlib_logger(), lookup=others, resolve=resolve)
+        discover(others)
 
 
 def test_srv_without_records_reports_both_service_names() -> None:
     with pytest.raises(ConfigError) as caught:
-        srv_cluster(config(), stdlib_logger(), lookup=records(), resolve=resolve)
+        discover(records())
     assert "error querying DNS SRV records for _etcd-server-ssl" in str(caught.value)
     assert "error querying DNS SRV records for _etcd-server " in str(caught.value)
 
@@ -80,12 +70,10 @@ def test_srv_tls_record_for_plaintext_member_is_rejected() -> None:
     with pytest.raises(
         ConfigError, match=r"scheme mismatch with expected peer http://10\.0\.0\.1:2380"
     ):
-        srv_cluster(config(), stdlib_logger(), lookup=secure, resolve=resolve)
+        discover(secure)
 
 
 def test_srv_skips_unresolvable_target() -> None:
     targets = [Target("one.example.com", 2380), Target("nowhere.example.com", 2380)]
-    found = srv_cluster(
-        config(), stdlib_logger(), lookup=records(etcd_server=targets), resolve=resolve
-    )
+    found = discover(records(etcd_server=targets))
     assert list(found) == ["m1"]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import socket
-from collections.abc import AsyncIterator
 from pathlib import Path
 from typing import Any
 
@@ -129,9 +128,7 @@ async def test_stopped_member_can_be_started_again(tmp_path: Path) -> None:
 
 @pytest.fixture
 def taken_port() -> Any:
-    with socket.socket() as listener:
-        listener.bind(("127.0.0.1", 0))
-        listener.listen()
+    with socket.create_server(("127.0.0.1", 0)) as listener:
         yield int(listener.getsockname()[1])
 
 
@@ -298,17 +295,10 @@ async def test_stop_under_load_answers_or_fails_every_request(tmp_path: Path) ->
     assert {key: there.get(key) for key in load.acknowledged} == load.acknowledged
 
 
-@pytest.fixture
-async def watched(tmp_path: Path) -> AsyncIterator[Member]:
-    member = Member(config_of(tmp_path))
-    await member.start()
-    yield member
-    await member.stop()
-
-
-async def test_stop_ends_watches(watched: Member) -> None:
+async def test_stop_ends_watches(tmp_path: Path) -> None:
     options = ClientOptions(timeout_s=DEADLINE_S)
-    async with Client(watched.client_urls, options=options) as client:
+    watched = Member(config_of(tmp_path))
+    async with watched, Client(watched.client_urls, options=options) as client:
         await client.kv.put(b"a", b"1")
         async with client.watch(b"a", start_revision=1) as watcher:
             response = await in_time(anext(aiter(watcher)), DEADLINE_S)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import http.client
 import json
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -12,13 +13,13 @@ import pytest
 
 from kvorum.cli.etcd.flags import load
 from kvorum.client import Client
-from kvorum.embed import Config, Member
+from kvorum.embed import Member
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.versions import EMULATED_MINORS, SERVER_VERSIONS, parse_version
 from tests.servers import start_server
 from tests.stock import require_stock_34
+from tests.unit.embed.test_member import config_of
 
-ANY_PORT = ("http://127.0.0.1:0",)
 PREFIXES = {
     "3.2": {"/v3alpha"},
     "3.3": {"/v3alpha", "/v3beta"},
@@ -30,13 +31,10 @@ PREFIXES = {
 
 
 def ask(port: int, method: str, path: str, body: str | None = None) -> tuple[int, bytes]:
-    connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
-    try:
+    with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as connection:
         connection.request(method, path, body)
         response = connection.getresponse()
         return response.status, response.read()
-    finally:
-        connection.close()
 
 
 def answers(port: int) -> dict[str, Any]:
@@ -57,13 +55,7 @@ def answers(port: int) -> dict[str, Any]:
 
 @pytest.mark.parametrize("version", EMULATED_MINORS)
 async def test_emulated_version_is_reported_everywhere(tmp_path: Path, version: str) -> None:
-    config = Config(
-        data_dir=tmp_path,
-        listen_client_urls=ANY_PORT,
-        listen_peer_urls=ANY_PORT,
-        emulated_version=version,
-        unsafe_no_fsync=True,
-    )
+    config = config_of(tmp_path, emulated_version=version, unsafe_no_fsync=True)
     full, own = f"{version}.0", str(SERVER_VERSIONS[version])
     async with Member(config) as member:
         port = int(member.client_urls[0].rpartition(":")[2])

@@ -18,9 +18,7 @@ async def test_time_to_live_on_deposed_leader_is_forwarded(
 ) -> None:
     async with cluster_of_three(tmp_path) as (leader, follower, _):
         old, new = leader.server, follower.server
-        granted = old.api.lease_grant(LeaseGrantRequest(ID=1, TTL=TTL_S))
-        assert not isinstance(granted, bytes)
-        await granted
+        await old.api.lease_grant(LeaseGrantRequest(ID=1, TTL=TTL_S))
 
         async def lose_leadership() -> None:
             old.node.transfer_leader(new.member_id)

@@ -36,7 +36,6 @@ async def test_lease_renewal_succeeds_on_leader_with_slow_disk(tmp_path: Path) -
         slow_down(leader, 0.1)
         for _ in range(5):
             granted = follower.server.api.lease_grant(LeaseGrantRequest(TTL=TTL_S))
-            assert not isinstance(granted, bytes)
             lease_id = LeaseGrantResponse.FromString(await granted).ID
             renewed = leader.server.api.lease_renew(lease_id)
             assert (renewed if isinstance(renewed, int) else await renewed) == TTL_S

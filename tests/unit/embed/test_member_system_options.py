@@ -6,7 +6,6 @@ import asyncio
 import resource
 import socket
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -16,13 +15,7 @@ from kvorum.errors import ConfigError
 from kvorum.logs.logger import Event, Logger
 from kvorum.peer.http import PeerConnection, PeerHttpError
 from tests.servers import free_port, start_server
-
-ANY_PORT = ("http://127.0.0.1:0",)
-
-
-def config_of(data_dir: Path, **more: Any) -> Config:
-    defaults = {"listen_client_urls": ANY_PORT, "listen_peer_urls": ANY_PORT}
-    return Config(data_dir=data_dir, unsafe_no_fsync=True, **(defaults | more))
+from tests.unit.embed.test_member import config_of
 
 
 async def test_reuse_port_allows_second_listener(tmp_path: Path) -> None:

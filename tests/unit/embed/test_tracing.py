@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import builtins
-import threading
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
@@ -29,8 +28,9 @@ from kvorum.embed.tracing import OtelTracer
 from kvorum.errors import Code, ConfigError
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse
 from tests.servers import free_port
+from tests.unit.embed.test_member import config_of
+from tests.unit.embed.test_member_long_work import post
 
-ANY_PORT = ("http://127.0.0.1:0",)
 EXPORT = "/opentelemetry.proto.collector.trace.v1.TraceService/Export"
 DEADLINE_S = 60.0
 EVERY_CALL = 1_000_000
@@ -44,15 +44,12 @@ class Collector:
     address: str = ""
     spans: list[Span] = field(default_factory=list)
     resource: dict[str, Any] = field(default_factory=dict)
-    changed: threading.Condition = field(default_factory=threading.Condition)
 
     def export(self, request: ExportTraceServiceRequest, _: Any) -> ExportTraceServiceResponse:
-        with self.changed:
-            for part in request.resource_spans:
-                self.resource = values(part.resource.attributes)
-                for scope in part.scope_spans:
-                    self.spans += scope.spans
-            self.changed.notify_all()
+        for part in request.resource_spans:
+            self.resource = values(part.resource.attributes)
+            for scope in part.scope_spans:
+                self.spans += scope.spans
         return ExportTraceServiceResponse()
 
     def named(self, name: str) -> list[Span]:
@@ -85,16 +82,9 @@ def collector() -> Iterator[Collector]:
     server.stop(None).wait(DEADLINE_S)
 
 
-def config_of(data_dir: Path, address: str, **more: Any) -> Config:
-    return Config(
-        data_dir=data_dir,
-        listen_client_urls=ANY_PORT,
-        listen_peer_urls=ANY_PORT,
-        unsafe_no_fsync=True,
-        enable_distributed_tracing=True,
-        distributed_tracing_address=address,
-        **more,
-    )
+def traced(data_dir: Path, address: str, **more: Any) -> Config:
+    more |= {"enable_distributed_tracing": True, "distributed_tracing_address": address}
+    return config_of(data_dir, unsafe_no_fsync=True, **more)
 
 
 async def put(member: Member, headers: Mapping[str, str], key: bytes = b"k") -> None:
@@ -109,7 +99,7 @@ async def put(member: Member, headers: Mapping[str, str], key: bytes = b"k") -> 
 
 
 async def test_span_has_stock_names(tmp_path: Path, collector: Collector) -> None:
-    config = config_of(
+    config = traced(
         tmp_path,
         collector.address,
         distributed_tracing_sampling_rate=EVERY_CALL,
@@ -137,7 +127,7 @@ async def test_span_has_stock_names(tmp_path: Path, collector: Collector) -> Non
 async def test_only_traced_callers_are_sampled_by_default(
     tmp_path: Path, collector: Collector
 ) -> None:
-    async with Member(config_of(tmp_path, collector.address)) as member:
+    async with Member(traced(tmp_path, collector.address)) as member:
         await put(member, {})
         await put(member, {"traceparent": PARENT})
         await put(member, {"traceparent": PARENT[:-1] + "0"})
@@ -147,7 +137,7 @@ async def test_only_traced_callers_are_sampled_by_default(
 
 
 async def test_span_of_rejected_call_has_status(tmp_path: Path, collector: Collector) -> None:
-    config = config_of(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
+    config = traced(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
     async with Member(config) as member:
         with pytest.raises(grpc.aio.AioRpcError):
             await put(member, {}, key=b"")
@@ -171,26 +161,19 @@ def test_server_error_marks_span_failed(status: int, failed: bool) -> None:
 
 
 async def test_streaming_and_gateway_calls_are_traced(tmp_path: Path, collector: Collector) -> None:
-    config = config_of(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
+    config = traced(tmp_path, collector.address, distributed_tracing_sampling_rate=EVERY_CALL)
     async with Member(config) as member:
         async with Client(member.client_urls) as client:
             async for _ in client.maintenance.snapshot():
                 pass
-        host, _, port = member.client_urls[0].removeprefix("http://").partition(":")
-        reader, writer = await asyncio.open_connection(host, int(port))
-        writer.write(
-            b"POST /v3/kv/range HTTP/1.1\r\nHost: x\r\nConnection: close\r\n"
-            b"Content-Length: 14\r\n\r\n" + b'{"key":"Zm9v"}'
-        )
-        assert (await reader.read()).startswith(b"HTTP/1.1 200 OK")
-        writer.close()
+        assert (await post(member, "kv/range", '{"key":"Zm9v"}')).startswith(b"HTTP/1.1 200 OK")
     assert collector.named("etcdserverpb.Maintenance/Snapshot")
     assert collector.named("etcdserverpb.KV/Range")
 
 
 async def test_unreachable_collector_does_not_affect_calls(tmp_path: Path) -> None:
     address = f"127.0.0.1:{free_port()}"
-    config = config_of(tmp_path, address, distributed_tracing_sampling_rate=EVERY_CALL)
+    config = traced(tmp_path, address, distributed_tracing_sampling_rate=EVERY_CALL)
     member = Member(config)
     await member.start()
     async with Client(member.client_urls) as client:
@@ -226,4 +209,4 @@ async def test_tracing_without_packages_names_extra_to_install(
 
     monkeypatch.setattr(builtins, "__import__", without)
     with pytest.raises(ConfigError, match=r"pip install '\.\[tracing\]'"):
-        await Member(config_of(tmp_path, "127.0.0.1:1")).start()
+        await Member(traced(tmp_path, "127.0.0.1:1")).start()

@@ -1,10 +1,10 @@
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
-from kvorum import Etcd
+from kvorum import AsyncEtcd, Etcd
 from tests.servers import start_server
 
 
@@ -19,3 +19,9 @@ def etcd(endpoint: str) -> Iterator[Etcd]:
     with Etcd(endpoint, timeout_s=30) as etcd:
         etcd.delete_prefix("")
         yield etcd
+
+
+@pytest.fixture
+async def client(etcd: Etcd, endpoint: str) -> AsyncIterator[AsyncEtcd]:
+    async with AsyncEtcd(endpoint, timeout_s=30) as client:
+        yield client

@@ -44,12 +44,10 @@ def test_another_thread_never_sees_half_a_transaction(etcd: Etcd) -> None:
         moving.result()
 
 
-@pytest.mark.usefixtures("etcd")
-async def test_coroutine_callback_is_awaited(endpoint: str) -> None:
+async def test_coroutine_callback_is_awaited(client: AsyncEtcd) -> None:
     events: asyncio.Queue = asyncio.Queue()
-    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
-        await etcd.cache("c/", callback=events.put)
-        await etcd.watch("c/a", callback=events.put)
-        await etcd.put("c/a", "1")
-        async with asyncio.timeout(60):
-            assert await events.get() == await events.get()
+    await client.cache("c/", callback=events.put)
+    await client.watch("c/a", callback=events.put)
+    await client.put("c/a", "1")
+    async with asyncio.timeout(60):
+        assert await events.get() == await events.get()

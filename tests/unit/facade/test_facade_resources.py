@@ -20,6 +20,7 @@ from kvorum.facade.blocking import READ_AHEAD_MAX
 from kvorum.testing import EtcdCluster
 from tests.seeds import SEED, seeds
 from tests.servers import free_port
+from tests.unit.facade.test_facade_cancellation import leases
 from tests.waiting import wait_until
 
 
@@ -38,10 +39,7 @@ def test_lease_holds_its_keys_until_the_block_ends(etcd: Etcd) -> None:
 
 
 def test_only_a_lease_that_was_never_on_a_key_is_revoked(etcd: Etcd) -> None:
-    def leases() -> set[int]:
-        return {lease.ID for lease in etcd.call(lambda client: client.leases.list()).leases}
-
-    before, rng, attached = leases(), random.Random(SEED), set()
+    before, rng, attached = leases(etcd), random.Random(SEED), set()
     for _ in range(40):
         key = rng.choice("ab")
         if rng.random() < 0.3:
@@ -49,7 +47,7 @@ def test_only_a_lease_that_was_never_on_a_key_is_revoked(etcd: Etcd) -> None:
         else:
             rng.choice([etcd.put, etcd.put_if_not_exists])(key, "", ttl_s=rng.choice([600, None]))
             attached.add(etcd.get_entry(key).lease)
-    assert leases() - before == attached - {0}
+    assert leases(etcd) - before == attached - {0}
 
 
 def test_close_releases_leases_locks_and_watches(etcd: Etcd, endpoint: str) -> None:
@@ -306,18 +304,17 @@ def test_lock_outlives_its_ttl_but_not_an_outage(
                 lock.release()
 
 
-async def test_list_ends_although_compactions_overtake_every_page(etcd, endpoint, monkeypatch):
+async def test_list_ends_although_compactions_overtake_every_page(etcd, client, monkeypatch):
     read = pages.Pages.read
 
     async def read_and_compact(self):
         page = await read(self)
-        await other.client.kv.compact(await other.put("unrelated", ""))
+        await client.client.kv.compact(await client.put("unrelated", ""))
         return page
 
     monkeypatch.setattr(pages, "PAGE_KEYS", 1)
     monkeypatch.setattr(pages.Pages, "read", read_and_compact)
-    async with AsyncEtcd(endpoint, timeout_s=30) as other:
-        for key in "abc":
-            await other.put(f"list/{key}", key)
-        assert [*(await other.get_prefix("list/")).values()] == [*"abc"]
-        assert [*(await other.cache("list/")).values()] == [*"abc"]
+    for key in "abc":
+        await client.put(f"list/{key}", key)
+    assert [*(await client.get_prefix("list/")).values()] == [*"abc"]
+    assert [*(await client.cache("list/")).values()] == [*"abc"]

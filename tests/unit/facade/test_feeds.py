@@ -123,18 +123,17 @@ async def test_callback_gets_a_missed_deletion(etcd: Etcd, endpoint: str) -> Non
 
 @pytest.mark.parametrize("is_leaderless", [False, True])
 async def test_deletion_at_the_compacted_revision_is_complete(
-    etcd: Etcd, endpoint: str, is_leaderless: bool
+    etcd: Etcd, client: AsyncEtcd, is_leaderless: bool
 ) -> None:
     etcd.put("k/a", "old")
-    async with AsyncEtcd(endpoint, timeout_s=30) as client:
-        watch = await client.watch_prefix("k/", initial=True, prev_value=True)
-        revision = (await anext(watch)).revision + 1
-        outage = Outage(watch)
-        await outage.begin()
-        etcd.delete("k/a")
-        await client.client.kv.compact(revision, physical=True)
-        watch._watcher.fail(NoLeaderError()) if is_leaderless else await outage.end()
-        assert await watch.poll(30) == Event("k/a", "", True, revision, "old")
+    watch = await client.watch_prefix("k/", initial=True, prev_value=True)
+    revision = (await anext(watch)).revision + 1
+    outage = Outage(watch)
+    await outage.begin()
+    etcd.delete("k/a")
+    await client.client.kv.compact(revision, physical=True)
+    watch._watcher.fail(NoLeaderError()) if is_leaderless else await outage.end()
+    assert await watch.poll(30) == Event("k/a", "", True, revision, "old")
 
 
 def test_leader_is_followed_through_handovers_and_a_compaction(etcd: Etcd) -> None:

@@ -124,17 +124,18 @@ class Model:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("is_thread", [True, False], ids=["threads", "tasks"])
-async def test_shared_lock_matches_the_model(etcd: Etcd, endpoint: str, is_thread: bool) -> None:
-    async with AsyncEtcd(endpoint, timeout_s=30) as client:
-        for seed in seeds(1):
-            model = Model(etcd, etcd if is_thread else client, seed)
-            actors = [Actor(is_thread) for _ in range(4)]
-            try:
-                await model.acquire(actors[1])
-                for actor in model.rng.choices(actors, k=300):
-                    await model.step(actor, is_helper=actor is actors[0])
-            finally:
-                for actor in actors:
-                    actor.task.cancel()
-                    if actor.pool:
-                        actor.pool.shutdown(wait=False)
+async def test_shared_lock_matches_the_model(
+    etcd: Etcd, client: AsyncEtcd, is_thread: bool
+) -> None:
+    for seed in seeds(1):
+        model = Model(etcd, etcd if is_thread else client, seed)
+        actors = [Actor(is_thread) for _ in range(4)]
+        try:
+            await model.acquire(actors[1])
+            for actor in model.rng.choices(actors, k=300):
+                await model.step(actor, is_helper=actor is actors[0])
+        finally:
+            for actor in actors:
+                actor.task.cancel()
+                if actor.pool:
+                    actor.pool.shutdown(wait=False)

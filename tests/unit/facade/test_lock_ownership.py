@@ -70,17 +70,15 @@ def test_hold_is_one_acquisition_in_any_thread(etcd: Etcd) -> None:
     assert etcd.get_prefix("") == {"a": "1"}
 
 
-@pytest.mark.usefixtures("etcd")
-async def test_block_of_a_lost_hold_raises_and_frees_the_lock(endpoint: str) -> None:
-    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
-        lock = etcd.lock("job", timeout_s=0)
-        for _ in range(2):
-            hold = await lock.acquire()
-            await etcd.delete_prefix("job/")
-            with pytest.raises(LockLostError):
-                async with hold:
-                    await hold.wait_lost()
-            assert not hold.is_held
+async def test_block_of_a_lost_hold_raises_and_frees_the_lock(client: AsyncEtcd) -> None:
+    lock = client.lock("job", timeout_s=0)
+    for _ in range(2):
+        hold = await lock.acquire()
+        await client.delete_prefix("job/")
+        with pytest.raises(LockLostError):
+            async with hold:
+                await hold.wait_lost()
+        assert not hold.is_held
 
 
 async def test_hold_may_pass_through_the_threads_of_a_pool(etcd: Etcd) -> None:
@@ -96,31 +94,29 @@ async def test_hold_may_pass_through_the_threads_of_a_pool(etcd: Etcd) -> None:
     assert not etcd.get_prefix("job/")
 
 
-@pytest.mark.usefixtures("etcd")
 @pytest.mark.parametrize("in_task", [False, True])
-async def test_task_whose_acquire_failed_has_no_hold(endpoint: str, in_task: bool) -> None:
-    async with AsyncEtcd(endpoint, timeout_s=30) as etcd, etcd.lock("job", timeout_s=0) as lock:
+async def test_task_whose_acquire_failed_has_no_hold(client: AsyncEtcd, in_task: bool) -> None:
+    async with client.lock("job", timeout_s=0) as lock:
 
         async def compete() -> None:
             with pytest.raises(LockTimeoutError):
                 await (asyncio.create_task(lock.acquire()) if in_task else lock.acquire())
             assert not lock.is_held
             with pytest.raises(LockLostError):
-                await etcd.put("a", "1", guard=lock)
+                await client.put("a", "1", guard=lock)
             with pytest.raises(LockLostError):
-                await asyncio.gather(etcd.put("a", "1", guard=lock))
+                await asyncio.gather(client.put("a", "1", guard=lock))
             for release in (lock.release, lambda: lock.__aexit__(None)):
                 with pytest.raises(RuntimeError):
                     await release()
 
         await asyncio.create_task(compete())
-        await asyncio.gather(etcd.put("a", "2", guard=lock))
+        await asyncio.gather(client.put("a", "2", guard=lock))
 
 
-@pytest.mark.usefixtures("etcd")
 @pytest.mark.parametrize("has_led", [False, True])
-async def test_former_candidate_cannot_act_for_the_leader(endpoint: str, has_led: bool) -> None:
-    async with AsyncEtcd(endpoint, timeout_s=30) as etcd, etcd.client.session() as session:
+async def test_former_candidate_cannot_act_for_the_leader(client: AsyncEtcd, has_led: bool) -> None:
+    async with client.client.session() as session:
         election, turns = session.election(b"boss"), asyncio.Barrier(2)
 
         async def compete() -> None:
@@ -138,7 +134,7 @@ async def test_former_candidate_cannot_act_for_the_leader(endpoint: str, has_led
         await turns.wait()
         await election.campaign(b"a")
         await asyncio.gather(turns.wait(), former)
-        assert await etcd.leader("boss") == "a"
+        assert await client.leader("boss") == "a"
 
 
 @pytest.mark.usefixtures("etcd")
@@ -184,18 +180,17 @@ def test_block_released_early_leaves_the_next_hold_alone(etcd: Etcd, releaser: s
         assert outcome(hold.__enter__) is RuntimeError
 
 
-async def test_tasks_block_released_early_leaves_the_next_hold_alone(endpoint: str) -> None:
+async def test_tasks_block_released_early_leaves_the_next_hold_alone(client: AsyncEtcd) -> None:
     async def acquire() -> AsyncHold:
         return await lock.acquire()
 
-    async with AsyncEtcd(endpoint, timeout_s=30) as etcd:
-        lock = etcd.lock("job", timeout_s=0)
-        await lock.__aenter__()
-        await lock.release()
-        hold = await asyncio.create_task(acquire())
-        with pytest.raises(RuntimeError):
-            await lock.__aexit__(None)
-        assert hold.is_held
+    lock = client.lock("job", timeout_s=0)
+    await lock.__aenter__()
+    await lock.release()
+    hold = await asyncio.create_task(acquire())
+    with pytest.raises(RuntimeError):
+        await lock.__aexit__(None)
+    assert hold.is_held
 
 
 def test_block_may_acquire_again_and_end_in_another_thread(etcd: Etcd) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
 from contextlib import aclosing
 from functools import wraps
 
@@ -23,12 +22,6 @@ def bounded(test):
         await in_time(test(**fixtures), TIMEOUT_S)
 
     return run
-
-
-@pytest.fixture
-async def client(etcd: Etcd, endpoint: str) -> AsyncIterator[AsyncEtcd]:
-    async with AsyncEtcd(endpoint, timeout_s=30) as client:
-        yield client
 
 
 async def wait_for_queue(etcd: Etcd, length: int) -> None:

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import struct
-
 import pytest
 
 from kvorum.http2.errors import ErrorCode
@@ -29,13 +27,10 @@ from tests.unit.rpc.peer import (
     grpc_frame,
     http2_frame,
     setting,
+    u32,
 )
 
 OPEN_FLAG_END = 0x5
-
-
-def u32(value: int) -> bytes:
-    return struct.pack(">I", value)
 
 
 @pytest.fixture
@@ -79,71 +74,53 @@ def test_missing_preface_closes_connection(data: bytes) -> None:
     assert not server.connection._buffer
 
 
+CONNECTION_ERRORS = {
+    ErrorCode.PROTOCOL_ERROR: {
+        "5.1.1 data on 0": http2_frame(DATA, 0, 0, b"x"),
+        "5.1 idle": http2_frame(DATA, 0, 9, b"x"),
+        "6.1 padding": http2_frame(DATA, 8, 1, b"\5abc"),
+        "6.4 idle": http2_frame(RST, 0, 9, u32(0)),
+        "6.4 on 0": http2_frame(RST, 0, 0, u32(0)),
+        "6.5 stream": http2_frame(SETTINGS, 0, 1),
+        "6.5.2 push": http2_frame(SETTINGS, 0, 0, setting(2, 2)),
+        "6.5.2 frame": http2_frame(SETTINGS, 0, 0, setting(5, 100)),
+        "6.6 push": http2_frame(PUSH, 4, 1, b"abcd"),
+        "6.7 stream": http2_frame(PING, 0, 1, b"a" * 8),
+        "6.9 zero": http2_frame(UPDATE, 0, 0, u32(0)),
+        "6.9 idle": http2_frame(UPDATE, 0, 9, u32(1)),
+        "6.10 alone": http2_frame(CONTINUATION, 4, 1),
+        "6.3 on 0": http2_frame(PRIORITY, 0, 0, b"a" * 5),
+        "5.1.1 even": http2_frame(HEADERS, 4, 2, b"\x82"),
+        "6.2 on 0": http2_frame(HEADERS, 4, 0, b"\x82"),
+        "8.1 no end": http2_frame(HEADERS, 4, 1, b"\x82"),
+        "4.3 interrupted": http2_frame(HEADERS, 0, 3) + http2_frame(DATA, 0, 1),
+        "6.10 other stream": http2_frame(HEADERS, 0, 3) + http2_frame(CONTINUATION, 0, 5, b"a"),
+    },
+    ErrorCode.FRAME_SIZE_ERROR: {
+        "6.4 size": http2_frame(RST, 0, 1, b"abc"),
+        "6.5 size": http2_frame(SETTINGS, 0, 0, b"a"),
+        "6.5 ack": http2_frame(SETTINGS, 1, 0, b"a"),
+        "6.7 size": http2_frame(PING, 0, 0, b"a"),
+        "6.9 size": http2_frame(UPDATE, 0, 0, b"a"),
+        "6.2": http2_frame(HEADERS, 0x24, 3, b"ab"),
+        "4.2 too large": b"\0\x40\x01" + b"\0" * 6,
+    },
+    ErrorCode.FLOW_CONTROL_ERROR: {
+        "6.5.2 window": http2_frame(SETTINGS, 0, 0, setting(4, 2**31)),
+        "6.9.1 connection overflow": http2_frame(UPDATE, 0, 0, u32(2**31 - 1)),
+    },
+    ErrorCode.COMPRESSION_ERROR: {
+        "4.3": http2_frame(HEADERS, 4, 3, b"\xff"),
+    },
+}
+
+
 @pytest.mark.parametrize(
-    ("data", "code"),
-    [
-        pytest.param(http2_frame(DATA, 0, 0, b"x"), ErrorCode.PROTOCOL_ERROR, id="5.1.1 data on 0"),
-        pytest.param(http2_frame(DATA, 0, 9, b"x"), ErrorCode.PROTOCOL_ERROR, id="5.1 idle"),
-        pytest.param(http2_frame(DATA, 8, 1, b"\5abc"), ErrorCode.PROTOCOL_ERROR, id="6.1 padding"),
-        pytest.param(http2_frame(RST, 0, 9, u32(0)), ErrorCode.PROTOCOL_ERROR, id="6.4 idle"),
-        pytest.param(http2_frame(RST, 0, 0, u32(0)), ErrorCode.PROTOCOL_ERROR, id="6.4 on 0"),
-        pytest.param(http2_frame(RST, 0, 1, b"abc"), ErrorCode.FRAME_SIZE_ERROR, id="6.4 size"),
-        pytest.param(http2_frame(SETTINGS, 0, 1), ErrorCode.PROTOCOL_ERROR, id="6.5 stream"),
-        pytest.param(http2_frame(SETTINGS, 0, 0, b"a"), ErrorCode.FRAME_SIZE_ERROR, id="6.5 size"),
-        pytest.param(http2_frame(SETTINGS, 1, 0, b"a"), ErrorCode.FRAME_SIZE_ERROR, id="6.5 ack"),
-        pytest.param(
-            http2_frame(SETTINGS, 0, 0, setting(2, 2)), ErrorCode.PROTOCOL_ERROR, id="6.5.2 push"
-        ),
-        pytest.param(
-            http2_frame(SETTINGS, 0, 0, setting(4, 2**31)),
-            ErrorCode.FLOW_CONTROL_ERROR,
-            id="6.5.2 window",
-        ),
-        pytest.param(
-            http2_frame(SETTINGS, 0, 0, setting(5, 100)), ErrorCode.PROTOCOL_ERROR, id="6.5.2 frame"
-        ),
-        pytest.param(http2_frame(PUSH, 4, 1, b"abcd"), ErrorCode.PROTOCOL_ERROR, id="6.6 push"),
-        pytest.param(http2_frame(PING, 0, 0, b"a"), ErrorCode.FRAME_SIZE_ERROR, id="6.7 size"),
-        pytest.param(http2_frame(PING, 0, 1, b"a" * 8), ErrorCode.PROTOCOL_ERROR, id="6.7 stream"),
-        pytest.param(http2_frame(UPDATE, 0, 0, b"a"), ErrorCode.FRAME_SIZE_ERROR, id="6.9 size"),
-        pytest.param(http2_frame(UPDATE, 0, 0, u32(0)), ErrorCode.PROTOCOL_ERROR, id="6.9 zero"),
-        pytest.param(http2_frame(UPDATE, 0, 9, u32(1)), ErrorCode.PROTOCOL_ERROR, id="6.9 idle"),
-        pytest.param(
-            http2_frame(UPDATE, 0, 0, u32(2**31 - 1)),
-            ErrorCode.FLOW_CONTROL_ERROR,
-            id="6.9.1 connection overflow",
-        ),
-        pytest.param(http2_frame(CONTINUATION, 4, 1), ErrorCode.PROTOCOL_ERROR, id="6.10 alone"),
-        pytest.param(
-            http2_frame(PRIORITY, 0, 0, b"a" * 5), ErrorCode.PROTOCOL_ERROR, id="6.3 on 0"
-        ),
-        pytest.param(http2_frame(HEADERS, 0x24, 3, b"ab"), ErrorCode.FRAME_SIZE_ERROR, id="6.2"),
-        pytest.param(
-            http2_frame(HEADERS, 4, 2, b"\x82"), ErrorCode.PROTOCOL_ERROR, id="5.1.1 even"
-        ),
-        pytest.param(http2_frame(HEADERS, 4, 0, b"\x82"), ErrorCode.PROTOCOL_ERROR, id="6.2 on 0"),
-        pytest.param(
-            http2_frame(HEADERS, 4, 1, b"\x82"), ErrorCode.PROTOCOL_ERROR, id="8.1 no end"
-        ),
-        pytest.param(http2_frame(HEADERS, 4, 3, b"\xff"), ErrorCode.COMPRESSION_ERROR, id="4.3"),
-        pytest.param(
-            http2_frame(HEADERS, 0, 3) + http2_frame(DATA, 0, 1),
-            ErrorCode.PROTOCOL_ERROR,
-            id="4.3 interrupted",
-        ),
-        pytest.param(
-            http2_frame(HEADERS, 0, 3) + http2_frame(CONTINUATION, 0, 5, b"a"),
-            ErrorCode.PROTOCOL_ERROR,
-            id="6.10 other stream",
-        ),
-        pytest.param(b"\0\x40\x01" + b"\0" * 6, ErrorCode.FRAME_SIZE_ERROR, id="4.2 too large"),
-    ],
+    ("code", "case"), [(code, case) for code, cases in CONNECTION_ERRORS.items() for case in cases]
 )
-def test_connection_error_closes_connection(
-    client: RawClient, data: bytes, code: ErrorCode
-) -> None:
+def test_connection_error_closes_connection(client: RawClient, code: ErrorCode, case: str) -> None:
     client.receive(client.open(1, STREAM))
-    assert client.goaway(data) == code
+    assert client.goaway(CONNECTION_ERRORS[code][case]) == code
     client.server.connection.lost()
     assert [call.closes for call in client.server.methods.calls] == [1]
 

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import random
-import struct
 
 from kvorum.errors import AnswerDroppedError, Code
 from kvorum.http2.errors import ErrorCode
@@ -28,11 +27,8 @@ from tests.unit.rpc.peer import (
     http2_frame,
     messages_in,
     setting,
+    u32,
 )
-
-
-def u32(value: int) -> bytes:
-    return struct.pack(">I", value)
 
 
 def sized(client: RawClient, stream: int, size: int) -> bytes:
@@ -46,9 +42,14 @@ def data_bytes(frames: list[tuple[int, int, int, bytes]], stream: int | None = N
     )
 
 
+def with_window(size: int, limits: Limits | None = None) -> RawClient:
+    client = RawClient(limits)
+    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, size)))
+    return client
+
+
 def test_response_waits_for_the_streams_window() -> None:
-    client = RawClient()
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 10)))
+    client = with_window(10)
     found = client.receive(sized(client, 1, 20))
     assert {kind for kind, *_ in found} == {HEADERS, DATA}
     assert data_bytes(found) == 10
@@ -61,8 +62,7 @@ def test_response_waits_for_the_streams_window() -> None:
 
 
 def test_response_waits_for_the_connections_window() -> None:
-    client = RawClient()
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 1 << 20)))
+    client = with_window(1 << 20)
     found = client.receive(sized(client, 1, 100_000))
     assert data_bytes(found) == 65_535
     assert data_bytes(client.receive(http2_frame(UPDATE, 0, 0, u32(1000)))) == 1000
@@ -72,8 +72,7 @@ def test_response_waits_for_the_connections_window() -> None:
 
 
 def test_streams_share_connection_window() -> None:
-    client = RawClient()
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 1 << 24)))
+    client = with_window(1 << 24)
     client.receive(sized(client, 1, 1 << 20) + sized(client, 3, 1 << 20))
     served = set()
     for _ in range(4):
@@ -84,8 +83,7 @@ def test_streams_share_connection_window() -> None:
 
 def test_window_may_be_made_negative_by_settings() -> None:
     """6.9.2: then nothing is sent until updates have brought it above 0."""
-    client = RawClient()
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 100)))
+    client = with_window(100)
     assert data_bytes(client.receive(sized(client, 1, 300))) == 100
     client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 0)))
     assert client.server.connection.streams[1].window == -100
@@ -172,8 +170,7 @@ def test_end_stream_during_backpressure_is_remembered() -> None:
 
 def test_large_window_does_not_grow_output_buffer() -> None:
     """Windows of 2 GB and a socket that is not read: the streams are told to wait."""
-    client = RawClient(Limits(output_bytes=100_000, stream_buffer_bytes=100_000))
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 2**31 - 1)))
+    client = with_window(2**31 - 1, Limits(output_bytes=100_000, stream_buffer_bytes=100_000))
     client.receive(http2_frame(UPDATE, 0, 0, u32(2**31 - 1 - 65_535)))
     client.receive(client.open(1, STREAM) + http2_frame(DATA, 0, 1, grpc_frame(b"\x0a\x01k")))
     connection = client.server.connection
@@ -189,8 +186,7 @@ def test_large_window_does_not_grow_output_buffer() -> None:
 
 def congested(limits: Limits) -> RawClient:
     """A client that has taken nothing of the responses on streams 1, 3 and 5."""
-    client = RawClient(limits)
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 0)))
+    client = with_window(0, limits)
     for stream in (1, 3, 5):
         client.receive(sized(client, stream, 40_000))
     return client
@@ -300,8 +296,7 @@ def test_small_pending_chunks_are_coalesced() -> None:
 
 
 def test_large_response_leaves_room_for_a_small_one() -> None:
-    client = RawClient(Limits())
-    client.receive(http2_frame(SETTINGS, 0, 0, setting(4, 2**31 - 1)))
+    client = with_window(2**31 - 1, Limits())
     client.receive(http2_frame(UPDATE, 0, 0, u32(2**31 - 1 - 65_535)))
     for number in (1, 3):
         client.receive(client.open(number, STREAM))

@@ -1,6 +1,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -24,7 +25,7 @@ HOUR_S = 3_600
 
 @pytest.fixture
 def b() -> Iterator[Harness]:
-    with harness() as b:
+    with harness(checkpoint_interval_s=300) as b:
         yield b
 
 
@@ -207,79 +208,80 @@ def test_promote_does_not_spread_few_leases() -> None:
 # --- checkpoints
 
 
-def test_idle_lease_is_checkpointed_every_interval() -> None:
-    with harness(checkpoint_interval_s=300) as b:
+@contextmanager
+def inherited(remaining_s: int, extension_s: int = 0) -> Iterator[Harness]:
+    """A new leader with lease 1 of 1,000 s, which the old leader has checkpointed."""
+    with harness(leader=False, checkpoint_interval_s=300) as b:
         b.lessor.grant(1, 1_000)
-        b.lessor.grant(2, 300)  # over before it would be worth it
-        b.clock.advance(299.5)
+        b.lessor.checkpoint(1, remaining_s)
+        b.lessor.promote(extension_s)
+        yield b
+
+
+def test_idle_lease_is_checkpointed_every_interval(b: Harness) -> None:
+    b.lessor.grant(1, 1_000)
+    b.lessor.grant(2, 300)  # over before it would be worth it
+    b.clock.advance(299.5)
+    assert b.apply_checkpoints() == []
+    b.clock.advance(0.9)
+    assert b.apply_checkpoints() == [(1, 700)]
+    assert b.apply_checkpoints() == []
+    b.clock.advance(300)
+    assert b.apply_checkpoints() == [(1, 400)]
+
+
+def test_lost_checkpoint_is_repeated(b: Harness) -> None:
+    b.lessor.grant(1, 1_000)
+    b.clock.advance(300)
+    assert len(b.lessor.due_checkpoints()) == 1  # and not applied
+    assert b.lessor.due_checkpoints() == []
+    b.clock.advance(300)
+    assert b.apply_checkpoints() == [(1, 400)]
+
+
+def test_renewed_lease_is_not_checkpointed(b: Harness) -> None:
+    b.lessor.grant(1, 1_000)
+    for _ in range(20):
+        b.clock.advance(200)
+        b.lessor.renew(1)
         assert b.apply_checkpoints() == []
-        b.clock.advance(0.9)
-        assert b.apply_checkpoints() == [(1, 700)]
-        assert b.apply_checkpoints() == []
-        b.clock.advance(300)
-        assert b.apply_checkpoints() == [(1, 400)]
-
-
-def test_lost_checkpoint_is_repeated() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 1_000)
-        b.clock.advance(300)
-        assert len(b.lessor.due_checkpoints()) == 1  # and not applied
-        assert b.lessor.due_checkpoints() == []
-        b.clock.advance(300)
-        assert b.apply_checkpoints() == [(1, 400)]
-
-
-def test_renewed_lease_is_not_checkpointed() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 1_000)
-        for _ in range(20):
-            b.clock.advance(200)
-            b.lessor.renew(1)
-            assert b.apply_checkpoints() == []
-        b.clock.advance(300)
-        assert b.apply_checkpoints() == [(1, 700)]
+    b.clock.advance(300)
+    assert b.apply_checkpoints() == [(1, 700)]
 
 
 def test_nearly_expired_lease_is_checkpointed_again_after_renewal() -> None:
-    with harness(leader=False, checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 1_000)
-        b.lessor.checkpoint(1, 100)
-        b.lessor.promote(0)
+    with inherited(remaining_s=100) as b:
         b.lessor.renew(1)
         assert b.apply_checkpoints() == [(1, 0)]
         b.clock.advance(300)
         assert b.apply_checkpoints() == [(1, 700)]
 
 
-def test_renewal_after_lost_checkpoint_restarts_interval() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 500)
-        b.clock.advance(300)
-        assert len(b.lessor.due_checkpoints()) == 1  # and not applied
-        b.clock.advance(100)
-        b.lessor.renew(1)
-        b.clock.advance(300)
-        assert b.apply_checkpoints() == [(1, 200)]
+def test_renewal_after_lost_checkpoint_restarts_interval(b: Harness) -> None:
+    b.lessor.grant(1, 500)
+    b.clock.advance(300)
+    assert len(b.lessor.due_checkpoints()) == 1  # and not applied
+    b.clock.advance(100)
+    b.lessor.renew(1)
+    b.clock.advance(300)
+    assert b.apply_checkpoints() == [(1, 200)]
 
 
-def test_expired_lease_is_not_checkpointed() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 301)
-        b.clock.advance(301)
-        assert b.lessor.due_checkpoints() == []
+def test_expired_lease_is_not_checkpointed(b: Harness) -> None:
+    b.lessor.grant(1, 301)
+    b.clock.advance(301)
+    assert b.lessor.due_checkpoints() == []
 
 
-def test_renewal_resets_checkpoint_in_flight() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 1_000)
-        b.clock.advance(300)
-        (checkpoint,) = b.lessor.due_checkpoints()
-        b.clock.advance(1)
-        b.lessor.renew(1)
-        b.lessor.checkpoint(*checkpoint)
-        assert b.apply_checkpoints() == [(1, 0)]
-        assert b.apply_checkpoints() == []
+def test_renewal_resets_checkpoint_in_flight(b: Harness) -> None:
+    b.lessor.grant(1, 1_000)
+    b.clock.advance(300)
+    (checkpoint,) = b.lessor.due_checkpoints()
+    b.clock.advance(1)
+    b.lessor.renew(1)
+    b.lessor.checkpoint(*checkpoint)
+    assert b.apply_checkpoints() == [(1, 0)]
+    assert b.apply_checkpoints() == []
 
 
 def test_pending_checkpoint_reset_ends_with_lease_or_leadership() -> None:
@@ -300,40 +302,30 @@ def test_pending_checkpoint_reset_ends_with_lease_or_leadership() -> None:
         assert not b.lessor.has_resets
 
 
-def test_repeated_promotion_does_not_grow_queues() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        b.lessor.grant(1, 1_000)
-        before = b.lessor.statistics().heap_entries
-        for _ in range(10):
-            b.lessor.promote(1)
-        assert b.lessor.statistics().heap_entries == before
-        b.lessor.demote()
-        assert b.lessor.statistics().heap_entries == 0
+def test_repeated_promotion_does_not_grow_queues(b: Harness) -> None:
+    b.lessor.grant(1, 1_000)
+    before = b.lessor.statistics().heap_entries
+    for _ in range(10):
+        b.lessor.promote(1)
+    assert b.lessor.statistics().heap_entries == before
+    b.lessor.demote()
+    assert b.lessor.statistics().heap_entries == 0
 
 
 def test_negative_checkpoint_is_ignored() -> None:
-    with harness(leader=False) as b:
-        b.lessor.grant(1, 1_000)
-        b.lessor.checkpoint(1, -5)
-        b.lessor.promote(0)
+    with inherited(remaining_s=-5) as b:
         assert b.remaining(1) == 1_000
 
 
 def test_checkpoint_bounds_ttl_after_promotion() -> None:
-    with harness(leader=False) as b:
-        b.lessor.grant(1, 1_000)
-        b.lessor.checkpoint(1, 700)
-        b.lessor.promote(1)
+    with inherited(remaining_s=700, extension_s=1) as b:
         assert b.lessor.time_to_live(1) == (1_000, 701)
         b.clock.advance(701)
         assert b.lessor.expired(10) == [1]
 
 
 def test_renewal_resets_checkpoint_through_raft() -> None:
-    with harness(leader=False) as b:
-        b.lessor.grant(1, 1_000)
-        b.lessor.checkpoint(1, 700)
-        b.lessor.promote(0)
+    with inherited(remaining_s=700) as b:
         assert b.lessor.renew(1) == 1_000
         assert b.lessor.has_resets
         assert b.apply_checkpoints() == [(1, 0)]
@@ -346,22 +338,18 @@ def test_renewal_resets_checkpoint_through_raft() -> None:
 
 
 def test_renewal_repeats_checkpoint_reset_until_applied() -> None:
-    with harness(leader=False) as b:
-        b.lessor.grant(1, 1_000)
-        b.lessor.checkpoint(1, 700)
-        b.lessor.promote(0)
+    with inherited(remaining_s=700) as b:
         b.lessor.renew(1)
         assert len(b.lessor.due_checkpoints()) == 1  # proposed, and lost
         b.lessor.renew(1)
         assert b.apply_checkpoints() == [(1, 0)]
 
 
-def test_checkpoints_are_batched() -> None:
-    with harness(checkpoint_interval_s=300) as b:
-        for lease_id in range(1, 6):
-            b.lessor.grant(lease_id, 1_000)
-        b.clock.advance(300)
-        assert [len(b.lessor.due_checkpoints(2)) for _ in range(4)] == [2, 2, 1, 0]
+def test_checkpoints_are_batched(b: Harness) -> None:
+    for lease_id in range(1, 6):
+        b.lessor.grant(lease_id, 1_000)
+    b.clock.advance(300)
+    assert [len(b.lessor.due_checkpoints(2)) for _ in range(4)] == [2, 2, 1, 0]
 
 
 def test_checkpoints_can_be_disabled() -> None:
@@ -512,10 +500,7 @@ def test_detaching_last_key_frees_memory(b: Harness) -> None:
 
 def test_checkpoint_reset_applied_after_promotion_restores_the_full_ttl() -> None:
     """The old leader acknowledged a renewal, and failed before the others applied its reset."""
-    with harness(leader=False) as b:
-        b.lessor.grant(1, 1000)
-        b.lessor.checkpoint(1, 10)
-        b.lessor.promote(1)
+    with inherited(remaining_s=10, extension_s=1) as b:
         b.lessor.checkpoint(1, 0)
         assert b.remaining(1) == 1001
         b.clock.advance(1000)

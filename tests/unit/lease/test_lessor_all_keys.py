@@ -10,16 +10,14 @@ from kvorum.auth.permissions import KeyRanges
 from kvorum.lease import Lessor
 from kvorum.lease.lease import MANY_KEYS
 from kvorum.proto.auth_pb2 import Permission
-from kvorum.storage import Backend
 from tests.seeds import seeds
 
 
 @pytest.fixture
-def lessor(tmp_path):
-    with Backend.open(tmp_path / "db", fsync=False) as backend:
-        lessor = Lessor(backend, lambda: 0.0, 1)
-        lessor.grant(1, 60)
-        yield lessor
+def lessor(backend):
+    lessor = Lessor(backend, lambda: 0.0, 1)
+    lessor.grant(1, 60)
+    return lessor
 
 
 def all_but(forbidden):

@@ -12,19 +12,15 @@ import pytest
 from kvorum.errors import ConfigError
 from kvorum.logs import line_queue
 from kvorum.logs.audit import AuditFile
-from kvorum.logs.logger import Event, Logger
+from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 
 
-def quiet(_: Event) -> None:
-    return
-
-
 def opened(path: Path, **rotation: int) -> AuditFile:
-    return AuditFile(str(path), Rotation(**rotation), Logger(quiet))
+    return AuditFile(str(path), Rotation(**rotation), NO_LOG)
 
 
 def test_audit_lines_are_flushed_in_order(tmp_path: Path) -> None:

@@ -22,6 +22,7 @@ from kvorum.config.config import Config
 from kvorum.logs import line_queue, outputs
 from kvorum.logs.journal import Journal
 from kvorum.logs.outputs import open_log
+from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.servers import free_port, is_healthy, server_command, start_server
 from tests.waiting import wait_until
@@ -119,13 +120,10 @@ def test_proxy_with_blocked_stderr_serves_and_exits(full_pipe, tmp_path, proxy):
     with start_server() as server, full_pipe.open("wb") as stderr:
         flags = [f"--endpoints={server.target}", f"--listen-addr=127.0.0.1:{port}"]
         command = [*server_command(), proxy, "start", *flags]
-        with subprocess.Popen(command, stderr=stderr, cwd=tmp_path) as process:
-            try:
-                wait_until(lambda: is_healthy(port))
-                process.terminate()
-                assert process.wait(DEADLINE_S) == -signal.SIGTERM
-            finally:
-                process.kill()
+        with start_program(*command, stderr=stderr, cwd=tmp_path) as process:
+            wait_until(lambda: is_healthy(port))
+            process.terminate()
+            assert process.wait(DEADLINE_S) == -signal.SIGTERM
 
 
 @pytest.mark.slow

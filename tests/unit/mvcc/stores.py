@@ -120,3 +120,10 @@ def open_client(*leases: int, rules: Rules = V3_6) -> Iterator[Client]:
         Backend.open(Path(folder) / "db", fsync=False) as backend,
     ):
         yield Client(backend, rules, LeaseBook(*leases))
+
+
+def finished(job: Any) -> Any:
+    """Take all steps of a hash or a dry run, and return it."""
+    while not job.step():
+        pass
+    return job

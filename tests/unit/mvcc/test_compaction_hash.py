@@ -9,7 +9,7 @@ from kvorum.mvcc.compaction_hash import HASHES_KEPT
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.version_compat import V3_3
 from kvorum.storage.buckets import KEY
-from tests.unit.mvcc.stores import Client, open_client
+from tests.unit.mvcc.stores import Client, finished, open_client
 
 
 def compacted(client: Client, revision: int) -> int:
@@ -110,9 +110,7 @@ def test_interrupted_compaction_has_no_hash(client: Client) -> None:
 @pytest.mark.parametrize("revision", [4, 8])
 def test_first_compaction_hash_equals_hash_kv(client: Client, revision: int) -> None:
     write(client)
-    job = HashKV(client.store, revision)
-    while not job.step():
-        pass
+    job = finished(HashKV(client.store, revision))
     assert compacted(client, revision) == job.result()
 
 
@@ -153,8 +151,7 @@ def test_compaction_does_not_change_running_hash_kv() -> None:
             job = HashKV(client.store, 5)
             if meanwhile:
                 client.store.compact(3000)
-            while not job.step():
-                pass
+            finished(job)
             values.append((job.result(), job.compact_revision))
     assert values[0] == values[1]
 

@@ -18,7 +18,7 @@ from kvorum.storage.buckets import (
     TERM,
 )
 from tests.rows import hash_all
-from tests.unit.mvcc.stores import Client, open_client
+from tests.unit.mvcc.stores import Client, finished, open_client
 
 EMPTY = 1084519789  # of an empty stock store: CRC-32C of "key"
 
@@ -61,10 +61,7 @@ def test_hash_ignores_compaction_progress(client: Client) -> None:
 
 def test_hash_without_live_keys_is_unsettled_after_compaction(client: Client) -> None:
     def settled(revision: int = 0) -> bool:
-        job = HashKV(client.store, revision)
-        while not job.step():
-            pass
-        return job.is_settled
+        return finished(HashKV(client.store, revision)).is_settled
 
     client.put(b"a")
     client.put(b"a")

@@ -34,6 +34,7 @@ def test_history_equals_live_events(client: Client, chunk_rows: int) -> None:
     assert told(client, 1, 5, chunk_rows) == live(client)
     assert told(client, 3, 4, chunk_rows) == live(client)[1:3]
     assert told(client, 0, 1 << 62, chunk_rows) == live(client)
+    assert told(client, 6, 10, chunk_rows) == []
 
 
 def test_events_carry_revisions_and_version(client: Client) -> None:
@@ -59,8 +60,3 @@ def test_compaction_during_history_read_fails_reader(client: Client) -> None:
     client.compact(5)
     with pytest.raises(CompactedError):
         list(reader)
-
-
-def test_history_of_future_revision_is_empty(client: Client) -> None:
-    fill(client)
-    assert told(client, 6, 10) == []

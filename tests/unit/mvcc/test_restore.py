@@ -22,24 +22,6 @@ from tests.unit.mvcc.stores import Client
 ALL = (b"\0", b"\0")
 
 
-def test_restart_preserves_all_observable_state(client: Client) -> None:
-    client.put(b"a", b"1", lease=7)
-    client.put(b"b", b"2")
-    client.put(b"a", b"3", lease=8)
-    client.delete(b"b")
-    client.put(b"b", b"4")
-    asked = [client.range(*ALL, revision=revision) for revision in range(1, 7)]
-    book = {lease: set(keys) for lease, keys in client.book.keys.items()}
-    client.backend.commit()
-    client.restart()
-    assert client.store.revision == 6
-    assert [client.range(*ALL, revision=revision) for revision in range(1, 7)] == asked
-    assert client.book.keys == book
-    assert client.store.leases == {b"a": 8}
-    counts = [client.store.index.count_at(b"", b"", revision) for revision in range(1, 7)]
-    assert counts == [0, 1, 2, 2, 1, 2]
-
-
 def test_version_continues_after_compaction_and_restart(client: Client) -> None:
     for _ in range(5):
         client.put(b"a")

@@ -1,7 +1,7 @@
 from __future__ import annotations
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 
 from kvorum.errors import CorruptionError
@@ -22,6 +22,7 @@ SUBS = st.integers(0, (1 << 63) - 1)
 
 
 @given(main=MAINS, sub=SUBS)
+@example(main=10, sub=0x0A0A)  # newline bytes
 def test_row_keys_match_bucket_schema(main: int, sub: int) -> None:
     row = row_key(main, sub)
     assert row == revision_key(main, sub)
@@ -59,10 +60,6 @@ def test_bound_separates_revision_from_earlier_rows(main: int, sub: int) -> None
 def test_malformed_row_key_is_corruption(row: bytes) -> None:
     with pytest.raises(CorruptionError, match="is not a revision"):
         check_row(row)
-
-
-def test_row_key_may_contain_newline_bytes() -> None:
-    check_row(row_key(10, 0x0A0A))
 
 
 @for_each("first", [0, 1, 255, 256, 70_000])

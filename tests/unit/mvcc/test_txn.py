@@ -23,7 +23,7 @@ from kvorum.mvcc.checks import check_txn
 from kvorum.mvcc.index import KeyIndex
 from kvorum.mvcc.txn import apply_txn, is_serializable
 from kvorum.proto import strict
-from kvorum.proto.rpc_pb2 import Compare, RequestOp, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import Compare, RequestOp, ResponseHeader, TxnRequest, TxnResponse
 from tests.odd_requests import nested_txn
 from tests.unit.mvcc.stores import Client, delete_op, open_client, put_op, range_op, txn_op
 
@@ -184,7 +184,7 @@ def test_operations_see_earlier_operations(client: Client) -> None:
     )
     before, put, after, deleted, nested, count = response.responses
     assert (before.response_range.header.revision, before.response_range.count) == (1, 0)
-    assert put.response_put.header.revision == 2
+    assert put.response_put.header == ResponseHeader(revision=2)
     assert after.response_range.header.revision == 2
     assert after.response_range.kvs[0].mod_revision == 2
     assert deleted.response_delete_range.header.revision == 2
@@ -194,11 +194,6 @@ def test_operations_see_earlier_operations(client: Client) -> None:
     assert nested.response_txn.responses[0].response_put.header.revision == 2
     assert count.response_range.count == 2
     assert client.store.revision == 2
-
-
-def test_sub_headers_hold_the_revision_alone(client: Client) -> None:
-    header = client.txn(put_op(b"a")).responses[0].response_put.header
-    assert [field.name for field, _ in header.ListFields()] == ["revision"]
 
 
 def test_nested_compare_sees_state_before_txn(client: Client) -> None:

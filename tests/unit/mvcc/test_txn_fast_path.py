@@ -33,7 +33,6 @@ def test_fast_path_equals_general_txn(steps: list[tuple[TxnRequest, bytes | None
     with open_client(LEASE) as quick, open_client(LEASE) as usual:
         for request, deleted in steps:
             parts = parse_fast_txn(request.SerializeToString())
-            assert parts is not None
             assert compare_and_put(quick.store, parts) == apply_txn(usual.store, request)
             if deleted:
                 for client in (quick, usual):
@@ -47,7 +46,6 @@ def test_fast_path_equals_general_txn(steps: list[tuple[TxnRequest, bytes | None
 def test_fast_path_rejects_unknown_lease_before_any_change() -> None:
     with open_client() as client:
         parts = parse_fast_txn(kube_txn(lease=LEASE).SerializeToString())
-        assert parts is not None
         with pytest.raises(LeaseNotFoundError):
             compare_and_put(client.store, parts)
         assert client.store.revision == 1

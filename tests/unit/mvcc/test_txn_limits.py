@@ -14,16 +14,10 @@ from kvorum.mvcc.txn_limits import DryRun
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, VALUE_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
 from tests.seeds import seeds
-from tests.unit.mvcc.stores import Client, open_client, put_op, range_op, txn_op
+from tests.unit.mvcc.stores import Client, finished, open_client, put_op, range_op, txn_op
 
 VERSIONS = Compare(key=b"k", range_end=b"l", target=Compare.VERSION)
 VALUES = Compare(key=b"k", range_end=b"l", target=Compare.VALUE)
-
-
-def finished(check: DryRun) -> DryRun:
-    while not check.step():
-        pass
-    return check
 
 
 def looks_of(request: TxnRequest) -> list[Lookup]:

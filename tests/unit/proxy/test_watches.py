@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from random import Random
 from types import SimpleNamespace
-from typing import Any, cast
+from typing import Any
 
 import pytest
 
@@ -43,8 +43,8 @@ class Call:
 @pytest.mark.parametrize(("told", "expected"), [(4, 1), (-1, -1)])
 def test_rejected_watch_has_clients_watch_id(told: int, expected: int) -> None:
     """Stock 3.5 answers with the id in the request, which is the proxy's; later ones with -1."""
-    feeds: Any = Feeds()
-    call: Any = Call()
+    feeds = Feeds()
+    call = Call()
     watches = Watches(feeds, call)
     for _ in range(2):
         watches.message(WatchRequest(create_request=WatchCreateRequest(key=b"a")))
@@ -74,13 +74,13 @@ class Upstream:
     def __init__(self) -> None:
         caller: Any = SimpleNamespace(transport=None, requires_leader=False)
         self.feeds = watch_broadcast.Feeds(caller, None, WatchMetrics())
-        self.feeds._stream = cast("Any", self)
+        self.feeds._stream = self
         self.watchers: list[Watcher] = []
         self.is_progress_requested = False
         self.revision = 1
 
     def watch(self, request: WatchCreateRequest) -> Watcher:
-        watcher = Watcher(cast("Any", self), request)
+        watcher = Watcher(self, request)
         watcher.on_created(self._response(created=True))
         self.watchers.append(watcher)
         return watcher

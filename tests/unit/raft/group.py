@@ -142,11 +142,17 @@ class Node:
         return {read.context: read.index for ready in self.readies for read in ready.read_states}
 
 
-def single(*terms: int, **options: Any) -> Node:
-    """A leader that is the only voter."""
-    node = Node(storage_of(*terms, voters=(1,)), **options)
+def candidate(storage: MemoryStorage, **options: Any) -> Node:
+    """Member 1, which has campaigned and stored its vote."""
+    node = Node(storage, **options)
     node.campaign()
     node.work()
+    return node
+
+
+def single(*terms: int, **options: Any) -> Node:
+    """A leader that is the only voter."""
+    node = candidate(storage_of(*terms, voters=(1,)), **options)
     assert node.role is StateRole.LEADER
     return node
 
@@ -226,3 +232,11 @@ def app(
         entries=entries,
         commit=commit,
     )
+
+
+def filled(*terms: int, first: int = 1) -> MemoryStorage:
+    storage = MemoryStorage()
+    if first > 1:
+        storage.apply_snapshot(snapshot_at(first - 1, 1, [1]))
+    storage.append(entries_of(*terms, first=first))
+    return storage

@@ -24,6 +24,7 @@ from tests.unit.raft.group import (
     ELECTION_TICKS,
     Group,
     Node,
+    candidate,
     snapshot_at,
     storage_of,
 )
@@ -129,24 +130,11 @@ def test_failed_turn_falls_back_to_election_timeout() -> None:
 
 
 def test_majority_of_rejections_reverts_to_follower() -> None:
-    member = node()
-    member.campaign()
-    member.work()
+    member = candidate(storage_of())
     member.answer(Message(VOTE_RESP, 1, 2, 1, reject=True))
     assert member.role is StateRole.CANDIDATE
     member.answer(Message(VOTE_RESP, 1, 3, 1, reject=True))
     assert (member.role, member.term) == (StateRole.FOLLOWER, 1)
-
-
-def test_single_voter_wins_after_vote_is_durable() -> None:
-    member = Node(storage_of(voters=(1,)))
-    member.campaign()
-    ready = member.ready()
-    assert ready.hard_state == HardState(term=1, vote=1, commit=0)
-    assert ready.must_sync
-    assert member.role is StateRole.CANDIDATE
-    member.advance(ready)
-    assert member.role is StateRole.LEADER
 
 
 def test_election_won_before_the_own_vote_is_durable_waits_for_it() -> None:
@@ -183,7 +171,10 @@ def test_vote_is_sent_only_after_it_is_durable() -> None:
     assert [(m.type, m.to, m.reject) for m in write.responses] == [(VOTE_RESP, 2, False)]
 
 
-@for_each(("last", "granted"), [((1, 9), False), ((2, 2), False), ((2, 3), True), ((3, 1), True)])
+@for_each(
+    ("last", "granted"),
+    [((1, 9), False), ((2, 2), False), ((2, 3), True), ((2, 4), True), ((3, 1), True)],
+)
 @for_each("kind", [VOTE, PRE_VOTE])
 def test_vote_requires_up_to_date_log(
     last: tuple[int, int], granted: bool, kind: MessageType
@@ -261,9 +252,7 @@ def test_unapplied_conf_change_blocks_campaign() -> None:
 
 
 def test_late_pre_vote_does_not_count_in_election() -> None:
-    member = Node(storage_of(voters=(1, 2, 3)), pre_vote=True)
-    member.campaign()
-    member.work()
+    member = candidate(storage_of(voters=(1, 2, 3)), pre_vote=True)
     member.answer(Message(PRE_VOTE_RESP, 1, 2, 1))
     assert member.role is StateRole.CANDIDATE
     member.answer(Message(PRE_VOTE_RESP, 1, 3, 1))
@@ -271,9 +260,7 @@ def test_late_pre_vote_does_not_count_in_election() -> None:
 
 
 def test_rejected_pre_vote_brings_higher_term() -> None:
-    member = node(1, pre_vote=True)
-    member.campaign()
-    member.work()
+    member = candidate(storage_of(1), pre_vote=True)
     member.answer(Message(PRE_VOTE_RESP, 1, 2, 8, reject=True))
     assert (member.role, member.term) == (StateRole.FOLLOWER, 8)
 
@@ -326,9 +313,7 @@ def test_leader_without_quorum_steps_down_within_two_election_timeouts() -> None
 
 
 def test_single_voter_leader_never_steps_down() -> None:
-    member = Node(storage_of(voters=(1,), learners=(2,)), check_quorum=True)
-    member.campaign()
-    member.work()
+    member = candidate(storage_of(voters=(1,), learners=(2,)), check_quorum=True)
     member.ticks(5 * ELECTION_TICKS)
     assert member.role is StateRole.LEADER
 
@@ -356,18 +341,14 @@ def test_forget_leader_is_ignored_with_lease_reads() -> None:
 
 @pytest.mark.parametrize("campaigning", [False, True])
 def test_forget_leader_applies_only_to_followers(campaigning: bool) -> None:
-    member = Node(storage_of(voters=(1, 2) if campaigning else (1,)))
-    member.campaign()
-    member.work()
+    member = candidate(storage_of(voters=(1, 2) if campaigning else (1,)))
     before = member.role, member.lead
     member.forget_leader()
     assert (member.role, member.lead) == before
 
 
 def test_leader_does_not_campaign() -> None:
-    member = Node(storage_of(voters=(1,)))
-    member.campaign()
-    member.work()
+    member = candidate(storage_of(voters=(1,)))
     member.campaign()
     assert (member.role, member.term) == (StateRole.LEADER, 1)
     (event,) = member.traced(TraceKind.CAMPAIGN_REFUSED)

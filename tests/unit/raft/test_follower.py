@@ -15,7 +15,7 @@ from kvorum.raft import (
     StateRole,
     TraceKind,
 )
-from tests.unit.raft.group import Node, app, entries_of, snapshot_at, storage_of
+from tests.unit.raft.group import Node, app, candidate, entries_of, snapshot_at, storage_of
 
 APP_RESP = MessageType.APP_RESP
 
@@ -124,7 +124,6 @@ def test_snapshot_replaces_log_and_configuration() -> None:
     member = node(1, 1)
     member.step(snap(9, 5, [1, 2], [3]))
     ready = member.ready()
-    assert ready.snapshot is not None
     assert ready.committed_entries == []
     member.storage.apply_snapshot(ready.snapshot)
     (answer,) = ready.messages
@@ -192,24 +191,15 @@ def test_forwarded_proposal_keeps_origin() -> None:
     assert (sent.to, sent.from_) == (2, 3)
 
 
-def test_without_a_leader_proposals_are_dropped() -> None:
-    with pytest.raises(ProposalDroppedError) as caught:
-        node().propose(b"a")
-    assert caught.value.reason is DropReason.NO_LEADER
-
-
-def test_candidate_drops_proposals() -> None:
-    member = node()
-    member.campaign()
-    with pytest.raises(ProposalDroppedError) as caught:
-        member.propose(b"a")
-    assert caught.value.reason is DropReason.CAMPAIGNING
-
-
-def test_disabled_forwarding_drops_proposals() -> None:
-    with pytest.raises(ProposalDroppedError) as caught:
-        following(disable_proposal_forwarding=True).propose(b"a")
-    assert caught.value.reason is DropReason.FORWARDING_DISABLED
+def test_proposal_that_cannot_be_forwarded_is_dropped_with_its_reason() -> None:
+    for reason, member in {
+        DropReason.NO_LEADER: node(),
+        DropReason.CAMPAIGNING: candidate(storage_of()),
+        DropReason.FORWARDING_DISABLED: following(disable_proposal_forwarding=True),
+    }.items():
+        with pytest.raises(ProposalDroppedError, match=r"^raft proposal dropped$") as caught:
+            member.propose(b"a")
+        assert caught.value.reason is reason
 
 
 def test_reads_and_transfers_are_forwarded() -> None:

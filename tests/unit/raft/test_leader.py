@@ -27,7 +27,7 @@ from kvorum.raft import (
     TraceKind,
 )
 from kvorum.raft.readonly import READS_MAX
-from tests.unit.raft.group import ELECTION_TICKS, Group, Node, single, storage_of
+from tests.unit.raft.group import ELECTION_TICKS, Group, Node, candidate, single, storage_of
 
 APP, APP_RESP = MessageType.APP, MessageType.APP_RESP
 HEARTBEAT, HEARTBEAT_RESP = MessageType.HEARTBEAT, MessageType.HEARTBEAT_RESP
@@ -36,9 +36,7 @@ ADD, REMOVE = ConfChangeType.ADD_NODE, ConfChangeType.REMOVE_NODE
 
 def leader_of(*voters: int, stored: tuple[int, ...] = (), **options: Any) -> Node:
     """Member 1, elected, with all that follows from it done; nobody has answered its MsgApps."""
-    node = Node(storage_of(*stored, voters=voters), **options)
-    node.campaign()
-    node.work()
+    node = candidate(storage_of(*stored, voters=voters), **options)
     for voter in voters[1:]:
         if node.role is not StateRole.LEADER:
             node.step(Message(MessageType.VOTE_RESP, 1, voter, node.term))
@@ -266,6 +264,7 @@ def test_after_a_snapshot_was_reported_the_member_is_probed(ok: bool, next_index
     node.report_snapshot(3, ok)
     progress = node.status().progress[3]
     assert (progress.state, progress.next) == (ProgressState.PROBE, next_index)
+    assert progress.pending_snapshot == 0
     assert progress.paused, "its answer, or one to a heartbeat, comes first"
     node.report_snapshot(3, ok)
     assert node.status().progress[3] == progress
@@ -363,9 +362,7 @@ def test_reads_wait_for_the_first_commit_of_the_term() -> None:
 
 
 def test_learners_echo_confirms_nothing() -> None:
-    node = Node(storage_of(voters=(1, 2), learners=(3,)))
-    node.campaign()
-    node.work()
+    node = candidate(storage_of(voters=(1, 2), learners=(3,)))
     node.answer(Message(MessageType.VOTE_RESP, 1, 2, 1))
     node.answer(Message(APP_RESP, 1, 2, 1, index=1))
     node.read_index(b"ctx")

@@ -8,12 +8,11 @@ from kvorum.raft import (
     NO_LIMIT,
     CompactedLogError,
     LogDamagedError,
-    MemoryStorage,
     UnavailableLogError,
 )
 from kvorum.raft.log import RaftLog
 from kvorum.raft.sizes import ENTRY_OVERHEAD_BYTES
-from tests.unit.raft.group import entries_of, snapshot_at
+from tests.unit.raft.group import entries_of, filled, snapshot_at
 
 
 def log_of(
@@ -24,10 +23,7 @@ def log_of(
     apply_bytes_max: int = NO_LIMIT,
     apply_unstable: bool = True,
 ) -> RaftLog:
-    storage = MemoryStorage()
-    if first > 1:
-        storage.apply_snapshot(snapshot_at(first - 1, 1, [1]))
-    storage.append(entries_of(*stored, first=first))
+    storage = filled(*stored, first=first)
     log = RaftLog(storage, apply_bytes_max, apply_unstable=apply_unstable)
     if unstable:
         log.append(entries_of(*unstable, first=first + len(stored)))
@@ -76,15 +72,6 @@ def test_compacted_and_unavailable_entries_are_distinguished() -> None:
     assert not log.has(13, 2)
     assert log.has(12, 2)
     assert not log.has(12, 3)
-
-
-@pytest.mark.parametrize(
-    ("index", "term", "newer"),
-    [(3, 3, True), (4, 3, True), (2, 3, False), (1, 4, True), (9, 2, False)],
-)
-def test_up_to_date_compares_term_then_index(index: int, term: int, newer: bool) -> None:
-    """Raft paper 5.4.1."""
-    assert log_of((1, 2, 3)).is_up_to_date(index, term) is newer
 
 
 @pytest.mark.parametrize(

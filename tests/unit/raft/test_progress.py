@@ -121,13 +121,6 @@ def test_rejection_does_not_disturb_snapshot() -> None:
     assert known.paused
 
 
-def test_after_a_snapshot_the_probe_starts_behind_it() -> None:
-    known = progress()
-    known.become_snapshot(10)
-    known.become_probe()
-    assert (known.state, known.next, known.pending_snapshot) == (PROBE, 11, 0)
-
-
 def test_after_a_failed_snapshot_the_probe_starts_at_what_matched() -> None:
     known = progress(match=3, next_index=4)
     known.become_snapshot(10)

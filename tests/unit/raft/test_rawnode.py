@@ -1,7 +1,6 @@
 from __future__ import annotations
 
 from contextlib import suppress
-from typing import Any
 
 import pytest
 
@@ -106,7 +105,9 @@ def test_ready_reports_each_change_once() -> None:
     first = node.ready()
     assert first.soft_state == SoftState(0, StateRole.CANDIDATE)
     assert (first.hard_state, first.must_sync) == (HardState(1, 1, 0), True)
+    assert node.role is StateRole.CANDIDATE, "its vote is not durable yet"
     node.advance(first)
+    assert node.role is StateRole.LEADER
     second = node.ready()
     assert second.soft_state == SoftState(1, StateRole.LEADER)
     assert (second.hard_state, second.must_sync) == (None, True)
@@ -156,11 +157,19 @@ def test_empty_proposal_is_error() -> None:
 # -- asynchronous storage --------------------------------------------------------------------
 
 
+def complete(node: Node, *works: Message) -> None:
+    """Deliver what the storage threads respond to the node itself."""
+    for work in works:
+        for response in work.responses:
+            if response.to == node.id:
+                node.step(response)
+
+
 class Threads:
     """The two threads of a member with asynchronous storage, worked by hand."""
 
-    def __init__(self, **options: Any) -> None:
-        self.node = Node(storage_of(voters=(1,)), async_storage_writes=True, **options)
+    def __init__(self) -> None:
+        self.node = Node(storage_of(voters=(1,)), async_storage_writes=True)
         self.appends: list[Message] = []
         self.applies: list[Message] = []
 
@@ -176,16 +185,12 @@ class Threads:
     def append(self) -> None:
         work = self.appends.pop(0)
         self.node.storage.append(work.entries)
-        self._answer(work)
+        complete(self.node, work)
 
     def apply(self) -> list[bytes | None]:
         work = self.applies.pop(0)
-        self._answer(work)
+        complete(self.node, work)
         return [entry.data for entry in work.entries]
-
-    def _answer(self, work: Message) -> None:
-        for response in work.responses:
-            self.node.step(response)
 
     def settle(self) -> None:
         while self.node.has_ready() or self.appends or self.applies:
@@ -197,16 +202,16 @@ class Threads:
                 self.apply()
 
 
-def led(**options: Any) -> Threads:
-    threads = Threads(**options)
+@pytest.fixture
+def threads() -> Threads:
+    threads = Threads()
     threads.node.campaign()
     threads.settle()
     assert threads.node.role is StateRole.LEADER
     return threads
 
 
-def test_readies_can_be_taken_while_writes_are_under_way() -> None:
-    threads = led()
+def test_readies_can_be_taken_while_writes_are_under_way(threads: Threads) -> None:
     node = threads.node
     for data in (b"a", b"b", b"c"):
         node.propose(data)
@@ -223,8 +228,7 @@ def test_readies_can_be_taken_while_writes_are_under_way() -> None:
     assert node.raft.log.applied == 4
 
 
-def test_nothing_is_applied_before_it_is_stored() -> None:
-    threads = led()
+def test_nothing_is_applied_before_it_is_stored(threads: Threads) -> None:
     threads.node.propose(b"a")
     ready = threads.take()
     assert ready.committed_entries == []
@@ -232,8 +236,7 @@ def test_nothing_is_applied_before_it_is_stored() -> None:
     assert not threads.node.has_ready()
 
 
-def test_several_proposals_before_a_ready_make_one_write_with_one_answer() -> None:
-    threads = led()
+def test_several_proposals_before_a_ready_make_one_write_with_one_answer(threads: Threads) -> None:
     threads.node.propose(b"a")
     threads.node.propose(b"b")
     threads.take()
@@ -244,8 +247,7 @@ def test_several_proposals_before_a_ready_make_one_write_with_one_answer() -> No
     ]
 
 
-def test_commit_only_write_has_no_responses() -> None:
-    threads = led()
+def test_commit_only_write_has_no_responses(threads: Threads) -> None:
     threads.node.propose(b"a")
     threads.take()
     threads.append()
@@ -262,14 +264,10 @@ def test_late_answer_for_overwritten_entries_is_ignored() -> None:
         node.step(app(2, term, (0, 0), entries_of(term)))
         writes += [m for m in node.ready().messages if m.to == APPEND_THREAD]
     node.storage.append(writes[0].entries)
-    for response in writes[0].responses:
-        if response.to == 1:
-            node.step(response)
+    complete(node, writes[0])
     assert node.raft.log.term(1) == 2, "not that of the storage"
     node.storage.append(writes[1].entries)
-    for response in writes[1].responses:
-        if response.to == 1:
-            node.step(response)
+    complete(node, writes[1])
     assert node.raft.log.unstable.entries == []
 
 
@@ -281,10 +279,7 @@ def test_write_after_term_change_replaces_lost_response() -> None:
     node.step(Message(MessageType.HEARTBEAT, 1, 3, 2))
     second = node.ready().messages[-1]
     node.storage.append(first.entries)
-    for work in (first, second):
-        for response in work.responses:
-            if response.to == 1:
-                node.step(response)
+    complete(node, first, second)
     assert node.raft.log.unstable.entries == []
 
 
@@ -299,9 +294,7 @@ def test_snapshot_is_applied_after_append_response() -> None:
     node.step(Message(MessageType.HEARTBEAT, 1, 2, 3))
     node.ready()
     node.storage.apply_snapshot(snapshot)
-    for response in work.responses:
-        if response.to == 1:
-            node.step(response)
+    complete(node, work)
     assert node.raft.log.applied == 9
     assert node.raft.log.unstable.snapshot is None
 
@@ -313,24 +306,19 @@ def test_snapshot_may_overtake_entries_that_are_being_applied() -> None:
     assert apply.to == APPLY_THREAD
     node.step(Message(MessageType.SNAP, 1, 2, 1, snapshot=snapshot_at(9, 1, [1, 2, 3])))
     (write,) = node.ready().messages
-    assert write.snapshot is not None
     node.storage.apply_snapshot(write.snapshot)
-    for response in (*write.responses, *apply.responses):
-        if response.to == 1:
-            node.step(response)
+    complete(node, write, apply)
     assert node.raft.log.applied == 9
 
 
-def test_self_response_after_removal_is_ignored() -> None:
-    threads = led()
+def test_self_response_after_removal_is_ignored(threads: Threads) -> None:
     node = threads.node
     node.raft.tracker.progress.pop(1)
     node.step(Message(MessageType.APP_RESP, 1, 1, 1, index=1))
     assert not node.has_ready()
 
 
-def test_async_storage_does_not_use_advance() -> None:
-    threads = led()
+def test_async_storage_does_not_use_advance(threads: Threads) -> None:
     threads.node.propose(b"a")
     with pytest.raises(AssertionError):
         threads.node.advance(threads.take())
@@ -398,28 +386,13 @@ def test_invalid_conf_change_has_no_effect() -> None:
 def test_status_is_copy() -> None:
     node = single()
     status = node.status()
+    for name in ("id", "term", "lead", "role", "committed"):
+        assert getattr(node, name) == getattr(status, name)
     node.propose(b"a")
     node.work()
     assert (status.committed, status.last_index, status.progress[1].match) == (1, 1, 1)
     assert (status.role, status.lead, status.term, status.id) == (StateRole.LEADER, 1, 1, 1)
     assert Node(storage_of()).status().progress == {}
-
-
-def test_cheap_attributes_agree_with_status() -> None:
-    node = single()
-    status = node.status()
-    assert (node.id, node.term, node.lead, node.role, node.committed) == (
-        status.id,
-        status.term,
-        status.lead,
-        status.role,
-        status.committed,
-    )
-
-
-def test_dropped_proposal_has_etcd_error_text() -> None:
-    with pytest.raises(ProposalDroppedError, match=r"^raft proposal dropped$"):
-        Node(storage_of()).propose(b"a")
 
 
 def test_public_names_are_exported() -> None:

@@ -13,15 +13,7 @@ from kvorum.raft import (
     UnavailableLogError,
 )
 from kvorum.raft.sizes import ENTRY_OVERHEAD_BYTES, encoded_bytes, limit_bytes, payload_bytes
-from tests.unit.raft.group import entries_of, snapshot_at
-
-
-def filled(*terms: int, first: int = 1) -> MemoryStorage:
-    storage = MemoryStorage()
-    if first > 1:
-        storage.apply_snapshot(snapshot_at(first - 1, 1, [1]))
-    storage.append(entries_of(*terms, first=first))
-    return storage
+from tests.unit.raft.group import entries_of, filled, snapshot_at
 
 
 def test_empty_storage_starts_before_first_entry() -> None:

@@ -44,7 +44,6 @@ class FakeWatch:
         self.call = call
         self.requests: list[WatchRequest] = []
         self.halves = self.closes = self.writables = 0
-        self.changed = asyncio.Event()
         call.on_writable(self.writable)
         call.start()
 
@@ -56,22 +55,18 @@ class FakeWatch:
             raise RuntimeError("bug of a method")
         self.requests.append(request)
         self.send(created=True)
-        self.changed.set()
 
     def send(self, **fields: Any) -> bool:
         return self.call.send(frame(WatchResponse(**fields).SerializeToString()))
 
     def writable(self) -> None:
         self.writables += 1
-        self.changed.set()
 
     def half_closed(self) -> None:
         self.halves += 1
-        self.changed.set()
 
     def closed(self) -> None:
         self.closes += 1
-        self.changed.set()
 
 
 class FakeKeepAlive:
@@ -89,21 +84,12 @@ class FakeKeepAlive:
         """There is nothing to release."""
 
 
-class FakeSnapshot:
+class FakeSnapshot(FakeKeepAlive):
     """Sends three messages at once."""
-
-    def __init__(self, call: Call) -> None:
-        self.call = call
 
     def message(self, _: SnapshotRequest) -> None:
         messages = [SnapshotResponse(blob=b"%d" % n).SerializeToString() for n in range(3)]
         self.call.send(b"".join(map(frame, messages)))
-
-    def half_closed(self) -> None:
-        self.call.finish()
-
-    def closed(self) -> None:
-        """There is nothing to release."""
 
 
 class Methods:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import struct
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -18,9 +17,7 @@ from kvorum.config.config import Config
 from kvorum.errors import EmptyKeyError
 from kvorum.http2.connection import Connection
 from kvorum.http2.frames import PREFACE, Limits
-from kvorum.http2.headers import DecodedHeaders
 from kvorum.http2.pings import KeepAlive, PingPolicy
-from kvorum.http2.streams import Receiver, Stream
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, RangeRequest, WatchRequest
 from kvorum.rpc.grpc.routing import Call, GrpcApp
 
@@ -59,6 +56,10 @@ def setting(number: int, value: int) -> bytes:
     return struct.pack(">HI", number, value)
 
 
+def u32(value: int) -> bytes:
+    return struct.pack(">I", value)
+
+
 def frames_in(data: bytes) -> list[tuple[int, int, int, bytes]]:
     """Kind, flags, stream and payload of each frame."""
     found = []
@@ -91,7 +92,6 @@ class Echoing:
         self.call = call
         self.keys: list[bytes] = []
         self.halves = self.closes = self.writables = 0
-        self.answer: Callable[[bytes], bytes] = lambda key: key
         call.on_writable(self.writable)
         methods.calls.append(self)
 
@@ -101,7 +101,7 @@ class Echoing:
         if request.key == b"fail":
             raise EmptyKeyError
         self.keys.append(request.key)
-        self.call.send(grpc_frame(self.answer(request.key)))
+        self.call.send(grpc_frame(request.key))
 
     def writable(self) -> None:
         self.writables += 1
@@ -133,8 +133,8 @@ class Methods:
             {
                 STREAM: (RangeRequest, lambda call: Echoing(self, call)),
                 EAGER: (RangeRequest, self._eager),
-                "/t.T/Watch": (WatchRequest, self._bug_at_once),
-                "/t.T/KeepAlive": (LeaseKeepAliveRequest, self._fail_at_once),
+                "/t.T/Watch": (WatchRequest, self._bug),
+                "/t.T/KeepAlive": (LeaseKeepAliveRequest, self._fail),
             },
             config=Config(),
             has_leader=lambda: self.has_leader,
@@ -142,10 +142,10 @@ class Methods:
             log=self.log,  # type: ignore[arg-type]
         )
 
-    def _fail(self, request: RangeRequest, _: bytes) -> bytes:
+    def _fail(self, *_: object) -> bytes:
         raise EmptyKeyError
 
-    def _bug(self, request: RangeRequest, _: bytes) -> bytes:
+    def _bug(self, *_: object) -> bytes:
         raise RuntimeError("bug of a method")
 
     def _later(self, request: RangeRequest, _: bytes) -> asyncio.Future[bytes]:
@@ -157,22 +157,6 @@ class Methods:
         handler = Echoing(self, call)
         call.start()
         return handler
-
-    def _bug_at_once(self, call: Call) -> Echoing:
-        raise RuntimeError("bug of a method")
-
-    def _fail_at_once(self, call: Call) -> Echoing:
-        raise EmptyKeyError
-
-
-class Router:
-    """`http2.streams.RequestHandler`."""
-
-    def __init__(self, app: GrpcApp) -> None:
-        self.app = app
-
-    def open(self, stream: Stream, headers: DecodedHeaders) -> Receiver:
-        return self.app.open(stream, headers)
 
 
 @dataclass
@@ -205,7 +189,7 @@ class Server:
         self.clock = Clock()
         self.wakes = 0
         self.connection = Connection(
-            Router(self.methods.app),
+            self.methods.app,
             self._wake,
             limits or Limits(),
             PingPolicy(keep_alive or KeepAlive(), self.clock),
@@ -320,9 +304,7 @@ class H2Client:
             case h2.events.DataReceived():
                 response.body += event.data or b""
                 if self.reads and event.flow_controlled_length:
-                    self.h2.acknowledge_received_data(
-                        event.flow_controlled_length, event.stream_id or 0
-                    )
+                    self.h2.acknowledge_received_data(event.flow_controlled_length, event.stream_id)
             case h2.events.StreamReset():
                 response.reset = int(event.error_code or 0)
             case h2.events.StreamEnded():

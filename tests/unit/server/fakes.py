@@ -52,23 +52,19 @@ class FakePeerApi:
         return {"etcdserver": self.versions_by_url[urls[0]], "etcdcluster": "not_decided"}
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]:
-        del revision
         return _return_or_raise(self.hashes_by_url.get(urls[0], PeerError("connection refused")))
 
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
-        del lease_id
         self.called_urls.append(urls[0])
         return _return_or_raise(self.renewals.pop(0))
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
     ) -> LeaseTtl:
-        del lease_id, with_keys
         self.called_urls.append(urls[0])
         return _return_or_raise(self.ttls.pop(0))
 
     async def promote(self, urls: Sequence[str], member_id: int, token: str) -> None:
-        del member_id
         self.called_urls.append(urls[0])
         _return_or_raise(self.promotions.pop(0))
 

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import inspect
 import shutil
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -86,6 +87,12 @@ def put_nowait(server: EtcdServer, key: bytes, value: bytes = b"", **more: Any) 
     request: Any = PutRequest(key=key, value=value, **more)
     raw = request.SerializeToString()
     return server.api.put(parse_fast_put(raw) or request, raw)
+
+
+async def ask(method: Callable[[Any, bytes], Any], request: Any) -> Any:
+    """Call a method of the API as the RPC layer does, and wait for its response."""
+    response = method(request, request.SerializeToString())
+    return await in_time(response, DEADLINE_S) if inspect.isawaitable(response) else response
 
 
 def forward(server: EtcdServer, data: bytes) -> None:

@@ -5,6 +5,7 @@ import threading
 import time
 from collections.abc import Iterator
 from pathlib import Path
+from unittest.mock import Mock
 
 import lmdb
 import pytest
@@ -26,6 +27,7 @@ from kvorum.storage.buckets import (
 )
 from tests.exhaustion import no_file_above
 from tests.rows import revision_key
+from tests.unit.storage.test_online_defrag import commit_until, settle
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
@@ -33,11 +35,6 @@ DEADLINE_S = 60.0
 
 def open_backend(path: Path, **options: object) -> Backend:
     return Backend.open(path, fsync=False, lock_wait_s=0, **options)  # type: ignore[arg-type]
-
-
-@pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "db"
 
 
 @pytest.fixture
@@ -260,11 +257,7 @@ def test_batch_is_due_after_interval(path: Path) -> None:
         backend.maybe_commit_nowait()
         assert not backend.due()
 
-        def settled() -> bool:
-            backend.maybe_commit_nowait()
-            return backend.is_settled
-
-        wait_until(settled)
+        commit_until(backend, lambda: backend.is_settled)
         assert (backend.sealed_count, backend.settled_count) == (1, 1)
 
 
@@ -314,7 +307,6 @@ def test_consistent_index_goes_into_the_same_transaction(path: Path) -> None:
 
         def watch(batch: Batch) -> None:
             value = batch.rows[META.index][CONSISTENT_INDEX]
-            assert value is not None
             if batch.rows[KEY.index]:
                 newest = max(batch.rows[KEY.index])
                 seen.append((decode_u64(value), int.from_bytes(newest[:8], "big")))
@@ -339,17 +331,6 @@ def test_commit_calls_hook_without_changes(backend: Backend) -> None:
     assert backend.settled_count == 1
 
 
-def settle(backend: Backend) -> None:
-    """Have everything put so far committed, as the owner's loop does."""
-    batch = backend.expedite()
-
-    def settled() -> bool:
-        backend.maybe_commit_nowait()
-        return backend.settled_count >= batch
-
-    wait_until(settled)
-
-
 @pytest.mark.pure
 def test_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> None:
     """By the committer: neither the owner nor the log waits for it."""
@@ -370,11 +351,8 @@ def test_batch_can_be_flushed_before_it_counts_as_settled(backend: Backend) -> N
 
 @pytest.mark.pure
 def test_batch_whose_flush_failed_is_never_settled(path: Path) -> None:
-    def fail() -> None:
-        raise lmdb.DiskError("flush")
-
     backend = open_backend(path)
-    backend._environment.sync = fail  # type: ignore[method-assign]
+    backend._environment.sync = Mock(side_effect=lmdb.DiskError("flush"))  # type: ignore[method-assign]
     backend.before_commit = Backend.flush_batch
     backend.put(KEY, b"a", b"1")
     with pytest.raises(CommitFailedError, match="restart the member"):

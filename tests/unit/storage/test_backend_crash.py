@@ -47,7 +47,6 @@ def test_killed_writer_leaves_whole_transactions(tmp_path: Path) -> None:
         durable = max([durable, *(int(line) for line in said if line.isdigit())])
         with Backend.open(path, lock_wait_s=5) as backend:
             stored = backend.get(META, CONSISTENT_INDEX)
-            assert stored is not None
             newest = max(newest, durable)
             reached = decode_u64(stored)
             assert reached >= newest
@@ -96,7 +95,6 @@ def test_power_loss_leaves_the_last_commit_or_the_one_before(
     crashed.write_bytes(torn_image(images[-3], images[-2], images[-1], rng))
     with Backend.open(crashed, fsync=False) as backend:
         stored = backend.get(META, CONSISTENT_INDEX)
-        assert stored is not None
         turn = decode_u64(stored)
         assert turn in {len(states) - 2, len(states) - 3}
         assert backend.range(KEY, b"", None) == states[turn]

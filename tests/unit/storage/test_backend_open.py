@@ -13,19 +13,11 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage import Backend
 from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.files import open_database
-from tests.programs import run_python
 from tests.rows import revision_key
+from tests.unit.storage.test_backend import open_backend
+from tests.unit.storage.test_lmdb_open import run
 
 DEADLINE_S = 60.0
-
-
-def open_backend(path: Path) -> Backend:
-    return Backend.open(path, fsync=False, lock_wait_s=0)
-
-
-@pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "db"
 
 
 def test_second_open_is_rejected_with_advice(path: Path) -> None:
@@ -37,18 +29,10 @@ def test_second_open_is_rejected_with_advice(path: Path) -> None:
 
 
 def test_another_process_is_rejected(path: Path) -> None:
-    program = (
-        "import sys, pathlib\n"
-        "from kvorum.errors import ConfigError\n"
-        "from kvorum.storage import Backend\n"
-        "try:\n"
-        "    Backend.open(pathlib.Path(sys.argv[1]), lock_wait_s=0.1)\n"
-        "except ConfigError as error:\n"
-        "    print(error)\n"
-    )
     with open_backend(path):
-        done = run_python("-c", program, str(path), check=True)
-    assert "is in use by another process" in done.stdout
+        error = run(path, "Backend.open(path, lock_wait_s=0.1)")
+    assert "ConfigError: " in error
+    assert "is in use by another process" in error
 
 
 def test_open_waits_for_lock_release(path: Path) -> None:
@@ -129,19 +113,6 @@ def test_truncated_database_is_rejected_without_sigbus(path: Path) -> None:
         for n in range(2000):
             backend.put(KEY, revision_key(n, 0), bytes(500))
     whole = path.read_bytes()
-    program = (
-        "import sys, pathlib\n"
-        "from kvorum.errors import CorruptionError\n"
-        "from kvorum.storage import Backend\n"
-        "from kvorum.storage.buckets import KEY\n"
-        "try:\n"
-        "    with Backend.open(pathlib.Path(sys.argv[1])) as backend:\n"
-        "        print(sum(map(len, backend.scan(KEY))))\n"
-        "except CorruptionError:\n"
-        "    print('refused')\n"
-    )
     for length in (9000, len(whole) // 3, len(whole) // 2, len(whole) - 4096 * 20):
         path.write_bytes(whole[:length])
-        done = run_python("-c", program, str(path))
-        assert done.returncode == 0, done.stderr
-        assert done.stdout.strip() == "refused"
+        assert "CorruptionError: " in run(path, "with Backend.open(path) as b: list(b.scan(KEY))")

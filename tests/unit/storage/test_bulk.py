@@ -18,6 +18,7 @@ from kvorum.storage.files import open_database
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.exhaustion import no_file_above
 from tests.rows import revision_key
+from tests.unit.storage.bbolt.forge import all_rows
 
 
 def some_rows(count: int, size: int) -> list[Row]:
@@ -67,7 +68,7 @@ def test_map_grows_as_needed(tmp_path: Path) -> None:
             writer.add(KEY, [row])
         writer.finish()
     with LmdbFile.open(tmp_path / "db") as file:
-        assert [row for part in file.rows(b"key") for row in part] == rows
+        assert all_rows(file, b"key") == rows
 
 
 def test_unfinished_bulk_load_leaves_no_file(tmp_path: Path) -> None:
@@ -111,12 +112,12 @@ def test_bbolt_to_lmdb_round_trips(tmp_path: Path) -> None:
     with open_database(tmp_path / "db") as copy:
         assert copy.kind == "lmdb"
         assert copy.bucket_names() == [bucket.name for bucket in BUCKETS]
-        assert [row for part in copy.rows(b"key") for row in part] == rows
+        assert all_rows(copy, b"key") == rows
         assert copy.get(b"authUsers", b"u" * 900) == b"1"
         layout = BoltLayout([(b"key", lambda: copy.rows(b"key"))])
         (tmp_path / "back").write_bytes(b"".join(layout.chunks()))
     with BoltFile.open(tmp_path / "back") as back:
-        assert [row for part in back.rows(b"key") for row in part] == rows
+        assert all_rows(back, b"key") == rows
 
 
 def test_unknown_bucket_is_rejected(tmp_path: Path) -> None:

@@ -38,11 +38,6 @@ needs_two_engines = pytest.mark.skipif(
 )
 
 
-@pytest.fixture
-def path(tmp_path: Path) -> Path:
-    return tmp_path / "db"
-
-
 def run(path: Path, program: str, **variables: str) -> str:
     """Run `program` in a process of its own. Returns its error, or nothing if it succeeds."""
     done = run_python(

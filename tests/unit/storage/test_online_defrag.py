@@ -60,6 +60,7 @@ def hold(backend: Backend, rewrite: Rewrite) -> None:
 
 
 def settle(backend: Backend) -> None:
+    """Have everything put so far committed, as the owner's loop does."""
     batch = backend.expedite()
     commit_until(backend, lambda: backend.settled_count >= batch)
 

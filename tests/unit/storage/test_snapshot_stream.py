@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from hashlib import sha256
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -13,6 +14,7 @@ from kvorum.storage.buckets import BUCKETS, KEY
 from kvorum.storage.lmdb_file import LmdbFile
 from kvorum.storage.snapshot_stream import TRAILER_BYTES, SnapshotStream
 from tests.rows import revision_key
+from tests.unit.storage.bbolt.forge import all_rows
 
 
 @pytest.fixture
@@ -43,14 +45,9 @@ def test_streamed_database_has_same_rows(source: Path, tmp_path: Path) -> None:
             assert bolt.check() == []
             assert bolt.bucket_names() == [bucket.name for bucket in BUCKETS]
             assert list(map(list, bolt.rows(b"key")))
-            assert [row for part in bolt.rows(b"key") for row in part] == [
-                row for part in file.rows(b"key") for row in part
-            ]
+            assert all_rows(bolt, b"key") == all_rows(file, b"key")
 
 
 def test_tick_exception_aborts_stream(source: Path) -> None:
-    def tick() -> None:
-        raise KeyError
-
     with LmdbFile.open(source) as file, pytest.raises(KeyError):
-        SnapshotStream(file, tick=tick)
+        SnapshotStream(file, tick=Mock(side_effect=KeyError))

@@ -14,16 +14,16 @@ from typing import Any
 
 import pytest
 
-from kvorum.logs.logger import NO_LOG
+from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 from kvorum.tls import connection
 from kvorum.tls.connection import TlsConnection
 from kvorum.tls.contexts import TlsServer
 from kvorum.tls.handshakes import HANDSHAKE_THREADS, Handshake, Secured
-from kvorum.tls.info import TlsInfo
 from kvorum.tls.session import Session
 from tests.certificates import Certificates
+from tests.unit.tls.test_contexts import info
 from tests.waiting import async_wait_until
 
 WAIT_S = 60.0
@@ -51,24 +51,22 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
 
 
 @asynccontextmanager
-async def served(
-    certificates: Certificates, protocol: Any = Echo, **more: bool
+async def accepting(
+    secured: Secured, protocol: Any = Echo, log: Logger = NO_LOG
 ) -> AsyncIterator[int]:
-    """The port."""
-    pair = certificates.server
-    info = TlsInfo(
-        cert_file=str(pair.cert),
-        key_file=str(pair.key),
-        trusted_ca_file=str(certificates.ca),
-        crl_file=str(certificates.crl()),
-    )
-    secured = Secured(TlsServer(info, NO_LOG), **more)
-    acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)
+    """Yield the port of a listener, for `WAIT_S` at most."""
+    acceptor, port = Acceptor(log), bind("127.0.0.1", 0)
     acceptor.start(port, protocol, secured)
     try:
-        yield port.getsockname()[1]
+        async with asyncio.timeout(WAIT_S):
+            yield port.getsockname()[1]
     finally:
         await acceptor.stop(port)
+
+
+def served(certificates: Certificates, protocol: Any = Echo, **more: bool):
+    files = info(certificates.server, certificates.ca, crl_file=str(certificates.crl()))
+    return accepting(Secured(TlsServer(files, NO_LOG), **more), protocol)
 
 
 def client_context(certificates: Certificates) -> ssl.SSLContext:
@@ -77,11 +75,13 @@ def client_context(certificates: Certificates) -> ssl.SSLContext:
     return context
 
 
+async def connect(port: int, certificates: Certificates):
+    return await asyncio.open_connection("127.0.0.1", port, ssl=client_context(certificates))
+
+
 async def test_echo_round_trips_any_size(certificates: Certificates) -> None:
-    async with served(certificates) as port, asyncio.timeout(WAIT_S):
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port, ssl=client_context(certificates)
-        )
+    async with served(certificates) as port:
+        reader, writer = await connect(port, certificates)
         assert await reader.readline() == b"client\n"
         for data in (b"a", BIG, b"b" * 16384, b"c" * 16385):
             writer.write(data)
@@ -118,10 +118,8 @@ async def test_long_write_is_encrypted_in_steps_under_backpressure(
         def resume_writing(self) -> None:
             self.transport.close()
 
-    async with served(certificates, Sender) as port, asyncio.timeout(WAIT_S):
-        reader, writer = await asyncio.open_connection(
-            "127.0.0.1", port, ssl=client_context(certificates)
-        )
+    async with served(certificates, Sender) as port:
+        reader, writer = await connect(port, certificates)
         assert await reader.read() == b"a" + BIG + b"z"
         writer.close()
     assert pauses[:2] == ["paused", len(BIG) + 2]
@@ -130,7 +128,7 @@ async def test_long_write_is_encrypted_in_steps_under_backpressure(
 
 async def test_handshake_works_byte_by_byte(certificates: Certificates) -> None:
     """Also the first words of the client behind the end of its handshake."""
-    async with served(certificates) as port, asyncio.timeout(WAIT_S):
+    async with served(certificates) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         incoming, outgoing = ssl.MemoryBIO(), ssl.MemoryBIO()
         tls = client_context(certificates).wrap_bio(incoming, outgoing, server_hostname="127.0.0.1")
@@ -161,7 +159,7 @@ async def test_client_chooses_the_cipher(certificates: Certificates) -> None:
     wanted = ["ECDHE-ECDSA-AES128-GCM-SHA256", "ECDHE-ECDSA-AES256-GCM-SHA384"]
     context = client_context(certificates)
     context.maximum_version = ssl.TLSVersion.TLSv1_2
-    async with served(certificates) as port, asyncio.timeout(WAIT_S):
+    async with served(certificates) as port:
         for ciphers in (wanted, wanted[::-1]):
             context.set_ciphers(":".join(ciphers))
             _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=context)
@@ -192,10 +190,7 @@ async def test_resumed_session_keeps_client_identity(certificates: Certificates)
 
 async def test_plain_text_is_accepted_only_if_allowed(certificates: Certificates) -> None:
     for allowed in (True, False):
-        async with (
-            served(certificates, allows_plain=allowed) as port,
-            asyncio.timeout(WAIT_S),
-        ):
+        async with served(certificates, allows_plain=allowed) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"GET /")
             writer.write_eof()
@@ -209,7 +204,7 @@ async def test_aborted_handshake_is_freed_without_gc(certificates: Certificates)
     gc.collect()
     gc.disable()
     try:
-        async with served(certificates) as port, asyncio.timeout(WAIT_S):
+        async with served(certificates) as port:
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(b"\x16\x03\x01\x02\x00")
             writer.write_eof()
@@ -235,14 +230,12 @@ async def test_failed_handshake_registration_spares_others(
         return register(self, *arguments)
 
     monkeypatch.setattr(selectors.DefaultSelector, "register", refuse_once)
-    async with served(certificates) as port, asyncio.timeout(WAIT_S):
+    async with served(certificates) as port:
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         assert await reader.read() == b""
         writer.close()
         for _ in range(HANDSHAKE_THREADS):
-            reader, writer = await asyncio.open_connection(
-                "127.0.0.1", port, ssl=client_context(certificates)
-            )
+            reader, writer = await connect(port, certificates)
             assert await reader.readline() == b"client\n"
             writer.close()
     assert refused

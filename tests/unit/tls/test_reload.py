@@ -59,7 +59,7 @@ def test_replaced_file_is_reloaded(watched: Watched, tmp_path: Path) -> None:
     assert watched.value.now() == "b"
 
 
-def test_invalid_file_keeps_old_value(watched: Watched, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_invalid_file_keeps_old_value(watched: Watched) -> None:
     watched.write("b", "a")
     assert [watched.value.now() for _ in range(3)] == ["a", "a", "a"]
     assert watched.made == 2

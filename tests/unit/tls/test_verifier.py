@@ -45,7 +45,7 @@ from tests.chains import Case, Template, authority, encode, member, sequence
 from tests.programs import run_program
 from tests.seeds import seeds
 from tests.unit.rounds import rounds, slow
-from tests.unit.tls.test_connection import BIG, WAIT_S, Echo
+from tests.unit.tls.test_connection import BIG, WAIT_S, Echo, accepting
 from tests.waiting import async_wait_until
 
 CA = authority("ca")
@@ -86,7 +86,7 @@ async def connected(
     """Yield a function that connects, sends bytes and returns the client's name and their echo."""
 
     async def ask(data: bytes) -> bytes:
-        connect = partial(loop.create_connection, host="127.0.0.1", port=port.getsockname()[1])
+        connect = partial(loop.create_connection, host="127.0.0.1", port=port)
         reader = asyncio.StreamReader()
         writer = await open_stream(connect, TlsClient(client, NO_LOG).session(host), reader)
         try:
@@ -96,13 +96,9 @@ async def connected(
         finally:
             writer.close()
 
-    loop, acceptor, port = asyncio.get_running_loop(), Acceptor(log), bind("127.0.0.1", 0)
-    acceptor.start(port, Echo, Secured(TlsServer(server, NO_LOG)))
-    try:
-        async with asyncio.timeout(WAIT_S):
-            yield ask
-    finally:
-        await acceptor.stop(port)
+    loop = asyncio.get_running_loop()
+    async with accepting(Secured(TlsServer(server, NO_LOG)), log=log) as port:
+        yield ask
 
 
 ENCIPHERS_ONLY = partial(with_raw, oid="2.5.29.15", value=encode(3, b"\5\x20"))
@@ -234,29 +230,23 @@ async def test_rejected_side_gets_an_alert(
 @pytest.mark.slow
 async def test_alert_is_readable_with_each_cipher_suite(tmp_path: Path, suite: str) -> None:
     server = TlsServer(files(tmp_path, issued(member()), allowed_cns=("other",)), NO_LOG)
-    acceptor, port = Acceptor(NO_LOG), bind("127.0.0.1", 0)
-    acceptor.start(port, Echo, Secured(server))
-    command = ["openssl", "s_client", "-quiet", "-ciphersuites", f"TLS_{suite}"]
-    command += ["-cert", server.info.cert_file, "-connect", f"127.0.0.1:{port.getsockname()[1]}"]
-    run = partial(subprocess.run, command, input=b"", capture_output=True, timeout=WAIT_S)
-    try:
+    async with accepting(Secured(server)) as port:
+        command = ["openssl", "s_client", "-quiet", "-ciphersuites", f"TLS_{suite}"]
+        command += ["-cert", server.info.cert_file, "-connect", f"127.0.0.1:{port}"]
+        run = partial(subprocess.run, command, input=b"", capture_output=True, timeout=WAIT_S)
         assert b"alert bad certificate" in (await asyncio.to_thread(run)).stderr
-    finally:
-        await acceptor.stop(port)
 
 
 async def test_client_that_leaves_before_its_handshake_is_not_logged(tmp_path: Path) -> None:
     events: list[Any] = []
-    acceptor, port = Acceptor(Logger(events.append)), bind("127.0.0.1", 0)
-    acceptor.start(port, Echo, Secured(TlsServer(files(tmp_path, issued(member())), NO_LOG)))
-    for sent in (b"", b"\x16\3\1"):
-        reader, writer = await asyncio.open_connection(*port.getsockname())
-        writer.write(sent)
-        writer.write_eof()
-        async with asyncio.timeout(WAIT_S):
+    server = TlsServer(files(tmp_path, issued(member())), NO_LOG)
+    async with accepting(Secured(server), log=Logger(events.append)) as port:
+        for sent in (b"", b"\x16\3\1"):
+            reader, writer = await asyncio.open_connection("127.0.0.1", port)
+            writer.write(sent)
+            writer.write_eof()
             await reader.read()
-        writer.close()
-    await acceptor.stop(port)
+            writer.close()
     assert not events
 
 

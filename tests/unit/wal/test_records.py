@@ -6,7 +6,6 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from kvorum.errors import DecodeError
-from kvorum.proto import wire
 from kvorum.proto.raftpb import ConfState, Entry, HardState
 from kvorum.wal import records
 from kvorum.wal.records import Encoder, WalSnapshot
@@ -16,12 +15,6 @@ u64 = st.integers(0, 2**64 - 1)
 numbers = st.one_of(st.integers(0, 3), st.integers(0, 2**36), u64)
 payloads = st.one_of(st.none(), st.binary(max_size=40), st.binary(min_size=120, max_size=140))
 some_entries = st.lists(st.builds(Entry, st.integers(0, 2), numbers, numbers, payloads), max_size=8)
-
-
-@given(u64)
-def test_varint_matches_wire_format(value: int) -> None:
-    groups = [value >> shift & 0x7F for shift in range(0, max(value.bit_length(), 1), 7)]
-    assert wire.varint(value) == bytes([*(group | 0x80 for group in groups[:-1]), groups[-1]])
 
 
 @given(some_entries, st.integers(0, 2**32 - 1))

@@ -89,15 +89,11 @@ def test_every_bit_flip_is_detected(
 
 def test_only_the_newest_files_are_kept(files: SnapshotFiles) -> None:
     paths = [files.save(snapshot(index)) for index in range(1, 9)]
+    assert files.purge(0) == [], "0 is no limit"
+    assert all(path.exists() for path in paths)
     assert files.purge(5) == paths[:3]
     assert [path.exists() for path in paths] == [False] * 3 + [True] * 5
     assert files.indexes() == [8, 7, 6, 5, 4]
-
-
-def test_purge_without_limit_keeps_all_files(files: SnapshotFiles) -> None:
-    paths = [files.save(snapshot(index)) for index in range(1, 9)]
-    assert files.purge(0) == []
-    assert all(path.exists() for path in paths)
 
 
 def test_partial_files_of_crash_are_removed(tmp_path: Path) -> None:

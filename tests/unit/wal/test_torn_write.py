@@ -37,13 +37,18 @@ BATCHES: list[Batch] = [
 ]
 
 
+@pytest.fixture
+def path(tmp_path: Path) -> Path:
+    """The only segment of a log of `BATCHES`."""
+    return make_log(tmp_path / "wal", BATCHES)
+
+
 @pytest.mark.parametrize("step", [7, *slow(1)])
-def test_wal_truncated_at_any_byte_opens_without_torn_records(tmp_path: Path, step: int) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_wal_truncated_at_any_byte_opens_without_torn_records(path: Path, step: int) -> None:
     whole, offsets = path.read_bytes(), frame_offsets(path)
     for length in range(offsets[-6], offsets[-1], step):
         path.write_bytes(whole[:length])
-        found = contents(tmp_path / "wal")
+        found = contents(path.parent)
         kept = sum(offset <= length for offset in offsets) - 1
         # Three frames begin the file: checksum, metadata, snapshot.
         states = sum(n <= kept - 3 for n in (4, 8, 12))
@@ -55,35 +60,26 @@ def test_wal_truncated_at_any_byte_opens_without_torn_records(tmp_path: Path, st
             assert found.repaired.name == path.name + ".broken"
 
 
-def test_repaired_wal_accepts_appends(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_repaired_wal_accepts_appends(path: Path) -> None:
     os.truncate(path, frame_offsets(path)[-1] - 3)
-    wal, found = reopen(tmp_path / "wal")
+    wal, found = reopen(path.parent)
     assert found.repaired is not None
     assert found.last_index == 9
     assert found.hard_state == HardState(1, 1, 3)
     wal.save(HardState(2, 1, 6), entries(10, 12, term=2), must_sync=True)
     wal.close()
-    found = contents(tmp_path / "wal")
+    found = contents(path.parent)
     assert found.repaired is None
     assert found.last_index == 12
     assert path.stat().st_size == SEGMENT_BYTES
 
 
-def test_repair_can_be_disabled(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_repair_can_be_disabled(path: Path) -> None:
     os.truncate(path, frame_offsets(path)[-1] - 3)
     before = path.read_bytes()
     with pytest.raises(CorruptionError, match="unexpected EOF"):
-        Wal.open(tmp_path / "wal", START, repair=False)
-    assert path.read_bytes() == before
-
-
-def test_read_only_keeps_torn_record(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
-    os.truncate(path, frame_offsets(path)[-1] - 3)
-    before = path.read_bytes()
-    assert read_wal(tmp_path / "wal", START).last_index == 9
+        Wal.open(path.parent, START, repair=False)
+    assert read_wal(path.parent, START).last_index == 9, "a reader never repairs"
     assert path.read_bytes() == before
 
 
@@ -194,30 +190,28 @@ def entries_of(batches: list[Batch]) -> list[Entry]:
 
 
 @pytest.mark.slow
-def test_no_flipped_bit_loses_an_entry_in_the_middle(tmp_path: Path) -> None:
+def test_no_flipped_bit_loses_an_entry_in_the_middle(path: Path) -> None:
     """Each byte of all but the last batch, one bit of it: a refusal, with file and offset."""
-    path = make_log(tmp_path / "wal", BATCHES)
     whole, offsets = path.read_bytes(), frame_offsets(path)
     rng = Random(SEED)
     for place in range(offsets[-5]):
         damaged = bytearray(whole)
         damaged[place] ^= 1 << rng.randrange(8)
         path.write_bytes(damaged)
-        error = refusal(tmp_path / "wal")
+        error = refusal(path.parent)
         if error is None:  # it was in the padding of a frame, which means nothing
-            assert contents(tmp_path / "wal").entries == entries_of(BATCHES)
+            assert contents(path.parent).entries == entries_of(BATCHES)
         else:
             assert str(path.parent) in str(error)
             assert error.advice
 
 
 @pytest.mark.parametrize("bit", [*range(0, 64, 9), *slow(*(n for n in range(64) if n % 9))])
-def test_no_flipped_bit_of_a_length_field_passes_for_a_torn_write(tmp_path: Path, bit: int) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_no_flipped_bit_of_a_length_field_passes_for_a_torn_write(path: Path, bit: int) -> None:
     for offset in frame_offsets(path)[:-1]:
         damaged = bytearray(path.read_bytes())
         damaged[offset + bit // 8] ^= 1 << bit % 8
-        other = tmp_path / "other"
+        other = path.parent.with_name("other")
         other.mkdir(exist_ok=True)
         (other / path.name).write_bytes(damaged)
         assert refusal(other) is not None
@@ -272,29 +266,26 @@ def test_value_resembling_wal_does_not_block_repair(
         assert contents(directory).last_index == 3
 
 
-def test_corrupt_length_field_allocates_no_huge_buffer(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_corrupt_length_field_allocates_no_huge_buffer(path: Path) -> None:
     damaged = bytearray(path.read_bytes())
     offset = frame_offsets(path)[4]
     damaged[offset : offset + 8] = b"\xf8" + b"\xff" * 5 + b"\x7f\x00"
     path.write_bytes(damaged)
     with pytest.raises(CorruptionError, match="a length field says"):
-        contents(tmp_path / "wal")
+        contents(path.parent)
 
 
-def test_empty_segment_is_corruption(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_empty_segment_is_corruption(path: Path) -> None:
     for content in (b"", bytes(4096)):
         path.write_bytes(content)
         with pytest.raises(CorruptionError, match="the segment has no records"):
-            contents(tmp_path / "wal")
+            contents(path.parent)
 
 
-def test_segment_without_crc_record_is_corruption(tmp_path: Path) -> None:
-    path = make_log(tmp_path / "wal", BATCHES)
+def test_segment_without_crc_record_is_corruption(path: Path) -> None:
     path.write_bytes(path.read_bytes()[16:])
     with pytest.raises(CorruptionError, match="does not start with a CRC record"):
-        contents(tmp_path / "wal")
+        contents(path.parent)
 
 
 @settings(max_examples=100)

@@ -4,6 +4,7 @@ import errno
 import os
 import stat
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given, settings
@@ -270,7 +271,6 @@ def test_log_without_its_first_segment_cannot_be_opened_from_the_start(directory
 
 @pytest.mark.parametrize("read", [contents, valid_snapshot_entries])
 def test_directory_without_segments_is_rejected(directory: Path, read: object) -> None:
-    assert callable(read)
     with pytest.raises(CorruptionError, match="wal: file not found"):
         read(directory)
 
@@ -376,19 +376,13 @@ def test_second_open_is_rejected(directory: Path) -> None:
 
 
 def test_open_from_another_process_is_rejected(directory: Path) -> None:
-    program = (
-        "import sys, pathlib\n"
-        "from kvorum.errors import ConfigError\n"
-        "from kvorum.wal import Wal, WalSnapshot\n"
-        "try:\n"
-        "    Wal.open(pathlib.Path(sys.argv[1]), WalSnapshot())\n"
-        "except ConfigError as error:\n"
-        "    print(error)\n"
-    )
+    program = "import pathlib, sys; from kvorum.wal import Wal, WalSnapshot\n"
+    program += "Wal.open(pathlib.Path(sys.argv[1]), WalSnapshot())"
     with create(directory):
-        done = run_python("-c", program, str(directory), check=True)
-    assert "in use by another process" in done.stdout
-    assert str(directory) in done.stdout
+        error = run_python("-c", program, str(directory)).stderr.splitlines()[-1]
+    assert "ConfigError: " in error
+    assert "in use by another process" in error
+    assert str(directory) in error
 
 
 def test_purge_removes_only_released_segments(directory: Path) -> None:
@@ -470,22 +464,16 @@ def test_failed_preallocation_is_retried_on_demand(
 
 def test_must_sync_controls_fsync(directory: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     wal = Wal.create(directory, METADATA, segment_bytes=SEGMENT_BYTES)
-    flushed: list[int] = []
-    flush = os.fdatasync
-
-    def counting(fd: int) -> None:
-        flushed.append(fd)
-        flush(fd)
-
-    monkeypatch.setattr(os, "fdatasync", counting)
+    flush = Mock(wraps=os.fdatasync)
+    monkeypatch.setattr(os, "fdatasync", flush)
     wal.save(HardState(1, 1, 0), entries(1, 1), must_sync=True)
-    assert len(flushed) == 1
+    assert flush.call_count == 1
     wal.save(HardState(1, 1, 1), [], must_sync=False)
-    assert len(flushed) == 1
+    assert flush.call_count == 1
     wal.save_snapshot(WalSnapshot(1, 1))
-    assert len(flushed) == 2
+    assert flush.call_count == 2
     wal.close()
-    assert len(flushed) == 3
+    assert flush.call_count == 3
 
 
 def test_close_is_idempotent(directory: Path) -> None:

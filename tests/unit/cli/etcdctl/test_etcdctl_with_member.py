@@ -7,13 +7,16 @@ import pty
 import signal
 import subprocess
 from collections.abc import Iterator
+from subprocess import PIPE
 
 import pytest
 
 from kvorum import Etcd
+from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.runbook.commands import OURS, etcdctl, output_of
 from tests.servers import Server, server_environment, start_server
+from tests.unit.cli.shared.test_progress import read_to_end
 from tests.waiting import wait_until
 
 
@@ -74,47 +77,26 @@ def test_make_mirror_rejects_compacted_revision(server: Server, other: Server) -
     )
 
 
-class Terminal:
-    """An etcdctl whose standard error is a terminal."""
-
-    def __init__(self, *words: str) -> None:
-        self._master, slave = pty.openpty()
-        self.process = subprocess.Popen(
-            [*OURS, *words], stdout=subprocess.PIPE, stderr=slave, env=server_environment()
-        )
-        os.close(slave)
-
-    def read(self) -> bytes:
-        """What comes next; b"" at the end."""
-        try:
-            return os.read(self._master, 4096)
-        except OSError:
-            return b""  # how Linux tells that the other end was closed
-
-    def close(self) -> None:
-        os.close(self._master)
-        self.process.kill()
-        self.process.communicate()
-
-
 @pytest.mark.slow
 def test_del_range_on_a_terminal_can_be_cancelled(other: Server) -> None:
     at = f"--endpoints={other.target}"
     output_of(at, "put", "k1", "v")
-    terminal = Terminal(at, "del", "k1", "k9")
-    try:
-        assert terminal.read().startswith(b'Warning: Keys between "k1" and "k9" will be deleted')
-        terminal.process.send_signal(signal.SIGINT)
-        assert terminal.process.wait(30) == -signal.SIGINT
-    finally:
-        terminal.close()
+    master, slave = pty.openpty()
+    with start_program(*OURS, at, "del", "k1", "k9", stdout=PIPE, stderr=slave) as process:
+        os.close(slave)
+        warning = os.read(master, 4096)
+        process.send_signal(signal.SIGINT)
+        assert process.wait(30) == -signal.SIGINT
+    os.close(master)
+    assert warning.startswith(b'Warning: Keys between "k1" and "k9" will be deleted')
     assert revisions(other)
-    terminal = Terminal(at, "del", "k1", "k9", "--range")
-    try:
-        assert terminal.process.wait(30) == 0
-        assert terminal.read() == b""
-    finally:
-        terminal.close()
+
+    master, slave = pty.openpty()
+    command = *OURS, at, "del", "k1", "k9", "--range"
+    with start_program(*command, stdout=PIPE, stderr=slave) as process:
+        os.close(slave)
+        assert process.wait(30) == 0
+    assert read_to_end(master) == b""
     assert not revisions(other)
 
 

@@ -10,7 +10,7 @@ import pytest
 
 from tests.cases import for_each
 from tests.programs import run_program, run_python
-from tests.servers import server_environment
+from tests.unit.cli.etcdutl.runs import closed_pipe, run_into
 
 
 def etcdctl(*words: str, **env: str) -> subprocess.CompletedProcess[str]:
@@ -73,31 +73,14 @@ def test_missing_password_is_prompted_for() -> None:
 
 
 def test_closed_pipe_exits_quietly() -> None:
-    reading, writing = os.pipe()
-    os.close(reading)
-    with subprocess.Popen(
-        [sys.executable, "-m", "kvorum.cli.etcdctl", "help"],
-        stdout=writing,
-        stderr=subprocess.PIPE,
-        env=server_environment(),
-    ) as process:
-        os.close(writing)
-        assert process.stderr.read() == b""
-        assert process.wait(30) == -13
+    with closed_pipe() as pipe:
+        assert run_into(pipe, sys.executable, "-m", "kvorum.cli.etcdctl", "help") == (-13, "")
 
 
 def test_unwritable_output_is_an_error() -> None:
     with open("/dev/full", "wb") as full:
-        result = subprocess.run(
-            [sys.executable, "-m", "kvorum.cli.etcdctl", "version"],
-            stdout=full,
-            stderr=subprocess.PIPE,
-            check=False,
-            env=server_environment(),
-            timeout=30,
-        )
-    assert result.returncode == 6
-    assert result.stderr == b"Error: write /dev/stdout: no space left on device\n"
+        outcome = run_into(full, sys.executable, "-m", "kvorum.cli.etcdctl", "version")
+    assert outcome == (6, "Error: write /dev/stdout: no space left on device\n")
 
 
 def test_closed_standard_streams_are_tolerated() -> None:

@@ -6,10 +6,13 @@ import os
 import subprocess
 import sys
 import tempfile
+from contextlib import chdir
 from pathlib import Path
+from subprocess import PIPE
 from typing import BinaryIO
 
 from kvorum.cli.etcdutl.program import run
+from tests.programs import run_program
 
 DEADLINE_S = 60
 COMMAND = (sys.executable, "-m", "kvorum.cli.etcdutl")
@@ -19,14 +22,12 @@ COMMAND = (sys.executable, "-m", "kvorum.cli.etcdutl")
 def etcdutl(*words: str | Path, cwd: Path | None = None) -> subprocess.CompletedProcess[str]:
     """Run etcdutl without checking its exit code."""
     line = [str(word) for word in words]
-    before = Path.cwd()
     with tempfile.TemporaryFile() as out, tempfile.TemporaryFile() as err:
         kept = _redirect(out, err)
-        os.chdir(cwd or before)
         try:
-            code = run(line)
+            with chdir(cwd or "."):
+                code = run(line)
         finally:
-            os.chdir(before)
             for number, descriptor in enumerate(kept, start=1):
                 os.dup2(descriptor, number)
                 os.close(descriptor)
@@ -53,3 +54,16 @@ def output_of(*words: str | Path) -> str:
     done = etcdutl(*words)
     assert done.returncode == 0, (done.args, done.stdout, done.stderr)
     return done.stdout
+
+
+def run_into(output: BinaryIO, *command: str | Path) -> tuple[int, str]:
+    """Run a process that prints to `output`. Return its exit code and its standard error."""
+    done = run_program(*map(str, command), capture_output=False, stdout=output, stderr=PIPE)
+    return done.returncode, done.stderr
+
+
+def closed_pipe() -> BinaryIO:
+    """The reader goes before the program starts, since all its output fits into a pipe."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    return open(writer, "wb")

@@ -7,13 +7,20 @@ import json
 import signal
 import subprocess
 from pathlib import Path
+from subprocess import PIPE
 
 import pytest
 
 from kvorum.datadir.hashkv import file_hash_kv
 from kvorum.datadir.status import snapshot_status
-from tests.servers import server_environment
-from tests.unit.cli.etcdutl.runs import COMMAND, DEADLINE_S, etcdutl, output_of
+from tests.programs import start_program
+from tests.unit.cli.etcdutl.runs import (
+    COMMAND,
+    DEADLINE_S,
+    etcdutl,
+    output_of,
+    run_into,
+)
 from tests.unit.datadir.files import make_database, make_snapshot, names_below
 from tests.unit.rounds import slow
 
@@ -136,7 +143,7 @@ def test_defrag_timeout_waits_for_lock(limit: str, data_dir: Path) -> None:
     with (data_dir / "member" / "snap" / "db").open("r+b") as database:
         fcntl.flock(database, fcntl.LOCK_EX)
         command = [*COMMAND, "defrag", f"--timeout={limit}", "--data-dir", str(data_dir)]
-        with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(command, stderr=PIPE, text=True) as process:
             assert "\tdefragmenting\t" in process.stderr.readline()
             with pytest.raises(subprocess.TimeoutExpired):
                 process.wait(1.5)  # longer than without the flag
@@ -251,57 +258,34 @@ def test_interrupted_restore_leaves_nothing_and_dies_of_the_signal(
     snapshot = make_snapshot(database, tmp_path / "s.db")
     before = names_below(tmp_path)
     data_dir = tmp_path / "data"
-    process = subprocess.Popen(
-        [*COMMAND, "snapshot", "restore", str(snapshot), f"--data-dir={data_dir}"],
-        stderr=subprocess.PIPE,
-        env=server_environment(),
-    )
-    try:
+    command = *COMMAND, "snapshot", "restore", str(snapshot), f"--data-dir={data_dir}"
+    with start_program(*command, stderr=PIPE) as process:
         for line in process.stderr:
             if b"Trimming" in line:
                 break
         process.send_signal(number)
         process.stderr.read()
         assert process.wait(DEADLINE_S) == -number
-    finally:
-        process.kill()
-        process.communicate()
     assert names_below(tmp_path) == before
 
 
 def test_ignored_signal_stays_ignored(snapshot: Path, tmp_path: Path) -> None:
     """`nohup etcdutl …` goes on when its terminal goes."""
-    process = subprocess.Popen(
-        ["sh", "-c", 'trap "" HUP; exec "$@"', "sh", *COMMAND, "snapshot", "restore",
-         str(snapshot), f"--data-dir={tmp_path / 'd'}"],
-        stderr=subprocess.PIPE,
-        env=server_environment(),
-    )  # fmt: skip
-    try:
+    command = *COMMAND, "snapshot", "restore", str(snapshot), f"--data-dir={tmp_path / 'd'}"
+    with start_program(
+        "sh", "-c", 'trap "" HUP; exec "$@"', "sh", *command, stderr=PIPE
+    ) as process:
         process.stderr.readline()
         process.send_signal(signal.SIGHUP)
         assert b"restored snapshot" in process.stderr.read()
         assert process.wait(DEADLINE_S) == 0
-    finally:
-        process.kill()
-        process.communicate()
 
 
 def test_full_disk_is_reported_without_traceback(snapshot: Path) -> None:
     """`/dev/full` stands for it: what is printed cannot be written."""
     with open("/dev/full", "wb") as full:
-        done = subprocess.run(
-            [*COMMAND, "inspect", "bucket", str(snapshot), "key"],
-            stdout=full,
-            stderr=subprocess.PIPE,
-            env=server_environment(),
-            timeout=DEADLINE_S,
-            check=False,
-        )
-    assert (done.returncode, done.stderr) == (
-        6,
-        b"Error: write /dev/stdout: no space left on device\n",
-    )
+        outcome = run_into(full, *COMMAND, "inspect", "bucket", snapshot, "key")
+    assert outcome == (6, "Error: write /dev/stdout: no space left on device\n")
 
 
 def test_unwritable_directory_is_reported(snapshot: Path) -> None:

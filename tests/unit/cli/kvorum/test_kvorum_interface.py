@@ -95,25 +95,6 @@ def test_version_is_printed(capfd: pytest.CaptureFixture[str], line: str) -> Non
     assert capfd.readouterr().out.startswith(f"kvorum version: {__version__}\n")
 
 
-def test_pki_renew_with_nothing_due_says_so(
-    capfd: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    assert run(["pki", "init", f"--dir={tmp_path}"]) == 0
-    assert run(["pki", "issue", "client", "root", f"--dir={tmp_path}"]) == 0
-    capfd.readouterr()
-    assert run(["pki", "renew", "--days-left=30", f"--dir={tmp_path}"]) == 0
-    assert capfd.readouterr().out == "No certificate is due for renewal.\n"
-
-
-def test_proxy_certificate_has_no_blank_subject(
-    capfd: pytest.CaptureFixture[str], tmp_path: Path
-) -> None:
-    assert run(["pki", "init", f"--dir={tmp_path}"]) == 0
-    assert run(["pki", "issue", "proxy", "web", f"--dir={tmp_path}"]) == 0
-    text = capfd.readouterr().out
-    assert "  subject    no common name (client)\n" in text
-
-
 def test_only_count_of_one_is_singular() -> None:
     assert [pluralize(n, "segment") for n in range(3)] == ["0 segments", "1 segment", "2 segments"]
     assert [pluralize(n, "prefix", "prefixes") for n in (1, 2)] == ["1 prefix", "2 prefixes"]

@@ -7,7 +7,7 @@ import pty
 import shutil
 import subprocess
 import sys
-from contextlib import suppress
+from contextlib import closing, suppress
 from pathlib import Path
 
 import pytest
@@ -184,8 +184,7 @@ class Terminal:
 @pytest.mark.integration
 def test_bash_completes_commands_flags_values_and_files(tmp_path: Path) -> None:
     (tmp_path / "backup file.db").touch()
-    terminal = Terminal(tmp_path)
-    try:
+    with closing(Terminal(tmp_path)) as terminal:
         for typed, completed in (
             ("etcdutl snap", "etcdutl snapshot "),
             ("etcdutl snapshot restore --initial-cluster-t", "--initial-cluster-token "),
@@ -196,5 +195,3 @@ def test_bash_completes_commands_flags_values_and_files(tmp_path: Path) -> None:
             terminal.send(f"{typed}\t")
             terminal.expect(completed)
             terminal.send("\x15")  # clear the line
-    finally:
-        terminal.close()

@@ -56,31 +56,8 @@ def test_sigint_handler_is_reset_only_in_our_commands(name: str, is_lost: str) -
     assert done.stdout == f"{is_lost}\n"
 
 
-IN_A_CALLBACK = """
-import asyncio, os, signal
-from kvorum.cli.shared.interrupts import cleanup_on_signal
-
-async def work():
-    try:
-        asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGINT)
-        await asyncio.sleep(60)
-        print("went on")
-    finally:
-        print("cleaned up", flush=True)
-
-with cleanup_on_signal():
-    asyncio.run(work())
-"""
-
-
-def test_interrupt_in_loop_callback_cancels_the_work() -> None:
-    """Of most errors in a callback asyncio only tells its log, and goes on."""
-    done = run_python("-c", IN_A_CALLBACK)
-    assert (done.returncode, done.stdout, done.stderr) == (-signal.SIGINT, "cleaned up\n", "")
-
-
 INTERRUPTED = """
-import asyncio, signal, sys, time
+import asyncio, os, signal, sys, time
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 
 def interrupt_before(handle, run=asyncio.Handle._run):
@@ -94,6 +71,9 @@ async def main():
         if sys.argv[1] == "blocking call":
             signal.raise_signal(signal.SIGINT)
             time.sleep(1000)
+        if sys.argv[1] == "callback":  # of most errors there asyncio only tells its log
+            asyncio.get_running_loop().call_soon(os.kill, os.getpid(), signal.SIGINT)
+            await asyncio.Event().wait()
         tasks.append(asyncio.current_task())
         asyncio.Handle._run = interrupt_before
         await asyncio.sleep(0)
@@ -107,7 +87,7 @@ with cleanup_on_signal():
 """
 
 
-@pytest.mark.parametrize("place", ["wake-up of a task", "blocking call"])
+@pytest.mark.parametrize("place", ["wake-up of a task", "blocking call", "callback"])
 def test_interrupt_anywhere_in_an_event_loop_cleans_up_and_ends(place: str) -> None:
     words = [sys.executable, "-c", INTERRUPTED, place]
     done = subprocess.run(words, capture_output=True, text=True, timeout=30, check=False)

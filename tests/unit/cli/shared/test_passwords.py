@@ -14,8 +14,8 @@ from contextlib import closing
 
 import pytest
 
-from tests.programs import run_python
 from tests.servers import server_environment
+from tests.unit.cli.etcdctl.test_program import etcdctl
 
 DEADLINE_S = 60.0
 
@@ -99,15 +99,6 @@ def test_sigint_that_does_not_interrupt_the_read_ends_the_prompt() -> None:
 
 def test_empty_stdin_password_is_rejected() -> None:
     for command in ("add", "passwd"):
-        done = run_python(
-            "-m",
-            "kvorum.cli.etcdctl",
-            "user",
-            command,
-            "a",
-            "--interactive=0",
-            stdin=subprocess.DEVNULL,
-            text=False,
-        )
-        hint = b"; for a user without one, use --no-password" if command == "add" else b""
-        assert (done.returncode, done.stderr) == (128, b"Error: empty password%s\n" % hint)
+        done = etcdctl("user", command, "a", "--interactive=0")
+        hint = "; for a user without one, use --no-password" if command == "add" else ""
+        assert (done.returncode, done.stderr) == (128, f"Error: empty password{hint}\n")

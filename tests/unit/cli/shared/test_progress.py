@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import os
 import pty
-import subprocess
 import sys
+from contextlib import suppress
 
 import pytest
 
 from kvorum.cli.shared.progress import DELAY_S
-from tests.programs import run_program
-from tests.servers import server_environment
+from tests.programs import run_program, start_program
 
 WORK = """
 from kvorum.cli.shared import progress
@@ -31,24 +30,23 @@ print("done")
 LONG_S, SHORT_S = DELAY_S / 3, 0.0
 
 
-def on_terminal(pause_s: float) -> bytes:
-    master, slave = pty.openpty()
-    process = subprocess.Popen(
-        [sys.executable, "-c", WORK.format(pause_s=pause_s)],
-        stdin=slave,
-        stdout=slave,
-        stderr=slave,
-        env=server_environment({"TERM": "xterm", "COLUMNS": "100"}),
-    )
-    os.close(slave)
+def read_to_end(master: int) -> bytes:
+    """Read all that a terminal shows, and close it."""
     seen = b""
-    try:
+    with suppress(OSError):  # how Linux tells that the other end was closed
         while data := os.read(master, 65536):
             seen += data
-    except OSError:
-        pass  # how Linux tells that the other end was closed
-    finally:
-        os.close(master)
+    os.close(master)
+    return seen
+
+
+def on_terminal(pause_s: float) -> bytes:
+    master, slave = pty.openpty()
+    command = sys.executable, "-c", WORK.format(pause_s=pause_s)
+    env = {"TERM": "xterm", "COLUMNS": "100"}
+    with start_program(*command, env=env, stdin=slave, stdout=slave, stderr=slave) as process:
+        os.close(slave)
+        seen = read_to_end(master)
         assert process.wait(30) == 0
     return seen
 
@@ -60,11 +58,8 @@ def test_progress_bar_is_drawn_on_terminal_and_erased() -> None:
     tail = seen[seen.rindex(b"Copying") :]
     assert b"\x1b[2K" in tail  # the line of the bar was erased
     assert tail.endswith(b"done\r\n")
-
-
-def test_log_line_does_not_share_the_bars_line() -> None:
-    (line,) = [part for part in on_terminal(LONG_S).split(b"\n") if b"\thalf\t" in part]
-    assert b"Copying" not in line.rpartition(b"\r\x1b[2K")[2]
+    (logged,) = [part for part in seen.split(b"\n") if b"\thalf\t" in part]
+    assert b"Copying" not in logged.rpartition(b"\r\x1b[2K")[2], "it shares the bar's line"
 
 
 def test_progress_bar_is_omitted_for_short_work() -> None:

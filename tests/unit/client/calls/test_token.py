@@ -6,6 +6,7 @@ import asyncio
 import traceback
 from collections.abc import AsyncIterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -30,7 +31,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from tests.unit.client.fakes import FakeMember, fail, serving
+from tests.unit.client.fakes import FakeMember, client_of, fail, serving
 from tests.waiting import async_wait_until
 
 
@@ -63,7 +64,7 @@ class GuardedMember(FakeMember):
 
 async def test_concurrent_calls_share_one_login() -> None:
     member = GuardedMember()
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    async with client_of(member, user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert member.calls.count(AUTHENTICATE.path) == 1
 
@@ -92,10 +93,7 @@ async def test_login_uses_timeout_of_each_call() -> None:
 
     member, released, limits_s = GuardedMember(), asyncio.Event(), []
     member.unary[AUTHENTICATE.path] = authenticate
-    async with (
-        serving(member),
-        Client(member.endpoint, user="u", password="pw") as client,
-    ):
+    async with client_of(member, user="u", password="pw") as client:
         patient = asyncio.create_task(client.kv.get(b"k", timeout_s=600))
         await async_wait_until(lambda: limits_s)
         with pytest.raises(DeadlineExceededError):
@@ -109,7 +107,7 @@ async def test_login_uses_timeout_of_each_call() -> None:
 async def test_expired_token_is_refreshed(error: WireError) -> None:
     member = GuardedMember()
     member.stale = error
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    async with client_of(member, user="u", password="pw") as client:
         await client.kv.get(b"k")
         member.good.clear()
         await client.kv.get(b"k")
@@ -132,7 +130,7 @@ async def test_concurrently_rejected_calls_share_one_refresh() -> None:
         raise InvalidAuthTokenError()
 
     member.unary[RANGE.path] = range_
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    async with client_of(member, user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert refused_count == 10
         assert member.tokens_count == 2
@@ -151,7 +149,7 @@ async def test_keep_alive_refreshes_token(error: WireError) -> None:
             yield LeaseKeepAliveResponse(ID=request.ID, TTL=30)
 
     member.streams[LEASE_KEEP_ALIVE.path] = keep_alive
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    async with client_of(member, user="u", password="pw") as client:
         await client.authenticate()
         member.good.clear()
         async with client.leases.keep_alive(1) as kept:
@@ -182,12 +180,8 @@ async def test_password_is_absent_from_reprs_and_errors() -> None:
 
 async def test_rejected_fresh_token_raises() -> None:
     member = GuardedMember()
-
-    async def refuse(request: object, context: object) -> RangeResponse:
-        raise InvalidAuthTokenError()
-
-    member.unary[RANGE.path] = refuse
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    member.unary[RANGE.path] = AsyncMock(side_effect=InvalidAuthTokenError)
+    async with client_of(member, user="u", password="pw") as client:
         with pytest.raises(InvalidAuthTokenError):
             await client.kv.get(b"k")
         assert member.calls.count(RANGE.path) == 2
@@ -195,7 +189,7 @@ async def test_rejected_fresh_token_raises() -> None:
 
 async def test_wrong_password_is_an_error_of_every_call() -> None:
     member = GuardedMember()
-    async with serving(member), Client([member.endpoint], user="u", password="no") as client:
+    async with client_of(member, user="u", password="no") as client:
         for _ in range(2):
             with pytest.raises(AuthFailedError):
                 await client.kv.get(b"k")
@@ -204,16 +198,9 @@ async def test_wrong_password_is_an_error_of_every_call() -> None:
 
 async def test_no_token_is_sent_when_auth_is_disabled() -> None:
     member = FakeMember()
-
-    async def not_enabled(request: object, context: object) -> AuthenticateResponse:
-        raise AuthNotEnabledError()
-
-    async def range_(request: object, context: object) -> RangeResponse:
-        return RangeResponse()
-
-    member.unary[AUTHENTICATE.path] = not_enabled
-    member.unary[RANGE.path] = range_
-    async with serving(member), Client([member.endpoint], user="u", password="pw") as client:
+    member.unary[AUTHENTICATE.path] = AsyncMock(side_effect=AuthNotEnabledError)
+    member.unary[RANGE.path] = AsyncMock(return_value=RangeResponse())
+    async with client_of(member, user="u", password="pw") as client:
         await client.kv.get(b"k")
         await client.kv.get(b"k")
         assert member.calls == [AUTHENTICATE.path, RANGE.path, RANGE.path]
@@ -223,7 +210,7 @@ async def test_no_token_is_sent_when_auth_is_disabled() -> None:
 async def test_explicit_token_is_sent_unchanged() -> None:
     member = GuardedMember()
     member.good.add("jwt")
-    async with serving(member), Client([member.endpoint], token="jwt") as client:
+    async with client_of(member, token="jwt") as client:
         await client.kv.get(b"k")
         member.good.clear()
         with pytest.raises(InvalidAuthTokenError):
@@ -243,13 +230,7 @@ async def test_user_without_a_password_is_rejected() -> None:
 )
 async def test_write_is_retried_while_the_auth_revision_is_old(login: dict[str, Any]) -> None:
     member = GuardedMember()
-
-    async def put(request: object, context: object) -> PutResponse:
-        if member.calls.count(PUT.path) < 5:
-            raise AuthOldRevisionError()
-        return PutResponse()
-
-    member.unary[PUT.path] = put
-    async with serving(member), Client([member.endpoint], **login) as client:
+    member.unary[PUT.path] = AsyncMock(side_effect=[AuthOldRevisionError] * 4 + [PutResponse()])
+    async with client_of(member, **login) as client:
         await client.kv.put(b"k", b"v")
     assert member.calls.count(PUT.path) == 5

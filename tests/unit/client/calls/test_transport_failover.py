@@ -6,7 +6,9 @@ import asyncio
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from functools import partial
 from typing import Any
+from unittest.mock import ANY, AsyncMock
 
 import pytest
 from google.protobuf.message import Message
@@ -35,9 +37,10 @@ from kvorum.errors import (
     WireError,
 )
 from kvorum.proto.rpc_pb2 import MemberAddRequest, MemberAddResponse, PutResponse, RangeResponse
+from tests.servers import free_port
 from tests.unit.client.calls.h2_server import HEADERS, EchoServer
 from tests.unit.client.conftest import Clock
-from tests.unit.client.fakes import FakeMember, Proxy, serving
+from tests.unit.client.fakes import FakeMember, Proxy, client_of, serving
 from tests.waiting import async_wait_until
 
 HOUR_S = 3600
@@ -47,47 +50,28 @@ ANSWER = RangeResponse(count=1)
 
 
 def answering() -> FakeMember:
-    member = FakeMember()
-
-    async def range_(request: object, context: object) -> RangeResponse:
-        return ANSWER
-
-    async def put(request: object, context: object) -> PutResponse:
-        return PutResponse()
-
-    member.unary[RANGE.path] = range_
-    member.unary[PUT.path] = put
-    return member
+    return refusing()
 
 
 def refusing(*errors: WireError) -> FakeMember:
     """Refuses with each error in turn, and then answers."""
-    member = answering()
-    left = list(errors)
+    member, left = FakeMember(), list(errors)
 
-    def first_refuse(path: str) -> None:
-        answer = member.unary[path]
+    async def handle(response: Message, *_: object) -> Message:
+        if left:
+            raise left.pop(0)
+        return response
 
-        async def handler(request: object, context: object) -> object:
-            if left:
-                raise left.pop(0)
-            return await answer(request, context)
-
-        member.unary[path] = handler
-
-    first_refuse(RANGE.path)
-    first_refuse(PUT.path)
+    member.unary[RANGE.path] = partial(handle, ANSWER)
+    member.unary[PUT.path] = partial(handle, PutResponse())
     return member
 
 
 @asynccontextmanager
 async def two_members(first: FakeMember, **options: Any) -> AsyncIterator[Any]:
     """Yield `first`, a member that answers, and a client of both."""
-    async with (
-        serving(first),
-        serving(answering()) as other,
-        Client([first.endpoint, other.endpoint], **options) as client,
-    ):
+    other = answering()
+    async with client_of(first, other, **options) as client:
         yield first, other, client
 
 
@@ -96,9 +80,7 @@ async def test_failover_on_dial_timeout(
 ) -> None:
     """A host that takes connections and then says nothing, as a frozen one does."""
     monkeypatch.setattr(connection, "DIAL_S_MIN", HOUR_S)
-    with socket.socket() as silent:
-        silent.bind(("127.0.0.1", 0))
-        silent.listen()
+    with socket.create_server(("127.0.0.1", 0)) as silent:
         endpoint = f"127.0.0.1:{silent.getsockname()[1]}"
         options = ClientOptions(dial_timeout_s=0.2)
         async with (
@@ -125,11 +107,8 @@ async def test_round_robin_alternates_endpoints() -> None:
 
 
 async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
-    async with two_members(answering(), options=ClientOptions(spread=False)) as (
-        one,
-        other,
-        client,
-    ):
+    one, other = answering(), answering()
+    async with client_of(one, other, options=ClientOptions(spread=False)) as client:
         for _ in range(5):
             await client.kv.get(b"k")
         assert (len(one.calls), len(other.calls)) == (5, 0)
@@ -137,7 +116,6 @@ async def test_without_round_robin_requests_stay_on_one_endpoint() -> None:
 
 async def test_round_robin_skips_failed_endpoint(clock: Clock) -> None:
     """Else every other request would begin with a wait for the dead one."""
-    reported: list[Failure] = []
     member = answering()
     silent = FakeMember()
     goes_on = asyncio.Event()
@@ -149,11 +127,9 @@ async def test_round_robin_skips_failed_endpoint(clock: Clock) -> None:
 
     silent.unary[RANGE.path] = never
     options = ClientOptions(read_attempt_s=100, timeout_s=HOUR_S)
-    async with serving(member), serving(silent):
-        endpoints = [silent.endpoint, member.endpoint]
-        async with Client(endpoints, options=options, on_failure=reported.append) as client:
-            for _ in range(6):
-                assert await client.kv.get(b"k") == ANSWER
+    async with client_of(silent, member, options=options) as client:
+        for _ in range(6):
+            assert await client.kv.get(b"k") == ANSWER
         assert (len(silent.calls), len(member.calls)) == (1, 6)
         goes_on.set()
 
@@ -250,7 +226,7 @@ async def test_lone_learner_error_is_raised_without_deadline(
     refusal: type[WireError],
 ) -> None:
     member = refusing(*(refusal() for _ in range(10)))
-    async with serving(member), Client([member.endpoint]) as client, asyncio.timeout(60):
+    async with client_of(member) as client, asyncio.timeout(60):
         with pytest.raises(refusal):
             await client.kv.get(b"k", timeout_s=None)
         assert len(member.calls) == 3
@@ -278,11 +254,7 @@ async def test_silent_read_is_repeated_at_doubling_intervals_and_kept_running(cl
     one, other = answering(), answering()
     one.unary[RANGE.path] = other.unary[RANGE.path] = slow
     options = ClientOptions(read_attempt_s=500)
-    async with (
-        serving(one),
-        serving(other),
-        Client([one.endpoint, other.endpoint], options=options) as client,
-    ):
+    async with client_of(one, other, options=options) as client:
         reading = asyncio.create_task(client.kv.get(b"k", timeout_s=2 * HOUR_S))
         await async_wait_until(lambda: answers)
         for count, patience_s in enumerate([500, 1000, 2000], 1):
@@ -341,7 +313,7 @@ async def test_lost_attempts_limit_ends_read_without_deadline() -> None:
 async def test_refused_attempts_limit_raises_last_error() -> None:
     options = ClientOptions(refused_attempts_max=3)
     member = refusing(*(NoLeaderError() for _ in range(10)))
-    async with serving(member), Client([member.endpoint], options=options) as client:
+    async with client_of(member, options=options) as client:
         with pytest.raises(NoLeaderError):
             await client.kv.get(b"k")
         assert len(member.calls) == 3
@@ -369,34 +341,20 @@ async def test_connect_deadline_error_names_the_cause() -> None:
 
 async def test_peer_urls_may_be_one_string() -> None:
     member = FakeMember()
-    asked: list[Message] = []
-
-    async def change(request: Message, context: object) -> MemberAddResponse:
-        asked.append(request)
-        return MemberAddResponse()
-
-    member.unary[MEMBER_ADD.path] = change
-    async with serving(member), Client([member.endpoint]) as client:
+    add = member.unary[MEMBER_ADD.path] = AsyncMock(return_value=MemberAddResponse())
+    async with client_of(member) as client:
         await client.cluster.member_add("http://a:1,http://b:1")
-    assert asked == [MemberAddRequest(peerURLs=["http://a:1", "http://b:1"])]
+    add.assert_awaited_once_with(MemberAddRequest(peerURLs=["http://a:1", "http://b:1"]), ANY)
 
 
 async def test_request_without_deadline_waits_for_member_to_start() -> None:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        port = probe.getsockname()[1]
+    port = free_port()
     async with Client([f"127.0.0.1:{port}"]) as client:
         writing = asyncio.create_task(client.kv.put(b"k", b"v", timeout_s=None))
         await asyncio.sleep(0)
-        async with serving(answering()) as member, _forwarding(port, member.endpoint):
+        async with serving(answering()) as member, Proxy(member.endpoint, port):
             async with asyncio.timeout(60):
                 await writing
-
-
-def _forwarding(port: int, target: str) -> Proxy:
-    proxy = Proxy(target)
-    proxy.port = port
-    return proxy
 
 
 async def test_request_above_the_send_limit_is_not_sent() -> None:
@@ -430,11 +388,8 @@ async def test_on_failure_gets_rejections_but_not_dial_failures() -> None:
 
 
 async def test_call_with_explicit_endpoint_uses_only_it() -> None:
-    async with (
-        serving(answering()) as one,
-        serving(answering()) as other,
-        Client([one.endpoint]) as client,
-    ):
+    one, other = answering(), answering()
+    async with serving(other), client_of(one) as client:
         del other.unary[RANGE.path]
         with pytest.raises(StatusError) as caught:
             await client.maintenance.status(other.endpoint)

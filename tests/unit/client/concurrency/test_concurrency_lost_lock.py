@@ -7,31 +7,28 @@ import pytest
 from kvorum.client import Client, DeadlineExceededError, LockLostError
 
 
-async def test_release_raises_once_if_the_key_is_gone(client: Client) -> None:
-    async with client.session() as session:
-        lock = session.lock(b"job", raise_if_lost=True)
-        await lock.acquire()
-        await client.kv.delete(lock.key)
-        with pytest.raises(LockLostError):
-            await lock.release()
+async def test_release_raises_once_if_the_key_is_gone(session, client: Client) -> None:
+    lock = session.lock(b"job", raise_if_lost=True)
+    await lock.acquire()
+    await client.kv.delete(lock.key)
+    with pytest.raises(LockLostError):
         await lock.release()
-        async with lock, lock:  # the next hold is intact
-            pass
+    await lock.release()
+    async with lock, lock:  # the next hold is intact
+        pass
 
 
-async def test_block_raises_if_the_lease_is_gone(client: Client) -> None:
-    async with client.session() as session:
-        with pytest.raises(LockLostError):
-            async with session.lock(b"job", raise_if_lost=True):
-                await client.leases.revoke(session.lease_id)
+async def test_block_raises_if_the_lease_is_gone(session, client: Client) -> None:
+    with pytest.raises(LockLostError):
+        async with session.lock(b"job", raise_if_lost=True):
+            await client.leases.revoke(session.lease_id)
 
 
-async def test_loss_does_not_replace_the_exception_of_the_block(client: Client) -> None:
-    async with client.session() as session:
-        with pytest.raises(KeyError):  # noqa: PT012 - the block is the subject
-            async with session.lock(b"job", raise_if_lost=True) as lock:
-                await client.kv.delete(lock.key)
-                raise KeyError
+async def test_loss_does_not_replace_the_exception_of_the_block(session, client: Client) -> None:
+    with pytest.raises(KeyError):  # noqa: PT012 - the block is the subject
+        async with session.lock(b"job", raise_if_lost=True) as lock:
+            await client.kv.delete(lock.key)
+            raise KeyError
 
 
 async def test_loss_is_logged_by_default(client: Client, caplog: pytest.LogCaptureFixture) -> None:
@@ -50,8 +47,9 @@ async def test_loss_is_logged_by_default(client: Client, caplog: pytest.LogCaptu
     ]
 
 
-async def test_request_timeout_is_not_taken_for_the_end_of_the_session(client: Client) -> None:
-    async with client.session() as session:
-        with pytest.raises(DeadlineExceededError):
-            async with client.claims.of_lease(session.lease_id).while_alive():
-                raise DeadlineExceededError
+async def test_request_timeout_is_not_taken_for_the_end_of_the_session(
+    session, client: Client
+) -> None:
+    with pytest.raises(DeadlineExceededError):
+        async with client.claims.of_lease(session.lease_id).while_alive():
+            raise DeadlineExceededError

@@ -83,6 +83,12 @@ class Member:
         """Open a stream, by default on a connection of its own."""
         return Client(self.hub, capacity, connection or object())
 
+    def watch(self, key: bytes, end: bytes = b"", **fields: Any) -> Client:
+        """Open a stream with one watcher."""
+        client = self.client()
+        client.create(key, end, **fields)
+        return client
+
 
 @contextmanager
 def member(limits: WatchLimits | None = None, **options: Any) -> Iterator[Member]:

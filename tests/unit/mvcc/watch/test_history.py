@@ -57,8 +57,7 @@ def test_window_ends_at_revision_that_reaches_event_limit() -> None:
     with member() as m:
         for _ in range(20):
             m.txn([(b"%d" % number, b"") for number in range(128)])
-        client = m.client()
-        client.create(**ALL, start_revision=2)
+        client = m.watch(**ALL, start_revision=2)
         m.catch_up()
         assert [len(one.events) for one in client.take()] == [0, 8 * 128, 8 * 128, 4 * 128]
 

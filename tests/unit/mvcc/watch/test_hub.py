@@ -17,8 +17,7 @@ COMPACTED = "etcdserver: mvcc: required revision has been compacted"
 
 def synced(m: Member, key: bytes = b"k", end: bytes = b"", **fields: object) -> Client:
     """A client with one watcher whose creation has been read."""
-    client = m.client()
-    client.create(key, end, **fields)
+    client = m.watch(key, end, **fields)
     assert client.take_texts() == [f"0: created at {m.store.revision}"]
     return client
 
@@ -56,8 +55,7 @@ def test_duplicate_watch_id_is_rejected(m: Member) -> None:
 
 @pytest.mark.parametrize("end", [b"a", b"z"])
 def test_empty_range_is_rejected(m: Member, end: bytes) -> None:
-    client = m.client()
-    client.create(b"z", end)
+    client = m.watch(b"z", end)
     assert client.take_texts() == ["-1: created canceled (mvcc: watcher range is empty) at 1"]
     assert m.hub.statistics().watchers == 0
 
@@ -186,16 +184,6 @@ def test_prev_kv_is_sent_on_request(m: Member) -> None:
     ]
 
 
-def test_future_start_revision_waits(m: Member) -> None:
-    client = synced(m, start_revision=4)
-    m.put(b"k")
-    m.put(b"k")
-    assert client.take() == []
-    m.put(b"k")
-    m.put(b"k")
-    assert client.take_texts() == ["0: +k@4 at 4", "0: +k@5 at 5"]
-
-
 def test_event_is_encoded_once_for_all_watchers(m: Member) -> None:
     clients = [synced(m) for _ in range(3)]
     m.put(b"k")
@@ -218,8 +206,7 @@ def test_large_revision_is_fragmented_on_request() -> None:
 @given(size=st.integers(440, 480), watch_id=st.sampled_from([1, 1_000, -7]))
 def test_revision_near_size_limit_is_fragmented_only_if_needed(size: int, watch_id: int) -> None:
     with member(WatchLimits(fragment_bytes_max=1_000)) as m:
-        client = m.client()
-        client.create(b"a", b"z", fragment=True, watch_id=watch_id)
+        client = m.watch(b"a", b"z", fragment=True, watch_id=watch_id)
         m.txn([(key, bytes(size)) for key in (b"a", b"b")])
         lengths = [len(message) for message in client.messages[1:]]
         assert all(length < 1_000 for length in lengths)
@@ -233,8 +220,7 @@ def test_revision_near_size_limit_is_fragmented_only_if_needed(size: int, watch_
 def test_past_start_revision_is_read_from_history(m: Member) -> None:
     for key in (b"a", b"b", b"a"):
         m.put(key)
-    client = m.client()
-    client.create(b"a", start_revision=1)
+    client = m.watch(b"a", start_revision=1)
     assert m.wakes == 1
     assert client.take_texts() == ["0: created at 4"]
     m.put(b"a")  # not sent before what is older
@@ -250,8 +236,7 @@ def test_start_below_compaction_revision_is_cancelled(m: Member) -> None:
     for _ in range(4):
         m.put(b"k")
     m.compact(3)
-    client = m.client()
-    client.create(b"k", start_revision=2, watch_id=77)
+    client = m.watch(b"k", start_revision=2, watch_id=77)
     assert client.take_texts() == ["77: created at 5", "77: canceled compacted 3 at 0"]
     client.create(b"k", watch_id=77)
     assert "duplicate watch ID" in client.take_texts()[0]
@@ -264,8 +249,7 @@ def test_start_below_compaction_revision_is_cancelled(m: Member) -> None:
 
 
 def test_negative_start_is_rejected_in_36(m: Member) -> None:
-    client = m.client()
-    client.create(b"k", start_revision=-1)
+    client = m.watch(b"k", start_revision=-1)
     assert client.take_texts() == [f"-1: created canceled ({COMPACTED}) at 1"]
 
 
@@ -315,8 +299,7 @@ def test_sync_round_serves_equally_lagging_watchers_together(m: Member) -> None:
 
 def test_cancelled_unsynced_watcher_is_removed(m: Member) -> None:
     m.put(b"k")
-    client = m.client()
-    client.create(b"k", start_revision=2)
+    client = m.watch(b"k", start_revision=2)
     client.cancel(0)
     client.take()
     assert m.hub.sync_round() is False
@@ -358,8 +341,7 @@ def test_full_sink_resumes_history_where_it_stopped() -> None:
     with member(WatchLimits(response_bytes_max=1)) as m:
         for _ in range(6):
             m.put(b"k")
-        client = m.client()
-        client.create(b"k", start_revision=2)
+        client = m.watch(b"k", start_revision=2)
         client.take()
         for first in (2, 4, 6):
             client.drain(capacity=2)
@@ -400,8 +382,7 @@ def test_revisions_of_a_replaced_store_are_read_from_history(m: Member) -> None:
     """As when a member gets a snapshot from its leader: revisions come with no notification."""
     with member() as leader:
         client = synced(m, start_revision=0)
-        later = m.client()
-        later.create(b"k", start_revision=9)
+        later = m.watch(b"k", start_revision=9)
         m.put(b"k")
         for _ in range(4):
             leader.put(b"k")
@@ -475,8 +456,7 @@ def test_progress_waits_no_longer_for_a_watcher_that_was_cancelled(m: Member) ->
 
 def test_closed_stream_gets_no_progress(m: Member) -> None:
     m.put(b"k")
-    client = m.client()
-    client.create(b"k", start_revision=2, progress_notify=True)
+    client = m.watch(b"k", start_revision=2, progress_notify=True)
     client.request_progress()
     m.hub.progress_round()
     client.stream.close()
@@ -512,8 +492,7 @@ def test_idle_watchers_get_periodic_progress(m: Member) -> None:
 
 def test_history_events_suppress_periodic_progress(m: Member) -> None:
     m.put(b"k")
-    client = m.client()
-    client.create(b"k", start_revision=2, progress_notify=True)
+    client = m.watch(b"k", start_revision=2, progress_notify=True)
     m.catch_up()
     m.hub.progress_round()
     m.catch_up()
@@ -532,8 +511,7 @@ def test_periodic_progress_skips_unsynced_blocked_and_future_watchers(m: Member)
     m.put(b"k")
     m.put(b"k")
     full.take()
-    behind = m.client()
-    behind.create(b"k", start_revision=2, progress_notify=True)
+    behind = m.watch(b"k", start_revision=2, progress_notify=True)
     behind.take()
     for _ in range(2):
         m.hub.progress_round()

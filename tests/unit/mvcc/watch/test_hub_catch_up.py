@@ -149,8 +149,7 @@ def test_lookups_of_one_connection_starve_neither_sweeps_nor_other_lookups(run: 
     for _ in range(50):
         arrive()
     run.until(has_caught_up(run.watch(2, run.any_key())), 2, arrive)
-    dense = run.m.client()
-    dense.create(b"0", b"1", start_revision=2)
+    dense = run.m.watch(b"0", b"1", start_revision=2)
     run.until(has_caught_up(dense), 3 * PASS_ROUNDS, arrive)
     assert greedy.stream.unsynced
 

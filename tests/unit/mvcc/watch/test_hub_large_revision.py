@@ -34,8 +34,7 @@ def write_large(m: Member) -> None:
 
 def half_way(m: Member) -> Client:
     write_large(m)
-    client = m.client()
-    client.create(b"k", b"l", start_revision=LARGE)
+    client = m.watch(b"k", b"l", start_revision=LARGE)
     for _ in range(5):
         assert m.hub.sync_round()
     assert client.take_texts() == ["0: created at 3"]
@@ -49,8 +48,7 @@ def half_way(m: Member) -> Client:
 def test_large_revision_arrives_as_it_does_live(
     m: Member, keys: tuple[bytes, bytes], fields: dict[str, Any]
 ) -> None:
-    live = m.client()
-    live.create(*keys, **fields)
+    live = m.watch(*keys, **fields)
     write_large(m)
     late = [m.client(), m.client()]
     for client in late:
@@ -69,8 +67,7 @@ def test_large_revision_takes_a_round_for_each_chunk(
     m.put(b"k07")
     read = Mock(wraps=history.key_of)
     monkeypatch.setattr(history, "key_of", read)
-    client = m.client()
-    client.create(b"k", b"l", start_revision=2)
+    client = m.watch(b"k", b"l", start_revision=2)
     is_busy = True
     while is_busy:
         read.reset_mock()

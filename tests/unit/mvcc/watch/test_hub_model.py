@@ -105,7 +105,6 @@ class Run:
         self.alive: dict[bytes, bytes] = {}
         self.clients = [m.client() for _ in range(CLIENTS)]
         self.watches: list[dict[int, Watch]] = [{} for _ in range(CLIENTS)]
-        self.read = [0] * CLIENTS
         self.last_header = [0] * CLIENTS
 
     def step(self, kind: str, *args: Any) -> None:

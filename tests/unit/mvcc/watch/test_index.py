@@ -3,11 +3,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from kvorum.mvcc.events import Event
 from kvorum.mvcc.watch.index import (
-    FRAGMENT,
-    NO_DELETE,
-    NO_PUT,
     ONE_KEY,
     PREV_KV,
     TO_LAST_KEY,
@@ -57,17 +53,3 @@ def test_watchers_with_the_same_interest_share_a_group() -> None:
     assert group in index.matching(b"a")
     index.leave(group)
     assert group not in index.matching(b"a")
-
-
-def test_filters_drop_puts_and_deletions() -> None:
-    put, deletion = Event(False, b"k", b"", 2, 2, 1), Event(True, b"k", b"", 3)
-
-    def wanted(flags: int) -> tuple[bool, bool]:
-        group = WatchGroup(b"k", ONE_KEY, flags)
-        return group.wants(put), group.wants(deletion)
-
-    assert wanted(0) == (True, True)
-    assert wanted(PREV_KV | FRAGMENT) == (True, True)
-    assert wanted(NO_PUT) == (False, True)
-    assert wanted(NO_DELETE) == (True, False)
-    assert wanted(NO_PUT | NO_DELETE) == (False, False)

@@ -6,7 +6,6 @@ That members have the metrics is shown in tests/runbook/test_deployment.py.
 from __future__ import annotations
 
 import json
-import subprocess
 from collections.abc import Iterator
 from pathlib import Path
 from shutil import which
@@ -16,6 +15,7 @@ import pytest
 import yaml
 
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
+from tests.programs import run_program
 
 PROMTOOL = which("promtool")
 MINUTES = 70
@@ -89,10 +89,18 @@ GOES_WRONG: dict[str, Series] = {
 """Alerts that must fire → what makes them."""
 
 
-def promtool(*words: str) -> subprocess.CompletedProcess[str]:
+def promtool(*words: str | Path) -> None:
     if PROMTOOL is None:
         pytest.skip("no promtool")
-    return subprocess.run([PROMTOOL, *words], capture_output=True, text=True, check=False)
+    done = run_program(PROMTOOL, *words)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+def play(directory: Path, jobs: str, scene: dict[str, Any]) -> None:
+    (directory / "alerts.yaml").write_text(alerts_text(jobs))
+    tests = directory / "tests.yaml"
+    tests.write_text(yaml.safe_dump({"rule_files": ["alerts.yaml"], "tests": [scene]}))
+    promtool("test", "rules", tests)
 
 
 @pytest.mark.integration
@@ -110,12 +118,7 @@ def test_each_alert_fires_only_for_its_cause(tmp_path: Path) -> None:
     query = 'group by (alertname, job) (ALERTS{alertstate="firing"})'
     expected = {"expr": query, "eval_time": f"{MINUTES}m", "exp_samples": fired}
     scene = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
-    (tmp_path / "alerts.yaml").write_text(alerts_text(".*etcd.*"))
-    (tmp_path / "tests.yaml").write_text(
-        yaml.safe_dump({"rule_files": ["alerts.yaml"], "tests": [scene]})
-    )
-    done = promtool("test", "rules", str(tmp_path / "tests.yaml"))
-    assert done.returncode == 0, done.stdout + done.stderr
+    play(tmp_path, ".*etcd.*", scene)
 
 
 @pytest.mark.integration
@@ -143,17 +146,11 @@ def test_backup_alerts_follow_services_that_die_move_or_start(tmp_path: Path) ->
     query = 'count by (alertname, instance) (ALERTS{alertstate="firing"})'
     expected = {"expr": query, "eval_time": "70m", "exp_samples": fired}
     scene = {"interval": "1m", "input_series": series, "promql_expr_test": [expected]}
-    (tmp_path / "alerts.yaml").write_text(alerts_text(".*etcd.*"))
-    (tmp_path / "tests.yaml").write_text(
-        yaml.safe_dump({"rule_files": ["alerts.yaml"], "tests": [scene]})
-    )
-    done = promtool("test", "rules", str(tmp_path / "tests.yaml"))
-    assert done.returncode == 0, done.stdout + done.stderr
+    play(tmp_path, ".*etcd.*", scene)
 
 
 @pytest.mark.integration
 def test_alert_annotations_give_cause_and_remediation(tmp_path: Path) -> None:
-    (tmp_path / "alerts.yaml").write_text(alerts_text("db-[a-z]+"))
     alert: dict[str, Any] = {
         "eval_time": "1h",
         "alertname": "EtcdDatabaseNearlyFull",
@@ -175,11 +172,7 @@ def test_alert_annotations_give_cause_and_remediation(tmp_path: Path) -> None:
         {"series": f"etcd_server_quota_backend_bytes{labels}", "values": "100x60"},
     ]
     scene = {"interval": "1m", "input_series": series, "alert_rule_test": [alert]}
-    (tmp_path / "tests.yaml").write_text(
-        yaml.safe_dump({"rule_files": ["alerts.yaml"], "tests": [scene]})
-    )
-    done = promtool("test", "rules", str(tmp_path / "tests.yaml"))
-    assert done.returncode == 0, done.stdout + done.stderr
+    play(tmp_path, "db-[a-z]+", scene)
 
 
 @pytest.mark.integration
@@ -197,8 +190,7 @@ def test_dashboard_queries_pass_promtool(tmp_path: Path) -> None:
     rules = [{"record": f"panel:{number}", "expr": one} for number, one in enumerate(queries)]
     file = tmp_path / "rules.yaml"
     file.write_text(yaml.safe_dump({"groups": [{"name": "dashboard", "rules": rules}]}))
-    done = promtool("check", "rules", str(file))
-    assert done.returncode == 0, done.stdout + done.stderr
+    promtool("check", "rules", file)
 
 
 @pytest.mark.integration

@@ -57,8 +57,12 @@ class Lines:
         self.log.report(path, call)
 
 
-def test_write_is_logged_with_user_request_and_status() -> None:
-    told = Lines()
+@pytest.fixture
+def told() -> Lines:
+    return Lines()
+
+
+def test_write_is_logged_with_user_request_and_status(told: Lines) -> None:
     told.log.user_of = lambda client: b"alice" if client.common_name == b"laptop" else b""
     told.report(PUT, PutRequest(key=b"/a", value=b"secret"))
     (line,) = told.lines
@@ -75,8 +79,7 @@ def test_write_is_logged_with_user_request_and_status() -> None:
     }
 
 
-def test_reads_are_sampled_unless_denied() -> None:
-    told = Lines()
+def test_reads_are_sampled_unless_denied(told: Lines) -> None:
     told.report(RANGE, RangeRequest(key=b"/a"))
     told.report(TXN, TxnRequest(success=[RequestOp(request_range=RangeRequest(key=b"/a"))]))
     told.report(RANGE, RangeRequest(key=b"/a"), Code.OUT_OF_RANGE)
@@ -92,16 +95,14 @@ def test_reads_are_sampled_unless_denied() -> None:
     assert 800 < len(some.lines) < 1200
 
 
-def test_alarm_list_counts_as_read() -> None:
-    told = Lines()
+def test_alarm_list_counts_as_read(told: Lines) -> None:
     for action in (rpc_pb2.AlarmRequest.GET, rpc_pb2.AlarmRequest.DEACTIVATE):
         told.report("/etcdserverpb.Maintenance/Alarm", rpc_pb2.AlarmRequest(action=action))
     assert [line["request"] for line in told.lines] == [{"action": 2}]
 
 
 @pytest.mark.parametrize(("kind", "shown"), [(0, "read"), (2, "readwrite"), (9, 9)])
-def test_grant_logs_permission(kind: int, shown: object) -> None:
-    told = Lines()
+def test_grant_logs_permission(told: Lines, kind: int, shown: object) -> None:
     grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="app", perm={"permType": kind, "key": b"a"})
     told.report("/etcdserverpb.Auth/RoleGrantPermission", grant)
     assert told.lines[0]["request"] == {"name": "app", "permission": shown}
@@ -125,8 +126,7 @@ def test_prefix_filter_applies_to_key_requests_only() -> None:
     assert [line["request"] for line in told.lines[2:]] == [{"ID": "1f"}, {"revision": 5}]
 
 
-def test_failed_login_is_logged_without_password() -> None:
-    told = Lines()
+def test_failed_login_is_logged_without_password(told: Lines) -> None:
     request = raft_auth_pb2.InternalAuthenticateRequest(name=b"alice", password=b"secret")
     told.report("/etcdserverpb.Auth/Authenticate", request, Code.INVALID_ARGUMENT)
     (line,) = told.lines
@@ -134,8 +134,7 @@ def test_failed_login_is_logged_without_password() -> None:
     assert "secret" not in str(line)
 
 
-def test_line_length_is_bounded() -> None:
-    told = Lines()
+def test_line_length_is_bounded(told: Lines) -> None:
     puts = [RequestOp(request_put=PutRequest(key=b"k")) for _ in range(TOUCHES_MAX + 5)]
     told.report(TXN, TxnRequest(success=puts), Code.PERMISSION_DENIED)
     assert (len(told.lines[0]["keys"]), told.lines[0]["more_keys"]) == (TOUCHES_MAX, 5)
@@ -212,15 +211,13 @@ def test_every_written_key_is_listed_however_many_compares_precede_it() -> None:
         (lock_pb2.LockRequest(name=b"/l"), {"put": "/l/", "range_end": "/l0"}),
     ],
 )
-def test_locks_and_elections_list_the_key_that_they_write(request_, listed) -> None:
-    told = Lines()
+def test_locks_and_elections_list_the_key_that_they_write(told: Lines, request_, listed) -> None:
     told.report("/v3electionpb.Election/Any", request_)
     assert told.lines[0]["keys"] == [listed]
 
 
 @pytest.mark.parametrize("response", [b"", b"\x12\x00"])
-def test_response_without_header_has_no_revision(response: bytes) -> None:
-    told = Lines()
+def test_response_without_header_has_no_revision(told: Lines, response: bytes) -> None:
     call = EndedCall(0.1, Client(), PutRequest, b"", response)
     told.log.report(PUT, call)
     assert "revision" not in told.lines[0]

@@ -83,37 +83,34 @@ class Client:
         )
 
 
-async def test_alarm_makes_member_unhealthy_unless_it_is_excluded() -> None:
-    client = Client()
+@pytest.fixture
+def client() -> Client:
+    return Client()
+
+
+def unhealthy(reason: bytes) -> tuple[int, bytes]:
+    return 503, b'{"health":"false","reason":"%b"}\n' % reason
+
+
+async def test_alarm_makes_member_unhealthy_unless_it_is_excluded(client: Client) -> None:
     client.port.alarms = ["NOSPACE"]
-    assert await client.health() == (503, b'{"health":"false","reason":"ALARM NOSPACE"}\n')
-    assert await client.health("?exclude=CORRUPT") == (
-        503,
-        b'{"health":"false","reason":"ALARM NOSPACE"}\n',
-    )
+    assert await client.health() == unhealthy(b"ALARM NOSPACE")
+    assert await client.health("?exclude=CORRUPT") == unhealthy(b"ALARM NOSPACE")
     assert await client.health("?exclude=NOSPACE") == (200, b'{"health":"true","reason":""}')
     client.port.alarms = ["NOSPACE", "CORRUPT"]
-    assert await client.health("?exclude=NOSPACE") == (
-        503,
-        b'{"health":"false","reason":"ALARM CORRUPT"}\n',
-    )
+    assert await client.health("?exclude=NOSPACE") == unhealthy(b"ALARM CORRUPT")
     both = "?exclude=NOSPACE&exclude=CORRUPT"
     assert await client.health(both) == (200, b'{"health":"true","reason":""}')
 
 
-async def test_without_a_leader_only_a_serializable_member_is_healthy() -> None:
-    client = Client()
+async def test_without_a_leader_only_a_serializable_member_is_healthy(client: Client) -> None:
     client.port.leader = client.port.readable = False
-    assert await client.health() == (503, b'{"health":"false","reason":"RAFT NO LEADER"}\n')
-    assert await client.health("?serializable=false") == (
-        503,
-        b'{"health":"false","reason":"RAFT NO LEADER"}\n',
-    )
+    assert await client.health() == unhealthy(b"RAFT NO LEADER")
+    assert await client.health("?serializable=false") == unhealthy(b"RAFT NO LEADER")
     assert await client.health("?serializable=true") == (200, b'{"health":"true","reason":""}')
 
 
-async def test_health_reports_reason_of_failed_read() -> None:
-    client = Client()
+async def test_health_reports_reason_of_failed_read(client: Client) -> None:
     client.port.readable = False
     status, body = await client.health()
     assert status == 503
@@ -127,8 +124,7 @@ async def test_health_has_no_reason_up_to_34() -> None:
     assert await client.health() == (503, b'{"health":"false"}\n')
 
 
-async def test_health_results_are_counted_and_failures_logged() -> None:
-    client = Client()
+async def test_health_results_are_counted_and_failures_logged(client: Client) -> None:
     await client.health()
     client.port.leader = False
     await client.health()
@@ -141,8 +137,7 @@ async def test_health_results_are_counted_and_failures_logged() -> None:
     ] * 2
 
 
-async def test_failed_check_is_listed_per_line() -> None:
-    client = Client()
+async def test_failed_check_is_listed_per_line(client: Client) -> None:
     client.port.alarms = ["CORRUPT"]
     client.port.learner = True
     response = await client.ask("/readyz")
@@ -164,8 +159,7 @@ async def test_failed_check_is_listed_per_line() -> None:
     assert await client.value('etcd_server_healthcheck{name="non_learner",type="readyz"}') == "0"
 
 
-async def test_leaderless_member_is_live_but_not_ready() -> None:
-    client = Client()
+async def test_leaderless_member_is_live_but_not_ready(client: Client) -> None:
     client.port.leader = client.port.readable = False
     assert (await client.ask("/livez")).status == 200
     response = await client.ask("/readyz")
@@ -282,8 +276,7 @@ async def test_unsupported_profile_is_rejected_with_reason() -> None:
     assert (await client.ask("/debug/pprof/cmdline")).status == 200
 
 
-async def test_metrics_are_gzipped_on_request() -> None:
-    client = Client()
+async def test_metrics_are_gzipped_on_request(client: Client) -> None:
     request = HttpRequest("GET", "/metrics", ((b"accept-encoding", b"gzip"),))
     packed = await client.endpoints.client(request)
     plain = await client.ask("/metrics")

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import base64
 import json
-from collections.abc import AsyncIterator
 from unittest.mock import Mock
 
 import pytest
@@ -35,12 +34,6 @@ from tests.waiting import async_wait_until
 
 CREATE = f'{{"create_request":{{"key":"{KEY}"}}}}'
 JSON_TOO_LARGE = b'{"error":"http: request body too large","code":8,"message":'
-
-
-@pytest.fixture
-async def server() -> AsyncIterator[GatewayServer]:
-    async with serve() as running:
-        yield running
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
 
 import h2.config
 import h2.connection
@@ -22,7 +21,6 @@ from tests.unit.rpc.gateway_client import (
     RANGE,
     WATCH,
     GatewayServer,
-    serve,
 )
 from tests.waiting import async_wait_until
 
@@ -77,19 +75,11 @@ class Client:
 
     async def status(self, stream: int) -> int:
         event = await self.event(stream, h2.events.ResponseReceived)
-        assert isinstance(event, h2.events.ResponseReceived)
         return int(dict(event.headers or [])[":status"])
 
     async def data(self, stream: int) -> bytes:
         event = await self.event(stream, h2.events.DataReceived)
-        assert isinstance(event, h2.events.DataReceived)
         return event.data or b""
-
-
-@pytest.fixture
-async def server() -> AsyncIterator[GatewayServer]:
-    async with serve() as running:
-        yield running
 
 
 @pytest.fixture

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import AsyncIterator
 
 import pytest
 from wsproto import ConnectionType, WSConnection
@@ -67,7 +66,7 @@ class Socket:
         return json.loads(event.data)
 
 
-async def connect(server: GatewayServer, path: str, *, first: bytes = b"", **more: str) -> Socket:
+async def connect(server: GatewayServer, path: str, **more: str) -> Socket:
     client = await server.connect()
     socket = Socket(client.reader, client.writer)
     headers = [(name.replace("_", "-").encode(), text.encode()) for name, text in more.items()]
@@ -79,12 +78,6 @@ async def opened(server: GatewayServer, path: str, **more: str) -> Socket:
     socket = await connect(server, path, **more)
     assert isinstance(await socket.event(), AcceptConnection)
     return socket
-
-
-@pytest.fixture
-async def server() -> AsyncIterator[GatewayServer]:
-    async with serve() as running:
-        yield running
 
 
 async def test_messages_carry_requests_and_responses(server: GatewayServer) -> None:
@@ -137,21 +130,17 @@ async def test_finished_call_closes_websocket(server: GatewayServer) -> None:
     await socket.line()
     await server.listener.stop()
     failure = await socket.line()
-    assert isinstance(failure, dict)
     assert failure["error"]["message"] == "etcdserver: server stopped"
     assert isinstance(await socket.event(), CloseConnection)
 
 
 async def test_error_is_sent_as_message(server: GatewayServer) -> None:
     socket = await opened(server, "/v3/nope")
-    event = await socket.event()
-    assert isinstance(event, TextMessage)
-    assert event.data == "Not Found"
+    assert await socket.event() == TextMessage("Not Found")
     assert isinstance(await socket.event(), CloseConnection)
     socket = await opened(server, WATCH)
     socket.send(TextMessage("[]"))
     failure = await socket.line()
-    assert isinstance(failure, dict)
     assert (failure["code"], len(server.methods.watches)) == (2, 0)
     assert isinstance(await socket.event(), CloseConnection)
 
@@ -162,7 +151,6 @@ async def test_message_over_limit_is_rejected(server: GatewayServer) -> None:
     for _ in range(3):
         socket.send(TextMessage('{"' + "x" * (size // 2), message_finished=False))
     failure = await socket.line()
-    assert isinstance(failure, dict)
     assert failure["message"] == "http: request body too large"
     assert isinstance(await socket.event(), CloseConnection)
     assert server.gateway.budget.held_bytes == 0
@@ -215,8 +203,6 @@ async def test_token_comes_by_protocol_or_cookie(
     assert found.get("sec-websocket-protocol") == (
         "Bearer" if "cookie" not in headers and "authorization" not in headers else None
     )
-    machine = WSConnection(ConnectionType.CLIENT)
-    machine.send(Request(host="localhost", target="/"))
     text = CREATE.encode()
     client.send(bytes([0x81, 0x80 | len(text), 0, 0, 0, 0]) + text)
     await async_wait_until(lambda: server.methods.metadata)

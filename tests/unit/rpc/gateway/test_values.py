@@ -26,6 +26,11 @@ def all_of(reader: ValueReader, *, ended: bool = False) -> list[str]:
     return found
 
 
+@pytest.fixture
+def reader() -> ValueReader:
+    return ValueReader(100)
+
+
 @given(
     values=st.lists(VALUES, max_size=5),
     space=st.sampled_from([" ", "\n", " \r\n\t"]),
@@ -42,8 +47,7 @@ def test_values_do_not_depend_on_body_split(values: list[Any], space: str, size:
     assert [json.loads(text) for text in found] == values
 
 
-def test_value_is_returned_with_its_last_byte() -> None:
-    reader = ValueReader(100)
+def test_value_is_returned_with_its_last_byte(reader: ValueReader) -> None:
     body = b'{"a":"}\\"]","b":[{}]}'
     for byte in body[:-1]:
         reader.feed(bytes([byte]))
@@ -53,28 +57,24 @@ def test_value_is_returned_with_its_last_byte() -> None:
     assert reader.take(ended=True) is None
 
 
-def test_objects_need_no_space_between_them() -> None:
-    reader = ValueReader(100)
+def test_objects_need_no_space_between_them(reader: ValueReader) -> None:
     reader.feed(b'{"a":1}{"b":2}[3]"x"')
     assert all_of(reader) == ['{"a":1}', '{"b":2}', "[3]", '"x"']
 
 
-def test_trailing_input_is_returned_as_value() -> None:
-    reader = ValueReader(100)
+def test_trailing_input_is_returned_as_value(reader: ValueReader) -> None:
     reader.feed(b'{} {"a":')
     assert all_of(reader) == ["{}"]
     assert all_of(reader, ended=True) == ['{"a":']
 
 
 @pytest.mark.parametrize("junk", ["}", "]", "}{", ",", "x x"])
-def test_junk_is_returned_immediately(junk: str) -> None:
-    reader = ValueReader(100)
+def test_junk_is_returned_immediately(reader: ValueReader, junk: str) -> None:
     reader.feed(junk.encode() + b" ")
     assert reader.take() is not None
 
 
-def test_value_over_limit_is_rejected_before_its_end() -> None:
-    reader = ValueReader(100)
+def test_value_over_limit_is_rejected_before_its_end(reader: ValueReader) -> None:
     reader.feed(b'{"a":"' + b"x" * 90)
     assert reader.take() is None
     reader.feed(b"x" * 10)
@@ -82,8 +82,7 @@ def test_value_over_limit_is_rejected_before_its_end() -> None:
         reader.take()
 
 
-def test_consumed_values_are_released() -> None:
-    reader = ValueReader(100)
+def test_consumed_values_are_released(reader: ValueReader) -> None:
     for _ in range(1000):
         reader.feed(b'{"a":1} {"b"')
         assert reader.take() == b'{"a":1}'

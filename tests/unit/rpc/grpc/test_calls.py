@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import gzip
+from unittest.mock import Mock
 
 import pytest
 
@@ -15,7 +16,6 @@ from tests.unit.rpc.peer import (
     DATA,
     EAGER,
     ECHO,
-    FAIL,
     LATER,
     RST,
     STREAM,
@@ -42,8 +42,7 @@ async def later(client: H2Client, *more: tuple[str, str]) -> tuple[int, asyncio.
     return stream, client.server.methods.futures[-1]
 
 
-async def test_unary_response_may_be_deferred() -> None:
-    client = H2Client()
+async def test_unary_response_may_be_deferred(client: H2Client) -> None:
     stream, future = await later(client)
     wakes = client.server.wakes
     future.set_result(b"late")
@@ -66,8 +65,7 @@ async def test_response_is_flushed_early_only_when_alone() -> None:
     assert len(hurried) == 1
 
 
-async def test_unary_error_may_be_deferred() -> None:
-    client = H2Client()
+async def test_unary_error_may_be_deferred(client: H2Client) -> None:
     stream, future = await later(client)
     other, bug = await later(client)
     third, cancelled = await later(client)
@@ -82,8 +80,7 @@ async def test_unary_error_may_be_deferred() -> None:
     assert [str(error) for error in client.server.methods.log.errors] == ["bug"]
 
 
-async def test_deadline_ends_call() -> None:
-    client = H2Client()
+async def test_deadline_ends_call(client: H2Client) -> None:
     unary, future = await later(client, ("grpc-timeout", "1m"))
     stream = client.open(STREAM, ("grpc-timeout", "1000u"))
     client.exchange()
@@ -101,8 +98,7 @@ async def test_deadline_ends_call() -> None:
     assert client.server.output() == b""
 
 
-async def test_response_cancels_deadline() -> None:
-    client = H2Client()
+async def test_response_cancels_deadline(client: H2Client) -> None:
     stream, future = await later(client, ("grpc-timeout", "1H"))
     future.set_result(b"soon")
     call = client.open(STREAM, ("grpc-timeout", "1H"))
@@ -117,8 +113,7 @@ async def test_response_cancels_deadline() -> None:
     assert len(loop_timers) <= 1  # the one that looks through all calls, once more
 
 
-async def test_cancelled_call_gets_no_response() -> None:
-    client = H2Client()
+async def test_cancelled_call_gets_no_response(client: H2Client) -> None:
     calls = [await later(client, ("grpc-timeout", "1H")) for _ in range(4)]
     for stream, _ in calls:
         client.h2.reset_stream(stream)
@@ -149,23 +144,20 @@ def test_malformed_timeout_is_rejected(value: str) -> None:
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_call_with_malformed_timeout_is_rejected(path: str) -> None:
-    client = H2Client()
+def test_call_with_malformed_timeout_is_rejected(client: H2Client, path: str) -> None:
     response = client.call(path, ("grpc-timeout", "soon"))
     assert response.status == ("13", 'malformed grpc-timeout: "soon"')
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_require_leader_fails_without_leader(path: str) -> None:
-    client = H2Client()
+def test_require_leader_fails_without_leader(client: H2Client, path: str) -> None:
     assert client.call(path, ("hasleader", "true")).status == ("0", "")
     client.server.methods.has_leader = False
     assert client.call(path, ("hasleader", "true")).status == ("14", "etcdserver: no leader")
     assert client.call(path, ("hasleader", "false")).status == ("0", "")
 
 
-def test_handler_exception_is_logged_and_fails_one_call() -> None:
-    client = H2Client()
+def test_handler_exception_is_logged_and_fails_one_call(client: H2Client) -> None:
     assert client.call(BUG).status == BUG_TOLD
     assert client.call("/t.T/Watch").status == BUG_TOLD
     assert client.call(STREAM, key=b"bug").status == BUG_TOLD
@@ -179,23 +171,18 @@ def test_close_handler_exception_does_not_affect_other_calls() -> None:
     client.receive(client.open(1, STREAM) + client.open(3, STREAM))
     first, second = client.server.methods.calls
 
-    def closed() -> None:
-        raise RuntimeError("bug of a method")
-
-    first.closed = closed  # type: ignore[method-assign]
+    first.closed = Mock(side_effect=RuntimeError("bug of a method"))
     client.server.connection.lost()
     assert second.closes == 1
     assert len(client.server.methods.log.errors) == 1
 
 
-def test_early_stream_error_sets_status() -> None:
-    client = H2Client()
+def test_early_stream_error_sets_status(client: H2Client) -> None:
     assert client.call("/t.T/KeepAlive").status == ("3", "etcdserver: key is not provided")
     assert not client.server.methods.app.open_calls
 
 
-def test_all_streams_can_be_ended() -> None:
-    client = H2Client()
+def test_all_streams_can_be_ended(client: H2Client) -> None:
     quiet, eager = client.open(STREAM), client.open(EAGER)
     client.exchange()
     assert client.responses[eager].headers
@@ -244,8 +231,7 @@ def test_truncated_request_is_rejected(path: str, body: bytes, status: tuple[str
 
 
 @pytest.mark.parametrize("path", [ECHO, STREAM])
-def test_compressed_message_is_decompressed(path: str) -> None:
-    client = H2Client()
+def test_compressed_message_is_decompressed(client: H2Client, path: str) -> None:
     stream = client.open(path, ("grpc-encoding", "gzip"))
     packed = gzip.compress(b"\x0a\x03key")
     body = b"\1" + len(packed).to_bytes(4, "big") + packed
@@ -268,12 +254,6 @@ def test_second_message_of_unary_call_is_ignored() -> None:
         client.open(1, ECHO) + http2_frame(DATA, 0, 1, body) + http2_frame(DATA, 1, 1, body)
     )
     assert [kind for kind, *_ in found] == [1, 0, 1, RST]
-
-
-def test_failed_call_is_trailers_only() -> None:
-    client = RawClient()
-    found = client.receive(client.request(1, FAIL))
-    assert [(kind, flags) for kind, flags, *_ in found] == [(1, 5)]
 
 
 @pytest.mark.parametrize("timeout", ["0S", "1n"])

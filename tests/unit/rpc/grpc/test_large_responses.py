@@ -11,7 +11,6 @@ from kvorum.http2.errors import ErrorCode
 from kvorum.http2.frames import DATA, frame
 from kvorum.mvcc.response_body import Chunks, ResponseBody, Rows
 from kvorum.mvcc.revision import PUT_ROW_BYTES
-from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.rpc.grpc import large_responses
 from kvorum.server.scheduling.long_response import LongResponse
 from tests.unit.mvcc.stores import open_client
@@ -33,8 +32,7 @@ class Asked:
         self.client = H2Client()
         self.client.reads = reads
         self.stream = self.client.open(LATER)
-        message = grpc_frame(RangeRequest().SerializeToString())
-        self.client.h2.send_data(self.stream, message, end_stream=True)
+        self.client.send(self.stream, end=True)
         self.client.exchange()
 
     def resolve(self, parts: list[bytes], rows=None, store=None) -> None:

@@ -92,8 +92,7 @@ def test_first_response_waits_for_flow_control_window() -> None:
         check(client, "echo", stream)
 
 
-def test_status_message_may_exceed_frame_size() -> None:
-    client = H2Client()
+def test_status_message_may_exceed_frame_size(client: H2Client) -> None:
     client.h2.max_inbound_frame_size = 16_384
     stream = client.open("/t.T/" + "%" * 20_000)
     client.exchange()
@@ -126,16 +125,16 @@ def test_status_message_travels_percent_encoded(text: str, encoded: bytes) -> No
         ("", 'malformed method name: ""'),
     ],
 )
-def test_path_without_method_fails_with_stock_error_text(path: str, text: str) -> None:
-    client = H2Client()
+def test_path_without_method_fails_with_stock_error_text(
+    client: H2Client, path: str, text: str
+) -> None:
     client.h2.config.validate_outbound_headers = False
     stream = client.open(path)
     client.exchange()
     assert client.responses[stream].status == ("12", text)
 
 
-def test_message_over_limit_is_rejected() -> None:
-    client = H2Client()
+def test_message_over_limit_is_rejected(client: H2Client) -> None:
     response = client.call(ECHO, key=b"x" * 16_000)
     assert response.status == ("0", "")
     stream = client.open(ECHO)

@@ -15,7 +15,9 @@ from kvorum.config.config import Config
 from kvorum.rpc.http import http1
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
+from tests.unit.rpc import gateway_client
 from tests.unit.rpc.peer import Log
+from tests.waiting import in_time
 
 DEADLINE_S = 60.0
 
@@ -41,27 +43,13 @@ class App:
         return HttpResponse(200, f"{request.method} {request.target}".encode())
 
 
-class Client:
-    def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        self.reader, self.writer = reader, writer
-
-    async def read(self, *, with_body: bool = True) -> tuple[int, dict[str, str], bytes]:
-        async with asyncio.timeout(DEADLINE_S):
-            head = (await self.reader.readuntil(b"\r\n\r\n")).decode()
-            lines = head.split("\r\n")
-            headers = dict(line.lower().split(": ", 1) for line in lines[1:] if line)
-            body = b""
-            if with_body:
-                body = await self.reader.readexactly(int(headers["content-length"]))
-            return int(lines[0].split()[1]), headers, body
-
+class Client(gateway_client.Client):
     async def ends(self) -> bytes:
         """What comes before the server closes."""
-        async with asyncio.timeout(DEADLINE_S):
-            try:
-                return await self.reader.read()
-            except ConnectionError:
-                return b""
+        try:
+            return await in_time(self.reader.read(), DEADLINE_S)
+        except ConnectionError:
+            return b""
 
 
 @asynccontextmanager
@@ -84,9 +72,9 @@ def get(target: str, method: str = "GET", more: str = "") -> bytes:
 
 async def test_requests_may_be_pipelined() -> None:
     async with serving() as (_, _, client):
-        client.writer.write(b"".join(get(f"/{n}?a=b") for n in range(20)))
+        client.send(b"".join(get(f"/{n}?a=b") for n in range(20)))
         for n in range(20):
-            status, headers, body = await client.read()
+            status, headers, body = await client.answer()
             assert parsedate_to_datetime(headers.pop("date"))
             assert (status, headers, body) == (
                 200,
@@ -97,20 +85,20 @@ async def test_requests_may_be_pipelined() -> None:
 
 async def test_head_request_gets_head_only() -> None:
     async with serving() as (_, _, client):
-        client.writer.write(get("/a", "HEAD") + get("/b"))
-        status, headers, _ = await client.read(with_body=False)
+        client.send(get("/a", "HEAD") + get("/b"))
+        status, headers = await client.answer_head()
         assert (status, headers["content-length"]) == (200, "7")
-        assert (await client.read())[2] == b"GET /b"
+        assert (await client.answer())[2] == b"GET /b"
 
 
 async def test_unused_body_is_skipped() -> None:
     async with serving() as (_, _, client):
-        client.writer.write(get("/a", "POST", "Transfer-Encoding: chunked\r\n"))
-        client.writer.write(b"3\r\nabc\r\n10\r\n" + b"x" * 16 + b"\r\n0\r\n\r\n")
-        assert (await client.read())[2] == b"POST /a"
-        client.writer.write(get("/b", "POST", "Content-Length: 3\r\n") + b"abc" + get("/c"))
-        assert (await client.read())[2] == b"POST /b"
-        assert (await client.read())[2] == b"GET /c"
+        client.send(get("/a", "POST", "Transfer-Encoding: chunked\r\n"))
+        client.send(b"3\r\nabc\r\n10\r\n" + b"x" * 16 + b"\r\n0\r\n\r\n")
+        assert (await client.answer())[2] == b"POST /a"
+        client.send(get("/b", "POST", "Content-Length: 3\r\n") + b"abc" + get("/c"))
+        assert (await client.answer())[2] == b"POST /b"
+        assert (await client.answer())[2] == b"GET /c"
 
 
 @pytest.mark.parametrize(
@@ -132,39 +120,39 @@ async def test_client_that_is_still_sending_gets_the_error(
         sock = client.writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)  # less than the request
         client.writer.transport.set_write_buffer_limits(0)
-        client.writer.write(start + b"x" * 2_000_000)
+        client.send(start + b"x" * 2_000_000)
         async with asyncio.timeout(DEADLINE_S):
             await client.writer.drain()
-        assert (await client.read())[0] == status
+        assert (await client.answer())[0] == status
         assert await client.ends() == b""
 
 
 async def test_head_over_limit_ends_connection() -> None:
     async with serving() as (_, _, client):
-        client.writer.write(b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"a" * 70_000)
+        client.send(b"GET / HTTP/1.1\r\nHost: x\r\nX: " + b"a" * 70_000)
         assert (await client.ends()).startswith(b"HTTP/1.1 431 ")
 
 
 async def test_half_close_still_gets_response() -> None:
     async with serving() as (app, _, client):
-        client.writer.write(get("/slow"))
+        client.send(get("/slow"))
         await app.started.wait()
         client.writer.write_eof()
         app.go_on.set()
-        assert (await client.read())[2] == b"GET /slow"
+        assert (await client.answer())[2] == b"GET /slow"
         assert await client.ends() == b""
 
 
 async def test_connection_close_header_is_honored() -> None:
     async with serving() as (_, _, client):
-        client.writer.write(get("/a", more="Connection: close\r\n"))
-        assert (await client.read())[2] == b"GET /a"
+        client.send(get("/a", more="Connection: close\r\n"))
+        assert (await client.answer())[2] == b"GET /a"
         assert await client.ends() == b""
 
 
 async def test_disconnect_cancels_handler() -> None:
     async with serving() as (app, _, client):
-        client.writer.write(get("/slow"))
+        client.send(get("/slow"))
         await app.started.wait()
         sock = client.writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
@@ -175,16 +163,16 @@ async def test_disconnect_cancels_handler() -> None:
 
 async def test_handler_exception_is_logged() -> None:
     async with serving() as (_, log, client):
-        client.writer.write(get("/bug"))
-        assert (await client.read())[0] == 500
+        client.send(get("/bug"))
+        assert (await client.answer())[0] == 500
         assert [str(error) for error in log.errors] == ["bug"]
 
 
 async def test_pipelined_input_is_bounded() -> None:
     async with serving() as (app, _, client):
-        client.writer.write(get("/slow"))
+        client.send(get("/slow"))
         await app.started.wait()
-        client.writer.write(b"x" * (1 << 20))
+        client.send(b"x" * (1 << 20))
         assert await client.ends() == b""
 
 
@@ -194,7 +182,7 @@ async def test_client_that_is_too_slow_is_disconnected(
 ) -> None:
     monkeypatch.setattr(http1, name, 0.05)
     async with serving() as (_, _, client):
-        client.writer.write(get("/a"))
-        await client.read()
-        client.writer.write(data)
+        client.send(get("/a"))
+        await client.answer()
+        client.send(data)
         assert await client.ends() == b""

@@ -19,22 +19,13 @@ LABELS = {ECHO: ("Echo", "t.T", "unary"), LATER: ("Later", "t.T", "unary")}
 
 
 def rows(figures: CallMetrics, name: str) -> Mapping[tuple[str, ...], Any]:
-    found = figures.values()[name]
-    assert isinstance(found, Mapping)
-    return found
+    return figures.values()[name]
 
 
 def handled(client: H2Client, method: str) -> dict[str, int]:
     """Calls of a method that ended, by status."""
     found = rows(client.server.methods.app.metrics, "grpc_server_handled_total")
     return {labels[0]: count for labels, count in found.items() if labels[1] == method and count}
-
-
-def call(client: H2Client, path: str, *more: tuple[str, str]) -> int:
-    stream = client.open(path, *more)
-    client.send(stream, key=b"k", end=True)
-    client.exchange()
-    return stream
 
 
 def test_etcd_methods_are_exported_before_first_use() -> None:
@@ -46,11 +37,10 @@ def test_etcd_methods_are_exported_before_first_use() -> None:
     assert known_methods()["/v3electionpb.Election/Observe"] == "server_stream"
 
 
-def test_calls_are_counted_by_their_status() -> None:
-    client = H2Client()
-    call(client, ECHO)
-    call(client, ECHO)
-    call(client, FAIL)
+def test_calls_are_counted_by_their_status(client: H2Client) -> None:
+    client.call(ECHO)
+    client.call(ECHO)
+    client.call(FAIL)
     figures = client.server.methods.app.metrics
     assert rows(figures, "grpc_server_started_total")[LABELS[ECHO]] == 2
     assert rows(figures, "grpc_server_msg_received_total")[LABELS[ECHO]] == 2
@@ -60,9 +50,9 @@ def test_calls_are_counted_by_their_status() -> None:
     assert sum(handled(client, "Fail").values()) == 1
 
 
-async def test_call_that_client_gives_up_is_canceled_and_counted_once() -> None:
-    client = H2Client()
-    stream = call(client, LATER)
+async def test_call_that_client_gives_up_is_canceled_and_counted_once(client: H2Client) -> None:
+    client.call(LATER)
+    stream = client.h2.highest_outbound_stream_id
     client.h2.reset_stream(stream)
     client.exchange()
     future = client.server.methods.futures[-1]
@@ -73,17 +63,15 @@ async def test_call_that_client_gives_up_is_canceled_and_counted_once() -> None:
     assert handled(client, "Later") == {"Canceled": 1}
 
 
-async def test_deferred_error_is_counted() -> None:
-    client = H2Client()
-    call(client, LATER)
+async def test_deferred_error_is_counted(client: H2Client) -> None:
+    client.call(LATER)
     client.server.methods.futures[-1].set_exception(StatusError(Code.ABORTED, "no"))
     for _ in range(3):
         await asyncio.sleep(0)
     assert handled(client, "Later") == {"Aborted": 1}
 
 
-async def test_messages_of_streams_are_counted_in_both_directions() -> None:
-    client = H2Client()
+async def test_messages_of_streams_are_counted_in_both_directions(client: H2Client) -> None:
     stream = client.open(STREAM)
     client.exchange()
     client.send(stream, key=b"a")
@@ -95,23 +83,19 @@ async def test_messages_of_streams_are_counted_in_both_directions() -> None:
     assert figures.received_bytes > 0
 
 
-def test_client_versions_are_counted_separately() -> None:
-    client = H2Client()
-    call(client, ECHO, ("client-api-version", "3.5"))
-    call(client, ECHO, ("client-api-version", "3.5"))
-    call(client, ECHO)
+def test_client_versions_are_counted_separately(client: H2Client) -> None:
+    client.call(ECHO, ("client-api-version", "3.5"))
+    client.call(ECHO, ("client-api-version", "3.5"))
+    client.call(ECHO)
     found = rows(client.server.methods.app.metrics, "etcd_server_client_requests_total")
     assert found == {("3.5", "unary"): 2, ("unknown", "unary"): 1}
 
 
-async def test_calls_of_the_gateway_are_counted_like_others() -> None:
-    client = H2Client()
+async def test_calls_of_the_gateway_are_counted_like_others(client: H2Client) -> None:
     app = client.server.methods.app
 
     def called(path: str) -> Any:
-        found = app.unary(path)
-        assert found is not None
-        kind, method = found
+        kind, method = app.unary(path)
         return method(kind(key=b"k"), kind(key=b"k").SerializeToString())
 
     assert called(ECHO) == b"k"

@@ -6,7 +6,9 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from hashlib import sha256
+from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import grpc
 import grpc.aio
@@ -58,20 +60,12 @@ class Source:
         self.closed = True
 
 
-class Server:
-    def __init__(self, source: Source, version: str = "") -> None:
-        self.source, self.version = source, version
-
-    async def snapshot(self) -> Source:
-        return self.source
-
-    def snapshot_version(self) -> str:
-        return self.version
-
-
 @asynccontextmanager
-async def calling(server: Server) -> AsyncIterator[Any]:
+async def calling(source: Source, version: str = "") -> AsyncIterator[Any]:
     """What makes the call."""
+    server = SimpleNamespace(
+        snapshot=AsyncMock(return_value=source), snapshot_version=lambda: version
+    )
     log = Logger(lambda _: None)
     config = Config()
     app = GrpcApp(
@@ -85,10 +79,9 @@ async def calling(server: Server) -> AsyncIterator[Any]:
     socket = bind("127.0.0.1", 0)
     port = socket.getsockname()[1]
 
-    async def nothing(*_: Any) -> None:
-        raise AssertionError
-
-    listener = Listener([socket], nothing, app, config=config, log=log)
+    listener = Listener(
+        [socket], AsyncMock(side_effect=AssertionError), app, config=config, log=log
+    )
     await listener.start()
     try:
         async with grpc.aio.insecure_channel(f"127.0.0.1:{port}", options=SMALL_WINDOW) as channel:
@@ -109,8 +102,8 @@ async def read_to_the_end(stream: Any) -> None:
 @pytest.mark.parametrize("version", ["", "3.6.0"])
 async def test_snapshot_messages_match_stock(version: str) -> None:
     """Blobs with what remains behind each; last the checksum; no header."""
-    server = Server(Source(7), version)
-    async with calling(server) as call:
+    source = Source(7)
+    async with calling(source, version) as call:
         responses = [response async for response in call(iter([SnapshotRequest()]))]
     *parts, last = responses
     data = b"".join(part.blob for part in parts)
@@ -118,18 +111,18 @@ async def test_snapshot_messages_match_stock(version: str) -> None:
     assert last == SnapshotResponse(blob=sha256(data).digest(), version=version)
     assert {part.version for part in parts} == {version}
     assert not any(part.HasField("header") for part in responses)
-    assert server.source.closed
+    assert source.closed
 
 
 async def test_slow_client_pauses_snapshot() -> None:
-    server = Server(Source(100))
-    async with calling(server) as call:
+    source = Source(100)
+    async with calling(source) as call:
         stream = call()
         await stream.write(SnapshotRequest())
         await stream.read()
         given_count = -1
-        while given_count != server.source.given_count:
-            given_count = server.source.given_count
+        while given_count != source.given_count:
+            given_count = source.given_count
             await asyncio.sleep(0.3)  # until the sender has stalled; load cannot fail the bound
         assert given_count * PIECE_BYTES < WINDOW_BYTES + UNSENT_BYTES_MAX
         count = 1
@@ -139,24 +132,24 @@ async def test_slow_client_pauses_snapshot() -> None:
 
 
 async def test_client_cancel_closes_source() -> None:
-    server = Server(Source(100_000))
-    async with calling(server) as call:
+    source = Source(100_000)
+    async with calling(source) as call:
         stream = call()
         await stream.write(SnapshotRequest())
         await stream.read()
         stream.cancel()
-        await async_wait_until(lambda: server.source.closed)
-        assert server.source.given_count < 1000
+        await async_wait_until(lambda: source.closed)
+        assert source.given_count < 1000
 
 
 async def test_deadline_closes_source(idle_clock: IdleClock) -> None:
-    server = Server(Source(100_000))
-    async with calling(server) as call:
+    source = Source(100_000)
+    async with calling(source) as call:
         stream = call(timeout=3600)
         await stream.write(SnapshotRequest())
         await stream.read()
         idle_clock.now_s += 4000
-        await async_wait_until(lambda: server.source.closed)
+        await async_wait_until(lambda: source.closed)
         with pytest.raises(grpc.aio.AioRpcError, match="DEADLINE_EXCEEDED"):
             await read_to_the_end(stream)
 
@@ -169,17 +162,17 @@ async def test_deadline_closes_source(idle_clock: IdleClock) -> None:
     ],
 )
 async def test_source_error_fails_stream(error: Exception, code: str, words: str) -> None:
-    server = Server(Source(3, error))
-    async with calling(server) as call:
+    source = Source(3, error)
+    async with calling(source) as call:
         stream = call(iter([SnapshotRequest()]))
         with pytest.raises(grpc.aio.AioRpcError) as caught:
             [response async for response in stream]
     assert caught.value.code().name == code
     assert words in (caught.value.details() or "")
-    assert server.source.closed
+    assert source.closed
 
 
 async def test_call_without_request_is_rejected() -> None:
-    async with calling(Server(Source(1))) as call:
+    async with calling(Source(1)) as call:
         with pytest.raises(grpc.aio.AioRpcError, match="EOF"):
             [response async for response in call(iter([]))]

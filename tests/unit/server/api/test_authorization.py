@@ -1,7 +1,6 @@
 """The authorization gate, and what is kept out of the log so that members cannot diverge."""
 
 import asyncio
-import inspect
 from contextlib import suppress
 from random import Random
 
@@ -32,7 +31,7 @@ from kvorum.server.apply.applier import AuthorizedApply
 from kvorum.server.interfaces.clients import Caller
 from tests.random_requests import METHODS, Requests
 from tests.seeds import seeds
-from tests.unit.server.members import put, running
+from tests.unit.server.members import ask, put, running
 from tests.waiting import async_wait_until
 
 OPEN_TO_ALL = {"Authenticate", "Check", "List"}
@@ -55,11 +54,6 @@ async def enable_auth(server):
         role = auth.AuthUserGrantRoleRequest(user=name, role=name)
         await api.change_auth("auth_user_grant_role", role)
     await api.change_auth("auth_enable", rpc.AuthEnableRequest())
-
-
-async def ask(method, request):
-    response = method(request, request.SerializeToString())
-    return await response if inspect.isawaitable(response) else response
 
 
 def gated(server, user, path, name):
@@ -146,40 +140,37 @@ def lag(server, monkeypatch):
 
 
 @pytest.mark.pure
-async def test_lagging_member_catches_up_before_it_denies(tmp_path, monkeypatch):
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        lag(server, monkeypatch)
-        write = gated(server, b"ann", "/etcdserverpb.KV/Put", "put")
-        waiting = asyncio.ensure_future(ask(write, rpc.PutRequest(key=b"z")))
-        await async_wait_until(lambda: server.reads._behind)
-        grant = auth.AuthRoleGrantPermissionRequest(name=b"ann", perm={"permType": 1, "key": b"z"})
-        await server.state.propose(entries.tag_of("auth_role_grant_permission"), grant)
-        assert rpc.PutResponse.FromString(await waiting).header.revision == 2
+async def test_lagging_member_catches_up_before_it_denies(server, monkeypatch):
+    await enable_auth(server)
+    lag(server, monkeypatch)
+    write = gated(server, b"ann", "/etcdserverpb.KV/Put", "put")
+    waiting = asyncio.ensure_future(ask(write, rpc.PutRequest(key=b"z")))
+    await async_wait_until(lambda: server.reads._behind)
+    grant = auth.AuthRoleGrantPermissionRequest(name=b"ann", perm={"permType": 1, "key": b"z"})
+    await server.state.propose(entries.tag_of("auth_role_grant_permission"), grant)
+    assert rpc.PutResponse.FromString(await waiting).header.revision == 2
 
 
 @pytest.mark.pure
-async def test_waiting_read_is_denied_when_its_permission_ends(tmp_path, monkeypatch):
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        lag(server, monkeypatch)
-        waiting = gated(server, b"ann", rbac_policy.RANGE, "range")(rpc.RangeRequest(key=b"a"))
-        deletion = auth.AuthRoleDeleteRequest(role=b"ann")
-        await server.state.propose(entries.tag_of("auth_role_delete"), deletion)
-        with pytest.raises(PermissionDeniedError):
-            await waiting
+async def test_waiting_read_is_denied_when_its_permission_ends(server, monkeypatch):
+    await enable_auth(server)
+    lag(server, monkeypatch)
+    waiting = gated(server, b"ann", rbac_policy.RANGE, "range")(rpc.RangeRequest(key=b"a"))
+    deletion = auth.AuthRoleDeleteRequest(role=b"ann")
+    await server.state.propose(entries.tag_of("auth_role_delete"), deletion)
+    with pytest.raises(PermissionDeniedError):
+        await waiting
 
 
 @pytest.mark.pure
-async def test_waiting_read_is_denied_when_authentication_is_enabled(tmp_path, monkeypatch):
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        await server.state.propose(entries.tag_of("auth_disable"), rpc.AuthDisableRequest())
-        lag(server, monkeypatch)
-        waiting = server.api.range(rpc.RangeRequest(key=b"s"))
-        await server.api.change_auth("auth_enable", rpc.AuthEnableRequest())
-        with pytest.raises(UserEmptyError):
-            await waiting
+async def test_waiting_read_is_denied_when_authentication_is_enabled(server, monkeypatch):
+    await enable_auth(server)
+    await server.state.propose(entries.tag_of("auth_disable"), rpc.AuthDisableRequest())
+    lag(server, monkeypatch)
+    waiting = server.api.range(rpc.RangeRequest(key=b"s"))
+    await server.api.change_auth("auth_enable", rpc.AuthEnableRequest())
+    with pytest.raises(UserEmptyError):
+        await waiting
 
 
 async def test_empty_txn_with_a_stale_token_is_denied(server):

@@ -7,7 +7,7 @@ import itertools
 from collections import Counter
 from random import Random
 from types import SimpleNamespace
-from unittest.mock import patch
+from unittest.mock import Mock, patch
 
 import pytest
 
@@ -254,6 +254,12 @@ async def happen(member, event, user):
 EVENTS = ("password change", "deleted and added", "disabled and enabled", "expiry", "nothing")
 
 
+@pytest.fixture
+async def member(tmp_path, monkeypatch):
+    async with member_with(tmp_path, monkeypatch) as member:
+        yield member
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("tokens", ["simple", "jwt"])
 async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
@@ -302,19 +308,16 @@ async def test_waiting_calls_are_denied_once_authentication_is_enabled(tmp_path,
         assert errors == dict.fromkeys(names, UserEmptyError.text)
 
 
-async def test_equal_long_reads_are_authorized_separately(tmp_path, monkeypatch):
-    async with member_with(tmp_path, monkeypatch) as member:
-        await member.add_many_keys()
-        bob, eve = [await member.log_in(user) for user in USERS]
-        async with member.stalled():
-            tasks = await member.start(
-                [(token, "queued range", False) for token in (eve, bob, eve)]
-            )
-            assert len(member.server.reads.long) == 1
-            revoke = auth.AuthUserRevokeRoleRequest(name=b"eve", role=b"root")
-            await member.change("auth_user_revoke_role", revoke)
-        denied = PermissionDeniedError.text
-        assert await member.finish(tasks) == [denied, None, denied]
+async def test_equal_long_reads_are_authorized_separately(member):
+    await member.add_many_keys()
+    bob, eve = [await member.log_in(user) for user in USERS]
+    async with member.stalled():
+        tasks = await member.start([(token, "queued range", False) for token in (eve, bob, eve)])
+        assert len(member.server.reads.long) == 1
+        revoke = auth.AuthUserRevokeRoleRequest(name=b"eve", role=b"root")
+        await member.change("auth_user_revoke_role", revoke)
+    denied = PermissionDeniedError.text
+    assert await member.finish(tasks) == [denied, None, denied]
 
 
 @pytest.mark.parametrize(
@@ -326,28 +329,26 @@ async def test_equal_long_reads_are_authorized_separately(tmp_path, monkeypatch)
     ],
 )
 async def test_call_is_denied_if_its_token_ends_during_background_work(
-    tmp_path, monkeypatch, path, fields, owner, wait
+    member, monkeypatch, path, fields, owner, wait
 ):
-    async with member_with(tmp_path, monkeypatch) as member:
-        part = getattr(member.server.callers._parts, owner)
-        work = getattr(part, wait)
+    part = getattr(member.server.callers._parts, owner)
+    work = getattr(part, wait)
 
-        async def overtaken(*arguments):
-            await happen(member, "password change", b"bob")
-            return await work(*arguments)
+    async def overtaken(*arguments):
+        await happen(member, "password change", b"bob")
+        return await work(*arguments)
 
-        monkeypatch.setattr(part, wait, overtaken)
-        with pytest.raises(WireError, match="invalid auth token"):
-            await member.call(await member.log_in(b"bob"), path, fields)
+    monkeypatch.setattr(part, wait, overtaken)
+    with pytest.raises(WireError, match="invalid auth token"):
+        await member.call(await member.log_in(b"bob"), path, fields)
 
 
 async def test_queued_renewal_is_not_forwarded_after_its_token_ended(tmp_path, monkeypatch):
-    def renew_on_follower(lease_id):
-        raise NotLeaderError
-
     async with member_with(tmp_path, monkeypatch) as member:
         callers, token = member.server.callers, await member.log_in(b"bob")
-        monkeypatch.setattr(member.server.maintenance.leases, "renew", renew_on_follower)
+        monkeypatch.setattr(
+            member.server.maintenance.leases, "renew", Mock(side_effect=NotLeaderError)
+        )
         renewal = callers.api(lambda: callers.caller(token, b"")).lease_renew(1)
         await happen(member, "password change", b"bob")
         with pytest.raises(InvalidAuthTokenError):
@@ -372,45 +373,42 @@ async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(tmp_
             await api.lease_time_to_live(1, with_keys=True)
 
 
-async def test_denied_lock_waiter_keeps_its_position_as_in_stock(tmp_path, monkeypatch):
-    async with member_with(tmp_path, monkeypatch) as member:
-        token, request = await member.log_in(b"bob"), {"name": b"held", "lease": 1}
-        async with member.stalled():
-            waiting = asyncio.ensure_future(member.call(token, LOCK, request))
-            await async_wait_until(lambda: b"held/1" in member.lock_keys())
-            await member.put(b"held/later")
-            await happen(member, "expiry", b"bob")
-        with pytest.raises(WireError, match="invalid auth token"):
-            await waiting
-        retry = member.call(await member.log_in(b"bob"), LOCK, request)
-        assert b"held/1" in await in_time(retry, DEADLINE_S)
+async def test_denied_lock_waiter_keeps_its_position_as_in_stock(member):
+    token, request = await member.log_in(b"bob"), {"name": b"held", "lease": 1}
+    async with member.stalled():
+        waiting = asyncio.ensure_future(member.call(token, LOCK, request))
+        await async_wait_until(lambda: b"held/1" in member.lock_keys())
+        await member.put(b"held/later")
+        await happen(member, "expiry", b"bob")
+    with pytest.raises(WireError, match="invalid auth token"):
+        await waiting
+    retry = member.call(await member.log_in(b"bob"), LOCK, request)
+    assert b"held/1" in await in_time(retry, DEADLINE_S)
 
 
 @pytest.mark.parametrize(("lease", "is_cancelled"), [(1, True), (0, True), (0, False)])
 async def test_lock_key_that_nobody_can_use_is_deleted_after_the_token_ended(
-    tmp_path, monkeypatch, lease, is_cancelled
+    member, lease, is_cancelled
 ):
-    async with member_with(tmp_path, monkeypatch) as member:
-        token, request = await member.log_in(b"bob"), {"name": b"held", "lease": lease}
-        async with member.stalled():
-            waiting = asyncio.ensure_future(member.call(token, LOCK, request))
-            await async_wait_until(lambda: len(member.lock_keys()) == 2)
-            await happen(member, "password change", b"bob")
-            if is_cancelled:
-                waiting.cancel()
-        await asyncio.gather(waiting, return_exceptions=True)
-        await async_wait_until(lambda: not member.lock_keys())
+    token, request = await member.log_in(b"bob"), {"name": b"held", "lease": lease}
+    async with member.stalled():
+        waiting = asyncio.ensure_future(member.call(token, LOCK, request))
+        await async_wait_until(lambda: len(member.lock_keys()) == 2)
+        await happen(member, "password change", b"bob")
+        if is_cancelled:
+            waiting.cancel()
+    await asyncio.gather(waiting, return_exceptions=True)
+    await async_wait_until(lambda: not member.lock_keys())
 
 
-async def test_lock_waiters_with_different_tokens_share_one_watch(tmp_path, monkeypatch):
-    async with member_with(tmp_path, monkeypatch) as member:
-        calls = [(await member.log_in(user), "lock", False) for user in USERS * 2]
-        await member.put(b"held/holder")
-        tasks = await member.start(calls)
-        assert member.server.state.hub.statistics().watchers == 1
-        for task in tasks:
-            task.cancel()
-        await async_wait_until(lambda: len(member.lock_keys()) == 1)
+async def test_lock_waiters_with_different_tokens_share_one_watch(member):
+    calls = [(await member.log_in(user), "lock", False) for user in USERS * 2]
+    await member.put(b"held/holder")
+    tasks = await member.start(calls)
+    assert member.server.state.hub.statistics().watchers == 1
+    for task in tasks:
+        task.cancel()
+    await async_wait_until(lambda: len(member.lock_keys()) == 1)
 
 
 async def test_method_cache_is_bounded_and_holds_only_valid_tokens(tmp_path, monkeypatch):

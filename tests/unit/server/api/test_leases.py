@@ -49,16 +49,15 @@ async def test_lease_keys_are_sorted_and_encoded_in_steps(tmp_path):
 
 
 @pytest.mark.parametrize("method", ["keys", "leases"])
-async def test_burst_of_lease_lists_copies_one_per_iteration(tmp_path, monkeypatch, method) -> None:
-    async with running(tmp_path) as server:
-        await server.api.lease_grant(rpc.LeaseGrantRequest(ID=1, TTL=1000))
-        copy = Mock(wraps=getattr(server.state.lessor, method))
-        monkeypatch.setattr(server.state.lessor, method, copy)
-        time_to_live = partial(server.api.lease_time_to_live, 1, with_keys=True)
-        call = time_to_live if method == "keys" else server.api.lease_ids
-        burst, most = asyncio.gather(*(call() for _ in range(20))), 0
-        while not burst.done():
-            copy.reset_mock()
-            await asyncio.sleep(0)
-            most = max(most, copy.call_count)
-        assert most == 1
+async def test_burst_of_lease_lists_copies_one_per_iteration(server, monkeypatch, method) -> None:
+    await server.api.lease_grant(rpc.LeaseGrantRequest(ID=1, TTL=1000))
+    copy = Mock(wraps=getattr(server.state.lessor, method))
+    monkeypatch.setattr(server.state.lessor, method, copy)
+    time_to_live = partial(server.api.lease_time_to_live, 1, with_keys=True)
+    call = time_to_live if method == "keys" else server.api.lease_ids
+    burst, most = asyncio.gather(*(call() for _ in range(20))), 0
+    while not burst.done():
+        copy.reset_mock()
+        await asyncio.sleep(0)
+        most = max(most, copy.call_count)
+    assert most == 1

@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import pytest
 
 from kvorum.errors import CompactedError, FutureRevisionError
 from kvorum.proto.rpc_pb2 import CompactionRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S
-from tests.waiting import in_time
+from tests.unit.server.members import ask
 
 NEWEST = 4
-
-
-async def ask(method: Any, request: Any) -> bytes:
-    answer = method(request, request.SerializeToString())
-    return answer if isinstance(answer, bytes) else await in_time(answer, DEADLINE_S)
 
 
 def put_and_read(revision: int) -> TxnRequest:

@@ -46,10 +46,8 @@ async def test_second_snapshot_before_the_first_is_installed_ends_at_the_second(
         transfers = []
         for key in (b"first", b"second"):
             await put(server, key)
-            path, snapshot = (
-                folder / "member" / "snap" / f"tmp-{len(transfers)}",
-                snapshot_of(server),
-            )
+            path = folder / "member" / "snap" / f"tmp-{len(transfers)}"
+            snapshot = snapshot_of(server)
             await download(await server.snapshot_sources.open(form=Format.LMDB), path)
             term = snapshot.metadata.term
             message = Message(
@@ -60,10 +58,7 @@ async def test_second_snapshot_before_the_first_is_installed_ends_at_the_second(
         await put(server, b"in neither")
         disk_is_free = threading.Event()
 
-        def hold_disk() -> None:
-            disk_is_free.wait(DEADLINE_S)
-
-        server.node.disk.submit(WalJob(hold_disk, lambda: None))
+        server.node.disk.submit(WalJob(lambda: disk_is_free.wait(DEADLINE_S), lambda: None))
         for transfer in transfers:
             await server.raft_api.receive_snapshot(*transfer)
             await asyncio.sleep(0)

@@ -43,6 +43,7 @@ from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
 from tests.unit.server.members import (
     DEADLINE_S,
     NEVER_S,
+    ask,
     crashed_copy,
     forward,
     founding,
@@ -60,9 +61,7 @@ UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).Serialize
 
 async def raise_alarm(server: EtcdServer) -> None:
     request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=server.member_id, alarm=NOSPACE)
-    response = server.api.alarm(request, request.SerializeToString())
-    assert not isinstance(response, bytes)
-    await response
+    await ask(server.api.alarm, request)
 
 
 async def test_rejected_request_consumes_raft_index(server: EtcdServer) -> None:
@@ -160,7 +159,7 @@ async def test_unawaited_response_is_not_built(
         await put(server, b"after")
         assert len(server.state.store.index.live) == 20 + 1 - 4 + 1
         assert read == 0
-        await in_time(server.api.txn(request, raw), DEADLINE_S)  # type: ignore[arg-type]
+        await in_time(server.api.txn(request, raw), DEADLINE_S)
         assert read == 2 * 6 * 16, "once to measure the work, once for the answer"
         before = rows(server)
         copy = crashed_copy(tmp_path / "d", tmp_path / "copy")
@@ -212,7 +211,7 @@ async def test_alarm_survives_restart_until_disarmed(tmp_path: Path) -> None:
         request = AlarmRequest(
             action=AlarmRequest.DEACTIVATE, memberID=server.member_id, alarm=NOSPACE
         )
-        await api.alarm(request, request.SerializeToString())  # type: ignore[misc]
+        await ask(api.alarm, request)
         await put(server, b"b")
     async with running(tmp_path) as server:
         await put(server, b"c")
@@ -295,10 +294,7 @@ async def test_finished_compaction_is_logged_as_in_stock(tmp_path: Path, version
         server.state._log = server.state.applier._log = Logger(events.append)
         for _ in range(4):
             await put(server, b"a")
-        request = CompactionRequest(revision=4, physical=True)
-        response = server.api.compact(request, request.SerializeToString())
-        assert not isinstance(response, bytes)
-        await in_time(response, DEADLINE_S)
+        await ask(server.api.compact, CompactionRequest(revision=4, physical=True))
         await async_wait_until(lambda: len(events) > 1)
     messages = [event.message for event in events if "compact" in event.message]
     assert messages[:2] == ["compact tree index", "finished scheduled compaction"]

@@ -29,7 +29,7 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
 from tests.unit.mvcc.stores import delete_op, put_op, txn_op
-from tests.unit.server.members import DEADLINE_S, put, put_nowait, running
+from tests.unit.server.members import DEADLINE_S, ask, put, put_nowait, running
 from tests.waiting import async_wait_until, in_time
 
 NOSPACE, CORRUPT = 1, 2
@@ -44,8 +44,8 @@ async def done(response: Any) -> bytes:
 
 async def alarm(server: EtcdServer, action: int, kind: int = 0, member_id: int = 0) -> list[int]:
     """The kinds of the alarms that the answer holds."""
-    request = AlarmRequest(action=action, alarm=kind, memberID=member_id)  # type: ignore[arg-type]
-    raw = await done(server.api.alarm(request, request.SerializeToString()))
+    request = AlarmRequest(action=action, alarm=kind, memberID=member_id)
+    raw = await ask(server.api.alarm, request)
     return [int(one.alarm) for one in AlarmResponse.FromString(raw).alarms]
 
 
@@ -96,8 +96,7 @@ async def test_non_growing_request_passes_in_full_database(tmp_path: Path) -> No
         api = server.api
 
         async def txn(*operations: RequestOp) -> None:
-            request = TxnRequest(success=operations)
-            await done(api.txn(request, request.SerializeToString()))
+            await ask(api.txn, TxnRequest(success=operations))
 
         await txn(delete_op(b"none"))
         await txn()

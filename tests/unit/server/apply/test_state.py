@@ -6,7 +6,7 @@ import pytest
 
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage import Backend
-from tests.unit.server.members import put, put_many, running
+from tests.unit.server.members import ask, put, put_many, running
 from tests.waiting import async_wait_until
 
 
@@ -19,8 +19,7 @@ async def test_compaction_ends_although_writes_keep_the_committer_behind(
         for _ in range(2):
             await put_many(server, 20)
         store, backend = server.state.store, server.state.backend
-        request = CompactionRequest(revision=store.revision)
-        await server.api.compact(request, request.SerializeToString())
+        await ask(server.api.compact, CompactionRequest(revision=store.revision))
         first_batch = backend.sealed_count
         while store.compactions:
             assert backend.sealed_count < first_batch + 50

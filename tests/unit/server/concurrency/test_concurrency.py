@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import sys
 import time
-from collections.abc import AsyncIterator, Callable
+from collections.abc import Callable
 from contextlib import aclosing
 from pathlib import Path
 from statistics import median
@@ -52,7 +52,7 @@ from kvorum.server.concurrency.queue import Queues
 from kvorum.server.concurrency.session import Sessions
 from kvorum.server.concurrency.watch_reader import BUFFERED_MAX
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, put, rows, running
+from tests.unit.server.members import DEADLINE_S, ask, put, rows, running
 from tests.waiting import async_wait_until, in_time
 
 LEASE = 0x3E8
@@ -90,8 +90,7 @@ class Locking:
 
     async def revoke(self, lease: int) -> None:
         request = LeaseRevokeRequest(ID=lease)
-        response = self.api.lease_revoke(request, request.SerializeToString())
-        await in_time(response, DEADLINE_S)
+        await ask(self.api.lease_revoke, request)
 
     async def lock(self, name: bytes, lease: int = 0) -> LockResponse:
         raw = await self.mutexes.lock(LockRequest(name=name, lease=lease))
@@ -116,9 +115,8 @@ class Locking:
 
 
 @pytest.fixture
-async def locking(tmp_path: Path) -> AsyncIterator[Locking]:
-    async with running(tmp_path) as server:
-        yield Locking(server)
+async def locking(server: EtcdServer) -> Locking:
+    return Locking(server)
 
 
 async def waits(task: asyncio.Task[Any], locking: Locking, keys: int) -> None:
@@ -126,6 +124,12 @@ async def waits(task: asyncio.Task[Any], locking: Locking, keys: int) -> None:
     await async_wait_until(lambda: len(locking.keys()) == keys or task.done())
     await asyncio.sleep(0)
     assert not task.done()
+
+
+async def queued(locking: Locking, place: int, call: Any) -> asyncio.Task[Any]:
+    task = asyncio.create_task(call)
+    await waits(task, locking, place)
+    return task
 
 
 async def test_free_lock_is_acquired_without_watch(locking: Locking) -> None:
@@ -165,8 +169,7 @@ async def test_lock_is_granted_in_fifo_order(locking: Locking) -> None:
 
 async def test_lock_waits_for_foreign_key(locking: Locking) -> None:
     await put(locking.server, b"l/other")
-    task = asyncio.create_task(locking.lock(b"l", await locking.grant(1)))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.lock(b"l", await locking.grant(1)))
     await locking.unlock(b"l/other")
     got = await task
     assert (got.key, got.header.revision) == (b"l/3e9", 4)
@@ -182,8 +185,7 @@ async def test_lock_names_with_common_prefix_are_independent(locking: Locking) -
 
 async def test_lock_keys_of_one_txn_do_not_block_each_other(locking: Locking) -> None:
     ops = [RequestOp(request_put=PutRequest(key=key)) for key in (b"l/3e9", b"l/3ea")]
-    request = TxnRequest(success=ops)
-    await locking.api.txn(request, request.SerializeToString())
+    await ask(locking.api.txn, TxnRequest(success=ops))
     for number in (1, 2):
         got = await locking.lock(b"l", await locking.grant(number))
         assert got.header.revision == 2
@@ -193,8 +195,7 @@ async def test_lock_keys_of_one_txn_do_not_block_each_other(locking: Locking) ->
 async def test_cancelled_lock_removes_key_and_own_lease(locking: Locking, lease: int) -> None:
     await locking.grant(2)
     await locking.lock(b"l", await locking.grant(1))
-    task = asyncio.create_task(locking.lock(b"l", lease))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.lock(b"l", lease))
     task.cancel()
     await async_wait_until(lambda: locking.keys() == [b"l/3e9"])
     assert sorted(locking.leases()) == [LEASE + 1, LEASE + 2]
@@ -222,10 +223,8 @@ async def test_lock_cancelled_before_put_leaves_nothing(locking: Locking, lease:
 async def test_lock_waiter_can_leave_middle_of_queue(locking: Locking) -> None:
     leases = [await locking.grant(n) for n in range(1, 4)]
     holder = await locking.lock(b"l", leases[0])
-    middle = asyncio.create_task(locking.lock(b"l", leases[1]))
-    await waits(middle, locking, 2)
-    last = asyncio.create_task(locking.lock(b"l", leases[2]))
-    await waits(last, locking, 3)
+    middle = await queued(locking, 2, locking.lock(b"l", leases[1]))
+    last = await queued(locking, 3, locking.lock(b"l", leases[2]))
     middle.cancel()
     await waits(last, locking, 2)
     await locking.unlock(holder.key)
@@ -234,8 +233,7 @@ async def test_lock_waiter_can_leave_middle_of_queue(locking: Locking) -> None:
 
 async def test_revoked_lease_ends_lock_wait(locking: Locking) -> None:
     await locking.lock(b"l", await locking.grant(1))
-    task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.lock(b"l", await locking.grant(2)))
     await locking.revoke(LEASE + 2)
     with pytest.raises(SessionExpiredError, match="mutex: session is expired"):
         await task
@@ -245,8 +243,7 @@ async def test_revoked_lease_ends_lock_wait(locking: Locking) -> None:
 async def test_recreated_lock_key_loses_position(locking: Locking) -> None:
     holder = await locking.lock(b"l", await locking.grant(1))
     lease = await locking.grant(2)
-    first = asyncio.create_task(locking.lock(b"l", lease))
-    await waits(first, locking, 2)
+    first = await queued(locking, 2, locking.lock(b"l", lease))
     await locking.unlock(b"l/3ea")
     second = asyncio.create_task(locking.lock(b"l", lease))
     with pytest.raises(SessionExpiredError):
@@ -267,9 +264,8 @@ async def test_lock_with_unknown_lease_fails(locking: Locking, lease: int) -> No
 
 
 async def test_failed_lock_revokes_own_lease(locking: Locking) -> None:
-    locking.server.state.quota._limit_bytes = (
-        locking.server.state.backend.size() + 100
-    )  # a lease, no key
+    state = locking.server.state
+    state.quota._limit_bytes = state.backend.size() + 100  # a lease, no key
     with pytest.raises(NoSpaceError):
         await locking.lock(b"l")
     await async_wait_until(lambda: locking.leases() == [])
@@ -279,14 +275,13 @@ async def test_compaction_keeps_lock_waiter_queued(locking: Locking) -> None:
     server = locking.server
     holder = await locking.lock(b"l", await locking.grant(1))
     waiting = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
-    lost = asyncio.create_task(locking.lock(b"l", await locking.grant(3)))
-    await waits(lost, locking, 3)
+    lost = await queued(locking, 3, locking.lock(b"l", await locking.grant(3)))
     queue = locking.sessions._queues._by_prefix[b"l/"]
     queue._stream.is_blocked = True  # as a watch that has fallen behind
     await locking.revoke(LEASE + 3)
     revision = await put(server, b"x")
     request = CompactionRequest(revision=revision)
-    await locking.api.compact(request, request.SerializeToString())
+    await ask(locking.api.compact, request)
     assert not lost.done()
     queue._stream.writable()
     with pytest.raises(SessionExpiredError):
@@ -295,7 +290,7 @@ async def test_compaction_keeps_lock_waiter_queued(locking: Locking) -> None:
     await locking.unlock(holder.key)
     assert (await waiting).key == b"l/3ea"
     with pytest.raises(CompactedError):
-        await locking.api.compact(request, request.SerializeToString())
+        await ask(locking.api.compact, request)
 
 
 async def check_waiter_cost(locking: Locking, count: int, meter: Callable[[], float]) -> None:
@@ -347,8 +342,7 @@ async def test_election_is_won_in_campaign_order(locking: Locking) -> None:
         await locking.leader(b"e")
     won = await locking.campaign(b"e", await locking.grant(1), b"one")
     assert won.leader == LeaderKey(name=b"e", key=b"e/3e9", rev=2, lease=LEASE + 1)
-    task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"two"))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.campaign(b"e", await locking.grant(2), b"two"))
     found = await locking.leader(b"e")
     assert (found.kv.key, found.kv.value, found.kv.lease) == (b"e/3e9", b"one", LEASE + 1)
     await locking.resign(won.leader)
@@ -390,8 +384,7 @@ async def test_election_request_without_leader_key_is_rejected(locking: Locking)
 
 async def test_candidate_with_revoked_lease_does_not_win(locking: Locking) -> None:
     won = await locking.campaign(b"e", await locking.grant(1))
-    task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2)))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.campaign(b"e", await locking.grant(2)))
     await locking.revoke(LEASE + 2)
     with pytest.raises(LeaseNotFoundError):
         await task
@@ -400,8 +393,7 @@ async def test_candidate_with_revoked_lease_does_not_win(locking: Locking) -> No
 
 async def test_cancelled_campaign_leaves_no_key(locking: Locking) -> None:
     await locking.campaign(b"e", await locking.grant(1))
-    task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"v"))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.campaign(b"e", await locking.grant(2), b"v"))
     task.cancel()
     await async_wait_until(lambda: locking.keys() == [b"e/3e9"])
 
@@ -431,8 +423,7 @@ async def test_observer_sees_each_leader_and_value(locking: Locking) -> None:
     one = await locking.campaign(b"e", await locking.grant(1), b"1")
     await async_wait_until(lambda: len(early.seen) == 1)
     await locking.proclaim(one.leader, b"1b")
-    task = asyncio.create_task(locking.campaign(b"e", await locking.grant(2), b"2"))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.campaign(b"e", await locking.grant(2), b"2"))
     late = Observer(locking, b"e")
     await async_wait_until(lambda: len(late.seen) == 1)
     await locking.resign(one.leader)
@@ -476,16 +467,14 @@ async def test_compacted_observer_resumes_with_current_leader(
         stream.is_blocked = True
         for value in (b"second", b"third"):
             await locking.proclaim(won.leader, value)
-        request = CompactionRequest(revision=4)
-        await locking.api.compact(request, request.SerializeToString())
+        await ask(locking.api.compact, CompactionRequest(revision=4))
         stream.writable()
         assert LeaderResponse.FromString(await pending).kv.value == b"third"
 
 
 async def test_stop_fails_lock_waiter_and_removes_key(locking: Locking) -> None:
     await locking.lock(b"l", await locking.grant(1))
-    task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
-    await waits(task, locking, 2)
+    task = await queued(locking, 2, locking.lock(b"l", await locking.grant(2)))
     locking.sessions._queues.end(StoppedError())
     with pytest.raises(StoppedError):
         await task
@@ -498,8 +487,7 @@ async def test_lock_wait_ends_after_member_stops(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         locking = Locking(server)
         await locking.lock(b"l", await locking.grant(1))
-        task = asyncio.create_task(locking.lock(b"l", await locking.grant(2)))
-        await waits(task, locking, 2)
+        task = await queued(locking, 2, locking.lock(b"l", await locking.grant(2)))
     task.cancel()
     with pytest.raises((asyncio.CancelledError, WireError)):
         await task
@@ -518,8 +506,7 @@ async def test_lock_and_campaign_behind_a_long_queue_wait_for_their_turn(
     campaign = asyncio.ensure_future(locking.elections.campaign(CampaignRequest(name=b"job")))
     await async_wait_until(lambda: locking.watchers == 1 or lock.done())
     assert not lock.done()
-    others = DeleteRangeRequest(key=b"job/-", range_end=b"job/.")
-    await server.api.delete_range(others, others.SerializeToString())
+    await ask(server.api.delete_range, DeleteRangeRequest(key=b"job/-", range_end=b"job/."))
     held = LockResponse.FromString(await in_time(lock, DEADLINE_S))
     assert not campaign.done()
     await locking.mutexes.unlock(UnlockRequest(key=held.key))

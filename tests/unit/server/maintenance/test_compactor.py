@@ -249,13 +249,10 @@ def test_long_period_uses_bounded_memory() -> None:
     assert len(rule._notes) == 365 * 24 * 10 + 1
 
 
-def test_auto_compaction_goes_through_raft(tmp_path: Path) -> None:
-    async def main() -> None:
-        async with running(tmp_path, auto_compaction_retention="200ms") as server:
-            await put_many(server, 20)
-            newest = server.state.store.revision
-            await async_wait_until(lambda: server.state.store.compact_revision == newest)
-        async with running(tmp_path) as server:  # what was compacted stays compacted
-            assert server.state.store.compact_revision == newest
-
-    asyncio.run(main())
+async def test_auto_compaction_goes_through_raft(tmp_path: Path) -> None:
+    async with running(tmp_path, auto_compaction_retention="200ms") as server:
+        await put_many(server, 20)
+        newest = server.state.store.revision
+        await async_wait_until(lambda: server.state.store.compact_revision == newest)
+    async with running(tmp_path) as server:  # what was compacted stays compacted
+        assert server.state.store.compact_revision == newest

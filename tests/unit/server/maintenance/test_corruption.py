@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -11,7 +12,7 @@ from kvorum.mvcc.compaction_hash import CompactionHash, CompactionHashes
 from kvorum.server.maintenance.corruption import CorruptionChecker, InconsistentError
 from kvorum.server.maintenance.key_hashes import Hashed
 from tests.unit.server.clusters import open_cluster, url_of, voter
-from tests.unit.server.fakes import Events, FakePeerApi, recording_log
+from tests.unit.server.fakes import FakePeerApi, recording_log
 
 OURS = Hashed(value=77, compact_revision=5, revision=10)
 
@@ -32,8 +33,8 @@ class Leader:
             self.hashes,
             hash_here=self._hash,
             newest=lambda: OURS.revision,
-            wait_linearizable=self._wait,
-            raise_alarm=self._raise,
+            wait_linearizable=AsyncMock(),
+            raise_alarm=AsyncMock(side_effect=self.alarms.append),
             log=log,
         )
 
@@ -47,12 +48,6 @@ class Leader:
     async def _hash(self, revision: int) -> Hashed:
         assert revision == 0
         return self.hashed.pop(0)
-
-    async def _wait(self) -> None:
-        return
-
-    async def _raise(self, member_id: int) -> None:
-        self.alarms.append(member_id)
 
 
 @pytest.fixture
@@ -82,7 +77,7 @@ async def test_equal_hashes_raise_no_alarm(leader: Leader) -> None:
     leader.tell(3, 60, compact_revision=4, newest=9)  # behind: nothing to compare
     await leader.checker.check_now()
     assert leader.alarms == []
-    assert _field(leader.events, "finished peer corruption check", "number-of-peers-checked") == 2
+    assert leader.events.fields_of("finished peer corruption check")["number-of-peers-checked"] == 2
 
 
 @pytest.mark.parametrize(
@@ -133,9 +128,13 @@ async def test_agreed_hashes_are_not_checked_again(leader: Leader) -> None:
     leader.tell(2, 50)
     leader.tell(3, 50)
     await leader.checker.check_compactions()
-    assert _field(leader.events, "finished compaction hash check", "number-of-hashes-checked") == 1
+    assert (
+        leader.events.fields_of("finished compaction hash check")["number-of-hashes-checked"] == 1
+    )
     await leader.checker.check_compactions()
-    assert _field(leader.events, "finished compaction hash check", "number-of-hashes-checked") == 0
+    assert (
+        leader.events.fields_of("finished compaction hash check")["number-of-hashes-checked"] == 0
+    )
     assert leader.alarms == []
 
 
@@ -146,7 +145,3 @@ async def test_peer_with_other_compact_revision_is_skipped(leader: Leader) -> No
     await leader.checker.check_compactions()
     assert leader.alarms == []
     assert "Skipped peer's hash" in leader.events.messages
-
-
-def _field(events: Events, message: str, name: str) -> Any:
-    return events.fields_of(message)[name]

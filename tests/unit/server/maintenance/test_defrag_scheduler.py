@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from datetime import UTC, datetime, timedelta
+from unittest.mock import Mock
 
-from kvorum.cluster.member import Member
 from kvorum.rules.schedule import Schedule
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
 from kvorum.server.maintenance.defrag_scheduler import DefragScheduler
@@ -31,20 +31,8 @@ class Own(OwnDatabase):
         return STATE
 
 
-class Now:
-    def __init__(self) -> None:
-        self.moment = NOON
-
-    def __call__(self) -> datetime:
-        return self.moment
-
-
-def members() -> tuple[Member, ...]:
-    return voter(1), voter(2), voter(3)
-
-
 async def test_round_starts_when_due_on_leader_only() -> None:
-    now, own, leads = Now(), Own(), [False]
+    now, own, leads = Mock(return_value=NOON), Own(), [False]
     log, _ = recording_log()
     with open_cluster(voter(1)) as cluster:
         rounds = DefragScheduler(
@@ -56,7 +44,7 @@ async def test_round_starts_when_due_on_leader_only() -> None:
         )
 
         async def after(minutes: int) -> int:
-            now.moment += timedelta(minutes=minutes)
+            now.return_value += timedelta(minutes=minutes)
             rounds.poll()
             for _ in range(5):
                 await asyncio.sleep(0)
@@ -76,7 +64,7 @@ async def test_round_is_skipped_while_member_is_unreachable() -> None:
     others, own = FakePeerApi(), Own()
     others.databases = {url_of(2): STATE, url_of(3): PeerError("connection refused")}
     log, events = recording_log()
-    with open_cluster(*members()) as cluster:
+    with open_cluster(voter(1), voter(2), voter(3)) as cluster:
         databases = Databases(1, cluster, own, others)
         rounds = DefragScheduler(Schedule("@daily"), databases, is_leader=lambda: True, log=log)
         await rounds.round()

@@ -16,7 +16,7 @@ from kvorum.server.maintenance import index_saver
 from kvorum.server.server import EtcdServer
 from kvorum.storage.buckets import MARKS
 from tests.unit.mvcc.stores import put_op
-from tests.unit.server.members import Clock, crashed_copy, put, put_many, rows, running
+from tests.unit.server.members import Clock, ask, crashed_copy, put, put_many, rows, running
 from tests.waiting import async_wait_until
 
 
@@ -75,7 +75,7 @@ async def test_index_saved_at_stop_is_used_at_start(tmp_path: Path) -> None:
 async def test_save_threshold_counts_keys_of_large_revisions(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
-        await server.api.txn(request, request.SerializeToString())
+        await ask(server.api.txn, request)
     assert saved_file(tmp_path).exists()
 
 
@@ -85,7 +85,7 @@ async def test_save_threshold_counts_rows_before_crash(tmp_path: Path) -> None:
         await put_many(server, 200)
     async with running(folder) as server:
         request = TxnRequest(success=[put_op(b"%d" % number) for number in range(120)])
-        await server.api.txn(request, request.SerializeToString())
+        await ask(server.api.txn, request)
         server.state.backend.commit()
         copy = crashed_copy(folder, tmp_path / "copy")
     for behind in (1, 0):
@@ -117,8 +117,7 @@ async def test_compaction_beyond_saved_index_triggers_save(server: EtcdServer) -
     store = server.state.store
     await put_many(server, 200)
     assert not store.saved_revision
-    request = CompactionRequest(revision=store.revision, physical=True)
-    await server.api.compact(request, request.SerializeToString())
+    await ask(server.api.compact, CompactionRequest(revision=store.revision, physical=True))
     await async_wait_until(lambda: store.saved_revision == store.revision)
 
 

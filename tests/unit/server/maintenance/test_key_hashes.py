@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-from pathlib import Path
 from unittest.mock import Mock
 
 import pytest
@@ -12,15 +11,12 @@ from kvorum.mvcc.revision import NEVER_COMPACTED
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.server.maintenance import key_hashes
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, put, put_many, running
+from tests.unit.server.members import DEADLINE_S, ask, put, put_many
 from tests.waiting import async_wait_until, in_time
 
 
 async def compact(server: EtcdServer, revision: int) -> None:
-    request = CompactionRequest(revision=revision)
-    answer = server.api.compact(request, request.SerializeToString())
-    assert not isinstance(answer, bytes)
-    await in_time(answer, DEADLINE_S)
+    await ask(server.api.compact, CompactionRequest(revision=revision))
 
 
 async def test_hash_at_compact_revision_equals_compaction_hash(server: EtcdServer) -> None:
@@ -46,21 +42,20 @@ async def test_hash_of_a_compaction_does_not_wait_for_a_pin(server: EtcdServer) 
     assert not store.counters.rows_compacted
 
 
-async def test_hash_behind_a_blocked_compaction_sleeps(tmp_path: Path, monkeypatch) -> None:
-    async with running(tmp_path) as server:
-        pin = server.state.store.pins.add(1)
-        for _ in range(2):
-            revision = await put(server, b"k")
-            await compact(server, revision)
-        turns = Mock(wraps=key_hashes.next_turn)
-        monkeypatch.setattr(key_hashes, "next_turn", turns)
-        hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(revision))
-        await put_many(server, 10)
-        for _ in range(100):
-            await asyncio.sleep(0)
-        assert turns.call_count <= 1
-        pin.release()
-        assert (await in_time(hashing, DEADLINE_S)).revision == revision
+async def test_hash_behind_a_blocked_compaction_sleeps(server, monkeypatch) -> None:
+    pin = server.state.store.pins.add(1)
+    for _ in range(2):
+        revision = await put(server, b"k")
+        await compact(server, revision)
+    turns = Mock(wraps=key_hashes.next_turn)
+    monkeypatch.setattr(key_hashes, "next_turn", turns)
+    hashing = asyncio.ensure_future(server.maintenance.key_hashes.at(revision))
+    await put_many(server, 10)
+    for _ in range(100):
+        await asyncio.sleep(0)
+    assert turns.call_count <= 1
+    pin.release()
+    assert (await in_time(hashing, DEADLINE_S)).revision == revision
 
 
 async def test_hash_whose_pin_is_revoked_begins_again(server: EtcdServer) -> None:

@@ -35,9 +35,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
 
 
 async def grant(server: EtcdServer, lease_id: int, ttl_s: int = TTL_S) -> None:
-    response = server.api.lease_grant(LeaseGrantRequest(ID=lease_id, TTL=ttl_s))
-    assert not isinstance(response, bytes)
-    await response
+    await server.api.lease_grant(LeaseGrantRequest(ID=lease_id, TTL=ttl_s))
 
 
 async def round_of(server: EtcdServer) -> int:
@@ -142,7 +140,6 @@ class Log:
         self.confirmations: list[asyncio.Future[None]] = []
 
     def propose(self, tag: bytes, request: Any) -> asyncio.Future[bytes]:
-        del tag, request
         self.proposed.append(asyncio.get_running_loop().create_future())
         return self.proposed[-1]
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -107,7 +108,7 @@ class Asked:
             version,
             cluster,
             propose=self._propose,
-            wait_linearizable=self._wait,
+            wait_linearizable=AsyncMock(),
             is_leader=lambda: True,
             member_versions=self._versions,
             log=log,
@@ -119,9 +120,6 @@ class Asked:
         assert request.ver == "3.5.0" or not (request.enabled or self.cluster.downgrade_target)
         self.cluster.set_downgrade_target(target)
         return b""
-
-    async def _wait(self) -> None:
-        return
 
     async def _versions(self) -> list[Version | None]:
         return self.versions
@@ -211,9 +209,7 @@ async def test_downgrade_below_35_ends_without_own_entry() -> None:
 
 async def _round(one: Asked) -> None:
     one.downgrading.round()
-    looking = one.downgrading._monitor
-    assert looking is not None
-    await looking
+    await one.downgrading._monitor
 
 
 async def test_storage_version_follows_downgrade_and_upgrade(tmp_path: Path) -> None:

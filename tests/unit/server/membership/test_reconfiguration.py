@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, nullcontext
+from itertools import count
 from typing import Any
 
 import pytest
@@ -21,7 +23,6 @@ from kvorum.errors import (
     RequestTimeoutError,
     StoppedError,
     UnhealthyClusterError,
-    WireError,
 )
 from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import ConfChange
@@ -48,22 +49,14 @@ class LocalMember:
         """Proposals that find no leader."""
         self.applies = True
         self.reconfiguration: Reconfiguration
-        self._last_id = 0
+        self.next_id = count(1).__next__
 
     def active_since(self, member_id: int) -> float | None:
         seconds = self.connected_s.get(member_id, 10 * HEALTHY_S)
         return None if seconds is None else monotonic_s() - seconds
 
-    def next_id(self) -> int:
-        self._last_id += 1
-        return self._last_id
-
     def matched(self) -> dict[int, int]:
         return self.match
-
-    def timeout_error(self, begun_s: float) -> WireError:
-        del begun_s
-        return RequestTimeoutError()
 
     def propose_conf_change(self, change: ConfChange) -> None:
         if self.leaderless:
@@ -88,17 +81,14 @@ Make = Callable[..., LocalMember]
 @pytest.fixture
 def make() -> Iterator[Make]:
     """Makes member 1 of a cluster; see `LocalMember`."""
-    stack = []
 
     def made(*members: Any, **more: Any) -> LocalMember:
-        opened = open_cluster(*members)
-        stack.append(opened)
-        member = LocalMember(opened.__enter__())
+        member = LocalMember(stack.enter_context(open_cluster(*members)))
         settings: dict[str, Any] = {
             "strict": True,
             "version": Version(3, 6),
             "timeout_s": DEADLINE_S,
-            "timeout_error": member.timeout_error,
+            "timeout_error": lambda _: RequestTimeoutError(),
             "log": NO_LOG,
         }
         member.reconfiguration = Reconfiguration(
@@ -110,9 +100,8 @@ def make() -> Iterator[Make]:
         )
         return member
 
-    yield made
-    for opened in stack:
-        opened.__exit__(None, None, None)
+    with ExitStack() as stack:
+        yield made
 
 
 THREE = (voter(1), voter(2), voter(3))
@@ -169,11 +158,8 @@ async def test_add_needs_connected_cluster(
 ) -> None:
     member = make(*THREE, version=version)
     member.connected_s |= away
-    if allowed:
+    with nullcontext() if allowed else pytest.raises(UnhealthyClusterError):
         await member.reconfiguration.add([NEW_URL], is_learner=False)
-    else:
-        with pytest.raises(UnhealthyClusterError):
-            await member.reconfiguration.add([NEW_URL], is_learner=False)
 
 
 async def test_add_from_36_tolerates_absent_voter_with_new_quorum(make: Make) -> None:
@@ -231,11 +217,8 @@ async def test_remove_rejects_unknown_member(make: Make) -> None:
 async def test_promote_needs_90_percent_of_log(make: Make, match: int, ready: bool) -> None:
     member = make(*THREE, learner(4))
     member.match[4] = match
-    if ready:
+    with nullcontext() if ready else pytest.raises(LearnerNotReadyError):
         await member.reconfiguration.promote(4)
-    else:
-        with pytest.raises(LearnerNotReadyError):
-            await member.reconfiguration.promote(4)
     promoted = member.cluster.member(4)
     assert promoted.is_learner is not ready
 

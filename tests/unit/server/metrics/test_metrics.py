@@ -12,7 +12,7 @@ from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.families import MEMBER_FAMILIES
 from kvorum.server.metrics.family import Kind
 from kvorum.server.server import EtcdServer
-from tests.unit.server.members import DEADLINE_S, put, running
+from tests.unit.server.members import DEADLINE_S, ask, put, running
 from tests.waiting import async_wait_until, in_time
 
 FAMILIES = {family.name: family for family in MEMBER_FAMILIES}
@@ -44,11 +44,9 @@ async def test_metrics_reflect_requests(server: EtcdServer) -> None:
     start = server.api.metrics()
     await put(server, b"k", b"12345")
     await put(server, b"k", b"12345")
-    request = DeleteRangeRequest(key=b"k")
-    await api.delete_range(request, request.SerializeToString())  # type: ignore[misc]
-    await api.lease_grant(LeaseGrantRequest(TTL=60))  # type: ignore[misc]
-    compaction = CompactionRequest(revision=4, physical=True)
-    await api.compact(compaction, compaction.SerializeToString())  # type: ignore[misc]
+    await ask(api.delete_range, DeleteRangeRequest(key=b"k"))
+    await api.lease_grant(LeaseGrantRequest(TTL=60))
+    await ask(api.compact, CompactionRequest(revision=4, physical=True))
     values = server.api.metrics()
 
     assert values["etcd_mvcc_put_total"] == 2
@@ -62,23 +60,23 @@ async def test_metrics_reflect_requests(server: EtcdServer) -> None:
     assert values["etcd_server_leader_changes_seen_total"] == 1
     assert values["etcd_server_proposals_pending"] == 0
     applied = "etcd_server_proposals_applied_total"
-    assert values[applied] == start[applied] + 5  # type: ignore[operator]
-    puts = values["etcd_server_apply_duration_seconds"]["Put", "true", "v3"]  # type: ignore[index]
-    assert puts.cumulative()[-1] == 2  # type: ignore[union-attr]
-    assert values["etcd_debugging_lease_ttl_total"].sum == 60  # type: ignore[union-attr]
+    assert values[applied] == start[applied] + 5
+    puts = values["etcd_server_apply_duration_seconds"]["Put", "true", "v3"]
+    assert puts.cumulative()[-1] == 2
+    assert values["etcd_debugging_lease_ttl_total"].sum == 60
     total = values["etcd_debugging_mvcc_db_compaction_total_duration_milliseconds"]
-    assert total.cumulative()[-1] == 1  # type: ignore[union-attr]
+    assert total.cumulative()[-1] == 1
 
 
 async def test_rejected_request_is_not_counted_as_success(server: EtcdServer) -> None:
     api = server.api
-    await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)  # type: ignore[arg-type]
+    await in_time(api.lease_grant(LeaseGrantRequest(ID=1, TTL=60)), DEADLINE_S)
     again = api.lease_grant(LeaseGrantRequest(ID=1, TTL=60))
-    await asyncio.wait((again,))  # type: ignore[type-var]
-    assert again.exception() is not None  # type: ignore[union-attr]
+    await asyncio.wait((again,))
+    assert again.exception() is not None
     applied = server.api.metrics()["etcd_server_apply_duration_seconds"]
-    assert applied["LeaseGrant", "true", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
-    assert applied["LeaseGrant", "false", "v3"].cumulative()[-1] == 1  # type: ignore[index,union-attr]
+    assert applied["LeaseGrant", "true", "v3"].cumulative()[-1] == 1
+    assert applied["LeaseGrant", "false", "v3"].cumulative()[-1] == 1
 
 
 async def test_disk_writes_are_timed(tmp_path: Path) -> None:
@@ -91,8 +89,8 @@ async def test_disk_writes_are_timed(tmp_path: Path) -> None:
             "etcd_disk_wal_write_duration_seconds",
             "etcd_disk_backend_commit_duration_seconds",
         ):
-            assert values[name].cumulative()[-1] > 0, name  # type: ignore[union-attr]
-        assert values["etcd_disk_wal_write_bytes_total"] > 0  # type: ignore[operator]
+            assert values[name].cumulative()[-1] > 0, name
+        assert values["etcd_disk_wal_write_bytes_total"] > 0
         assert values["etcd_mvcc_db_open_read_transactions"] == 1
 
 
@@ -116,4 +114,4 @@ async def test_completed_snapshot_is_timed(server: EtcdServer) -> None:
     given_up = await server.api.snapshot()
     await given_up.close()
     times = server.api.metrics()["etcd_disk_backend_snapshot_duration_seconds"]
-    assert times.cumulative()[-1] == 1  # type: ignore[union-attr]
+    assert times.cumulative()[-1] == 1

@@ -26,17 +26,10 @@ async def test_expire_fails_only_overdue_proposals() -> None:
     assert isinstance(first.exception(), RequestTimeoutError)
     assert not second.done()
     assert len(table) == 1
+    assert table.pop(b"1", None) is None, "its entry may come yet, and nobody waits for it"
     table.expire(11.0)
     assert isinstance(second.exception(), RequestTimeoutError)
     assert len(table) == 0
-
-
-async def test_expired_proposal_is_removed() -> None:
-    """Its entry may come yet, and is applied as one that nobody waits for."""
-    table = PendingTable()
-    waiting(table, b"1", 10.0).add_done_callback(lambda future: future.exception())
-    table.expire(10.0)
-    assert table.pop(b"1", None) is None
 
 
 async def test_fail_affects_one_proposal_only() -> None:

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -49,27 +50,19 @@ async def test_read_waits_for_applied_index(server: EtcdServer) -> None:
     assert await seen == b"%d" % target
 
 
-async def test_read_error_reaches_caller(tmp_path: Path) -> None:
-    def answer(_: None) -> bytes:
-        raise CompactedError
-
-    async with running(tmp_path) as server:
-        with pytest.raises(CompactedError):
-            await in_time(ask(server, answer), DEADLINE_S)
-        await put(server, b"a")  # the member goes on
+async def test_read_error_reaches_caller(server: EtcdServer) -> None:
+    with pytest.raises(CompactedError):
+        await in_time(ask(server, Mock(side_effect=CompactedError)), DEADLINE_S)
+    await put(server, b"a")  # the member goes on
 
 
 async def test_cancelled_read_is_not_computed(server: EtcdServer) -> None:
-    answered = []
-
-    def answer(_: None) -> bytes:
-        answered.append(True)
-        return b""
+    answer = Mock(return_value=b"")
 
     given_up, kept = ask(server, answer), ask(server, lambda _: b"kept")
     given_up.cancel()
     assert await in_time(kept, DEADLINE_S) == b"kept"
-    assert not answered
+    answer.assert_not_called()
 
 
 @pytest.mark.pure

@@ -42,19 +42,13 @@ class Bench:
     def hold(self) -> threading.Event:
         """Keep the thread busy until the event is set."""
         go_on = threading.Event()
-        self.writer.submit(
-            WalJob(lambda: void(go_on.wait(DEADLINE_S)), lambda: self.done.append("held"))
-        )
+        self.writer.submit(WalJob(lambda: go_on.wait(DEADLINE_S), lambda: self.done.append("held")))
         return go_on
 
     def read_back(self) -> WalContents:
         wal, contents = Wal.open(self.folder, WalSnapshot(0, 0), fsync=False)
         wal.close()
         return contents
-
-
-def void(_: object) -> None:
-    return
 
 
 @pytest.fixture

@@ -36,7 +36,7 @@ from kvorum.server.scheduling.long_reads import LongRead, LongReads
 from kvorum.server.scheduling.long_response import LongResponse, abandon
 from kvorum.server.server import EtcdServer
 from tests.seeds import seeds
-from tests.unit.server.members import DEADLINE_S, running
+from tests.unit.server.members import DEADLINE_S, ask, running
 from tests.waiting import async_wait_until, in_time
 
 KEYS = 3000
@@ -48,8 +48,7 @@ ALL = {"key": b"\0", "range_end": b"\0"}
 async def server(tmp_path: Path) -> AsyncIterator[EtcdServer]:
     async with running(tmp_path, max_txn_ops=KEYS) as started:
         puts = [PutRequest(key=b"k%05d" % number, value=b"v" * 100) for number in range(KEYS)]
-        request = TxnRequest(success=[RequestOp(request_put=put) for put in puts])
-        await done(started.api.txn(request, request.SerializeToString()))
+        await ask(started.api.txn, TxnRequest(success=[RequestOp(request_put=put) for put in puts]))
         yield started
 
 
@@ -118,7 +117,7 @@ async def test_transaction_with_a_list_joins_long_work(server: EtcdServer, part:
 @pytest.mark.parametrize("fields", [{"count_only": True}, {"limit": 1}])
 async def test_range_at_a_past_revision_joins_long_work(server: EtcdServer, fields: dict) -> None:
     past, put = server.state.store.revision, PutRequest(key=b"new")
-    await done(server.api.put(put, put.SerializeToString()))
+    await ask(server.api.put, put)
     time_budget.call_in_turn(lambda: None)
     assert isinstance(server.api.range(RangeRequest(**ALL, **fields)), bytes)
     response = await done(read(server, revision=past, **fields).start("client"))
@@ -154,7 +153,7 @@ async def test_shared_read_sees_earlier_puts(server: EtcdServer) -> None:
     answer = await done(read(server).start("slow client"))
     early = read(server).start("a")
     await until_idle(reads)
-    await done(api.put(put, put.SerializeToString()))
+    await ask(api.put, put)
     late = read(server).start("b")
     answer.release()
     assert RangeResponse.FromString(bytes(await done(late))).kvs[-1].key == b"new"
@@ -184,8 +183,7 @@ async def test_short_read_does_not_wait_for_the_end_of_a_long_one(
     budget(server, bytes_max=10**6)
     past = server.state.store.revision
     if kind == "deleted keys":
-        delete = DeleteRangeRequest(key=b"k00100", range_end=b"l")
-        await done(server.api.delete_range(delete, delete.SerializeToString()))
+        await ask(server.api.delete_range, DeleteRangeRequest(key=b"k00100", range_end=b"l"))
 
     def long_read(number: int) -> LongRead:
         if kind != "compares":

@@ -16,7 +16,7 @@ from kvorum.server.scheduling import time_budget, unsent
 from kvorum.server.scheduling.long_reads import LongRead
 from tests.rows import apply_range
 from tests.seeds import seeds
-from tests.unit.server.members import running
+from tests.unit.server.members import ask, running
 from tests.waiting import async_wait_until
 
 KEYS = 120
@@ -31,8 +31,7 @@ def small_steps(monkeypatch):
 
 
 async def put(server, number, value):
-    request = PutRequest(key=b"k%03d" % number, value=value)
-    await server.api.put(request, request.SerializeToString())
+    await ask(server.api.put, PutRequest(key=b"k%03d" % number, value=value))
 
 
 async def fill(server):
@@ -49,7 +48,7 @@ def read_all(server, **fields) -> LongRead:
 async def compact(server):
     request = CompactionRequest(revision=server.state.store.revision)
     if request.revision > server.state.store.compact_revision:
-        await server.api.compact(request, request.SerializeToString())
+        await ask(server.api.compact, request)
 
 
 @pytest.mark.slow
@@ -77,7 +76,7 @@ async def test_response_is_unchanged_by_writes_and_compactions(tmp_path: Path):
                     await put(server, number, rng.randbytes(rng.randrange(600)))
                 else:
                     delete = DeleteRangeRequest(key=b"k%03d" % number, range_end=b"k%03d9" % number)
-                    await server.api.delete_range(delete, delete.SerializeToString())
+                    await ask(server.api.delete_range, delete)
                 if rng.random() < 0.2:
                     await compact(server)
             assert (b"".join(received), len(response)) == (expected, len(expected))
@@ -95,22 +94,19 @@ async def test_waiting_compaction_does_not_make_a_slow_client_droppable(server):
 
 
 @pytest.mark.pure
-async def test_compaction_revokes_the_pin_of_a_response_that_is_never_released(
-    tmp_path: Path, monkeypatch
-):
-    async with running(tmp_path) as server:
-        await fill(server)
-        response = await read_all(server).start("client", streamed=True)
-        await fill(server)
-        await compact(server)
-        store = server.state.store
-        assert not store.step_compaction()
-        assert not store.counters.rows_compacted
-        monkeypatch.setattr(pins, "WAIT_S_MAX", 0.0)
-        await async_wait_until(lambda: not store.compactions)
-        assert (store.counters.rows_compacted, len(store.pins)) == (KEYS, 0)
-        with pytest.raises(CompactedError):
-            bytes(response)
+async def test_compaction_revokes_the_pin_of_a_response_that_is_never_released(server, monkeypatch):
+    await fill(server)
+    response = await read_all(server).start("client", streamed=True)
+    await fill(server)
+    await compact(server)
+    store = server.state.store
+    assert not store.step_compaction()
+    assert not store.counters.rows_compacted
+    monkeypatch.setattr(pins, "WAIT_S_MAX", 0.0)
+    await async_wait_until(lambda: not store.compactions)
+    assert (store.counters.rows_compacted, len(store.pins)) == (KEYS, 0)
+    with pytest.raises(CompactedError):
+        bytes(response)
 
 
 async def test_other_callers_get_all_parts_of_an_equal_read(server):

@@ -83,7 +83,6 @@ async def test_index_is_complete_however_the_bytes_arrive(tmp_path: Path) -> Non
         with open_client(7, 8) as client:
             fill(client, rng, rng.choice([0, 1, 30, 600, 600]))
             stored = await indexed(copy_of(client, tmp_path), tmp_path, rng)
-            assert stored is not None
             assert_equal(stored, build_index(client.backend))
 
 

@@ -17,6 +17,7 @@ from kvorum.storage.bbolt.format import (
     Meta,
     unpack_meta,
 )
+from kvorum.storage.files import DatabaseFile
 
 Row = tuple[bytes, bytes]
 SMALL_PAGE = 1024
@@ -70,23 +71,19 @@ def set_number(data: bytearray, offset: int, value: int, size: int) -> None:
     struct.pack_into(_NUMBERS[size], data, offset, value)
 
 
-def set_header(
-    data: bytearray, page_id: int, field: str, value: int, page_size: int = SMALL_PAGE
-) -> None:
+def set_header(data: bytearray, page_id: int, field: str, value: int) -> None:
     offset, size = _HEADER_FIELDS[field]
-    set_number(data, page_id * page_size + offset, value, size)
+    set_number(data, page_id * SMALL_PAGE + offset, value, size)
 
 
-def set_leaf_element(
-    data: bytearray, page_id: int, index: int, field: str, value: int, page_size: int = SMALL_PAGE
-) -> None:
-    at = page_id * page_size + HEADER_BYTES + 16 * index + _LEAF_FIELDS[field]
+def set_leaf_element(data: bytearray, page_id: int, index: int, field: str, value: int) -> None:
+    at = page_id * SMALL_PAGE + HEADER_BYTES + 16 * index + _LEAF_FIELDS[field]
     set_number(data, at, value, 4)
 
 
-def branch_element_at(page_id: int, index: int, page_size: int = SMALL_PAGE) -> int:
+def branch_element_at(page_id: int, index: int) -> int:
     """Offset of a branch's element: pos u32, key size u32, child u64."""
-    return page_id * page_size + HEADER_BYTES + 16 * index
+    return page_id * SMALL_PAGE + HEADER_BYTES + 16 * index
 
 
 def pages_of_type(data: bytes | bytearray, flags: int, page_size: int = SMALL_PAGE) -> list[int]:
@@ -133,3 +130,7 @@ def add_freelist(data: bytearray, ids: Sequence[int], *, many: bool = False) -> 
     struct.pack_into(f"<{len(numbers)}Q", data, start + HEADER_BYTES, *numbers)
     change_metas(data, freelist=page_id)
     return page_id
+
+
+def all_rows(file: DatabaseFile, bucket: bytes, start: bytes = b"") -> list[Row]:
+    return [row for batch in file.rows(bucket, start) for row in batch]

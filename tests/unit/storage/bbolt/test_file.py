@@ -5,6 +5,7 @@ from __future__ import annotations
 import fcntl
 import os
 import struct
+from dataclasses import replace
 from hashlib import sha256
 from pathlib import Path
 
@@ -14,11 +15,12 @@ from kvorum.errors import ConfigError, CorruptionError
 from kvorum.storage.bbolt import BoltFile, BoltLayout, is_bolt
 from kvorum.storage.bbolt.format import KEY_BYTES_MAX, VALUE_BYTES_MAX, Meta, fnv1a_64, unpack_meta
 from kvorum.storage.bbolt.tree import BATCH_BYTES
-from kvorum.storage.files import DatabaseFile, open_database
+from kvorum.storage.files import open_database
 from tests.unit.storage.bbolt.forge import (
     Row,
     add_freelist,
     add_pages,
+    all_rows,
     bucket_root,
     build,
     change_metas,
@@ -36,8 +38,10 @@ BUCKETS: dict[bytes, list[Row]] = {
 }
 
 
-def all_rows(file: DatabaseFile, bucket: bytes, start: bytes = b"") -> list[Row]:
-    return [row for batch in file.rows(bucket, start) for row in batch]
+@pytest.fixture
+def file(tmp_path: Path):
+    with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
+        yield file
 
 
 @pytest.mark.parametrize("page_size", [1024, 2048, 4096, 8192, 65536])
@@ -52,11 +56,10 @@ def test_files_of_every_page_size_are_read(tmp_path: Path, page_size: int) -> No
         assert file.check() == []
 
 
-def test_missing_bucket_has_no_rows(tmp_path: Path) -> None:
-    with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
-        assert list(file.rows(b"nothing")) == []
-        assert file.get(b"nothing", b"k") is None
-        assert file.last(b"nothing") is None
+def test_missing_bucket_has_no_rows(file: BoltFile) -> None:
+    assert list(file.rows(b"nothing")) == []
+    assert file.get(b"nothing", b"k") is None
+    assert file.last(b"nothing") is None
 
 
 def test_rows_start_at_given_key(tmp_path: Path) -> None:
@@ -72,21 +75,19 @@ def test_rows_start_at_given_key(tmp_path: Path) -> None:
         assert all_rows(file, b"auth", b"b") == []
 
 
-def test_single_rows_are_found(tmp_path: Path) -> None:
-    with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
-        for key, value in BUCKETS[b"key"]:
-            assert file.get(b"key", key) == value
-        for missing in (b"a", b"k", b"k00000003x", b"z"):
-            assert file.get(b"key", missing) is None
-        assert file.get(b"auth", b"authRevision") == bytes(8)
-        assert file.get(b"auth", b"authEnabled") is None
+def test_single_rows_are_found(file: BoltFile) -> None:
+    for key, value in BUCKETS[b"key"]:
+        assert file.get(b"key", key) == value
+    for missing in (b"a", b"k", b"k00000003x", b"z"):
+        assert file.get(b"key", missing) is None
+    assert file.get(b"auth", b"authRevision") == bytes(8)
+    assert file.get(b"auth", b"authEnabled") is None
 
 
-def test_last_row_is_found(tmp_path: Path) -> None:
-    with BoltFile.open(write(tmp_path, build(BUCKETS))) as file:
-        assert file.last(b"key") == BUCKETS[b"key"][-1]
-        assert file.last(b"auth") == BUCKETS[b"auth"][-1]
-        assert file.last(b"alarm") is None
+def test_last_row_is_found(file: BoltFile) -> None:
+    assert file.last(b"key") == BUCKETS[b"key"][-1]
+    assert file.last(b"auth") == BUCKETS[b"auth"][-1]
+    assert file.last(b"alarm") is None
 
 
 def test_row_chunks_are_bounded(tmp_path: Path) -> None:
@@ -141,14 +142,7 @@ def test_meta_with_higher_txid_wins(tmp_path: Path) -> None:
     data[root * 1024 :] = page
     old = meta_of(data, 1)
     for txid, expected in ((9, []), (1, BUCKETS[b"key"])):
-        put_meta(
-            data,
-            Meta(
-                page_size=1024, root=root, freelist=old.freelist, high_water=old.high_water,
-                txid=txid,
-            ),
-            1,
-        )  # fmt: skip
+        put_meta(data, replace(old, root=root, txid=txid), 1)
         with BoltFile.open(write(tmp_path, data)) as file:
             assert all_rows(file, b"key") == expected
 

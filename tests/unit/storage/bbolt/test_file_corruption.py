@@ -140,6 +140,10 @@ DAMAGES: dict[str, tuple[Damage, str]] = {
         lambda data: set_number(data, branch_element_at(BRANCH_ID, 0) + 8, KEY_ROOT, 8),
         f"page {KEY_ROOT}: multiple references",
     ),
+    "branch keys out of order": (
+        lambda data: swap_keys(data, BRANCH_ID),
+        rf"key\[1\].* on branch page\({BRANCH_ID}\) needs",
+    ),
     "a branch without children": (
         lambda data: set_header(data, BRANCH_ID, "count", 0),
         f"page {BRANCH_ID}: branch without children",
@@ -194,14 +198,6 @@ def test_metas_with_different_page_sizes_are_rejected(tmp_path: Path) -> None:
     path = write(tmp_path, data)
     with pytest.raises(CorruptionError, match="its metas have page sizes 1024 and 4096"):
         BoltFile.open(path)
-
-
-def test_branch_keys_out_of_order_are_rejected(tmp_path: Path) -> None:
-    data = sound()
-    swap_keys(data, BRANCH_ID)
-    path = write(tmp_path, data)
-    with pytest.raises(CorruptionError, match=rf"key\[1\].* on branch page\({BRANCH_ID}\) needs"):
-        read_everything(path)
 
 
 def test_last_row_of_corrupt_tree_raises(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from kvorum.storage.bbolt.format import BRANCH, LEAF, NO_FREELIST, PAGE_HEADER
 from kvorum.storage.bbolt.layout import CHUNK_BYTES
 from tests.cases import for_each
 from tests.unit.rounds import rounds
-from tests.unit.storage.bbolt.forge import Row, build, meta_of, pages_of_type, rows_of
+from tests.unit.storage.bbolt.forge import Row, all_rows, build, meta_of, pages_of_type, rows_of
 
 # Sizes around what fills a page, half of one, a quarter (where buckets stop being inline).
 _BORDERS = [
@@ -51,10 +51,7 @@ def read(data: bytes) -> dict[bytes, list[Row]]:
         path.write_bytes(data)
         with BoltFile.open(path) as file:
             assert file.check() == []
-            return {
-                name: [row for batch in file.rows(name) for row in batch]
-                for name in file.bucket_names()
-            }
+            return {name: all_rows(file, name) for name in file.bucket_names()}
 
 
 @pytest.mark.slow

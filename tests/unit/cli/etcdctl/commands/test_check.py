@@ -54,9 +54,7 @@ def test_errors_are_counted(capfd: pytest.CaptureFixture[str]) -> None:
     assert reported.endswith("\nFAIL\n")
 
 
-def test_rate_limiter_spaces_requests_evenly(monkeypatch: pytest.MonkeyPatch) -> None:
-    turns = [next(check._paced(50)) for _ in range(1)]
-    assert len(turns) == 1
+def test_rate_limiter_spaces_requests_evenly() -> None:
     paced = check._paced(1000)
     moments = [next(paced) for _ in range(100)]
     assert all(abs(after - before - 0.001) < 1e-6 for before, after in pairwise(moments))

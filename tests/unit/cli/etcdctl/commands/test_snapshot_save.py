@@ -20,6 +20,7 @@ from kvorum.cli.shared.exits import CommandError
 from kvorum.client.calls.methods import SNAPSHOT
 from kvorum.proto.rpc_pb2 import SnapshotResponse
 from tests.servers import server_environment
+from tests.unit.cli.shared.test_progress import read_to_end
 from tests.unit.client.fakes import FakeMember, serving
 from tests.waiting import async_wait_until, in_time
 
@@ -205,13 +206,7 @@ async def test_save_shows_progress_on_a_terminal(tmp_path: Path) -> None:
         process = await start_save(member.endpoint, tmp_path / "s.db", theirs)
         os.close(theirs)
         await in_time(process.communicate(), DEADLINE_S)
-    shown = b""
-    while True:
-        try:
-            shown += os.read(ours, 65_536)
-        except OSError:  # the other end is closed and all is read
-            break
-    os.close(ours)
+    shown = read_to_end(ours)
     assert process.returncode == 0
     assert b"Saving" in shown
     assert b" of 16 kB" in shown

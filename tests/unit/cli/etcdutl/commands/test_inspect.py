@@ -3,14 +3,11 @@
 from __future__ import annotations
 
 import json
-import os
-import subprocess
 from base64 import b64decode
 from pathlib import Path
 
 from kvorum.storage.files import open_database
-from tests.servers import server_environment
-from tests.unit.cli.etcdutl.runs import COMMAND, etcdutl, output_of
+from tests.unit.cli.etcdutl.runs import COMMAND, closed_pipe, etcdutl, output_of, run_into
 from tests.unit.datadir.files import PASSWORD
 
 
@@ -112,25 +109,16 @@ def test_records_before_corruption_are_shown(data_dir: Path) -> None:
     entry = json_lines("inspect", "log", data_dir, "--record-type=entry")[0]
     whole = output_of("inspect", "log", data_dir).splitlines()
     with log.open("r+b") as file:
-        file.seek(int(str(entry["offset"])) + 20)
+        file.seek(entry["offset"] + 20)
         file.write(b"\xff\xff")
     done = etcdutl("inspect", "log", data_dir)
     assert done.returncode == 1
     assert done.stdout.splitlines() == [
-        line for line in whole if int(line.split()[1]) < int(str(entry["offset"]))
+        line for line in whole if int(line.split()[1]) < entry["offset"]
     ]
     assert f"Error: {log} at offset {entry['offset']}: " in done.stderr
 
 
 def test_closed_pipe_exits_quietly(snapshot: Path) -> None:
-    reader, writer = os.pipe()
-    os.close(reader)  # before the program starts: all its output fits into a pipe
-    with subprocess.Popen(
-        [*COMMAND, "inspect", "bucket", str(snapshot), "key"],
-        stdout=writer,
-        stderr=subprocess.PIPE,
-        env=server_environment(),
-    ) as process:
-        os.close(writer)
-        assert process.stderr.read() == b""
-        assert process.wait(30) == -13
+    with closed_pipe() as pipe:
+        assert run_into(pipe, *COMMAND, "inspect", "bucket", snapshot, "key") == (-13, "")

@@ -45,9 +45,7 @@ class Commands:
         return reported.err if code and reported.err else reported.out
 
     def certs(self, *words: str, code: int = 0) -> list[dict[str, Any]]:
-        found = json.loads(self(*words, "--output=json", code=code))["certificates"]
-        assert isinstance(found, list)
-        return found
+        return json.loads(self(*words, "--output=json", code=code))["certificates"]
 
 
 def pair_in(directory: Path, name: str) -> Pair:
@@ -63,17 +61,14 @@ def test_init_and_issue_create_cluster_certificates(pki: Commands, directory: Pa
     assert "Next: kvorum pki issue server" in pki("init")
     pki("issue", "server", "m1=10.0.0.1", "m2=10.0.0.2,m2.example.com")
     pki("issue", "client", "root")
-    pki("issue", "proxy", "between")
+    assert "  subject    no common name (client)\n" in pki("issue", "proxy", "between")
     m2, root, proxy = pki.certs("show", "pki/m2.crt", "pki/root.crt", "pki/between.crt")
     hosts = ["m2", "m2.example.com", "localhost", "10.0.0.2", "127.0.0.1", "::1"]
     assert (m2["names"], m2["usages"], m2["days_left"]) == (hosts, ["server", "client"], 365)
     assert (root["common_name"], root["names"], root["usages"]) == ("root", [], ["client"])
     assert (proxy["common_name"], proxy["names"], proxy["usages"]) == ("", [], ["client"])
     ca = directory / "ca.crt"
-    pairs = (
-        Pair(directory / "m1.crt", directory / "m1.key"),
-        Pair(directory / "root.crt", directory / "root.key"),
-    )
+    pairs = pair_in(directory, "m1"), pair_in(directory, "root")
     assert handshake(*pairs, server_ca=ca, client_ca=ca, host="10.0.0.1") == "root"
 
 
@@ -136,6 +131,7 @@ def test_renew_skips_certificates_that_are_not_due(pki: Commands) -> None:
         "soon"
     ]
     assert pki.certs("renew", "--days-left=30") == []
+    assert pki("renew", "--days-left=30") == "No certificate is due for renewal.\n"
 
 
 def test_renew_with_one_invalid_file_changes_none(pki: Commands, directory: Path) -> None:
