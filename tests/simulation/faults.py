@@ -287,6 +287,9 @@ class _Faults:
         for victim in self._rng.choice((self._some(), self._all)):
             fault = Fault(3_000 + self._sim.unique(), "stalled_disk", 0, self._duration_s)
             inject(self._sim, fault, victim)
+            if self._duration_s > 6:  # past the withdrawal, a page fault blocks the event loop too
+                block = replace(fault, kind="blocked_loop", duration_s=0.5)
+                self._kernel.after(self._duration_s - 0.5, inject, self._sim, block, victim)
         yield
 
     def full_disk(self) -> AbstractContextManager[None]:
