@@ -71,9 +71,11 @@ def set_number(data: bytearray, offset: int, value: int, size: int) -> None:
     struct.pack_into(_NUMBERS[size], data, offset, value)
 
 
-def set_header(data: bytearray, page_id: int, field: str, value: int) -> None:
+def set_header(
+    data: bytearray, page_id: int, field: str, value: int, page_size: int = SMALL_PAGE
+) -> None:
     offset, size = _HEADER_FIELDS[field]
-    set_number(data, page_id * SMALL_PAGE + offset, value, size)
+    set_number(data, page_id * page_size + offset, value, size)
 
 
 def set_leaf_element(data: bytearray, page_id: int, index: int, field: str, value: int) -> None:
