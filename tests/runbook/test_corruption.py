@@ -107,6 +107,8 @@ def test_corrupt_check_ignores_unfinished_compaction() -> None:
             everything = DeleteRangeRequest(key=b"\0", range_end=b"\0")
             revision = calls.delete_call(everything).header.revision
             calls.compact_call(CompactionRequest(revision=revision))
+        # A member without any of the writes has the hash of one that has finished compacting.
+        wait_until(lambda: cluster.status(2).header.revision == revision, "m3 has the writes")
         wait_until(more_checks(cluster, 5), "members are compared")
         assert len({hash_of(target) for target in cluster.targets}) == 2
         cluster.restart(2)
