@@ -88,9 +88,6 @@ class Connection:
             raise ConnectionResetError
         return data
 
-    def half_close(self) -> None:
-        self.socket.shutdown(socket.SHUT_WR)
-
 
 class Http1(Connection):
     def request(self, line: str, body: bytes = b"", headers: dict[str, str] | None = None) -> None:

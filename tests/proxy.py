@@ -101,7 +101,6 @@ class Proxy:
         """Index of each member by its id; who is not in it passes unhindered."""
         self.change: Change | None = None
         self.ports: list[int] = []
-        self.resets = 0
         self._stalled: set[int] = set()
         self._loop = asyncio.new_event_loop()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -251,7 +250,6 @@ class Proxy:
         try:
             async for data, link in source:
                 if link.reset_chance and self._rng.random() < link.reset_chance:
-                    self.resets += 1
                     raise ConnectionResetError
                 due = max(due, self._loop.time() + self._rng.uniform(*link.delay_s))
                 if sender.done():

@@ -11,10 +11,9 @@ from dataclasses import dataclass, field
 
 from kvorum.peer.buffer import block_of
 from kvorum.proto.lease_pb2 import LeaseInternalRequest
-from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
+from kvorum.proto.raftpb import Message, MessageType
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseTimeToLiveRequest
 
-NOBODY = 0x1234
 SENDER = {
     "X-Server-From": "{other}",
     "X-Server-Version": "{version}",
@@ -50,12 +49,6 @@ def without(headers: dict[str, str], name: str) -> dict[str, str]:
 def heartbeat(from_: int = 1, to: int = 1) -> Message:
     """A message that changes nothing: its term is long gone."""
     return Message(MessageType.HEARTBEAT_RESP, to, from_, 0)
-
-
-def snapshot(index: int = 1) -> Message:
-    return Message(
-        MessageType.SNAP, 1, 1, 1, snapshot=Snapshot(b"{}", SnapshotMetadata(index=index, term=1))
-    )
 
 
 RAFT = [

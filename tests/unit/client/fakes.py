@@ -17,7 +17,6 @@ from kvorum.client import Client
 from kvorum.client.calls import methods
 from kvorum.client.calls.methods import Method
 from kvorum.errors import WireError, status_of
-from tests.waiting import async_wait_until
 
 Handler = Callable[[Any, grpc.aio.ServicerContext[Any, Any]], Awaitable[Any]]
 StreamHandler = Callable[
@@ -167,6 +166,3 @@ class Proxy:
                 await sink.drain()
         sink.transport.abort()
         self._writers.discard(sink)
-
-
-until = async_wait_until

@@ -71,7 +71,6 @@ class Node:
         self.events: list[TraceEvent] = []
         self.applied: list[Entry] = []
         self.readies: list[Ready] = []
-        self.crashed = False
         options = {
             "election_tick": ELECTION_TICKS,
             "heartbeat_tick": 1,
@@ -214,17 +213,12 @@ class Group:
 
 
 def app(
-    sender: int,
-    term: int,
-    previous: tuple[int, int],
-    entries: list[Entry],
-    commit: int = 0,
-    to: int = 1,
+    sender: int, term: int, previous: tuple[int, int], entries: list[Entry], commit: int = 0
 ) -> Message:
     """A MsgApp that follows `previous` (term, index)."""
     return Message(
         MessageType.APP,
-        to,
+        1,
         sender,
         term,
         log_term=previous[0],

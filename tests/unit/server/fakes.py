@@ -78,12 +78,6 @@ class FakePeerApi:
     def close(self) -> None:
         """There is nothing to release."""
 
-    async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
-        raise PeerError(f"unexpected request to {urls[0]}")
-
-    async def downgrade_enabled(self, urls: Sequence[str]) -> bool:
-        raise PeerError(f"unexpected request to {urls[0]}")
-
 
 def _return_or_raise(answer: T | Exception) -> T:
     if isinstance(answer, Exception):
