@@ -14,6 +14,9 @@ from kvorum.wal import Wal
 from tests import forked_worker
 from tests.dns import Zone
 from tests.programs import run_python
+from tests.unit.idle_clock import idle_clock
+
+__all__ = ["idle_clock"]
 
 
 def use_wal_segments_of(size: int, patch: pytest.MonkeyPatch) -> None:

@@ -39,3 +39,9 @@ async def idle_clock() -> AsyncIterator[IdleClock]:
         patch.setattr(loop, "time", clock.time)
         patch.setattr(loop._selector, "select", clock.select)
         yield clock
+
+
+async def settle() -> None:
+    """Let everything go on that can."""
+    for _ in range(5):
+        await asyncio.sleep(0)

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-from pathlib import Path
 from random import Random
 from typing import Any
 from unittest.mock import Mock
@@ -47,26 +45,25 @@ SOUND = [(key, end) for key in KEYS for end in ENDS if end in {b"", b"\0"} or en
 
 
 @pytest.fixture
-def store(tmp_path: Path) -> Iterator[AuthStore]:
+def store(backend: Backend) -> AuthStore:
     """With `root`; and `ann`, who may read [a, m) and write [a, c)."""
-    with Backend.open(tmp_path / "db", fsync=False) as backend:
-        store = AuthStore(backend, has_newer_rules=True)
-        for user in (b"root", b"ann"):
-            store.user_add(requests.AuthUserAddRequest(name=user))
-        store.user_grant_role(requests.AuthUserGrantRoleRequest(user=b"root", role=b"root"))
-        for role, kind, key, end in (
-            (b"reads", Permission.READ, b"a", b"c"),
-            (b"reads on", Permission.READ, b"c", b"m"),
-            (b"writes", Permission.WRITE, b"a", b"c"),
-        ):
-            store.role_add(requests.AuthRoleAddRequest(name=role))
-            permission = Permission(permType=kind, key=key, range_end=end)
-            store.role_grant_permission(
-                requests.AuthRoleGrantPermissionRequest(name=role, perm=permission)
-            )
-            store.user_grant_role(requests.AuthUserGrantRoleRequest(user=b"ann", role=role))
-        store.enable(None)
-        yield store
+    store = AuthStore(backend, has_newer_rules=True)
+    for user in (b"root", b"ann"):
+        store.user_add(requests.AuthUserAddRequest(name=user))
+    store.user_grant_role(requests.AuthUserGrantRoleRequest(user=b"root", role=b"root"))
+    for role, kind, key, end in (
+        (b"reads", Permission.READ, b"a", b"c"),
+        (b"reads on", Permission.READ, b"c", b"m"),
+        (b"writes", Permission.WRITE, b"a", b"c"),
+    ):
+        store.role_add(requests.AuthRoleAddRequest(name=role))
+        permission = Permission(permType=kind, key=key, range_end=end)
+        store.role_grant_permission(
+            requests.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+        )
+        store.user_grant_role(requests.AuthUserGrantRoleRequest(user=b"ann", role=role))
+    store.enable(None)
+    return store
 
 
 class Leases:

@@ -2,15 +2,9 @@ from __future__ import annotations
 
 from kvorum.auth import simple_token
 from kvorum.auth.simple_token import SimpleTokens, index_of, new_token_secret
+from tests.unit.server.members import Clock
 
 TTL_S = 10.0
-
-
-class Clock:
-    now_s = 0.0
-
-    def __call__(self) -> float:
-        return self.now_s
 
 
 def test_token_use_extends_its_ttl() -> None:

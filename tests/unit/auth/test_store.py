@@ -49,9 +49,8 @@ def store(backend: Backend) -> AuthStore:
     return store
 
 
-def grant(role: bytes, key: bytes, range_end: bytes = b"") -> Any:
-    permission = Permission(key=key, range_end=range_end)
-    return requests.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+def grant(role: bytes, key: bytes) -> Any:
+    return requests.AuthRoleGrantPermissionRequest(name=role, perm=Permission(key=key))
 
 
 def rows(backend: Backend) -> list[Any]:

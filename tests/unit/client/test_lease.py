@@ -80,13 +80,14 @@ async def test_keep_alive_renews_after_a_third_of_ttl(clock: Clock) -> None:
         await anext(kept)
 
 
-async def test_keep_alives_share_one_stream() -> None:
+async def test_keep_alives_share_one_stream_and_count_from_the_request() -> None:
     member = LeasingMember(l1=60, l2=60, l3=60)
     async with client_of(member) as client:
         kept = [client.leases.keep_alive(number) for number in (1, 2, 3)]
         for one in kept:
             assert (await anext(one)).TTL == 60
         assert member.calls == [LEASE_KEEP_ALIVE.path]
+        assert kept[0].ends_s <= member.times(1)[0] + 60
 
 
 async def test_keep_alive_of_unknown_lease_ends() -> None:
@@ -316,14 +317,6 @@ async def test_blocked_loop_does_not_expire_first_response_wait(
         kept = client.leases.keep_alive(1)
         monkeypatch.setattr(keepalive, "monotonic", lambda: time.monotonic() + 10)
         assert (await anext(kept)).TTL == 60
-
-
-async def test_lease_expiry_counts_from_request_time() -> None:
-    member = LeasingMember(l1=60)
-    async with client_of(member) as client:
-        kept = client.leases.keep_alive(1)
-        await anext(kept)
-        assert kept.ends_s <= member.times(1)[0] + 60
 
 
 async def test_cancel_during_renewal_round_spares_other_leases() -> None:

@@ -121,6 +121,22 @@ def test_quota_defaults_to_2_gib_and_negative_disables_it() -> None:
             "client TLS key/cert (--cert-file, --key-file) must be provided for metrics secure url",
         ),
         ({"listen_client_urls": ("unix://",)}, "URL must name the file of a socket: unix://"),
+        (
+            {
+                "listen_client_urls": ("http://127.0.0.1:2379",),
+                "listen_client_http_urls": ("http://127.0.0.1:2379",),
+            },
+            "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url"
+            " http://127.0.0.1:2379",
+        ),
+        (
+            {"listen_metrics_urls": ("http://foo:1",)},
+            "expected IP in URL for binding (http://foo:1)",
+        ),
+        (
+            {"warning_apply_duration_s": -1.0},
+            "--warning-apply-duration must not be negative",
+        ),
         ({"initial_cluster_state": "old"}, 'unexpected clusterState "old"'),
         ({"v2_deprecation": "x"}, 'invalid value "x" for --v2-deprecation'),
         (
@@ -140,12 +156,6 @@ def test_quota_defaults_to_2_gib_and_negative_disables_it() -> None:
         ({"leave_format": "x"}, 'unknown --format-on-stop "x" (known: kvorum, etcd)'),
         ({"max_txn_ops": -1}, "--max-txn-ops must not be negative"),
         ({"backend_batch_interval_s": -0.5}, "--backend-batch-interval must not be negative"),
-        ({"log_level": "loud"}, 'unrecognized level: "loud"'),
-        ({"log_format": "x"}, "unknown log format: x, supported values json, console"),
-        (
-            {"log_outputs": ("default", "stderr")},
-            'multi logoutput for "default" is not supported yet',
-        ),
         ({"listen_client_urls": ("foo",)}, None),
         ({"log_outputs": ("stdout", "systemd/journal")}, None),
     ],

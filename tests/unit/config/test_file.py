@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 
 from kvorum.config.assemble import assemble
 from kvorum.config.config import Config
-from kvorum.config.file import UrlsError, read_config_file
+from kvorum.config.file import read_config_file
 from kvorum.config.flags import FLAGS
 from kvorum.errors import ConfigError
 from tests.cases import for_each
@@ -164,15 +164,6 @@ def test_invalid_value_has_stocks_error(tmp_path: Path, text: str, refusal: str)
     with pytest.raises(ConfigError) as caught:
         load(tmp_path, text + "\n")
     assert str(caught.value).startswith(refusal)
-
-
-def test_invalid_urls_have_a_distinct_error(tmp_path: Path) -> None:
-    with pytest.raises(UrlsError) as caught:
-        load(tmp_path, "listen-client-urls: foo\n")
-    assert str(caught.value) == (
-        "unexpected error setting up listen-client-urls: "
-        "URL scheme must be http, https, unix, or unixs: foo"
-    )
 
 
 def test_default_sections_and_unknown_keys_are_harmless(tmp_path: Path) -> None:

@@ -88,17 +88,12 @@ def test_import_keeps_all_client_rows(stock: StockDirectory) -> None:
     stock.write()
     with closing(opened(stock)) as member:
         assert member.applied_index == 301
+        assert (member.member_id, member.cluster.id, member.is_new) == (OWN.id, 0xC1, False)
+        assert member.cluster.members() == [OWN]
         assert dict(member.backend.range(KEY, b"", None)) == stock.keys
         assert dict(member.backend.range(LEASE, b"", None)) == stock.rows[LEASE]
         assert dict(member.backend.range(ALARM, b"", None)) == stock.rows[ALARM]
     assert not is_bolt(stock.database)
-
-
-def test_import_keeps_member_identity(stock: StockDirectory) -> None:
-    stock.write()
-    with closing(opened(stock)) as member:
-        assert (member.member_id, member.cluster.id, member.is_new) == (OWN.id, 0xC1, False)
-        assert member.cluster.members() == [OWN]
 
 
 def test_import_runs_once(stock: StockDirectory) -> None:

@@ -19,10 +19,9 @@ from tests.dns import Zone
 from tests.unit.embed.clusters import member_of, new_url
 from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import Handler, answer_head, fake_peer
-from tests.waiting import async_wait_until, in_time
+from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 OWN_URL = "http://127.0.0.1:1"
-DEADLINE_S = 60.0
 
 
 def answering(answers: Mapping[str, object]) -> Handler:
@@ -133,8 +132,8 @@ async def test_bootstrapping_member_answers_peers_with_503(
         member = member_of(tmp_path, "a", {"a": own_url, "b": other})
         start = asyncio.ensure_future(member.start())
         try:
-            await in_time(asked.wait(), DEADLINE_S)
-            connection = PeerConnection(own_url, dial_timeout_s=DEADLINE_S, io_timeout_s=DEADLINE_S)
+            await in_time(asked.wait(), TIMEOUT_S)
+            connection = PeerConnection(own_url, dial_timeout_s=TIMEOUT_S, io_timeout_s=TIMEOUT_S)
             answer = await connection.request("GET", "/members")
             connection.close()
             assert answer.status == 503

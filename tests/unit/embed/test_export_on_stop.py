@@ -17,9 +17,7 @@ from kvorum.proto.versions import Version
 from kvorum.storage.bbolt import is_bolt
 from tests.servers import free_port
 from tests.unit.embed.test_member import config_of, put_and_get
-from tests.waiting import in_time
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, in_time
 
 
 def is_stocks(data_dir: Path) -> bool:
@@ -57,7 +55,7 @@ async def test_stop_while_waiting_for_quorum_exports(
             waits.set()
 
     starting = asyncio.ensure_future(Member(config, Logger(note, Level.INFO)).start())
-    await in_time(waits.wait(), DEADLINE_S)
+    await in_time(waits.wait(), TIMEOUT_S)
     starting.cancel()
     with suppress(asyncio.CancelledError):
         await starting
@@ -112,7 +110,7 @@ async def test_export_extends_systemd_timeout(
     address = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as daemon:
         daemon.bind(str(address))
-        daemon.settimeout(DEADLINE_S)
+        daemon.settimeout(TIMEOUT_S)
         monkeypatch.setenv("NOTIFY_SOCKET", str(address))
         async with Member(config_of(tmp_path / "data", leave_format="etcd")):
             pass

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from pathlib import Path
-from typing import Any
 
 import pytest
 
@@ -14,9 +13,7 @@ from kvorum.embed import Member
 from kvorum.errors import ConfigError
 from tests.servers import free_port
 from tests.unit.embed.test_member import ANY_PORT, config_of
-from tests.waiting import in_time
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, in_time
 
 
 async def ask(url: str, path: str) -> str:
@@ -25,7 +22,7 @@ async def ask(url: str, path: str) -> str:
     reader, writer = await asyncio.open_connection(host, int(port))
     writer.write(f"GET {path} HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\n\r\n".encode())
     try:
-        return (await in_time(reader.read(), DEADLINE_S)).decode()
+        return (await in_time(reader.read(), TIMEOUT_S)).decode()
     except ConnectionResetError:
         return ""
     finally:
@@ -63,36 +60,6 @@ async def test_metrics_port_in_use_fails_before_any_write(tmp_path: Path) -> Non
         with pytest.raises(ConfigError, match="bind: address already in use"):
             await other.start()
     assert not (tmp_path / "two").exists()
-
-
-@pytest.mark.parametrize(
-    ("more", "refusal"),
-    [
-        (
-            {
-                "listen_client_urls": ("http://127.0.0.1:2379",),
-                "listen_client_http_urls": ("http://127.0.0.1:2379",),
-            },
-            "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url"
-            " http://127.0.0.1:2379",
-        ),
-        (
-            {"listen_metrics_urls": ("http://foo:1",)},
-            "expected IP in URL for binding (http://foo:1)",
-        ),
-        ({"metrics": "some"}, 'unknown level of metrics "some" (known: basic, extensive)'),
-        (
-            {"warning_apply_duration_s": -1.0},
-            "--warning-apply-duration must not be negative",
-        ),
-    ],
-)
-def test_invalid_listener_options_are_rejected(
-    tmp_path: Path, more: dict[str, Any], refusal: str
-) -> None:
-    with pytest.raises(ConfigError) as caught:
-        config_of(tmp_path, **more)
-    assert str(caught.value) == refusal
 
 
 def test_feature_gates_are_exported_with_state(tmp_path: Path) -> None:

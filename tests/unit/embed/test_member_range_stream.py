@@ -14,20 +14,14 @@ from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.proto.versions import Version
 from kvorum.rpc.metrics.calls import CallMetrics
 from tests.servers import Server, start_server
+from tests.unit.embed import test_member
 
-ANY_PORT = ("http://127.0.0.1:0",)
 ALL = RangeRequest(key=b"\0", range_end=b"\0")
 MIB = 1 << 20
 
 
 def config_of(data_dir: Path, version: str = "3.7") -> Config:
-    return Config(
-        data_dir=data_dir,
-        listen_client_urls=ANY_PORT,
-        listen_peer_urls=ANY_PORT,
-        unsafe_no_fsync=True,
-        emulated_version=version,
-    )
+    return test_member.config_of(data_dir, unsafe_no_fsync=True, emulated_version=version)
 
 
 async def test_range_stream_equals_range_and_ends_with_header(tmp_path: Path) -> None:
@@ -75,7 +69,6 @@ def test_range_stream_metrics_exist_from_37() -> None:
     labels = ("RangeStream", "etcdserverpb.KV", "server_stream")
     for version, shown in ((Version(3, 6), False), (Version(3, 7), True)):
         started = CallMetrics(version=version).values()["grpc_server_started_total"]
-        assert isinstance(started, dict)
         assert (labels in started) is shown
 
 

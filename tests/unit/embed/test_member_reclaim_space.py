@@ -59,7 +59,6 @@ async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) ->
         "auto_compaction_mode": "revision",
         "auto_compaction_retention": "20",
         "kvorum_nospace_cure": True,
-        "unsafe_no_fsync": True,
     }
     async with cluster_of_three(tmp_path, **options) as members:
         leader = members[0]
@@ -80,7 +79,7 @@ async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) ->
 async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path: Path) -> None:
     options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
     async with (
-        member_of(tmp_path, "m1", {"m1": new_url()}, unsafe_no_fsync=True, **options) as member,
+        member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
         Client(member.client_urls, options=OPTIONS) as client,
     ):
         events = log_of(member)
@@ -128,10 +127,9 @@ def defragmented(members: Sequence[Member]) -> list[str]:
 
 @pytest.mark.slow
 async def test_defrag_round_is_sequential_with_leader_last(tmp_path: Path) -> None:
-    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
+    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE) as members:
         order, leader = defragmented(members), members[0]
         rounds = leader.server.maintenance.defrag_rounds
-        assert rounds is not None
         async with Client(leader.client_urls, options=OPTIONS) as client:
             await waste(client, members)
             before = [one.server.state.backend.size() for one in members]
@@ -147,10 +145,9 @@ async def test_defrag_round_is_sequential_with_leader_last(tmp_path: Path) -> No
 @pytest.mark.slow
 async def test_defrag_round_waits_for_running_defrag(tmp_path: Path) -> None:
     """By a client; or by the schedule, while a full cluster makes room."""
-    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE, unsafe_no_fsync=True) as members:
+    async with cluster_of_three(tmp_path, kvorum_defrag_rule=RULE) as members:
         order, leader = defragmented(members), members[0]
         rounds = leader.server.maintenance.defrag_rounds
-        assert rounds is not None
         async with Client(leader.client_urls, options=OPTIONS) as client:
             await waste(client, members)
             by_client = asyncio.ensure_future(client.maintenance.defragment(leader.client_urls[0]))

@@ -10,10 +10,11 @@ import pytest
 
 from kvorum.config.config import Config
 from kvorum.embed import tls
+from kvorum.logs.logger import Logger
 from kvorum.tls.pem import read_certs
 from tests.certificates import Certificates, Pair
 from tests.servers import start_server
-from tests.unit.peer.transports import RecordingLog
+from tests.unit.server.fakes import Events
 from tests.waiting import async_wait_until
 
 WARNING = "a certificate expires soon"
@@ -25,17 +26,17 @@ def ending(folder: Path, days: int, days_left: int) -> Pair:
     return Certificates(folder).pair("ending", days=days, valid_from=begin)
 
 
-def security_of(pair: Pair, log: RecordingLog) -> tls.Security:
+def security_of(pair: Pair, log: Events) -> tls.Security:
     config = Config(
         listen_client_urls=URLS,
         advertise_client_urls=URLS,
         cert_file=str(pair.cert),
         key_file=str(pair.key),
     )
-    return tls.Security(config, log)  # type: ignore[arg-type]
+    return tls.Security(config, Logger(log.append))
 
 
-def warnings(log: RecordingLog) -> int:
+def warnings(log: Events) -> int:
     return sum(WARNING in line for line in log.messages)
 
 
@@ -45,7 +46,7 @@ def warnings(log: RecordingLog) -> int:
 async def test_expiry_warning_starts_30_days_or_quarter_lifetime_early(
     tmp_path: Path, days: int, days_left: int, count: int
 ) -> None:
-    log = RecordingLog()
+    log = Events()
     security = security_of(ending(tmp_path, days, days_left), log)
     for _ in range(2):  # the second look on one day adds nothing
         security.watch_expiry()
@@ -58,14 +59,14 @@ async def test_expiry_warning_repeats_until_certificate_is_replaced(
 ) -> None:
     monkeypatch.setattr(tls, "EXPIRY_CHECK_INTERVAL_S", 0.001)
     monkeypatch.setattr(tls, "WARNING_S", 0.0)
-    log, pair = RecordingLog(), ending(tmp_path, 365, 1)
+    log, pair = Events(), ending(tmp_path, 365, 1)
     security = security_of(pair, log)
     security.watch_expiry()
     await async_wait_until(lambda: warnings(log) > 1, "the warning is repeated")
     security.stop()
     for new, old in zip(Certificates(tmp_path / "new").server, pair, strict=True):
         new.replace(old)
-    log.messages.clear()
+    log.clear()
     security.watch_expiry()
     security.stop()
     assert warnings(log) == 0

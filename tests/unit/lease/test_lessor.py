@@ -73,7 +73,7 @@ def test_remaining_ttl_is_whole_seconds(b: Harness) -> None:
     assert seen == [1, 0, 0, 0, -1]
 
 
-def test_renew_restarts_ttl(b: Harness) -> None:
+def test_renew_restarts_ttl_until_the_lease_expires(b: Harness) -> None:
     b.lessor.grant(1, 10)
     b.clock.advance(9)
     assert b.lessor.renew(1) == 10
@@ -81,6 +81,8 @@ def test_renew_restarts_ttl(b: Harness) -> None:
     assert b.lessor.expired(10) == []
     assert b.remaining(1) == 0
     b.clock.advance(0.5)
+    with pytest.raises(LeaseNotFoundError):
+        b.lessor.renew(1)
     assert b.lessor.expired(10) == [1]
 
 
@@ -97,14 +99,6 @@ def test_unknown_lease_is_not_found(b: Harness, lease_id: int) -> None:
         with pytest.raises(LeaseNotFoundError):
             call(lease_id)
     assert not b.lessor.exists(lease_id)
-
-
-def test_renew_rejects_expired_lease(b: Harness) -> None:
-    b.lessor.grant(1, 10)
-    b.clock.advance(10)
-    with pytest.raises(LeaseNotFoundError):
-        b.lessor.renew(1)
-    assert b.lessor.expired(10) == [1]
 
 
 def test_expired_returns_leases_once_in_expiry_order() -> None:

@@ -14,9 +14,7 @@ from kvorum.logs import line_queue
 from kvorum.logs.audit import AuditFile
 from kvorum.logs.logger import NO_LOG, Event, Logger
 from kvorum.logs.rotation import RotatedFile, Rotation
-from tests.waiting import wait_until
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, wait_until
 
 
 def opened(path: Path, **rotation: int) -> AuditFile:
@@ -38,7 +36,7 @@ def test_audit_files_are_owner_only_after_rotation(tmp_path: Path) -> None:
     file = opened(tmp_path / "audit.log", size_bytes_max=10)
     for _ in range(3):
         file.write("123456789\n")
-        assert file._queue.flush(DEADLINE_S)
+        assert file._queue.flush(TIMEOUT_S)
     file.close()
     files = list(tmp_path.iterdir())
     assert len(files) > 1
@@ -53,7 +51,7 @@ def test_stalled_disk_does_not_block_writes_and_drops_are_recorded(
     write = RotatedFile.write
 
     def slow(self: RotatedFile, text: bytes) -> None:
-        disk_takes.wait(DEADLINE_S)
+        disk_takes.wait(TIMEOUT_S)
         write(self, text)
 
     monkeypatch.setattr(RotatedFile, "write", slow)

@@ -25,9 +25,7 @@ from kvorum.logs.outputs import open_log
 from tests.programs import start_program
 from tests.robustness.calls import Calls
 from tests.servers import free_port, is_healthy, server_command, start_server
-from tests.waiting import wait_until
-
-DEADLINE_S = 60
+from tests.waiting import TIMEOUT_S, wait_until
 
 
 @pytest.fixture
@@ -62,7 +60,7 @@ def test_blocked_output_drops_and_counts_only_its_own_lines(full_pipe, tmp_path,
 
 def test_flush_waits_for_a_line_that_one_output_passes_to_another(monkeypatch):
     """As the journal's does to stderr, when the journal is gone."""
-    monkeypatch.setattr(line_queue, "EXIT_WAIT_S", DEADLINE_S)
+    monkeypatch.setattr(line_queue, "EXIT_WAIT_S", TIMEOUT_S)
 
     def send(line, write):
         def write_late(data):
@@ -83,7 +81,7 @@ def test_busy_journal_gets_every_line_later(tmp_path, monkeypatch):
     path = str(tmp_path / "socket")
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as journald:
         journald.bind(path)
-        journald.settimeout(DEADLINE_S)
+        journald.settimeout(TIMEOUT_S)
         monkeypatch.setattr(outputs, "Journal", lambda: Journal(path))
         log = open_log(Config(log_outputs=("systemd/journal",)))
         for number in range(1000):
@@ -123,7 +121,7 @@ def test_proxy_with_blocked_stderr_serves_and_exits(full_pipe, tmp_path, proxy):
         with start_program(*command, stderr=stderr, cwd=tmp_path) as process:
             wait_until(lambda: is_healthy(port))
             process.terminate()
-            assert process.wait(DEADLINE_S) == -signal.SIGTERM
+            assert process.wait(TIMEOUT_S) == -signal.SIGTERM
 
 
 @pytest.mark.slow
@@ -137,6 +135,6 @@ raise ValueError("last")
 """
     command = [sys.executable, "-c", program]
     with full_pipe.open("wb") as stderr:
-        assert subprocess.call(command, stderr=stderr, timeout=DEADLINE_S) == 1
+        assert subprocess.call(command, stderr=stderr, timeout=TIMEOUT_S) == 1
     lines = subprocess.run(command, capture_output=True, check=False).stderr.splitlines()
     assert (lines[0], lines[-1]) == (b"first", b"ValueError: last")

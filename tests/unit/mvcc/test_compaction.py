@@ -77,15 +77,14 @@ def test_scheduled_and_finished_revisions_are_persisted(client: Client) -> None:
     assert stored(client) == (revision_key(4, 0), revision_key(4, 0))
 
 
-def test_tombstone_at_compaction_revision_stays_until_next_one() -> None:
-    with open_client() as client:
-        client.put(b"a")
-        client.delete(b"a")
-        client.compact(3)
-        assert row_keys(client) == [tombstone_key(3, 0)]
-        client.put(b"b")
-        client.compact(4)
-        assert row_keys(client) == [revision_key(4, 0)]
+def test_tombstone_at_compaction_revision_stays_until_next_one(client: Client) -> None:
+    client.put(b"a")
+    client.delete(b"a")
+    client.compact(3)
+    assert row_keys(client) == [tombstone_key(3, 0)]
+    client.put(b"b")
+    client.compact(4)
+    assert row_keys(client) == [revision_key(4, 0)]
 
 
 def test_compaction_steps_interleave_with_writes(client: Client) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import google_crc32c
 import pytest
 
 from kvorum.mvcc.compaction_hash import HASHES_KEPT
@@ -10,6 +9,7 @@ from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.version_compat import V3_3
 from kvorum.storage.buckets import KEY
 from tests.unit.mvcc.stores import Client, finished, open_client
+from tests.unit.mvcc.test_hashing import crc
 
 
 def compacted(client: Client, revision: int) -> int:
@@ -20,10 +20,7 @@ def compacted(client: Client, revision: int) -> int:
 
 
 def crc_of(rows: list[tuple[bytes, bytes]]) -> int:
-    crc = int(google_crc32c.extend(0, KEY.name))
-    for key, value in rows:
-        crc = int(google_crc32c.extend(crc, key + value))
-    return crc
+    return crc(KEY.name, *(key + value for key, value in rows))
 
 
 def write(client: Client, count: int = 9) -> None:

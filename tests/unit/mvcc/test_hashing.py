@@ -18,7 +18,7 @@ from kvorum.storage.buckets import (
     TERM,
 )
 from tests.rows import hash_all
-from tests.unit.mvcc.stores import Client, finished, open_client
+from tests.unit.mvcc.stores import Client, finished, open_client, put_op
 
 EMPTY = 1084519789  # of an empty stock store: CRC-32C of "key"
 
@@ -112,10 +112,7 @@ def test_older_versions_do_not_hash_at_the_compaction_revision() -> None:
 
 
 def test_stepwise_hash_ignores_concurrent_writes(client: Client) -> None:
-    txn = client.store.begin()
-    for n in range(2 * HASH_CHUNK_ROWS):
-        txn.put(b"%d" % n, b"v")
-    txn.end()
+    client.txn(*(put_op(b"%d" % n, b"v") for n in range(2 * HASH_CHUNK_ROWS)))
     client.backend.commit()  # rows of a batch come in one piece
     wanted = client.store.hash_kv()[0]
     job, steps = HashKV(client.store), 0

@@ -13,7 +13,7 @@ from kvorum.proto.rpc_pb2 import (
     RangeRequest,
     RangeResponse,
 )
-from tests.unit.mvcc.stores import Client
+from tests.unit.mvcc.stores import Client, put_op
 
 ALL = (b"\0", b"\0")
 
@@ -133,10 +133,7 @@ def test_delete_of_missing_key_keeps_revision(client: Client) -> None:
 
 
 def test_delete_handles_very_many_keys(client: Client) -> None:
-    txn = client.store.begin()
-    for n in range(2000):
-        txn.put(b"%04d" % n, b"")
-    txn.end()
+    client.txn(*(put_op(b"%04d" % n) for n in range(2000)))
     assert client.delete(b"0500", b"1500").deleted == 1000
     assert client.range(*ALL, count_only=True).count == 1000
     assert client.keys(b"0498", b"1502") == [b"0498", b"0499", b"1500", b"1501"]
@@ -152,10 +149,7 @@ def test_compaction_request_starts_compaction(client: Client) -> None:
 
 
 def test_large_range_is_returned_whole(client: Client) -> None:
-    txn = client.store.begin()
-    for n in range(3000):
-        txn.put(b"%04d" % n, b"v" * (n % 700))
-    txn.end()
+    client.txn(*(put_op(b"%04d" % n, b"v" * (n % 700)) for n in range(3000)))
     client.backend.commit()
     response = client.range(*ALL)
     assert [len(kv.value) for kv in response.kvs] == [n % 700 for n in range(3000)]

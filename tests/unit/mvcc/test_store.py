@@ -7,7 +7,7 @@ from kvorum.mvcc.store import Store
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.buckets import KEY
 from tests.rows import revision_key
-from tests.unit.mvcc.stores import Client
+from tests.unit.mvcc.stores import Client, put_op
 
 
 def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None:
@@ -28,10 +28,7 @@ def test_txn_changes_share_revision_with_increasing_subs(client: Client) -> None
 
 
 def test_watchers_are_notified_once_per_revision(client: Client) -> None:
-    txn = client.store.begin()
-    txn.put(b"a", b"1")
-    txn.put(b"b", b"2")
-    txn.end()
+    client.txn(put_op(b"a", b"1"), put_op(b"b", b"2"))
     client.delete(b"a", b"z")
     revisions = [
         (revision, [(event.is_delete, event.key, event.mod_revision) for event in events])

@@ -10,8 +10,9 @@ from kvorum.config.deprecated import DEPRECATED
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.preflight import check_upgrade, members_to_upgrade, next_version
-from kvorum.proto.rpc_pb2 import DowngradeInfo, StatusResponse
+from kvorum.proto.rpc_pb2 import DowngradeInfo
 from kvorum.proto.versions import parse_version
+from tests.unit.ops.test_doctor_checks import member
 
 STOCK, KVORUM = ("/usr/bin/etcd", "--name=m1"), ("python3", "/usr/bin/etcd")
 
@@ -19,17 +20,9 @@ STOCK, KVORUM = ("/usr/bin/etcd", "--name=m1"), ("python3", "/usr/bin/etcd")
 def cluster(*versions: str, downgrade_to: str = "") -> ClusterView:
     """Members m1, m2, … of these versions; m1 leads."""
     info = DowngradeInfo(enabled=bool(downgrade_to), targetVersion=downgrade_to)
-    members = tuple(
-        MemberView(
-            id=number,
-            name=f"m{number}",
-            peer_urls=(),
-            client_urls=(),
-            is_learner=False,
-            status=StatusResponse(version=version, leader=1, downgradeInfo=info),
-        )
-        for number, version in enumerate(versions, start=1)
-    )
+    members = tuple(member(number, version) for number, version in enumerate(versions, start=1))
+    for one in members:
+        one.status.downgradeInfo.CopyFrom(info)
     return ClusterView(id=9, members=members, leader_id=1, revision=1)
 
 

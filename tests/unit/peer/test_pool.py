@@ -21,9 +21,8 @@ from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 from tests.cycles import collect_cycles, collector_off
 from tests.servers import free_port
 from tests.unit.peer.transports import answer_head, fake_peer
-from tests.waiting import in_time
+from tests.waiting import TIMEOUT_S, in_time
 
-DEADLINE_S = 60.0
 TTL_S = 60
 OPTIONS = PeerOptions(config=Config(), member_id=1, cluster_id=2)
 
@@ -89,9 +88,9 @@ async def asking(**limits: int) -> AsyncIterator[tuple[Leader, HttpPeerApiClient
     leader = Leader(**limits)  # type: ignore[arg-type]
     server = await asyncio.start_server(leader.serve, "127.0.0.1", 0)
     leader.url = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
-    requests = HttpPeerApiClient(OPTIONS, timeout_s=DEADLINE_S)
+    requests = HttpPeerApiClient(OPTIONS, timeout_s=TIMEOUT_S)
     try:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             yield leader, requests
     finally:
         requests.close()
@@ -166,5 +165,5 @@ async def test_endless_response_times_out() -> None:
     async with fake_peer(drips) as url:
         questions = HttpPeerApiClient(OPTIONS, timeout_s=0.1)
         with pytest.raises(PeerHttpError, match="the request timed out"):
-            await in_time(questions.versions([url]), DEADLINE_S)
+            await in_time(questions.versions([url]), TIMEOUT_S)
         questions.close()

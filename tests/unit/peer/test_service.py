@@ -11,14 +11,13 @@ from kvorum.config.config import Config
 from kvorum.peer.http import PeerConnection
 from kvorum.peer.metrics import peer_values
 from kvorum.peer.options import PeerOptions, request_headers
-from kvorum.proto.raftpb import Message, MessageType, Snapshot, SnapshotMetadata
-from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, Endpoint, wait_active
+from kvorum.proto.raftpb import Message, MessageType
+from tests.unit.peer.test_snapshots import snapshot
+from tests.unit.peer.test_transport import connect
+from tests.unit.peer.transports import CLUSTER_ID, WAIT_S, A, B, Endpoint, wait_active
 from tests.waiting import async_wait_until
 
-A, B, STRANGER = 0xA, 0xB, 0xD
-SNAPSHOT = Message(
-    MessageType.SNAP, B, A, 1, snapshot=Snapshot(b"{}", SnapshotMetadata(index=5, term=1))
-)
+STRANGER = 0xD
 OURS, THEIRS = CLUSTER_ID, 0xBEEF
 
 
@@ -41,7 +40,8 @@ def shown(side: Endpoint) -> dict[str, Any]:
 
 
 def told_of(side: Endpoint, text: str) -> list[str]:
-    return [line for line in side.log.messages if text in line]
+    lines = (f"{event.message} {dict(event.fields)}" for event in side.log)
+    return [line for line in lines if text in line]
 
 
 async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
@@ -50,9 +50,9 @@ async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
         for _ in range(3):
             assert await post(a, cluster_id=THEIRS) == 412
         (told,) = told_of(a, line)
-        assert f"'remote_peer_id': '{STRANGER:x}'" in told
-        assert "'remote_peer_cluster_id': 'beef'" in told
-        assert f"'local_member_cluster_id': '{OURS:x}'" in told
+        assert f"'remote-peer-id': '{STRANGER:x}'" in told
+        assert "'remote-peer-cluster-id': 'beef'" in told
+        assert f"'local-member-cluster-id': '{OURS:x}'" in told
         message = Message(MessageType.VOTE, A, STRANGER, 1).encode(legacy_snapshot_field=True)
         assert await post(a, body=message) == 204
         assert await post(a, cluster_id=THEIRS) == 412
@@ -60,66 +60,58 @@ async def test_cluster_id_mismatch_is_logged_until_accepted() -> None:
 
 
 @pytest.mark.parametrize("url", ["http://[::1", "ftp://127.0.0.1:1", "http://127.0.0.1", "x"])
-async def test_sender_without_url_is_not_added_as_remote(url: str) -> None:
-    async with Endpoint(A) as a:
-        assert await post(a, ("X-PeerURLs", url), body=b"\xff") == 400
-        assert a.transport._remotes == {}
-        assert await post(a, ("X-PeerURLs", "http://127.0.0.1:1"), body=b"\xff") == 400
-        assert list(a.transport._remotes) == [STRANGER]
+async def test_sender_without_url_is_not_added_as_remote(a: Endpoint, url: str) -> None:
+    assert await post(a, ("X-PeerURLs", url), body=b"\xff") == 400
+    assert a.transport._remotes == {}
+    assert await post(a, ("X-PeerURLs", "http://127.0.0.1:1"), body=b"\xff") == 400
+    assert list(a.transport._remotes) == [STRANGER]
 
 
 @pytest.mark.parametrize("body", [b"[" * 60_000, b'{"revision":' + b"9" * 50_000, b"\xff", b"NaN"])
-async def test_invalid_json_request_is_rejected(body: bytes) -> None:
-    async with Endpoint(A) as a:
-        connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
-        answer = await connection.request("GET", "/members/hashkv", body=body)
-        connection.close()
-        assert (answer.status, answer.text) == (400, "error unmarshalling request")
+async def test_invalid_json_request_is_rejected(a: Endpoint, body: bytes) -> None:
+    connection = PeerConnection(a.url, dial_timeout_s=WAIT_S, io_timeout_s=WAIT_S)
+    answer = await connection.request("GET", "/members/hashkv", body=body)
+    connection.close()
+    assert (answer.status, answer.text) == (400, "error unmarshalling request")
 
 
-async def test_bytes_failures_and_snapshots_are_counted_by_peer() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
+async def test_bytes_failures_and_snapshots_are_counted_by_peer(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    a.transport.send([Message(MessageType.VOTE, B, A, 1, context=b"x" * 1000)])
+    await async_wait_until(lambda: b.port.messages)
+    sent, received = shown(a), shown(b)
+    assert sent["known_peers"] == {("a", "a"): 1, ("a", "b"): 1}
+    assert sent["active_peers"] == {("a", "b"): 1}
+    assert 1000 < sent["peer_sent_bytes_total"][("b",)] < 2000
+    assert 1000 < received["peer_received_bytes_total"][("a",)] < 2000
+    assert sent["peer_sent_failures_total"] == {}
+    a.port.database = [b"data"]
+    a.transport.send([snapshot()])
+    await async_wait_until(lambda: a.port.snapshots == [(B, True)])
+    assert shown(a)["snapshot_send_success"] == {("b",): 1}
+    assert shown(b)["snapshot_receive_success"] == {("a",): 1}
+    b.port.fails_with = OSError("disk full")
+    a.transport.send([snapshot()])
+    await async_wait_until(lambda: a.port.snapshots[1:] == [(B, False)])
+    assert shown(a)["snapshot_send_failures"] == {("b",): 1}
+    assert shown(b)["snapshot_receive_failures"] == {("a",): 1}
+    a.transport.remove_peer(B)
+    assert shown(a)["known_peers"] == {("a", "a"): 1}
+
+
+async def test_sent_bytes_survive_stream_replacement(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    told = []
+    for number in range(1, 4):
+        a.transport.send([Message(MessageType.VOTE, B, A, number, context=b"x" * 1000)])
+        await async_wait_until(lambda number=number: len(b.port.messages) == number)
+        told.append(shown(a)["peer_sent_bytes_total"][("b",)])
+        b.transport.remove_peer(A)
+        await async_wait_until(lambda: not a.transport.peer(B)._writers)
+        b.add_peer(a)
         await wait_active(a, b)
-        a.transport.send([Message(MessageType.VOTE, B, A, 1, context=b"x" * 1000)])
-        await async_wait_until(lambda: b.port.messages)
-        sent, received = shown(a), shown(b)
-        assert sent["known_peers"] == {("a", "a"): 1, ("a", "b"): 1}
-        assert sent["active_peers"] == {("a", "b"): 1}
-        assert 1000 < sent["peer_sent_bytes_total"][("b",)] < 2000
-        assert 1000 < received["peer_received_bytes_total"][("a",)] < 2000
-        assert sent["peer_sent_failures_total"] == {}
-        a.port.database = [b"data"]
-        a.transport.send([SNAPSHOT])
-        await async_wait_until(lambda: a.port.snapshots == [(B, True)])
-        assert shown(a)["snapshot_send_success"] == {("b",): 1}
-        assert shown(b)["snapshot_receive_success"] == {("a",): 1}
-        b.port.fails_with = OSError("disk full")
-        a.transport.send([SNAPSHOT])
-        await async_wait_until(lambda: a.port.snapshots[1:] == [(B, False)])
-        assert shown(a)["snapshot_send_failures"] == {("b",): 1}
-        assert shown(b)["snapshot_receive_failures"] == {("a",): 1}
-        a.transport.remove_peer(B)
-        assert shown(a)["known_peers"] == {("a", "a"): 1}
-
-
-async def test_sent_bytes_survive_stream_replacement() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
-        b.add_peers(a)
-        await wait_active(a, b)
-        told = []
-        for number in range(1, 4):
-            a.transport.send([Message(MessageType.VOTE, B, A, number, context=b"x" * 1000)])
-            await async_wait_until(lambda number=number: len(b.port.messages) == number)
-            told.append(shown(a)["peer_sent_bytes_total"][("b",)])
-            b.transport.remove_peer(A)
-            await async_wait_until(lambda: not a.transport.peer(B)._writers)
-            b.add_peers(a)
-            await wait_active(a, b)
-        assert told[0] > 1000
-        assert all(later > earlier + 1000 for earlier, later in pairwise(told))
+    assert told[0] > 1000
+    assert all(later > earlier + 1000 for earlier, later in pairwise(told))
 
 
 async def test_peer_status_logs_match_stock() -> None:
@@ -130,12 +122,12 @@ async def test_peer_status_logs_match_stock() -> None:
         await async_wait_until(lambda: told_of(a, refused))
         a.transport.update_peer(B, [other])
         a.transport.remove_peer(B)
-        known = f"'remote_peer_id': 'b', 'remote_peer_urls': ['{dead}']"
-        assert told_of(a, f"added remote peer {{'local_member_id': 'a', {known}}}")
+        known = f"'remote-peer-id': 'b', 'remote-peer-urls': ['{dead}']"
+        assert told_of(a, f"added remote peer {{'local-member-id': 'a', {known}}}")
         assert told_of(a, "updated remote peer")
-        assert told_of(a, f"'updated_remote_peer_id': 'b', 'updated_remote_peer_urls': ['{other}']")
+        assert told_of(a, f"'updated-remote-peer-id': 'b', 'updated-remote-peer-urls': ['{other}']")
         assert told_of(a, "removed remote peer")
-        assert told_of(a, "'removed_remote_peer_id': 'b'")
+        assert told_of(a, "'removed-remote-peer-id': 'b'")
 
 
 async def test_stream_for_another_member_id_is_logged_once() -> None:

@@ -34,41 +34,38 @@ ENDINGS = (None, b"0\r\n\r\n", b"0\r\nTrailer: x\r\n\r\n", b"zz\r\n", b"1\r\nab\
 """What follows the chunks; None sends a Content-Length instead."""
 
 
-def snapshot(to: int = B) -> Message:
+def snapshot() -> Message:
     data = Snapshot(b"{}", SnapshotMetadata(index=5, term=1))
-    return Message(MessageType.SNAP, to, A, 1, snapshot=data)
+    return Message(MessageType.SNAP, B, A, 1, snapshot=data)
 
 
-async def test_snapshot_arrives_with_its_database() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        a.transport.add_remote(B, [b.url])
-        a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
-        a.transport.send([snapshot()])
-        await async_wait_until(lambda: a.port.snapshots == [(B, True)])
-        assert b.port.received == [b"".join(a.port.database)]
-        (message,) = b.port.messages
-        assert message.snapshot.metadata.index == 9
-        assert b.files() == []
+async def test_snapshot_arrives_with_its_database(a: Endpoint, b: Endpoint) -> None:
+    a.transport.add_remote(B, [b.url])
+    a.port.database = [b"one", b"two" * 100_000, b"", b"three"]
+    a.transport.send([snapshot()])
+    await async_wait_until(lambda: a.port.snapshots == [(B, True)])
+    assert b.port.received == [b"".join(a.port.database)]
+    (message,) = b.port.messages
+    assert message.snapshot.metadata.index == 9
+    assert b.files() == []
 
 
-async def test_failed_snapshot_is_reported_and_removed() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        a.transport.add_remote(B, [b.url])
-        a.port.database = [b"data"]
-        b.port.fails_with = OSError("no space left")
-        a.transport.send([snapshot()])
-        await async_wait_until(lambda: a.port.snapshots == [(B, False)])
-        assert a.port.unreachable == [B]
-        assert b.files() == []
+async def test_failed_snapshot_is_reported_and_removed(a: Endpoint, b: Endpoint) -> None:
+    a.transport.add_remote(B, [b.url])
+    a.port.database = [b"data"]
+    b.port.fails_with = OSError("no space left")
+    a.transport.send([snapshot()])
+    await async_wait_until(lambda: a.port.snapshots == [(B, False)])
+    assert a.port.unreachable == [B]
+    assert b.files() == []
 
 
-async def test_aborted_snapshot_is_removed() -> None:
-    async with Endpoint(B) as b:
-        _, writer = await begin_snapshot(b)
-        await async_wait_until(b.files)
-        writer.transport.abort()
-        await async_wait_until(lambda: not b.files())
-        assert b.port.messages == []
+async def test_aborted_snapshot_is_removed(b: Endpoint) -> None:
+    _, writer = await begin_snapshot(b)
+    await async_wait_until(b.files)
+    writer.transport.abort()
+    await async_wait_until(lambda: not b.files())
+    assert b.port.messages == []
 
 
 @pytest.mark.usefixtures("idle_clock")
@@ -167,7 +164,7 @@ async def test_newer_snapshot_replaces_running_one() -> None:
 
 async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
     async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
-        a.add_peers(b)
+        a.add_peer(b)
         for count, leaked in enumerate((False, True, True), 1):
             a.port.has_leaked_pages = leaked
             a.transport.send([snapshot()])
@@ -178,7 +175,7 @@ async def test_snapshot_falls_back_to_bbolt_if_lmdb_copy_fails() -> None:
 
 async def test_snapshot_rejected_as_lmdb_twice_is_sent_as_bbolt() -> None:
     async with Endpoint(A, limits=PeerLimits(snapshot_retry_s=0.01)) as a, Endpoint(B) as b:
-        a.add_peers(b)
+        a.add_peer(b)
         for count, is_rejected in enumerate((True, True, False, False), 1):
             b.port.fails_with = OSError("another byte order") if is_rejected else None
             a.transport.send([snapshot()])

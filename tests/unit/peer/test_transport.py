@@ -19,6 +19,8 @@ from tests.unit.idle_clock import IdleClock
 from tests.unit.peer.transports import (
     STREAM_HEAD,
     WAIT_S,
+    A,
+    B,
     Endpoint,
     answer_head,
     chunk,
@@ -27,7 +29,6 @@ from tests.unit.peer.transports import (
 )
 from tests.waiting import async_wait_until, in_time
 
-A, B = 0xA, 0xB
 DEAD_URL = "http://127.0.0.1:1"
 
 
@@ -40,8 +41,8 @@ def append(index: int, to: int = B, from_: int = A) -> Message:
 
 
 async def connect(a: Endpoint, b: Endpoint) -> None:
-    a.add_peers(b)
-    b.add_peers(a)
+    a.add_peer(b)
+    b.add_peer(a)
     await wait_active(a, b)
 
 
@@ -59,35 +60,32 @@ async def test_messages_of_every_kind_arrive_once_and_in_order(version: Version)
         assert a.port.unreachable == []
 
 
-async def test_without_streams_messages_are_posted() -> None:
+async def test_without_streams_messages_are_posted(a: Endpoint, b: Endpoint) -> None:
     """The other side does not know us yet, so it opens no streams."""
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        a.transport.add_remote(B, [b.url])
-        for number in range(20):
-            a.transport.send([append(number + 1), vote(number)])
-        await async_wait_until(lambda: len(b.port.messages) == 40)
-        assert a.port.unreachable == []
-        # It has learnt where we are, by our word.
-        b.transport.send([vote(1, to=A, from_=B)])
-        await async_wait_until(lambda: a.port.messages == [vote(1, to=A, from_=B)])
+    a.transport.add_remote(B, [b.url])
+    for number in range(20):
+        a.transport.send([append(number + 1), vote(number)])
+    await async_wait_until(lambda: len(b.port.messages) == 40)
+    assert a.port.unreachable == []
+    # It has learnt where we are, by our word.
+    b.transport.send([vote(1, to=A, from_=B)])
+    await async_wait_until(lambda: a.port.messages == [vote(1, to=A, from_=B)])
 
 
-async def test_batch_sends_only_last_acknowledgement() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        await connect(a, b)
-        batch = [Message(MessageType.APP_RESP, B, A, 1, index=index) for index in range(5)]
-        refusal = Message(MessageType.APP_RESP, B, A, 1, index=2, reject=True)
-        a.transport.send([batch[0], refusal, *batch[1:]])
-        await async_wait_until(lambda: len(b.port.messages) == 2)
-        assert b.port.messages == [refusal, batch[-1]]
+async def test_batch_sends_only_last_acknowledgement(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    batch = [Message(MessageType.APP_RESP, B, A, 1, index=index) for index in range(5)]
+    refusal = Message(MessageType.APP_RESP, B, A, 1, index=2, reject=True)
+    a.transport.send([batch[0], refusal, *batch[1:]])
+    await async_wait_until(lambda: len(b.port.messages) == 2)
+    assert b.port.messages == [refusal, batch[-1]]
 
 
-async def test_unreachable_peer_is_reported_per_message() -> None:
-    async with Endpoint(A) as a:
-        a.transport.add_peer(B, [DEAD_URL])
-        a.transport.send([vote(1), vote(2)])
-        await async_wait_until(lambda: len(a.port.unreachable) == 2)
-        assert a.transport.active_since(B) is None
+async def test_unreachable_peer_is_reported_per_message(a: Endpoint) -> None:
+    a.transport.add_peer(B, [DEAD_URL])
+    a.transport.send([vote(1), vote(2)])
+    await async_wait_until(lambda: len(a.port.unreachable) == 2)
+    assert a.transport.active_since(B) is None
 
 
 async def test_pipeline_queue_is_bounded() -> None:
@@ -110,9 +108,8 @@ async def test_unread_stream_drops_messages_and_is_closed() -> None:
     limits = PeerLimits(stream_bytes_max=200_000)
     async with Endpoint(B, limits=limits, timeout_s=0.5) as b:
         b.transport.add_peer(A, [DEAD_URL])
-        reader, writer = await open_stream(b, "message")
+        reader, writer = await open_stream(b)
         peer = b.transport.peer(A)
-        assert peer is not None
         big = Message(MessageType.VOTE, A, B, context=bytes(100_000))
 
         def is_closed() -> bool:
@@ -247,29 +244,26 @@ async def test_early_close_by_peer_is_logged_briefly() -> None:
             await connection.request("GET", "/members")
 
 
-async def test_newer_stream_replaces_older() -> None:
-    async with Endpoint(B) as b:
-        b.transport.add_peer(A, [DEAD_URL])
-        older, first = await open_stream(b, "message")
-        newer, second = await open_stream(b, "message")
-        b.transport.send([vote(7, to=A, from_=B)])
-        expected = chunk(MessageEncoder(legacy=True).encode(vote(7, to=A, from_=B)))
-        assert await in_time(newer.readuntil(expected), WAIT_S)
-        # The end of a chunked body.
-        assert await in_time(older.readuntil(b"0\r\n\r\n"), WAIT_S)
-        for writer in (first, second):
-            writer.close()
+async def test_newer_stream_replaces_older(b: Endpoint) -> None:
+    b.transport.add_peer(A, [DEAD_URL])
+    older, first = await open_stream(b)
+    newer, second = await open_stream(b)
+    b.transport.send([vote(7, to=A, from_=B)])
+    expected = chunk(MessageEncoder(legacy=True).encode(vote(7, to=A, from_=B)))
+    assert await in_time(newer.readuntil(expected), WAIT_S)
+    # The end of a chunked body.
+    assert await in_time(older.readuntil(b"0\r\n\r\n"), WAIT_S)
+    for writer in (first, second):
+        writer.close()
 
 
-async def open_stream(
-    side: Endpoint, kind: str, *, from_: int = A, more: str = ""
-) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
+async def open_stream(side: Endpoint) -> tuple[asyncio.StreamReader, asyncio.StreamWriter]:
     """Open a stream to a side as a stock member does; its head has been read."""
     reader, writer = await asyncio.open_connection("127.0.0.1", side.number)
     writer.write(
-        f"GET /raft/stream/{kind}/{from_:x} HTTP/1.1\r\nHost: x\r\nx-SERVER-from: {from_:x}\r\n"
+        f"GET /raft/stream/message/{A:x} HTTP/1.1\r\nHost: x\r\nx-SERVER-from: {A:x}\r\n"
         "X-Server-Version: 3.5.1\r\nX-Min-Cluster-Version: 3.0.0\r\nx-etcd-cluster-id: c1\r\n"
-        f"X-Raft-To: {side.port.member_id:x}\r\n{more}\r\n".encode()
+        f"X-Raft-To: {side.port.member_id:x}\r\n\r\n".encode()
     )
     head = await in_time(reader.readuntil(b"\r\n\r\n"), WAIT_S)
     assert head.startswith(b"HTTP/1.1 200 "), head
@@ -351,46 +345,40 @@ async def test_stream_without_server_version_is_rejected(head: bytes) -> None:
         assert a.transport.active_since(B) is None
 
 
-async def test_stream_reader_crash_is_logged() -> None:
+async def test_stream_reader_crash_is_logged(a: Endpoint, b: Endpoint) -> None:
     """What the member raises for a message is told, and the stream goes on."""
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        await connect(a, b)
-        b.port.removed.add(A)
-        a.transport.send([vote(1)])
-        await async_wait_until(
-            lambda: any("ignored a raft message" in text for text in b.log.messages)
-        )
-        b.port.removed.clear()
-        a.transport.send([vote(2)])
-        await async_wait_until(lambda: b.port.messages == [vote(2)])
+    await connect(a, b)
+    b.port.removed.add(A)
+    a.transport.send([vote(1)])
+    await async_wait_until(lambda: any("ignored a raft message" in text for text in b.log.messages))
+    b.port.removed.clear()
+    a.transport.send([vote(2)])
+    await async_wait_until(lambda: b.port.messages == [vote(2)])
 
 
-async def test_updated_peer_urls_are_used() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        b.add_peers(a)
-        a.transport.add_peer(B, [DEAD_URL])
-        a.transport.update_peer(B, [b.url])
-        await wait_active(a, b)
-        a.transport.send([vote(3)])
-        await async_wait_until(lambda: b.port.messages == [vote(3)])
+async def test_updated_peer_urls_are_used(a: Endpoint, b: Endpoint) -> None:
+    b.add_peer(a)
+    a.transport.add_peer(B, [DEAD_URL])
+    a.transport.update_peer(B, [b.url])
+    await wait_active(a, b)
+    a.transport.send([vote(3)])
+    await async_wait_until(lambda: b.port.messages == [vote(3)])
 
 
-async def test_peer_fails_over_to_working_url() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        b.add_peers(a)
-        a.transport.add_peer(B, [DEAD_URL, b.url])
-        await wait_active(a, b)
+async def test_peer_fails_over_to_working_url(a: Endpoint, b: Endpoint) -> None:
+    b.add_peer(a)
+    a.transport.add_peer(B, [DEAD_URL, b.url])
+    await wait_active(a, b)
 
 
-async def test_removed_peer_is_not_contacted() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        await connect(a, b)
-        a.transport.remove_peer(B)
-        a.transport.send([vote(1)])
-        assert a.port.unreachable == []
-        await async_wait_until(lambda: b.transport.active_since(A) is None)
-        assert A in b.port.disconnected
-        assert b.port.was_removed == 0
+async def test_removed_peer_is_not_contacted(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    a.transport.remove_peer(B)
+    a.transport.send([vote(1)])
+    assert a.port.unreachable == []
+    await async_wait_until(lambda: b.transport.active_since(A) is None)
+    assert A in b.port.disconnected
+    assert b.port.was_removed == 0
 
 
 async def test_remotes_are_bounded() -> None:
@@ -400,13 +388,12 @@ async def test_remotes_are_bounded() -> None:
         assert len(a.transport._remotes) == 3
 
 
-async def test_messages_are_flushed_within_loop_iteration() -> None:
-    async with Endpoint(A) as a, Endpoint(B) as b:
-        await connect(a, b)
-        before = a.service.metrics.sent_bytes(B)
-        a.transport.send([append(1), vote(1)])
-        assert a.service.metrics.sent_bytes(B) > before
-        await async_wait_until(lambda: len(b.port.messages) == 2)
+async def test_messages_are_flushed_within_loop_iteration(a: Endpoint, b: Endpoint) -> None:
+    await connect(a, b)
+    before = a.service.metrics.sent_bytes(B)
+    a.transport.send([append(1), vote(1)])
+    assert a.service.metrics.sent_bytes(B) > before
+    await async_wait_until(lambda: len(b.port.messages) == 2)
 
 
 async def test_send_from_thread_works_without_loop() -> None:
@@ -417,7 +404,7 @@ async def test_send_from_thread_works_without_loop() -> None:
         await asyncio.gather(*asyncio.all_tasks() - {asyncio.current_task()})
 
     async with Endpoint(A) as a, Endpoint(B) as b:
-        a.add_peers(b)
+        a.add_peer(b)
         await asyncio.to_thread(lambda: asyncio.run(say(a.transport)))
         assert b.port.messages == [beat]
         assert a.port.unreachable == []

@@ -9,12 +9,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from contextlib import asynccontextmanager
 from functools import partial
 from pathlib import Path
-from types import TracebackType
-from typing import Any, cast
+from types import SimpleNamespace
+from typing import Any
 
 from kvorum.config.config import Config
 from kvorum.errors import Code, StatusError
-from kvorum.logs.logger import Logger
 from kvorum.peer.options import PeerLimits, PeerOptions
 from kvorum.peer.peer import Peer
 from kvorum.peer.service import PeerService, not_started
@@ -23,25 +22,14 @@ from kvorum.peer.transport import PeerTransport
 from kvorum.proto.raftpb import Message, Snapshot, SnapshotMetadata
 from kvorum.proto.versions import Version
 from kvorum.rpc.listener import Listener, bind
-from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import RemovedSenderError, WrongTargetError
+from tests.unit.server.fakes import recording_log
 from tests.waiting import async_wait_until
 
+A, B = 0xA, 0xB
 CLUSTER_ID = 0xC1
 NEWEST = Version(3, 6)
 WAIT_S = 60.0
-
-
-class RecordingLog:
-    """Records log messages."""
-
-    def __init__(self) -> None:
-        self.messages: list[str] = []
-
-    def _record(self, message: str, **fields: Any) -> None:
-        self.messages.append(f"{message} {fields}")
-
-    debug = info = warn = error = _record
 
 
 class RecordingHandler:
@@ -130,33 +118,6 @@ class Outgoing:
             yield piece
 
 
-class FakePeerHandler:
-    """A `PeerApiHandler` with constant responses."""
-
-    cluster_id = CLUSTER_ID
-
-    def members(self) -> list[dict[str, Any]]:
-        return []
-
-    def versions(self) -> dict[str, str]:
-        return {"etcdserver": "3.5.0", "etcdcluster": "3.5.0"}
-
-    def downgrade_enabled(self) -> bool:
-        return False
-
-    async def promote(self, member_id: int, token: bytes | None) -> None:
-        return
-
-    async def hash_kv_here(self, revision: int) -> tuple[int, int, int, int]:
-        return 1, 2, 3, 4
-
-    async def lease_renew_here(self, lease_id: int) -> int:
-        return 5
-
-    async def lease_time_to_live_here(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
-        return LeaseTtl(1, 1, ())
-
-
 class Endpoint:
     """One member's Raft handler, transport and peer listener."""
 
@@ -170,7 +131,7 @@ class Endpoint:
     ) -> None:
         self._folder = tempfile.TemporaryDirectory(prefix="kvorum-peer-")
         self.port = RecordingHandler(member_id, self._folder.name)
-        self.log = RecordingLog()
+        log, self.log = recording_log()
         socket = bind("127.0.0.1", 0)
         self.number = socket.getsockname()[1]
         self.url = f"http://127.0.0.1:{self.number}"
@@ -183,10 +144,9 @@ class Endpoint:
             cluster_id=CLUSTER_ID,
             limits=limits or PeerLimits(),
         )
-        self.options = options
-        log = cast("Logger", self.log)
         self.transport = PeerTransport(self.port, options, log)
-        service = self.service = PeerService(self.transport, self.port, FakePeerHandler(), log)
+        handler = SimpleNamespace(cluster_id=CLUSTER_ID)  # no test needs an answer of the member
+        service = self.service = PeerService(self.transport, self.port, handler, log)
         self.listener = Listener(
             [socket],
             not_started,
@@ -200,19 +160,13 @@ class Endpoint:
         await self.listener.start()
         return self
 
-    async def __aexit__(
-        self,
-        kind: type[BaseException] | None,
-        error: BaseException | None,
-        traceback: TracebackType | None,
-    ) -> None:
+    async def __aexit__(self, *_: object) -> None:
         self.transport.stop()
         await self.listener.stop()
         self._folder.cleanup()
 
-    def add_peers(self, *others: Endpoint) -> None:
-        for other in others:
-            self.transport.add_peer(other.port.member_id, [other.url])
+    def add_peer(self, other: Endpoint) -> None:
+        self.transport.add_peer(other.port.member_id, [other.url])
 
     def files(self) -> list[str]:
         return [path.name for path in Path(self._folder.name).iterdir()]
@@ -224,7 +178,6 @@ async def wait_active(*endpoints: Endpoint) -> None:
         for other in endpoints:
             if other is not endpoint:
                 peer = endpoint.transport.peer(other.port.member_id)
-                assert peer is not None
                 await async_wait_until(partial(_has_all_streams, peer))
 
 
@@ -246,7 +199,6 @@ async def fake_peer(handler: Handler) -> AsyncIterator[str]:
 
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         task = asyncio.current_task()
-        assert task is not None
         tasks.add(task)
         try:
             await handler(await reader.readuntil(b"\r\n\r\n"), reader, writer)

@@ -13,9 +13,8 @@ from kvorum.proxy.tcp_proxy import Gateway, Remote
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.listener import bind
 from tests.dns import Zone, black_hole
-from tests.waiting import async_wait_until
+from tests.waiting import TIMEOUT_S, async_wait_until
 
-DEADLINE_S = 60.0
 RETRY_S = 0.05
 
 
@@ -71,7 +70,7 @@ async def gateway_to(
 
 async def ask(port: int, text: bytes = b"") -> bytes:
     """Everything that is said on one connection, to `text` and to the end of it."""
-    async with asyncio.timeout(DEADLINE_S):
+    async with asyncio.timeout(TIMEOUT_S):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(text)
         writer.write_eof()
@@ -154,7 +153,7 @@ async def test_abort_on_one_side_closes_the_other(who: str) -> None:
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     place = Upstream("x")
     place.port = server.sockets[0].getsockname()[1]
-    async with server, gateway_to([place]) as (port, _), asyncio.timeout(DEADLINE_S):
+    async with server, gateway_to([place]) as (port, _), asyncio.timeout(TIMEOUT_S):
         reader, writer = await asyncio.open_connection("127.0.0.1", port)
         writer.write(b"1")
         if who == "client":

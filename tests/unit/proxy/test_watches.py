@@ -15,6 +15,7 @@ from kvorum.proxy import watch_broadcast
 from kvorum.proxy.watch_broadcast import Feed, Receiver, Topic, WatchMetrics
 from kvorum.proxy.watches import Watches
 from kvorum.rpc.grpc.frames import HEAD_BYTES
+from tests.unit.idle_clock import settle
 
 
 class Feeds:
@@ -114,11 +115,6 @@ class Upstream:
                 watcher.on_progress(self._response(watch_id=-1))
 
 
-async def run_feeds() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
-
-
 @pytest.mark.parametrize("seed", range(10))
 async def test_progress_on_shared_feeds_never_precedes_a_start_or_an_event(seed: int) -> None:
     """A client resumes after the revision that it was told last, and would get old events."""
@@ -141,17 +137,17 @@ async def test_progress_on_shared_feeds_never_precedes_a_start_or_an_event(seed:
         elif action == "progress":
             upstream.send_progress()
         else:
-            await run_feeds()
+            await settle()
     for _ in range(8):
         upstream.put(b"a")
-    await run_feeds()
+    await settle()
     watches.message(WatchRequest(progress_request={}))
     for _ in range(3):  # a buffered older response may have to be requested again
-        await run_feeds()
+        await settle()
         upstream.send_progress()
-    await run_feeds()
+    await settle()
     watches.closed()
-    await run_feeds()
+    await settle()
 
     resumes_at: dict[int, int] = {}
     for response in call.sent:
@@ -172,8 +168,8 @@ async def test_cancel_of_an_unknown_watch_leaves_the_stream_working() -> None:
     watches = Watches(upstream.feeds, call)
     watches.message(WatchRequest(cancel_request={"watch_id": 7}))
     watches.message(WatchRequest(create_request={"key": b"a"}))
-    await run_feeds()
+    await settle()
     watches.message(WatchRequest(cancel_request={"watch_id": 0}))
-    await run_feeds()
+    await settle()
     assert [(one.created, one.canceled) for one in call.sent] == [(True, False), (False, True)]
     assert upstream.watchers == []

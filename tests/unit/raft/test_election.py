@@ -28,24 +28,16 @@ from tests.unit.raft.group import (
     snapshot_at,
     storage_of,
 )
+from tests.unit.raft.test_follower import following, node
 
 VOTE, VOTE_RESP = MessageType.VOTE, MessageType.VOTE_RESP
 PRE_VOTE, PRE_VOTE_RESP = MessageType.PRE_VOTE, MessageType.PRE_VOTE_RESP
 
 
 def vote(
-    sender: int,
-    term: int,
-    last: tuple[int, int] = (0, 0),
-    *,
-    kind: MessageType = VOTE,
-    context: bytes | None = None,
+    sender: int, term: int, last: tuple[int, int] = (0, 0), *, kind: MessageType = VOTE
 ) -> Message:
-    return Message(kind, 1, sender, term, log_term=last[0], index=last[1], context=context)
-
-
-def node(*terms: int, **options: Any) -> Node:
-    return Node(storage_of(*terms), **options)
+    return Message(kind, 1, sender, term, log_term=last[0], index=last[1])
 
 
 @given(seed=st.integers(0, 2**64), ticks=st.integers(2, 60))
@@ -292,8 +284,7 @@ def test_without_pre_vote_a_member_that_comes_back_forces_one_election() -> None
 @pytest.mark.parametrize("kind", [VOTE, PRE_VOTE])
 def test_votes_are_withheld_during_leader_lease(kind: MessageType) -> None:
     """Thesis 4.2.3."""
-    member = node(check_quorum=True)
-    member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
+    member = following(check_quorum=True)
     member.ticks(ELECTION_TICKS - 1)
     assert member.answer(vote(3, 5, (9, 9), kind=kind)) == []
     assert member.term == 1
@@ -322,8 +313,7 @@ def test_single_voter_leader_never_steps_down() -> None:
 
 
 def test_forget_leader_allows_votes() -> None:
-    member = node(check_quorum=True)
-    member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
+    member = following(check_quorum=True)
     member.ticks(3)
     member.forget_leader()
     assert (member.lead, member.term, member.raft.election_elapsed) == (0, 1, 3)
@@ -332,8 +322,7 @@ def test_forget_leader_allows_votes() -> None:
 
 
 def test_forget_leader_is_ignored_with_lease_reads() -> None:
-    member = node(check_quorum=True, read_only_lease_based=True)
-    member.answer(Message(MessageType.HEARTBEAT, 1, 2, 1))
+    member = following(check_quorum=True, read_only_lease_based=True)
     member.forget_leader()
     assert member.lead == 2
     assert member.traced(TraceKind.FORGET_LEADER_REFUSED)

@@ -86,13 +86,7 @@ def test_commit_beyond_last_index_is_fatal() -> None:
         app(2, 2, (1, 3), [Entry(0, 2, 4), Entry(0, 1, 5)]),
         app(2, 1, (1, 3), entries_of(2, first=4)),
         Message(MessageType.SNAP, 1, 2, 1),
-        Message(
-            MessageType.SNAP,
-            1,
-            2,
-            1,
-            snapshot=Snapshot(b"", SnapshotMetadata(ConfState([1], [1]), 9, 1)),
-        ),
+        Message(MessageType.SNAP, 1, 2, 1, snapshot=snapshot_at(9, 1, [1], [1])),
         Message(MessageType.READ_INDEX_RESP, 1, 2, 1),
     ],
 )

@@ -74,9 +74,8 @@ def test_batch_is_committed_in_order_by_single_voter() -> None:
     assert node.data == [b"a", b"b", b"c", b"d"]
 
 
-def test_entries_are_sent_before_local_write() -> None:
+def test_entries_are_sent_before_local_write(node: Node) -> None:
     """Thesis 10.2.1."""
-    node = replicating(1, 2, 3, async_storage_writes=False)
     node.propose_batch([b"a", b"b"])
     ready = node.ready()
     assert [(m.to, m.index, len(m.entries)) for m in ready.messages] == [(2, 1, 2), (3, 1, 2)]

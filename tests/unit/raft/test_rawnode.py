@@ -28,7 +28,7 @@ from kvorum.raft import (
     StateRole,
 )
 from tests.cases import for_each
-from tests.unit.raft.group import Node, app, entries_of, single, snapshot_at, storage_of
+from tests.unit.raft.group import Node, app, candidate, entries_of, single, snapshot_at, storage_of
 
 LOCAL = [
     MessageType.HUP,
@@ -77,11 +77,9 @@ def test_random_peer_messages_never_crash_core(kind: int, role: StateRole) -> No
 
 
 def in_role(role: StateRole) -> Node:
-    node = Node(storage_of(1), pre_vote=role is StateRole.PRE_CANDIDATE)
     if role is StateRole.FOLLOWER:
-        return node
-    node.campaign()
-    node.work()
+        return Node(storage_of(1))
+    node = candidate(storage_of(1), pre_vote=role is StateRole.PRE_CANDIDATE)
     if role is StateRole.LEADER:
         node.answer(Message(MessageType.VOTE_RESP, 1, 2, node.term))
     assert node.role is role

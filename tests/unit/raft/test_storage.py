@@ -16,6 +16,11 @@ from kvorum.raft.sizes import ENTRY_OVERHEAD_BYTES, encoded_bytes, limit_bytes, 
 from tests.unit.raft.group import entries_of, filled, snapshot_at
 
 
+@pytest.fixture
+def storage() -> MemoryStorage:
+    return filled(3, 4, 5, first=5)
+
+
 def test_empty_storage_starts_before_first_entry() -> None:
     storage = MemoryStorage(ConfState(voters=[1]))
     assert (storage.first_index(), storage.last_index(), storage.term(0)) == (1, 0, 0)
@@ -23,23 +28,20 @@ def test_empty_storage_starts_before_first_entry() -> None:
     assert storage.entries(1, 1, NO_LIMIT) == []
 
 
-def test_entries_are_read_by_index() -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_entries_are_read_by_index(storage: MemoryStorage) -> None:
     assert [entry.index for entry in storage.entries(5, 7, NO_LIMIT)] == [5, 6]
     assert [storage.term(index) for index in (4, 5, 7)] == [1, 3, 5]
 
 
 @pytest.mark.parametrize(("lo", "hi"), [(3, 6), (4, 5)])
-def test_compacted_entries_cannot_be_read(lo: int, hi: int) -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_compacted_entries_cannot_be_read(storage: MemoryStorage, lo: int, hi: int) -> None:
     with pytest.raises(CompactedLogError):
         storage.entries(lo, hi, NO_LIMIT)
     with pytest.raises(CompactedLogError):
         storage.term(3)
 
 
-def test_future_entries_cannot_be_read() -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_future_entries_cannot_be_read(storage: MemoryStorage) -> None:
     with pytest.raises(UnavailableLogError):
         storage.entries(6, 9, NO_LIMIT)
     with pytest.raises(UnavailableLogError):
@@ -57,9 +59,8 @@ def test_future_entries_cannot_be_read() -> None:
     ],
 )
 def test_appended_entries_replace_what_follows_and_skip_what_is_compacted(
-    first: int, terms: tuple[int, ...], expected: list[tuple[int, int]]
+    storage: MemoryStorage, first: int, terms: tuple[int, ...], expected: list[tuple[int, int]]
 ) -> None:
-    storage = filled(3, 4, 5, first=5)
     storage.append(entries_of(*terms, first=first))
     last = storage.last_index()
     assert [(e.term, e.index) for e in storage.entries(5, last + 1, NO_LIMIT)] == expected
@@ -80,8 +81,7 @@ def test_append_copies_entry_list() -> None:
     assert storage.last_index() == 2
 
 
-def test_compaction_keeps_the_term_below_the_first_entry() -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_compaction_keeps_the_term_below_the_first_entry(storage: MemoryStorage) -> None:
     storage.compact(6)
     assert (storage.first_index(), storage.last_index(), storage.term(6)) == (7, 7, 4)
     with pytest.raises(CompactedLogError):
@@ -92,8 +92,7 @@ def test_compaction_keeps_the_term_below_the_first_entry() -> None:
     assert (storage.first_index(), storage.last_index(), storage.term(7)) == (8, 7, 5)
 
 
-def test_snapshot_from_leader_replaces_log() -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_snapshot_from_leader_replaces_log(storage: MemoryStorage) -> None:
     storage.apply_snapshot(snapshot_at(20, 6, [1, 2]))
     assert (storage.first_index(), storage.last_index(), storage.term(20)) == (21, 20, 6)
     assert storage.initial_state()[1].voters == [1, 2]
@@ -101,8 +100,7 @@ def test_snapshot_from_leader_replaces_log() -> None:
         storage.apply_snapshot(snapshot_at(20, 6, [1, 2]))
 
 
-def test_local_snapshot_keeps_log_until_compaction() -> None:
-    storage = filled(3, 4, 5, first=5)
+def test_local_snapshot_keeps_log_until_compaction(storage: MemoryStorage) -> None:
     made = storage.create_snapshot(6, ConfState(voters=[7]), b"data")
     assert (made.metadata.index, made.metadata.term) == (6, 4)
     assert storage.snapshot() == made

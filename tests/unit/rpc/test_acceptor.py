@@ -20,9 +20,7 @@ from kvorum.rpc.listener import Listener, bind
 from kvorum.tls.handshakes import Handshake
 from tests.exhaustion import no_file_left
 from tests.unit.server.fakes import Events, recording_log
-from tests.waiting import async_wait_until
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, async_wait_until
 
 
 async def answer(request: HttpRequest) -> HttpResponse:
@@ -38,7 +36,7 @@ class Client:
         self.socket.setblocking(False)
 
     async def is_answered(self) -> bool:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             received = await asyncio.get_running_loop().sock_recv(self.socket, 1000)
         return received.startswith(b"HTTP/1.1 200")
 

@@ -35,9 +35,8 @@ from tests.unit.rpc.peer import (
     http2_frame,
     setting,
 )
-from tests.waiting import async_wait_until
+from tests.waiting import TIMEOUT_S, async_wait_until
 
-DEADLINE_S = 60.0
 Frame = tuple[int, int, int, bytes]
 
 
@@ -55,7 +54,7 @@ class Client:
         self.raw = RawClient()  # for its encoder
 
     async def frame(self) -> Frame:
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             head = await self.reader.readexactly(9)
             kind, flags, stream = struct.unpack_from(">BBI", head, 3)
             payload = await self.reader.readexactly(int.from_bytes(head[:3], "big"))
@@ -148,7 +147,7 @@ async def test_http1_and_http2_share_port() -> None:
         assert (await client.read_until(DATA))[3] == grpc_frame(b"echoed")
         other: Client = await connect()  # type: ignore[misc]
         other.send(b"GET /health HTTP/1.1\r\nHost: x\r\n\r\n")
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             assert (await other.reader.readline()).startswith(b"HTTP/1.1 200")
 
 
@@ -213,7 +212,7 @@ async def test_stop_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
         client = await greet(connect)
         client.send(client.raw.request(1, LATER))
         await async_wait_until(lambda: bool(methods.futures))
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await listener.stop()
         await client.ends()
         assert methods.futures[0].cancelled()

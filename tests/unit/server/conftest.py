@@ -1,9 +1,6 @@
 import pytest
 
-from tests.unit.idle_clock import idle_clock
 from tests.unit.server.members import running
-
-__all__ = ["idle_clock"]
 
 
 @pytest.fixture

@@ -7,9 +7,7 @@ import time
 
 from kvorum.storage.batch import Batch
 from kvorum.storage.committer import Committer
-from tests.waiting import wait_until
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, wait_until
 
 
 class LateEvent(threading.Event):
@@ -26,7 +24,7 @@ def test_wait_finished_ignores_signal_of_previous_batch() -> None:
 
     def write(batch: Batch) -> None:
         if written:
-            assert gate.wait(DEADLINE_S)
+            assert gate.wait(TIMEOUT_S)
         written.append(batch)
 
     committer = Committer(write, name="test")

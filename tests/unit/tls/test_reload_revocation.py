@@ -119,19 +119,12 @@ def test_session_is_not_resumed_after_its_ca_is_removed_beside_a_bad_key(tmp_pat
         connect(server, removed, sessions[1])
 
 
-def test_crl_that_is_cut_inside_a_header_is_invalid(tmp_path: Path) -> None:
-    path = Certificates(tmp_path).crl()
-    path.write_bytes(path.read_bytes() + b"-----BEGIN X5")
-    with pytest.raises(ConfigError):
-        read_crl(path)
-
-
 def test_crl_bundle_with_a_damaged_header_or_footer_is_invalid(tmp_path: Path) -> None:
     path = Certificates(tmp_path).crl()
     crl = path.read_bytes()
     for position in (*range(25), *range(len(crl) - 23, len(crl) - 1)):
         damaged = crl[:position] + b"?" + crl[position + 1 :]
-        for bundle in (damaged + crl, crl + damaged):
+        for bundle in (damaged + crl, crl + damaged, crl + b"-----BEGIN X5"):
             path.write_bytes(bundle)
             with pytest.raises(ConfigError):
                 read_crl(path)

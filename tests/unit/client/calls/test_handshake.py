@@ -23,13 +23,14 @@ from kvorum.client.calls.tls import ClientTls
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.http_probes import peer_certificate_until, probe_member
 from kvorum.tls.blocking import check_handshake
-from kvorum.tls.contexts import VERSIONS, TlsClient
+from kvorum.tls.contexts import TlsClient
 from kvorum.tls.der import Cert
 from kvorum.tls.info import TlsInfo
-from kvorum.tls.session import Session, use_chain
+from kvorum.tls.session import Session
 from tests.chains import SERVER, Case, authority, member, name
 from tests.runbook.ops_cli import kvorum
 from tests.unit.rounds import slow
+from tests.unit.tls.test_session_limits import remote_context
 from tests.unit.tls.test_verifier import ACCEPTED, CA, files, issued, named, usage
 
 WAIT_S = 60.0
@@ -89,12 +90,7 @@ class Server:
 
 @contextmanager
 def serving(case: Case, version: str, garbage: bytes = b"") -> Iterator[Server]:
-    context = SSL.Context(SSL.TLS_METHOD)
-    context.set_cipher_list(b"DEFAULT:@SECLEVEL=0")
-    context.set_max_proto_version(VERSIONS[version])
-    context.set_verify(SSL.VERIFY_PEER, lambda *_: True)
-    use_chain(context, case.chain)
-    context.use_privatekey(case.key)
+    context = remote_context(case.chain, version, case.key)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         server = Server(listener.getsockname()[1], context, garbage)
         thread = threading.Thread(target=server.serve, args=(listener,))

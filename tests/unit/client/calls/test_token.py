@@ -62,8 +62,12 @@ class GuardedMember(FakeMember):
         return RangeResponse()
 
 
-async def test_concurrent_calls_share_one_login() -> None:
-    member = GuardedMember()
+@pytest.fixture
+def member() -> GuardedMember:
+    return GuardedMember()
+
+
+async def test_concurrent_calls_share_one_login(member: GuardedMember) -> None:
     async with client_of(member, user="u", password="pw") as client:
         await asyncio.gather(*(client.kv.get(b"k") for _ in range(10)))
         assert member.calls.count(AUTHENTICATE.path) == 1
@@ -104,8 +108,7 @@ async def test_login_uses_timeout_of_each_call() -> None:
 
 
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)
-async def test_expired_token_is_refreshed(error: WireError) -> None:
-    member = GuardedMember()
+async def test_expired_token_is_refreshed(member: GuardedMember, error: WireError) -> None:
     member.stale = error
     async with client_of(member, user="u", password="pw") as client:
         await client.kv.get(b"k")
@@ -114,8 +117,7 @@ async def test_expired_token_is_refreshed(error: WireError) -> None:
         assert member.tokens_count == 2
 
 
-async def test_concurrently_rejected_calls_share_one_refresh() -> None:
-    member = GuardedMember()
+async def test_concurrently_rejected_calls_share_one_refresh(member: GuardedMember) -> None:
     refused_count = 0
     renewed, all_arrived = asyncio.Event(), asyncio.Barrier(10)
 
@@ -137,8 +139,7 @@ async def test_concurrently_rejected_calls_share_one_refresh() -> None:
 
 
 @pytest.mark.parametrize("error", [InvalidAuthTokenError(), AuthOldRevisionError()], ids=str)
-async def test_keep_alive_refreshes_token(error: WireError) -> None:
-    member = GuardedMember()
+async def test_keep_alive_refreshes_token(member: GuardedMember, error: WireError) -> None:
 
     async def keep_alive(
         requests: AsyncIterator[LeaseKeepAliveRequest], context: Any
@@ -159,8 +160,7 @@ async def test_keep_alive_refreshes_token(error: WireError) -> None:
         assert member.tokens_count == 3
 
 
-async def test_password_is_absent_from_reprs_and_errors() -> None:
-    member = GuardedMember()
+async def test_password_is_absent_from_reprs_and_errors(member: GuardedMember) -> None:
     failures: list[Failure] = []
     async with serving(member):
         client = Client([member.endpoint], user="u", password="s3cret", on_failure=failures.append)
@@ -178,8 +178,7 @@ async def test_password_is_absent_from_reprs_and_errors() -> None:
     assert not any("s3cret" in text for text in reported)
 
 
-async def test_rejected_fresh_token_raises() -> None:
-    member = GuardedMember()
+async def test_rejected_fresh_token_raises(member: GuardedMember) -> None:
     member.unary[RANGE.path] = AsyncMock(side_effect=InvalidAuthTokenError)
     async with client_of(member, user="u", password="pw") as client:
         with pytest.raises(InvalidAuthTokenError):
@@ -187,8 +186,7 @@ async def test_rejected_fresh_token_raises() -> None:
         assert member.calls.count(RANGE.path) == 2
 
 
-async def test_wrong_password_is_an_error_of_every_call() -> None:
-    member = GuardedMember()
+async def test_wrong_password_is_an_error_of_every_call(member: GuardedMember) -> None:
     async with client_of(member, user="u", password="no") as client:
         for _ in range(2):
             with pytest.raises(AuthFailedError):
@@ -207,8 +205,7 @@ async def test_no_token_is_sent_when_auth_is_disabled() -> None:
         assert "token" not in member.metadata[-1]
 
 
-async def test_explicit_token_is_sent_unchanged() -> None:
-    member = GuardedMember()
+async def test_explicit_token_is_sent_unchanged(member: GuardedMember) -> None:
     member.good.add("jwt")
     async with client_of(member, token="jwt") as client:
         await client.kv.get(b"k")

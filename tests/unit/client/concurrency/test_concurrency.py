@@ -13,7 +13,9 @@ from kvorum.client import (
     Mirror,
     prefix_range,
 )
+from kvorum.client.calls.methods import ALARM
 from kvorum.errors import NotElectionLeaderError, SessionExpiredError
+from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest
 from tests.servers import Server
 from tests.unit.client.conftest import Clock
 from tests.waiting import async_wait_until
@@ -121,15 +123,11 @@ async def test_mirror_has_every_key_and_every_change(client: Client) -> None:
     assert response.events[0].kv.key == wanted[0]
 
 
-async def test_disarm_clears_all_alarms(member: Server) -> None:
-    from kvorum.client.calls.methods import ALARM  # noqa: PLC0415 - nobody but a test raises alarms
-    from kvorum.proto.rpc_pb2 import NOSPACE, AlarmRequest  # noqa: PLC0415
-
-    async with Client([member.target]) as client:
-        for member_id in (1, 2):
-            request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE)
-            await client.maintenance._call(ALARM, request, 5.0)
-        response = await client.maintenance.disarm()
-        assert [alarm.memberID for alarm in response.alarms] == [1, 2]
-        assert not (await client.maintenance.alarms()).alarms
-        await client.maintenance.defragment()
+async def test_disarm_clears_all_alarms(client: Client) -> None:
+    for member_id in (1, 2):
+        request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=member_id, alarm=NOSPACE)
+        await client.maintenance._call(ALARM, request, 5.0)
+    response = await client.maintenance.disarm()
+    assert [alarm.memberID for alarm in response.alarms] == [1, 2]
+    assert not (await client.maintenance.alarms()).alarms
+    await client.maintenance.defragment()

@@ -75,12 +75,11 @@ async def test_large_invalid_body_is_rejected_in_bounded_steps(
         assert server.gateway.budget.held_bytes == 0
 
 
-async def test_one_byte_chunks_are_read_in_bounded_steps() -> None:
-    async with serve() as server:
-        client = await server.connect()
-        client.head(RANGE, "transfer-encoding: chunked")
-        client.send(b"1\r\n \r\n" * 5_000 + b"1\r\nx\r\n0\r\n\r\n")
-        assert (await in_short_turns(client.answer()))[0] == 400
+async def test_one_byte_chunks_are_read_in_bounded_steps(server) -> None:
+    client = await server.connect()
+    client.head(RANGE, "transfer-encoding: chunked")
+    client.send(b"1\r\n \r\n" * 5_000 + b"1\r\nx\r\n0\r\n\r\n")
+    assert (await in_short_turns(client.answer()))[0] == 400
 
 
 @pytest.mark.slow
@@ -93,15 +92,14 @@ async def test_websocket_is_read_in_bounded_steps() -> None:
 
 
 @pytest.mark.slow
-async def test_small_and_large_messages_of_a_stream_keep_their_order() -> None:
+async def test_small_and_large_messages_of_a_stream_keep_their_order(server) -> None:
     padding = '"' + "x" * decoder.MAX_INLINE_BYTES + '"'
     ids = range(1, 3001)
     body = "".join(f'{{"ID":{n},"x":{0 if n % 200 else padding}}}' for n in ids)
     assert len(body) > 4 * SIZE_MAX  # more than one message may have
-    async with serve() as server:
-        client = await server.connect()
-        _, answer = await in_short_turns(client.ask(KEEP_ALIVE, body))
-        assert [int(json.loads(line)["result"]["ID"]) for line in answer.splitlines()] == list(ids)
+    client = await server.connect()
+    _, answer = await in_short_turns(client.ask(KEEP_ALIVE, body))
+    assert [int(json.loads(line)["result"]["ID"]) for line in answer.splitlines()] == list(ids)
 
 
 @pytest.mark.slow
@@ -136,30 +134,30 @@ async def test_worker_decodes_like_event_loop(
 
 
 @pytest.mark.slow
-async def test_worker_that_dies_or_is_idle_is_replaced(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_worker_that_dies_or_is_idle_is_replaced(
+    monkeypatch: pytest.MonkeyPatch, server
+) -> None:
     body = '{"key":"a2V5"}' + " " * decoder.MAX_INLINE_BYTES
-    async with serve() as server:
-        client = await server.connect()
-        workers: Any = server.gateway.decoder
-        assert (await client.ask(RANGE, body))[0] == 200
-        workers._worker._process.kill()
-        await async_wait_until(lambda: not workers._worker.is_usable)
-        monkeypatch.setattr(decoder, "WORKER_IDLE_S", 0)
-        assert (await client.ask(RANGE, body))[0] == 200
-        await async_wait_until(lambda: workers._worker._process.poll() is not None)
-        assert (await client.ask(RANGE, body))[0] == 200
+    client = await server.connect()
+    workers: Any = server.gateway.decoder
+    assert (await client.ask(RANGE, body))[0] == 200
+    workers._worker._process.kill()
+    await async_wait_until(lambda: not workers._worker.is_usable)
+    monkeypatch.setattr(decoder, "WORKER_IDLE_S", 0)
+    assert (await client.ask(RANGE, body))[0] == 200
+    await async_wait_until(lambda: workers._worker._process.poll() is not None)
+    assert (await client.ask(RANGE, body))[0] == 200
 
 
 async def test_stream_that_yields_after_every_message_answers_all(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, server
 ) -> None:
     monkeypatch.setattr(stream, "STEP_S", -1)
-    async with serve() as server:
-        socket = await opened(server, KEEP_ALIVE)
-        for number in range(1, 50):
-            socket.send(TextMessage(f'{{"ID":{number}}}{{"ID":{number}}}'))
-        for number in range(2, 100):
-            assert await socket.line() == {"result": {"ID": str(number // 2), "TTL": "60"}}
+    socket = await opened(server, KEEP_ALIVE)
+    for number in range(1, 50):
+        socket.send(TextMessage(f'{{"ID":{number}}}{{"ID":{number}}}'))
+    for number in range(2, 100):
+        assert await socket.line() == {"result": {"ID": str(number // 2), "TTL": "60"}}
 
 
 def test_values_do_not_depend_on_scan_size(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -186,15 +184,14 @@ async def test_number_of_5000_digits_is_bad_request(version: Version, body: str)
 
 
 async def test_large_request_right_after_response_is_served(
-    monkeypatch: pytest.MonkeyPatch,
+    monkeypatch: pytest.MonkeyPatch, server
 ) -> None:
     monkeypatch.setattr(stream, "monotonic_s", lambda: 0.0)  # the first is answered at once
-    async with serve() as server:
-        client = await server.connect()
-        assert (await client.ask(RANGE, "{}"))[0] == 200
-        (connection,) = server.listener.connections
-        head = f"POST {KEEP_ALIVE} HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n"
-        for padding in (0, WAITING_BYTES_MAX):  # in one turn of the loop
-            body = '{"ID":1}' + " " * padding
-            connection.data_received((head % len(body) + body).encode())
-        assert [(await client.answer())[0] for _ in range(2)] == [200, 200]
+    client = await server.connect()
+    assert (await client.ask(RANGE, "{}"))[0] == 200
+    (connection,) = server.listener.connections
+    head = f"POST {KEEP_ALIVE} HTTP/1.1\r\nhost: localhost\r\ncontent-length: %d\r\n\r\n"
+    for padding in (0, WAITING_BYTES_MAX):  # in one turn of the loop
+        body = '{"ID":1}' + " " * padding
+        connection.data_received((head % len(body) + body).encode())
+    assert [(await client.answer())[0] for _ in range(2)] == [200, 200]

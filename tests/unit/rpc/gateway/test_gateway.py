@@ -54,11 +54,10 @@ async def test_unary_call_returns_json(client: Client) -> None:
 
 
 async def test_large_response_is_converted_to_json_in_steps(
-    server: GatewayServer, monkeypatch: pytest.MonkeyPatch
+    client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     in_steps = Mock(wraps=unary.to_json_in_steps)
     monkeypatch.setattr(unary, "to_json_in_steps", in_steps)
-    client = await server.connect()
     for size, calls in ((10, 0), (100_000, 1)):
         assert (await client.ask(RANGE, f'{{"key":"{KEY}","limit":{size}}}'))[0] == 200
         assert in_steps.call_count == calls

@@ -20,17 +20,15 @@ from wsproto.events import (
 )
 
 from kvorum.rpc.http import websocket
+from tests.unit.rpc.gateway.test_gateway import CREATE
 from tests.unit.rpc.gateway_client import (
     DEADLINE_S,
     KEEP_ALIVE,
-    KEY,
     WATCH,
     GatewayServer,
     serve,
 )
 from tests.waiting import async_wait_until
-
-CREATE = f'{{"create_request":{{"key":"{KEY}"}}}}'
 
 
 class Socket:
@@ -102,26 +100,20 @@ async def test_message_may_come_in_fragments(server: GatewayServer) -> None:
     assert await socket.line() == {"result": {"ID": "7", "TTL": "60"}}
 
 
-async def test_close_frame_cancels_call(server: GatewayServer) -> None:
+@pytest.mark.parametrize("lost", [False, True])
+async def test_close_frame_or_lost_connection_cancels_call(server, lost: bool) -> None:
     socket = await opened(server, WATCH)
     socket.send(TextMessage(CREATE))
     await socket.line()
-    socket.send(CloseConnection(code=1000))
-    assert isinstance(await socket.event(), CloseConnection)
+    if lost:
+        socket.writer.transport.abort()
+    else:
+        socket.send(CloseConnection(code=1000))
+        assert isinstance(await socket.event(), CloseConnection)
     (watching,) = server.methods.watches
     await async_wait_until(lambda: watching.closes == 1)
     await async_wait_until(lambda: not server.listener.connections)
     assert not server.methods.app.open_calls
-
-
-async def test_lost_connection_cancels_call(server: GatewayServer) -> None:
-    socket = await opened(server, WATCH)
-    socket.send(TextMessage(CREATE))
-    await socket.line()
-    socket.writer.transport.abort()
-    (watching,) = server.methods.watches
-    await async_wait_until(lambda: watching.closes == 1)
-    await async_wait_until(lambda: not server.listener.connections)
 
 
 async def test_finished_call_closes_websocket(server: GatewayServer) -> None:

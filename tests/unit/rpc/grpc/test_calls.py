@@ -11,6 +11,7 @@ import pytest
 from kvorum.errors import Code, DeadlineError, StatusError
 from kvorum.rpc.grpc.metadata import parse_timeout_s
 from tests.cases import for_each
+from tests.unit.idle_clock import settle
 from tests.unit.rpc.peer import (
     BUG,
     DATA,
@@ -28,11 +29,6 @@ from tests.unit.rpc.peer import (
 from tests.waiting import async_wait_until
 
 BUG_TOLD = ("13", "internal error; see the server log")
-
-
-async def settle() -> None:
-    for _ in range(5):
-        await asyncio.sleep(0)
 
 
 async def later(client: H2Client, *more: tuple[str, str]) -> tuple[int, asyncio.Future[bytes]]:

@@ -17,9 +17,7 @@ from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
 from tests.unit.rpc import gateway_client
 from tests.unit.rpc.peer import Log
-from tests.waiting import in_time
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, in_time
 
 
 class App:
@@ -47,7 +45,7 @@ class Client(gateway_client.Client):
     async def ends(self) -> bytes:
         """What comes before the server closes."""
         try:
-            return await in_time(self.reader.read(), DEADLINE_S)
+            return await in_time(self.reader.read(), TIMEOUT_S)
         except ConnectionError:
             return b""
 
@@ -115,13 +113,13 @@ async def test_client_that_is_still_sending_gets_the_error(
     start: bytes, status: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Most clients send the whole request before they read, and report only a failed send."""
-    monkeypatch.setattr(http1, "LINGER_S", DEADLINE_S)
+    monkeypatch.setattr(http1, "LINGER_S", TIMEOUT_S)
     async with serving() as (_, _, client):
         sock = client.writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 65_536)  # less than the request
         client.writer.transport.set_write_buffer_limits(0)
         client.send(start + b"x" * 2_000_000)
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await client.writer.drain()
         assert (await client.answer())[0] == status
         assert await client.ends() == b""
@@ -157,7 +155,7 @@ async def test_disconnect_cancels_handler() -> None:
         sock = client.writer.get_extra_info("socket")
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
         client.writer.transport.abort()  # a reset: an end alone may come from one that listens
-        async with asyncio.timeout(DEADLINE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await app.cancelled.wait()
 
 

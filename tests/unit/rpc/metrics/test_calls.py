@@ -13,6 +13,7 @@ from kvorum.logs.logger import Event, Level, Logger
 from kvorum.proto.rpc_pb2 import PutRequest, PutResponse, TxnRequest, TxnResponse
 from kvorum.rpc.metrics.calls import CallMetrics, Client, EndedCall, known_methods
 from kvorum.rpc.metrics.slow_calls import SlowCalls
+from tests.unit.idle_clock import settle
 from tests.unit.rpc.peer import ECHO, FAIL, LATER, STREAM, H2Client
 
 LABELS = {ECHO: ("Echo", "t.T", "unary"), LATER: ("Later", "t.T", "unary")}
@@ -58,16 +59,14 @@ async def test_call_that_client_gives_up_is_canceled_and_counted_once(client: H2
     future = client.server.methods.futures[-1]
     if not future.done():
         future.set_result(b"late")
-    await asyncio.sleep(0)
-    await asyncio.sleep(0)
+    await settle()
     assert handled(client, "Later") == {"Canceled": 1}
 
 
 async def test_deferred_error_is_counted(client: H2Client) -> None:
     client.call(LATER)
     client.server.methods.futures[-1].set_exception(StatusError(Code.ABORTED, "no"))
-    for _ in range(3):
-        await asyncio.sleep(0)
+    await settle()
     assert handled(client, "Later") == {"Aborted": 1}
 
 

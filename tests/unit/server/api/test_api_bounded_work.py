@@ -46,21 +46,20 @@ async def test_burst_of_reads_is_answered_inline_up_to_a_bound(
     assert isinstance(read(), bytes), "the next iteration of the loop has a new budget"
 
 
-async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(tmp_path: Path) -> None:
+async def test_txn_of_huge_compares_is_rejected_in_bounded_steps(server: EtcdServer) -> None:
     compare = Compare(key=b"k", target=Compare.VALUE, result=Compare.NOT_EQUAL, value=b"x")
     request = TxnRequest(success=[txn_op(compare=[compare] * 64)] * 64)
-    async with running(tmp_path) as server:
-        await put(server, b"k", MEGABYTE)
-        store, index = server.state.store, server.state.applied.index
+    await put(server, b"k", MEGABYTE)
+    store, index = server.state.store, server.state.applied.index
+    work = store.work
+    response = asyncio.ensure_future(server.api.txn(request, request.SerializeToString()))
+    while not response.done():
+        assert store.work - work < 2 * INLINE_WORK_MAX
         work = store.work
-        response = asyncio.ensure_future(server.api.txn(request, request.SerializeToString()))
-        while not response.done():
-            assert store.work - work < 2 * INLINE_WORK_MAX
-            work = store.work
-            await asyncio.sleep(0)
-        assert isinstance(response.exception(), TooManyKeysError)
-        assert server.state.applied.index == index
-        assert not store.pins
+        await asyncio.sleep(0)
+    assert isinstance(response.exception(), TooManyKeysError)
+    assert server.state.applied.index == index
+    assert not store.pins
 
 
 @pytest.mark.pure

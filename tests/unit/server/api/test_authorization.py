@@ -78,17 +78,16 @@ async def test_rpc_missing_from_the_policy_is_denied_even_to_root(tmp_path, monk
             )
 
 
-async def test_too_many_peer_urls_are_rejected_before_they_are_parsed(tmp_path):
+async def test_too_many_peer_urls_are_rejected_before_they_are_parsed(server):
     urls = ["http://127.0.0.1:1"] * (PEER_URLS_MAX + 1)
-    async with running(tmp_path) as server:
-        with pytest.raises(MemberBadUrlsError):
-            await server.api.member_add(urls, is_learner=True)
-        with pytest.raises(MemberBadUrlsError):
-            await server.api.member_update(1, urls)
-        await enable_auth(server)
-        add = gated(server, b"", "/etcdserverpb.Cluster/MemberAdd", "member_add")
-        with pytest.raises(MemberBadUrlsError):
-            await ask(add, rpc.MemberAddRequest(peerURLs=urls))
+    with pytest.raises(MemberBadUrlsError):
+        await server.api.member_add(urls, is_learner=True)
+    with pytest.raises(MemberBadUrlsError):
+        await server.api.member_update(1, urls)
+    await enable_auth(server)
+    add = gated(server, b"", "/etcdserverpb.Cluster/MemberAdd", "member_add")
+    with pytest.raises(MemberBadUrlsError):
+        await ask(add, rpc.MemberAddRequest(peerURLs=urls))
 
 
 async def test_anonymous_call_of_any_rpc_fails_and_proposes_nothing(server):
@@ -267,20 +266,19 @@ async def test_unknown_alarm_action_and_type_have_no_effect(server):
     ("user", "last_key", "error"),
     [(b"", b"a", UserEmptyError), (b"ann", b"z", PermissionDeniedError), (b"ann", b"a", None)],
 )
-async def test_large_nested_txn_is_authorized_in_steps(tmp_path, user, last_key, error):
+async def test_large_nested_txn_is_authorized_in_steps(user, last_key, error, server):
     def nested(number):
         gets = [{"request_range": {"key": b"a%d" % one}} for one in range(60)]
         return {"request_txn": {"success": gets, "failure": gets}}
 
     request = rpc.TxnRequest(success=[nested(number) for number in range(60)])
     request.success[-1].request_txn.failure.add(request_put={"key": last_key})
-    async with running(tmp_path) as server:
-        await enable_auth(server)
-        access = server.callers.api(lambda: Caller(user)).access
-        assert not access.admits(rbac_policy.TXN, request)
-        task, turns = asyncio.ensure_future(access.admit(rbac_policy.TXN, request)), 0
-        while not task.done():
-            turns += 1
-            await asyncio.sleep(0)
-        assert type(task.exception()) is (error or type(None))
-        assert turns > 3 or not user
+    await enable_auth(server)
+    access = server.callers.api(lambda: Caller(user)).access
+    assert not access.admits(rbac_policy.TXN, request)
+    task, turns = asyncio.ensure_future(access.admit(rbac_policy.TXN, request)), 0
+    while not task.done():
+        turns += 1
+        await asyncio.sleep(0)
+    assert type(task.exception()) is (error or type(None))
+    assert turns > 3 or not user

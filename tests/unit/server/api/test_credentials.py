@@ -296,16 +296,15 @@ async def test_waiting_calls_succeed_exactly_if_their_token_is_still_valid(
     assert all(denied[name] for name in CALLS)
 
 
-async def test_waiting_calls_are_denied_once_authentication_is_enabled(tmp_path, monkeypatch):
+async def test_waiting_calls_are_denied_once_authentication_is_enabled(member):
     names = [name for name in CALLS if name not in {"role grant", "campaign"}]
-    async with member_with(tmp_path, monkeypatch) as member:
-        await member.add_many_keys()
-        await member.change("auth_disable", rpc.AuthDisableRequest())
-        async with member.stalled():
-            tasks = await member.start([(None, name, False) for name in names])
-            await member.change("auth_enable", rpc.AuthEnableRequest())
-        errors = dict(zip(names, await member.finish(tasks), strict=True))
-        assert errors == dict.fromkeys(names, UserEmptyError.text)
+    await member.add_many_keys()
+    await member.change("auth_disable", rpc.AuthDisableRequest())
+    async with member.stalled():
+        tasks = await member.start([(None, name, False) for name in names])
+        await member.change("auth_enable", rpc.AuthEnableRequest())
+    errors = dict(zip(names, await member.finish(tasks), strict=True))
+    assert errors == dict.fromkeys(names, UserEmptyError.text)
 
 
 async def test_equal_long_reads_are_authorized_separately(member):
@@ -343,34 +342,30 @@ async def test_call_is_denied_if_its_token_ends_during_background_work(
         await member.call(await member.log_in(b"bob"), path, fields)
 
 
-async def test_queued_renewal_is_not_forwarded_after_its_token_ended(tmp_path, monkeypatch):
-    async with member_with(tmp_path, monkeypatch) as member:
-        callers, token = member.server.callers, await member.log_in(b"bob")
-        monkeypatch.setattr(
-            member.server.maintenance.leases, "renew", Mock(side_effect=NotLeaderError)
-        )
-        renewal = callers.api(lambda: callers.caller(token, b"")).lease_renew(1)
-        await happen(member, "password change", b"bob")
-        with pytest.raises(InvalidAuthTokenError):
-            await renewal
+async def test_queued_renewal_is_not_forwarded_after_its_token_ended(monkeypatch, member):
+    callers, token = member.server.callers, await member.log_in(b"bob")
+    monkeypatch.setattr(member.server.maintenance.leases, "renew", Mock(side_effect=NotLeaderError))
+    renewal = callers.api(lambda: callers.caller(token, b"")).lease_renew(1)
+    await happen(member, "password change", b"bob")
+    with pytest.raises(InvalidAuthTokenError):
+        await renewal
 
 
-async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(tmp_path, monkeypatch):
+async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(member):
     async def answer_as_leader(lease_id, *, with_keys):
         return LeaseTtl(TTL_S, TTL_S, [b"attached after the password change"])
 
-    async with member_with(tmp_path, monkeypatch) as member:
-        server, token = member.server, await member.log_in(b"bob")
+    server, token = member.server, await member.log_in(b"bob")
 
-        async def catch_up():
-            await happen(member, "password change", b"bob")
+    async def catch_up():
+        await happen(member, "password change", b"bob")
 
-        api = server.callers.api(lambda: server.callers.caller(token, b""))
-        api._node = SimpleNamespace(is_leader=lambda: False)
-        api._leader_forwarder = SimpleNamespace(lease_time_to_live=answer_as_leader)
-        api._reads = SimpleNamespace(wait_linearizable=catch_up)
-        with pytest.raises(InvalidAuthTokenError):
-            await api.lease_time_to_live(1, with_keys=True)
+    api = server.callers.api(lambda: server.callers.caller(token, b""))
+    api._node = SimpleNamespace(is_leader=lambda: False)
+    api._leader_forwarder = SimpleNamespace(lease_time_to_live=answer_as_leader)
+    api._reads = SimpleNamespace(wait_linearizable=catch_up)
+    with pytest.raises(InvalidAuthTokenError):
+        await api.lease_time_to_live(1, with_keys=True)
 
 
 async def test_denied_lock_waiter_keeps_its_position_as_in_stock(member):

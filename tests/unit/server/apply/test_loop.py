@@ -26,7 +26,6 @@ from kvorum.proto import entries
 from kvorum.proto.raft_internal_pb2 import InternalRaftRequest
 from kvorum.proto.rpc_pb2 import (
     NOSPACE,
-    AlarmRequest,
     CompactionRequest,
     Compare,
     RangeRequest,
@@ -40,6 +39,7 @@ from kvorum.server.scheduling.long_reads import LongRead, await_response
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend, CommitFailedError
 from tests.unit.mvcc.stores import delete_op, put_op, range_op, txn_op
+from tests.unit.server.apply.test_quota import ACTIVATE, DEACTIVATE, alarm
 from tests.unit.server.members import (
     DEADLINE_S,
     NEVER_S,
@@ -59,11 +59,6 @@ from tests.waiting import async_wait_until, in_time
 UNKNOWN = InternalRaftRequest(downgrade_version_test={"ver": "3.7.0"}).SerializeToString()
 
 
-async def raise_alarm(server: EtcdServer) -> None:
-    request = AlarmRequest(action=AlarmRequest.ACTIVATE, memberID=server.member_id, alarm=NOSPACE)
-    await ask(server.api.alarm, request)
-
-
 async def test_rejected_request_consumes_raft_index(server: EtcdServer) -> None:
     await put(server, b"a")  # behind what the member says of itself at its start
     index, revision = server.state.applied.index, server.state.store.revision
@@ -75,7 +70,7 @@ async def test_rejected_request_consumes_raft_index(server: EtcdServer) -> None:
     )
 
 
-async def test_applied_proposal_leaves_pending_table(tmp_path: Path) -> None:
+async def test_applied_proposal_leaves_pending_table(server: EtcdServer) -> None:
     """Each may hold a megabyte, and Python looks for garbage after thousands of them."""
 
     class Caller:
@@ -89,22 +84,21 @@ async def test_applied_proposal_leaves_pending_table(tmp_path: Path) -> None:
     def in_memory() -> set[Proposal]:
         return {one for one in gc.get_objects() if isinstance(one, Proposal)}
 
-    async with running(tmp_path) as server:
-        of_other_tests = in_memory()
-        gc.disable()
-        try:
-            done = asyncio.Event()
-            Caller(put_nowait(server, b"a", b"plain"))
-            await done.wait()
-            await put(server, b"a", prev_kv=True)
-            refused = put_nowait(server, b"a", lease=77)
-            await asyncio.wait([refused])
-            assert isinstance(refused.exception(), LeaseNotFoundError)
-            del refused
-            await asyncio.sleep(0)  # the loop lets go of what it has called
-            assert in_memory() == of_other_tests
-        finally:
-            gc.enable()
+    of_other_tests = in_memory()
+    gc.disable()
+    try:
+        done = asyncio.Event()
+        Caller(put_nowait(server, b"a", b"plain"))
+        await done.wait()
+        await put(server, b"a", prev_kv=True)
+        refused = put_nowait(server, b"a", lease=77)
+        await asyncio.wait([refused])
+        assert isinstance(refused.exception(), LeaseNotFoundError)
+        del refused
+        await asyncio.sleep(0)  # the loop lets go of what it has called
+        assert in_memory() == of_other_tests
+    finally:
+        gc.enable()
 
 
 async def test_replay_reaches_same_state(tmp_path: Path) -> None:
@@ -114,7 +108,7 @@ async def test_replay_reaches_same_state(tmp_path: Path) -> None:
             await put(server, b"%d" % (number % 7), b"%d" % number)
             with pytest.raises(LeaseNotFoundError):
                 await put(server, b"refused", lease=77)
-        await raise_alarm(server)
+        await alarm(server, ACTIVATE, NOSPACE, server.member_id)
         with pytest.raises(NoSpaceError):
             await put(server, b"full")
         before = (rows(server), server.state.store.revision, server.state.store.hash_kv())
@@ -170,22 +164,21 @@ async def test_unawaited_response_is_not_built(
 
 
 async def test_write_scanning_too_many_keys_is_not_proposed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    monkeypatch: pytest.MonkeyPatch, server: EtcdServer
 ) -> None:
     """One that another member let into the log is applied like any other."""
     monkeypatch.setattr(txn_limits, "WRITE_KEYS_MAX", OPERATION_WORK + 19)
     compare = Compare(key=b"k", range_end=b"l", target=Compare.VERSION, version=1)
     request = TxnRequest(compare=[compare], success=[put_op(b"a")])
     raw = request.SerializeToString()
-    async with running(tmp_path) as server:
-        await put_many(server, 20)
-        index = server.state.applied.index
-        with pytest.raises(TooManyKeysError):
-            server.api.txn(request, raw)
-        forward(server, entries.encode(entries.TXN, raw, 1))
-        await put(server, b"after")
-        assert server.state.applied.index == index + 2
-        assert b"a" in rows(server)
+    await put_many(server, 20)
+    index = server.state.applied.index
+    with pytest.raises(TooManyKeysError):
+        server.api.txn(request, raw)
+    forward(server, entries.encode(entries.TXN, raw, 1))
+    await put(server, b"after")
+    assert server.state.applied.index == index + 2
+    assert b"a" in rows(server)
 
 
 async def test_txn_reading_large_values_runs_in_steps(server: EtcdServer) -> None:
@@ -201,17 +194,14 @@ async def test_txn_reading_large_values_runs_in_steps(server: EtcdServer) -> Non
 async def test_alarm_survives_restart_until_disarmed(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         await put(server, b"a", b"1")
-        await raise_alarm(server)
+        await alarm(server, ACTIVATE, NOSPACE, server.member_id)
     async with running(tmp_path) as server:
         api = server.api
         with pytest.raises(NoSpaceError):
             await put(server, b"b")
         assert isinstance(api.range(RangeRequest(key=b"a")), bytes)
         assert api.active_alarms() == ["NOSPACE"]
-        request = AlarmRequest(
-            action=AlarmRequest.DEACTIVATE, memberID=server.member_id, alarm=NOSPACE
-        )
-        await ask(api.alarm, request)
+        await alarm(server, DEACTIVATE, NOSPACE, server.member_id)
         await put(server, b"b")
     async with running(tmp_path) as server:
         await put(server, b"c")
@@ -226,36 +216,29 @@ async def test_unknown_request_stops_member(tmp_path: Path) -> None:
             await in_time(asyncio.shield(server.failed), DEADLINE_S)
         with pytest.raises(StoppedError):
             put_nowait(server, b"after")
-    options = options_of(tmp_path)
-    again = EtcdServer(options, open_member(options, founding, NO_LOG), NO_LOG)
-    try:
-        with pytest.raises(
-            DecodeError, match=r"a Raft entry has the unsupported request .*downgrade_version_test"
-        ):
-            await again.start()
-    finally:
-        await again.stop()
+    with pytest.raises(
+        DecodeError, match=r"a Raft entry has the unsupported request .*downgrade_version_test"
+    ):
+        async with running(tmp_path):
+            pass
 
 
-async def test_pending_proposal_is_anonymous_once_auth_is_enabled(
-    tmp_path: Path,
-) -> None:
+async def test_pending_proposal_is_anonymous_once_auth_is_enabled(server: EtcdServer) -> None:
     """Other members refuse it, for the entry says not who asked: all have to come to the same."""
     requests = (
         InternalRaftRequest(auth_user_add={"name": b"root"}),
         InternalRaftRequest(auth_user_grant_role={"user": b"root", "role": b"root"}),
         InternalRaftRequest(auth_enable={}),
     )
-    async with running(tmp_path) as server:
-        forward(server, requests[-1].SerializeToString())  # refused: there is no root user
-        await put(server, b"before")
-        assert not server.state.auth.enabled
-        for request in requests:
-            forward(server, request.SerializeToString())
-        with pytest.raises(UserEmptyError):
-            await put(server, b"after")
-        assert server.state.auth.enabled
-        assert server.state.store.revision == 2
+    forward(server, requests[-1].SerializeToString())  # refused: there is no root user
+    await put(server, b"before")
+    assert not server.state.auth.enabled
+    for request in requests:
+        forward(server, request.SerializeToString())
+    with pytest.raises(UserEmptyError):
+        await put(server, b"after")
+    assert server.state.auth.enabled
+    assert server.state.store.revision == 2
 
 
 async def test_undecodable_entry_stops_member(server: EtcdServer) -> None:

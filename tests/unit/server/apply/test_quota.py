@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -20,7 +21,6 @@ from kvorum.proto.rpc_pb2 import (
     LeaseRevokeRequest,
     PutRequest,
     RangeRequest,
-    RangeResponse,
     RequestOp,
     TxnRequest,
 )
@@ -29,7 +29,7 @@ from kvorum.server.apply.alarms import alarm_text
 from kvorum.server.apply.quota import log_quota, put_cost, txn_cost
 from kvorum.server.server import EtcdServer
 from tests.unit.mvcc.stores import delete_op, put_op, txn_op
-from tests.unit.server.members import DEADLINE_S, ask, put, put_nowait, running
+from tests.unit.server.members import DEADLINE_S, ask, put, put_nowait, rows, running
 from tests.waiting import async_wait_until, in_time
 
 NOSPACE, CORRUPT = 1, 2
@@ -106,35 +106,25 @@ async def test_non_growing_request_passes_in_full_database(tmp_path: Path) -> No
         await txn(delete_op(b"old"))
         with pytest.raises(NoSpaceError):
             await txn(txn_op(put_op(b"inside")))
-        assert await keys(server) == []
-
-
-async def keys(server: EtcdServer) -> list[bytes]:
-    request = RangeRequest(key=b"\0", range_end=b"\0")
-    raw = await done(server.api.range(request))
-    return [kv.key for kv in RangeResponse.FromString(raw).kvs]
+        assert rows(server) == {}
 
 
 def requests_of(api: MemberApi) -> dict[str, Callable[[], Any]]:
     """One request of each kind, which would succeed if no alarm were active."""
-
-    def sent(method: Callable[[Any, bytes], Any], request: Any) -> Callable[[], Any]:
-        return lambda: method(request, request.SerializeToString())
-
     read = RequestOp(request_range=RangeRequest(key=b"k"))
     return {
-        "put": sent(api.put, PutRequest(key=b"k")),
-        "txn put": sent(api.txn, TxnRequest(success=[put_op(b"k")])),
-        "txn put if not": sent(api.txn, TxnRequest(success=[read], failure=[put_op(b"k")])),
+        "put": partial(ask, api.put, PutRequest(key=b"k")),
+        "txn put": partial(ask, api.txn, TxnRequest(success=[put_op(b"k")])),
+        "txn put if not": partial(ask, api.txn, TxnRequest(success=[read], failure=[put_op(b"k")])),
         "grant": lambda: api.lease_grant(LeaseGrantRequest(TTL=60)),
-        "delete": sent(api.delete_range, DeleteRangeRequest(key=b"k")),
-        "txn delete": sent(api.txn, TxnRequest(success=[delete_op(b"k")])),
-        "txn nested put": sent(api.txn, TxnRequest(success=[txn_op(put_op(b"k"))])),
-        "compact": sent(api.compact, CompactionRequest(revision=2)),
-        "revoke": sent(api.lease_revoke, LeaseRevokeRequest(ID=7)),
+        "delete": partial(ask, api.delete_range, DeleteRangeRequest(key=b"k")),
+        "txn delete": partial(ask, api.txn, TxnRequest(success=[delete_op(b"k")])),
+        "txn nested put": partial(ask, api.txn, TxnRequest(success=[txn_op(put_op(b"k"))])),
+        "compact": partial(ask, api.compact, CompactionRequest(revision=2)),
+        "revoke": partial(ask, api.lease_revoke, LeaseRevokeRequest(ID=7)),
         "range": lambda: api.range(RangeRequest(key=b"k")),
-        "txn range": sent(api.txn, TxnRequest(success=[read])),
-        "txn of nothing": sent(api.txn, TxnRequest()),
+        "txn range": partial(ask, api.txn, TxnRequest(success=[read])),
+        "txn of nothing": partial(ask, api.txn, TxnRequest()),
     }
 
 

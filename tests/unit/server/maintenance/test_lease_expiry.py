@@ -15,6 +15,7 @@ from kvorum.proto.rpc_pb2 import LeaseGrantRequest
 from kvorum.server.maintenance.lease_expiry import REVOKES_PER_ROUND_MAX, LeaseManager
 from kvorum.server.server import EtcdServer
 from kvorum.storage import Backend
+from tests.unit.idle_clock import settle
 from tests.unit.server.members import Clock, options_of, put, rows, running
 from tests.waiting import async_wait_until
 
@@ -34,8 +35,8 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return clock
 
 
-async def grant(server: EtcdServer, lease_id: int, ttl_s: int = TTL_S) -> None:
-    await server.api.lease_grant(LeaseGrantRequest(ID=lease_id, TTL=ttl_s))
+async def grant(server: EtcdServer, lease_id: int) -> None:
+    await server.api.lease_grant(LeaseGrantRequest(ID=lease_id, TTL=TTL_S))
 
 
 async def round_of(server: EtcdServer) -> int:
@@ -46,8 +47,8 @@ async def round_of(server: EtcdServer) -> int:
     return server.state.applied.index - before
 
 
-def remaining_s(server: EtcdServer, lease_id: int = 1) -> int:
-    return server.state.lessor.time_to_live(lease_id)[1]
+def remaining_s(server: EtcdServer) -> int:
+    return server.state.lessor.time_to_live(1)[1]
 
 
 async def test_expired_lease_is_revoked_with_keys_through_raft(
@@ -68,25 +69,23 @@ async def test_expired_lease_is_revoked_with_keys_through_raft(
         assert list(rows(server)) == [b"free"]
 
 
-async def test_renewed_lease_is_not_revoked(tmp_path: Path, clock: Clock) -> None:
-    async with running(tmp_path) as server:
-        await grant(server, 1)
-        for _ in range(5):
-            clock.now_s += TTL_S - 1
-            assert server.api.lease_renew(1) == TTL_S
-            assert await round_of(server) == 0
-        assert server.state.lessor.exists(1)
+async def test_renewed_lease_is_not_revoked(clock: Clock, server: EtcdServer) -> None:
+    await grant(server, 1)
+    for _ in range(5):
+        clock.now_s += TTL_S - 1
+        assert server.api.lease_renew(1) == TTL_S
+        assert await round_of(server) == 0
+    assert server.state.lessor.exists(1)
 
 
-async def test_mass_expiry_is_revoked_in_batches(tmp_path: Path, clock: Clock) -> None:
+async def test_mass_expiry_is_revoked_in_batches(clock: Clock, server: EtcdServer) -> None:
     count = REVOKES_PER_ROUND_MAX + 20
-    async with running(tmp_path) as server:
-        for number in range(count):
-            await grant(server, number + 1)
-        clock.now_s += TTL_S + 1
-        assert await round_of(server) == REVOKES_PER_ROUND_MAX
-        assert await round_of(server) == 20
-        assert server.state.lessor.leases() == []
+    for number in range(count):
+        await grant(server, number + 1)
+    clock.now_s += TTL_S + 1
+    assert await round_of(server) == REVOKES_PER_ROUND_MAX
+    assert await round_of(server) == 20
+    assert server.state.lessor.leases() == []
 
 
 async def test_restart_without_checkpoints_resets_ttl(tmp_path: Path, clock: Clock) -> None:
@@ -177,25 +176,19 @@ def kept(tmp_path: Path, clock: Clock, monkeypatch: pytest.MonkeyPatch) -> Itera
         keeper.stop()
 
 
-async def turns() -> None:
-    """Let everything go on that can."""
-    for _ in range(5):
-        await asyncio.sleep(0)
-
-
 async def test_stalled_leader_confirms_leadership_before_revoking(kept: Kept, clock: Clock) -> None:
     """Etcd issue 15247: its clients have gone on with another leader."""
     keeper, lessor, log = kept
     clock.now_s += TTL_S + 1
     keeper.round()
-    await turns()
+    await settle()
     assert (len(log.confirmations), log.proposed) == (1, [])
     keeper.round()
-    await turns()
+    await settle()
     assert len(log.confirmations) == 1  # not again while it waits
     lessor.demote()
     log.confirmations[0].set_result(None)
-    await turns()
+    await settle()
     assert log.proposed == []
 
 
@@ -203,14 +196,14 @@ async def test_confirmed_leader_revokes(kept: Kept, clock: Clock) -> None:
     keeper, _, log = kept
     clock.now_s += TTL_S + 1
     keeper.round()
-    await turns()
+    await settle()
     log.confirmations[0].set_exception(RequestTimeoutError())
-    await turns()
+    await settle()
     assert log.proposed == []
     keeper.round()
-    await turns()
+    await settle()
     log.confirmations[1].set_result(None)
-    await turns()
+    await settle()
     assert len(log.proposed) == 1
 
 
@@ -219,7 +212,7 @@ async def test_stalled_leader_confirms_leadership_before_renewing(kept: Kept, cl
     assert keeper.renew(1) == TTL_S
     clock.now_s += 100
     task = asyncio.ensure_future(keeper.renew(1))
-    await turns()
+    await settle()
     lessor.demote()
     log.confirmations[0].set_result(None)
     with pytest.raises(NotLeaderError):
@@ -235,7 +228,7 @@ async def test_renewal_that_waits_for_a_confirmation_does_not_lose_to_expiry(
     clock.now_s += 2
     assert lessor.expired(1) == []
     task = asyncio.ensure_future(renewal)
-    await turns()
+    await settle()
     log.confirmations[0].set_result(None)
     assert await task == TTL_S
     assert lessor.statistics().renewed_total == 1
@@ -248,7 +241,7 @@ async def test_stalled_leader_retries_until_confirmed(kept: Kept, clock: Clock) 
     keeper.round()
     for answer in (RequestTimeoutError(), None):
         task = asyncio.ensure_future(keeper.renew(1))
-        await turns()
+        await settle()
         if answer is None:
             log.confirmations[-1].set_result(None)
             assert await task == TTL_S
@@ -266,7 +259,7 @@ async def test_unknown_lease_is_looked_up_again_after_catching_up(
     """A quorum without the leader may have granted it: the leader's disk can be the slowest."""
     keeper, lessor, log = kept
     task = asyncio.ensure_future(keeper.renew(2))
-    await turns()
+    await settle()
     assert not task.done()
     if is_granted:
         lessor.grant(2, TTL_S)
@@ -287,9 +280,9 @@ async def test_expired_lease_is_not_reported_gone_before_revoke(
     clock.now_s += TTL_S + 1
     keeper.round()
     task = asyncio.ensure_future(keeper.renew(1))
-    await turns()
+    await settle()
     log.confirmations[-1].set_result(None)  # it leads
-    await turns()
+    await settle()
     assert not task.done()
     if is_revoked:
         lessor.revoke(1)
@@ -305,7 +298,7 @@ async def test_renewal_returns_after_checkpoint_reset_is_applied(kept: Kept, clo
     lessor.checkpoint(1, 10)
     keeper.round()
     task = asyncio.ensure_future(keeper.renew(1))
-    await turns()
+    await settle()
     assert not task.done()
     log.proposed[-1].set_result(b"")
     assert await task == TTL_S

@@ -32,9 +32,7 @@ from kvorum.server.membership.leadership import LEADERLESS_MAX, TRANSFER_TOOK_TO
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
 from tests.unit.server.fakes import FakePeerApi, recording_log
 from tests.unit.server.members import options_of
-from tests.waiting import in_time
-
-DEADLINE_S = 60.0
+from tests.waiting import TIMEOUT_S, in_time
 
 
 class LocalMember:
@@ -65,7 +63,7 @@ class LocalMember:
             leader_id=self.leader_id,
             stopping=self.stopping,
             election_timeout_s=options.election_timeout_s,
-            timeout_s=DEADLINE_S,
+            timeout_s=TIMEOUT_S,
         )
 
     def active_since(self, member_id: int) -> float | None:
@@ -170,15 +168,13 @@ async def test_move_leader_needs_leader_and_voting_target(member: LocalMember) -
     assert member.transfers == []
 
 
-async def test_move_leader_times_out(tmp_path: Path) -> None:
-    with open_cluster(voter(1), voter(2)) as cluster:
-        member = LocalMember(cluster, tmp_path)
-        member.takes_over = False
-        member.leadership._options = options_of(  # its 5 s for the disk would make the test long
-            tmp_path, heartbeat_interval_ms=1, election_timeout_ms=-2490
-        )
-        with pytest.raises(StatusError, match=TRANSFER_TOOK_TOO_LONG):
-            await in_time(member.leadership.move(2), DEADLINE_S)
+async def test_move_leader_times_out(member: LocalMember, tmp_path: Path) -> None:
+    member.takes_over = False
+    member.leadership._options = options_of(  # its 5 s for the disk would make the test long
+        tmp_path, heartbeat_interval_ms=1, election_timeout_ms=-2490
+    )
+    with pytest.raises(StatusError, match=TRANSFER_TOOK_TOO_LONG):
+        await in_time(member.leadership.move(2), TIMEOUT_S)
 
 
 @pytest.mark.parametrize(("match", "transferee"), [(9, 3), (8, 2)])
@@ -247,7 +243,7 @@ async def test_forwarding_without_leader_times_out(member: LocalMember) -> None:
     member.leader = 0
     member.calls._timeout_s = 0.1
     with pytest.raises(NoLeaderError):
-        await in_time(member.calls.lease_renew(7), DEADLINE_S)
+        await in_time(member.calls.lease_renew(7), TIMEOUT_S)
 
 
 async def test_forwarding_fails_while_stopping(member: LocalMember) -> None:

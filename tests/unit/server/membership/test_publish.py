@@ -49,31 +49,27 @@ def told(server: EtcdServer, others: FakePeerApi, cluster: Cluster) -> tuple[Pub
     return announcer, events
 
 
-async def test_version_of_unreachable_peer_is_unknown(
-    tmp_path: Path,
-) -> None:
+async def test_version_of_unreachable_peer_is_unknown(server: EtcdServer) -> None:
     others = FakePeerApi()
     others.versions_by_url = {url_of(2): "3.5.1"}
-    async with running(tmp_path, emulated_version="3.6") as server:
-        with open_cluster(voter(1), voter(2), voter(3)) as cluster:
-            announcer, events = told(server, others, cluster)
-            assert await announcer.member_versions() == [Version(3, 6, 16), Version(3, 5, 1), None]
-            assert "failed to get version" in events.messages
+    with open_cluster(voter(1), voter(2), voter(3)) as cluster:
+        announcer, events = told(server, others, cluster)
+        assert await announcer.member_versions() == [Version(3, 6, 16), Version(3, 5, 1), None]
+        assert "failed to get version" in events.messages
 
 
-async def test_restarted_leader_is_ready_before_a_silent_peer_times_out(tmp_path: Path) -> None:
+async def test_restarted_leader_is_ready_before_a_silent_peer_times_out(server: EtcdServer) -> None:
     others = FakePeerApi()
     others.versions = lambda _: asyncio.Event().wait()
-    async with running(tmp_path) as server:
-        with open_cluster(voter(1), voter(2), voter(3)) as cluster:
-            cluster.version = V3_6
-            announcer, _ = told(server, others, cluster)
-            announcer._member_id = server.member_id
-            announcer.start_version_monitor()
-            try:
-                await in_time(announcer.publish(server.stopping), 30)
-            finally:
-                announcer.stop()
+    with open_cluster(voter(1), voter(2), voter(3)) as cluster:
+        cluster.version = V3_6
+        announcer, _ = told(server, others, cluster)
+        announcer._member_id = server.member_id
+        announcer.start_version_monitor()
+        try:
+            await in_time(announcer.publish(server.stopping), 30)
+        finally:
+            announcer.stop()
 
 
 async def test_higher_peer_version_is_logged(tmp_path: Path) -> None:

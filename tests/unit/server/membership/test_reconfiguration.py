@@ -31,9 +31,8 @@ from kvorum.raft import DropReason, ProposalDroppedError
 from kvorum.server.membership.connectivity import HEALTHY_S, Connectivity
 from kvorum.server.membership.reconfiguration import Reconfiguration
 from tests.unit.server.clusters import learner, open_cluster, url_of, voter
-from tests.waiting import async_wait_until, in_time
+from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
-DEADLINE_S = 60.0
 NEW_URL = "http://new:2380"
 
 
@@ -87,7 +86,7 @@ def make() -> Iterator[Make]:
         settings: dict[str, Any] = {
             "strict": True,
             "version": Version(3, 6),
-            "timeout_s": DEADLINE_S,
+            "timeout_s": TIMEOUT_S,
             "timeout_error": lambda _: RequestTimeoutError(),
             "log": NO_LOG,
         }
@@ -107,16 +106,19 @@ def make() -> Iterator[Make]:
 THREE = (voter(1), voter(2), voter(3))
 
 
-async def test_add_sorts_urls_and_assigns_id(make: Make) -> None:
-    member = make(*THREE)
+@pytest.fixture
+def member(make: Make) -> LocalMember:
+    return make(*THREE)
+
+
+async def test_add_sorts_urls_and_assigns_id(member: LocalMember) -> None:
     added = await member.reconfiguration.add([NEW_URL, "http://also:1"], is_learner=False)
     assert added.peer_urls == ("http://also:1", NEW_URL)
     assert member.cluster.member(added.id) == added
 
 
-async def test_add_rejects_removed_id(make: Make) -> None:
+async def test_add_rejects_removed_id(member: LocalMember) -> None:
     """Not even within the second that the id is made of; stock refuses that with `not found`."""
-    member = make(*THREE)
     ids = set()
     for _ in range(3):
         added = await member.reconfiguration.add([NEW_URL], is_learner=True)
@@ -126,8 +128,7 @@ async def test_add_rejects_removed_id(make: Make) -> None:
 
 
 @pytest.mark.parametrize("urls", [[], ["new:2380"], ["ftp://new:2380"], [NEW_URL + "/path"]])
-async def test_add_rejects_invalid_peer_url(make: Make, urls: list[str]) -> None:
-    member = make(*THREE)
+async def test_add_rejects_invalid_peer_url(member: LocalMember, urls: list[str]) -> None:
     with pytest.raises(MemberBadUrlsError):
         await member.reconfiguration.add(urls, is_learner=False)
     with pytest.raises(MemberBadUrlsError):
@@ -135,8 +136,7 @@ async def test_add_rejects_invalid_peer_url(make: Make, urls: list[str]) -> None
     assert member.proposed == []
 
 
-async def test_apply_error_reaches_client(make: Make) -> None:
-    member = make(*THREE)
+async def test_apply_error_reaches_client(member: LocalMember) -> None:
     with pytest.raises(PeerUrlExistsError):
         await member.reconfiguration.add([url_of(2)], is_learner=True)
     with pytest.raises(MemberNotFoundError):
@@ -187,8 +187,7 @@ async def test_disabled_strict_check_skips_quorum_checks(make: Make) -> None:
     assert member.cluster.member(2) is None
 
 
-async def test_remove_rejects_loss_of_quorum(make: Make) -> None:
-    member = make(*THREE)
+async def test_remove_rejects_loss_of_quorum(member: LocalMember) -> None:
     member.connected_s[3] = None
     with pytest.raises(UnhealthyClusterError):
         await member.reconfiguration.remove(2)
@@ -249,10 +248,9 @@ async def test_promote_needs_enough_started_voters(make: Make) -> None:
         await member.reconfiguration.promote(4)
 
 
-async def test_change_waits_for_leader(make: Make) -> None:
-    member = make(*THREE)
+async def test_change_waits_for_leader(member: LocalMember) -> None:
     member.leaderless = 2
-    await in_time(member.reconfiguration.remove(3), DEADLINE_S)
+    await in_time(member.reconfiguration.remove(3), TIMEOUT_S)
     assert len(member.proposed) == 1
 
 
@@ -263,8 +261,7 @@ async def test_unapplied_change_times_out(make: Make) -> None:
         await member.reconfiguration.remove(3)
 
 
-async def test_stop_fails_pending_change(make: Make) -> None:
-    member = make(*THREE)
+async def test_stop_fails_pending_change(member: LocalMember) -> None:
     member.applies = False
     change = asyncio.ensure_future(member.reconfiguration.remove(3))
     await async_wait_until(lambda: member.proposed)

@@ -333,7 +333,6 @@ async def test_lease_renewal_on_a_reelected_leader_waits_for_an_inherited_revoke
         expire(second)
         await async_wait_until(lambda: first.node.raw.raft.log.last_index > last_index)
         await cluster.elect(first)
-        await async_wait_until(lambda: first.state.lessor.is_leader)
         renewal = asyncio.ensure_future(renew(first))
         await asyncio.sleep(0)
         cluster.heal()

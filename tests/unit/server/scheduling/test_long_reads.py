@@ -88,6 +88,10 @@ async def taken(future: asyncio.Future[LongResponse]) -> bytes:
         return bytes(response)
 
 
+def deny() -> None:
+    raise PermissionDeniedError
+
+
 async def test_response_is_complete_and_releases_memory(server: EtcdServer) -> None:
     answer = await done(read(server).start("client"))
     response = RangeResponse.FromString(bytes(answer))
@@ -135,9 +139,6 @@ async def test_equal_reads_share_response_until_both_have_released_it(server: Et
 
 
 async def test_denied_read_does_not_keep_the_response_of_an_equal_one(server: EtcdServer) -> None:
-    def deny() -> None:
-        raise PermissionDeniedError
-
     denied = read(server)
     denied.check = deny
     futures = denied.start("a"), read(server).start("b")
@@ -221,9 +222,7 @@ async def test_reads_wait_for_memory_budget(server: EtcdServer) -> None:
     assert max(held) < size + 100_000
 
 
-async def test_starved_read_is_rejected_after_timeout(
-    server: EtcdServer, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_starved_read_is_rejected_after_timeout(server: EtcdServer) -> None:
     reads = budget(server, bytes_max=100_000)
     answer = await done(read(server).start("slow client"))
     future = read(server, limit=2000).start("other")
@@ -419,9 +418,6 @@ async def run_random_reads(rng: random.Random, budget: int, reserve: int) -> Non
     reads = scheduler(budget)
     futures: list[asyncio.Future[LongResponse]] = []
     step_max, steps_max = rng.choice([10, 100, 1000]), 20
-
-    def deny() -> None:
-        raise PermissionDeniedError
 
     def start(name: int) -> None:
         sizes = random.Random(name)  # equal requests have equal answers

@@ -86,11 +86,9 @@ async def download(source: SnapshotSource, path: Path) -> None:
         await source.close()
 
 
-async def receive(
-    server: EtcdServer, folder: Path, snapshot: Snapshot, source: SnapshotSource | Format
-) -> None:
+async def receive(server: EtcdServer, snapshot: Snapshot, source: SnapshotSource | Format) -> None:
     """Have the member take its own database, or an earlier state of it, as that of a leader."""
-    path = folder / "member" / "snap" / "tmp-received"
+    path = server.installer.directory / "tmp-received"
     if isinstance(source, Format):
         source = await server.snapshot_sources.open(form=source)
     await download(source, path)
@@ -113,13 +111,20 @@ def stored(opened: OpenedMember, name: bytes) -> int:
     return decode_u64(opened.backend.get(META, name) or bytes(8))
 
 
+@pytest.fixture
+async def server(tmp_path: Path):
+    async with running(tmp_path / "data", **OLD) as server:
+        await put_many(server, 20)
+        yield server
+
+
 async def test_restart_works_after_crash_following_install(tmp_path: Path, form: Format) -> None:
     """Nothing was applied behind it that would have made the database say its index."""
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
         before = rows(server)
         snapshot = snapshot_of(server)
-        await receive(server, tmp_path / "data", snapshot, form)
+        await receive(server, snapshot, form)
         assert rows(server) == before
         crashed = crashed_copy(tmp_path / "data", tmp_path / "crashed")
     with closing(reopened(crashed)) as opened:
@@ -144,7 +149,7 @@ async def test_installed_database_matches_snapshot_metadata(
     async with running(tmp_path / "data", **OLD) as server:
         await put_many(server, 20)
         snapshot = snapshot_of(server)
-        await receive(server, tmp_path / "data", snapshot, form)
+        await receive(server, snapshot, form)
     with closing(reopened(tmp_path / "crashed")) as opened:
         assert opened.applied_index == snapshot.metadata.index
         assert [one.id for one in opened.cluster.members()] == snapshot.metadata.conf_state.voters
@@ -153,45 +158,32 @@ async def test_installed_database_matches_snapshot_metadata(
         )
 
 
-async def test_install_restores_auth(tmp_path: Path, form: Format) -> None:
+async def test_install_restores_auth(server: EtcdServer, form: Format) -> None:
     """It was enabled while this member was away, and its log has no word of it."""
-    folder = tmp_path / "data"
-    async with running(folder, **OLD) as server:
-        await put_many(server, 20)
-        server.state.backend.put(AUTH, AUTH_ENABLED, b"\1")
-        source = await server.snapshot_sources.open(form=form)
-        server.state.backend.delete(AUTH, AUTH_ENABLED)
-        assert not server.state.auth.enabled
-        await receive(server, folder, snapshot_of(server), source)
-        assert server.state.auth.enabled
+    server.state.backend.put(AUTH, AUTH_ENABLED, b"\1")
+    source = await server.snapshot_sources.open(form=form)
+    server.state.backend.delete(AUTH, AUTH_ENABLED)
+    assert not server.state.auth.enabled
+    await receive(server, snapshot_of(server), source)
+    assert server.state.auth.enabled
 
 
-async def test_write_without_entry_keeps_snapshot_term(
-    tmp_path: Path,
-    form: Format,
-) -> None:
+async def test_write_without_entry_keeps_snapshot_term(server: EtcdServer, form: Format) -> None:
     """A compaction's step, for one. A leader tells this term to whom it sends the database."""
-    async with running(tmp_path / "data", **OLD) as server:
-        await put_many(server, 20)
-        snapshot = snapshot_of(server)
-        await receive(server, tmp_path / "data", snapshot, form)
-        server.state.backend.put(META, b"x", b"")
-        server.state.backend.commit()
-        assert decode_u64(server.state.backend.get(META, TERM) or b"") == snapshot.metadata.term
+    snapshot = snapshot_of(server)
+    await receive(server, snapshot, form)
+    server.state.backend.put(META, b"x", b"")
+    server.state.backend.commit()
+    assert decode_u64(server.state.backend.get(META, TERM) or b"") == snapshot.metadata.term
 
 
-async def test_install_releases_commit_waiters(
-    tmp_path: Path,
-    form: Format,
-) -> None:
-    async with running(tmp_path / "data", **OLD) as server:
-        await put_many(server, 20)
-        snapshot = snapshot_of(server)
-        await put_many(server, 20)
-        awaited = server.state.backend.expedite()
-        assert server.state.backend.settled_count < awaited
-        await receive(server, tmp_path / "data", snapshot, form)
-        assert server.state.backend.settled_count >= awaited
+async def test_install_releases_commit_waiters(server: EtcdServer, form: Format) -> None:
+    snapshot = snapshot_of(server)
+    await put_many(server, 20)
+    awaited = server.state.backend.expedite()
+    assert server.state.backend.settled_count < awaited
+    await receive(server, snapshot, form)
+    assert server.state.backend.settled_count >= awaited
 
 
 async def test_uncommitted_snapshot_is_ignored_later(tmp_path: Path) -> None:
@@ -222,46 +214,40 @@ async def test_uncommitted_snapshot_is_ignored_later(tmp_path: Path) -> None:
 
 
 async def test_index_is_built_before_install(
-    tmp_path: Path, form: Format, monkeypatch: pytest.MonkeyPatch
+    server: EtcdServer, form: Format, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Reading all of them takes seconds, and nothing else is done in the turn that replaces."""
-    async with running(tmp_path / "data", **OLD) as server:
-        await put_many(server, 20)
-        before, old = rows(server), server.state.store.index
+    before, old = rows(server), server.state.store.index
 
-        def read(*_: object) -> None:
-            raise AssertionError("the keys are read while everybody waits")
+    def read(*_: object) -> None:
+        raise AssertionError("the keys are read while everybody waits")
 
-        monkeypatch.setattr("kvorum.mvcc.store.build_index", read)
-        await receive(server, tmp_path / "data", snapshot_of(server), form)
-        assert server.state.store.index is not old
-        assert rows(server) == before
-        await async_wait_until(lambda: not old.records)
+    monkeypatch.setattr("kvorum.mvcc.store.build_index", read)
+    await receive(server, snapshot_of(server), form)
+    assert server.state.store.index is not old
+    assert rows(server) == before
+    await async_wait_until(lambda: not old.records)
 
 
-async def test_corrupt_database_is_rejected_and_removed(tmp_path: Path) -> None:
-    async with running(tmp_path / "data", **OLD) as server:
-        await put_many(server, 20)
-        before, folder = rows(server), tmp_path / "data" / "member" / "snap"
-        received = folder / "tmp-received"
-        received.write_bytes(b"this is no database" * 1000)
-        with pytest.raises(StatusError, match="a worker failed"):
-            await server.installer.take(received, 1234)
-        assert {path.name for path in folder.iterdir()} == {"db", "db-lock", "tmp-received"}
-        assert rows(server) == before
+async def test_corrupt_database_is_rejected_and_removed(server: EtcdServer, tmp_path: Path) -> None:
+    before, folder = rows(server), tmp_path / "data" / "member" / "snap"
+    received = folder / "tmp-received"
+    received.write_bytes(b"this is no database" * 1000)
+    with pytest.raises(StatusError, match="a worker failed"):
+        await server.installer.take(received, 1234)
+    assert {path.name for path in folder.iterdir()} == {"db", "db-lock", "tmp-received"}
+    assert rows(server) == before
 
 
-async def test_install_resumes_compaction_of_leader(tmp_path: Path, form: Format) -> None:
-    async with running(tmp_path / "data", **OLD) as server:
-        await put_many(server, 20)
-        await put_many(server, 20)
-        before, newest = rows(server), server.state.store.revision
-        server.state.backend.put(META, SCHEDULED_COMPACT_REV, row_key(newest))
-        await receive(server, tmp_path / "data", snapshot_of(server), form)
-        assert server.state.store.compact_revision == newest
-        await async_wait_until(lambda: not server.state.store.compactions)
-        assert len(server.state.backend.range(KEY, b"", None)) == 20
-        assert rows(server) == before
+async def test_install_resumes_compaction_of_leader(server: EtcdServer, form: Format) -> None:
+    await put_many(server, 20)
+    before, newest = rows(server), server.state.store.revision
+    server.state.backend.put(META, SCHEDULED_COMPACT_REV, row_key(newest))
+    await receive(server, snapshot_of(server), form)
+    assert server.state.store.compact_revision == newest
+    await async_wait_until(lambda: not server.state.store.compactions)
+    assert len(server.state.backend.range(KEY, b"", None)) == 20
+    assert rows(server) == before
 
 
 def all_rows(backend: Backend) -> dict[bytes, list[tuple[bytes, bytes]]]:
@@ -292,7 +278,7 @@ async def test_snapshot_excludes_later_writes(tmp_path: Path, form: Format) -> N
         expected, keys = all_rows(backend), rows(server)
         source = await server.snapshot_sources.open(form=form)
         await write()  # the worker waits for its reader
-        await receive(server, folder, snapshot_of(server), source)
+        await receive(server, snapshot_of(server), source)
         assert (all_rows(backend), rows(server)) == (expected, keys)
         assert backend.range(MARKS, b"", None) == []
 

@@ -16,7 +16,7 @@ import lmdb
 import pytest
 
 from kvorum.errors import Code, StatusError, StoppedError
-from kvorum.logs.logger import Logger
+from kvorum.logs.logger import NO_LOG, Logger
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.server.snapshots import sender as snapshot_sending
 from kvorum.server.snapshots.sender import (
@@ -51,8 +51,7 @@ def backend(tmp_path: Path) -> Iterator[Backend]:
 
 @pytest.fixture
 async def sources(backend: Backend) -> AsyncIterator[SnapshotSources]:
-    log = Logger(lambda _: None)
-    one = SnapshotSources(backend, log)
+    one = SnapshotSources(backend, NO_LOG)
     yield one
     await one.stop()
     assert children() == []
@@ -82,6 +81,7 @@ async def read_at_pace(source: SnapshotSource, piece_s: float) -> int:
 
 def readers_count(path: Path) -> int:
     """Entries in the table of readers, by an own look at it: 64 bytes each, process id at 8."""
+    assert lmdb.version()[:2] == (0, 9), "the layout is that of LMDB 0.9"
     data = Path(f"{path}-lock").read_bytes()
     return sum(
         int.from_bytes(data[at + 8 : at + 12], "little") not in {0, os.getpid()}
@@ -137,13 +137,6 @@ async def test_closed_snapshot_leaks_nothing(backend: Backend, sources: Snapshot
     assert readers_count(backend.path) == 0
 
 
-async def test_worker_has_the_members_priority(sources: SnapshotSources) -> None:
-    source = await sources.open()
-    (worker,) = children()
-    assert os.getpriority(os.PRIO_PROCESS, worker) == os.getpriority(os.PRIO_PROCESS, 0)
-    await source.close()
-
-
 async def test_pages_are_reused_after_worker_is_killed(
     backend: Backend, sources: SnapshotSources
 ) -> None:
@@ -159,9 +152,7 @@ async def test_pages_are_reused_after_worker_is_killed(
     assert sizes[-1] == sizes[5]
 
 
-async def test_worker_death_is_error_instead_of_eof(
-    backend: Backend, sources: SnapshotSources
-) -> None:
+async def test_worker_death_is_error_instead_of_eof(sources: SnapshotSources) -> None:
     source = await sources.open()
     await source.read()
     os.kill(children()[0], 9)
@@ -186,9 +177,10 @@ async def test_unreadable_database_is_reported(tmp_path: Path, backend: Backend)
     assert children() == []
 
 
-async def test_stalled_reader_pauses_worker(sources: SnapshotSources, backend: Backend) -> None:
+async def test_stalled_reader_pauses_worker(sources: SnapshotSources) -> None:
     source = await sources.open()
     (worker,) = children()
+    assert os.getpriority(os.PRIO_PROCESS, worker) == os.getpriority(os.PRIO_PROCESS, 0)
 
     def waits() -> bool:
         state = Path(f"/proc/{worker}/stat").read_text().rpartition(") ")[2][0]
@@ -293,7 +285,7 @@ async def test_cancelled_open_leaves_no_process(sources: SnapshotSources, backen
         assert children() == []
 
 
-async def test_stop_ends_workers(backend: Backend, sources: SnapshotSources) -> None:
+async def test_stop_ends_workers(sources: SnapshotSources) -> None:
     source = await sources.open()
     await sources.stop()
     assert children() == []
@@ -303,7 +295,7 @@ async def test_stop_ends_workers(backend: Backend, sources: SnapshotSources) -> 
         await sources.open()
 
 
-async def test_worker_exits_when_stdin_closes(backend: Backend, sources: SnapshotSources) -> None:
+async def test_worker_exits_when_stdin_closes(sources: SnapshotSources) -> None:
     """Its standard input ends when the member is killed."""
     source = await sources.open()
     stdin = source._process.stdin
@@ -311,8 +303,3 @@ async def test_worker_exits_when_stdin_closes(backend: Backend, sources: Snapsho
     with pytest.raises(StatusError):
         await read_all(source)
     await source.close()
-
-
-def test_lmdb_version_matches_known_lock_table_layout() -> None:
-    """`readers_count` knows the layout of LMDB 0.9."""
-    assert lmdb.version()[:2] == (0, 9)

@@ -1,3 +1,0 @@
-from tests.unit.idle_clock import idle_clock
-
-__all__ = ["idle_clock"]
