@@ -45,6 +45,8 @@ def tick(raft: Raft) -> None:
             raft.leave_joint_if_due()
     if raft.heartbeat_elapsed >= raft.config.heartbeat_tick:
         raft.heartbeat_elapsed = 0
+        for _, progress in raft.tracker.peers:
+            progress.was_resumed = False
         replication.broadcast_heartbeat(raft, raft.reads.heartbeat_context())
 
 
@@ -202,7 +204,7 @@ def _on_append_response(raft: Raft, message: Message, progress: Progress) -> Non
 
 def _on_heartbeat_response(raft: Raft, message: Message, progress: Progress) -> None:
     progress.recent_active = True
-    progress.waiting = False
+    progress.resume()
     # The peer is behind, or a message was lost. Send at once, even an empty append into a full
     # window, to find out which.
     if progress.match < raft.log.last_index or progress.state is ProgressState.PROBE:

@@ -39,6 +39,7 @@ class Progress:
         pending_snapshot: the index of the snapshot in flight, or 0.
         recent_active: heard from since the last quorum check.
         waiting: paused until a response arrives (unused in SNAPSHOT).
+        was_resumed: a heartbeat response has ended such a pause in this heartbeat interval.
         inflights: the unacknowledged messages with entries.
         is_learner: it replicates the log and does not vote.
     """
@@ -53,6 +54,7 @@ class Progress:
         "sent_commit",
         "state",
         "waiting",
+        "was_resumed",
     )
 
     def __init__(
@@ -65,6 +67,7 @@ class Progress:
         self.pending_snapshot = 0
         self.recent_active = recent_active
         self.waiting = False
+        self.was_resumed = False
         self.inflights = inflights
         self.is_learner = is_learner
 
@@ -74,12 +77,23 @@ class Progress:
         self.next = last_index + 1
         self.sent_commit = 0
         self.recent_active = False
+        self.was_resumed = False
         self._enter(ProgressState.PROBE)
 
     @property
     def paused(self) -> bool:
         """Whether sending is paused."""
         return self.waiting or self.state is ProgressState.SNAPSHOT
+
+    def resume(self) -> None:
+        """Stop waiting for a response that may be lost, at most once per heartbeat interval.
+
+        Linearizable reads send heartbeats too, and a member that was cut off answers all the queued
+        ones at once. Each response would otherwise cost the leader another copy of a full MsgApp.
+        """
+        if self.waiting and not self.was_resumed:
+            self.waiting = False
+            self.was_resumed = True
 
     def become_probe(self) -> None:
         """Start probing for the match point."""

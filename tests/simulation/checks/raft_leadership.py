@@ -28,6 +28,8 @@ class _Peer:
         confirmed_reads: it was still in this term after so many reads had begun.
         probe: the index of the last append, while the leader probes.
         is_probed: a probe with entries has had no response.
+        responses: to heartbeats, in this heartbeat interval.
+        is_reprobed: one of them has allowed the probe to be resent.
         window: the last indexes of the pipelined appends that it has not acknowledged.
     """
 
@@ -36,6 +38,8 @@ class _Peer:
     confirmed_reads: int = 0
     probe: int | None = None
     is_probed: bool = False
+    responses: int = 0
+    is_reprobed: bool = False
     window: list[int] = field(default_factory=list)
 
 
@@ -88,11 +92,16 @@ class Leadership:
 
     def _note_response(self, response: Message) -> None:
         peer = self._peers[response.from_]
-        peer.heard_tick, peer.is_probed = self._ticks, False
+        peer.heard_tick = self._ticks
         if response.type == MessageType.HEARTBEAT_RESP:
+            peer.responses += 1
+            if peer.is_probed and not peer.is_reprobed:
+                peer.is_probed, peer.is_reprobed = False, True
             reads = self._contexts.get(response.context, 0)
             peer.confirmed_reads = max(peer.confirmed_reads, reads)
-        elif not response.reject and peer.acked < response.index < len(self._log):
+            return
+        peer.is_probed = False
+        if not response.reject and peer.acked < response.index < len(self._log):
             peer.acked = response.index
             peer.window = [index for index in peer.window if index > peer.acked]
 
@@ -181,7 +190,8 @@ class Leadership:
             return
         appends = [one for one in sent if one.type == MessageType.APP and one.to == member]
         if response.type == MessageType.HEARTBEAT_RESP:
-            if peer.acked < len(self._log) - 1 and not appends:
+            may_wait = progress.waiting and peer.responses > 1
+            if peer.acked < len(self._log) - 1 and not appends and not may_wait:
                 self._fail("stalled follower", f"sends nothing to {peer}, which is behind")
         elif response.reject:
             is_news = peer.acked < response.index and (peer.window or peer.probe == response.index)
@@ -237,6 +247,9 @@ class Leadership:
         """Check a leader that is still one after a tick."""
         config = self._raft.config
         self._ticks += 1
+        if self._raft.heartbeat_elapsed == 0:
+            for peer in self._peers.values():
+                peer.responses, peer.is_reprobed = 0, False
         # A response counts at the next quorum check, and is missed at the one after.
         limit = 2 * config.election_tick
         is_checked = config.check_quorum and self._ticks - self._grace_tick >= limit

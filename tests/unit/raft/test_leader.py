@@ -212,6 +212,15 @@ def test_late_rejection_has_no_effect(node: Node) -> None:
     assert node.status().progress[2].state is ProgressState.REPLICATE
 
 
+def test_probe_is_resent_once_per_heartbeat_interval() -> None:
+    node = leader_of(1, 2, 3)
+    for _ in range(3):
+        for _ in range(100):
+            node.step(Message(HEARTBEAT_RESP, 1, 2, node.term))
+        assert len(apps(node.work(), 2)) == 1
+        node.tick()
+
+
 def test_rejection_in_replicate_state_returns_to_probe(node: Node) -> None:
     """The member has lost what was sent, or a message overtook another."""
     node.propose(b"a")
