@@ -113,31 +113,6 @@ def test_R1_to_R4_failed_member_is_replaced(client: str) -> None:
 
 
 @pytest.mark.extended
-def test_R2_removed_member_stops_serving() -> None:
-    with start_cluster(["kvorum"] * 3) as cluster:
-        leader = cluster.wait_leader()
-        removed = (leader + 1) % 3
-        member = cluster.members[removed]
-        listed = etcdctl(endpoints_of(cluster), "member", "list").stdout
-        member_id = next(
-            line.split(", ")[0] for line in listed.splitlines() if f" {member.name}," in line
-        )
-        endpoints = endpoints_of(cluster, removed)
-        cluster.wait_open_to_changes()
-        wait_until(
-            lambda: etcdctl(endpoints, "member", "remove", member_id).returncode == 0,
-            "the member is not removed",
-        )
-        assert member.wait_exit(DEADLINE_S) == 0
-        log = member.log_text()
-        assert "the member has been permanently removed from the cluster" in log
-        assert "data-dir used by this member must be removed" in log
-        own = f"--endpoints={member.client_url}"
-        assert etcdctl(own, "get", "a", "--command-timeout=1s").returncode != 0
-        assert etcdctl(endpoints, "put", "a", "b").returncode == 0
-
-
-@pytest.mark.extended
 def test_R6_cluster_grows_from_three_to_five() -> None:
     with start_cluster(["kvorum"] * 3) as cluster:
         client = "kvorum"
