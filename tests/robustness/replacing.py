@@ -26,6 +26,7 @@ from tests.robustness.crowd import Crowd
 from tests.robustness.linearizability.history import Operation, settle
 from tests.robustness.linearizability.revisions import problem_by_revisions
 from tests.robustness.rounds import check_history, check_watches, wait_answers
+from tests.robustness.worker import Worker
 from tests.runbook.commands import etcdutl_output
 from tests.waiting import wait_until
 
@@ -52,7 +53,7 @@ class Gap(NamedTuple):
         return min(self.beats * BEAT_S, self.length_s)
 
 
-class HeartbeatThread:
+class HeartbeatThread(Worker):
     """Puts at one member at even intervals, whether or not the last one has been answered.
 
     So the time between two answers is that in which the member took no write, and not that which
@@ -66,17 +67,7 @@ class HeartbeatThread:
         self.begun: list[float] = []
         """When each was sent."""
         self._prefix = b"%bpulse%d/" % (ALL, number)
-        self._stop = threading.Event()
         self._free = threading.BoundedSemaphore(ON_THE_WAY_MAX)
-        self._thread = threading.Thread(target=self._run)
-
-    def __enter__(self) -> HeartbeatThread:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._stop.set()
-        self._thread.join()
 
     def _run(self) -> None:
         with Calls(self.target) as calls:

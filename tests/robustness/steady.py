@@ -12,6 +12,7 @@ import grpc
 
 from kvorum.clock import unix_ms
 from tests.robustness.calls import Calls
+from tests.robustness.worker import Worker
 
 BURST_S = 0.02
 """Time between two handfuls of puts."""
@@ -32,33 +33,17 @@ class Put(NamedTuple):
     ended_ms: int
 
 
-@dataclass(slots=True)
-class SteadyLoad:
+@dataclass
+class SteadyLoad(Worker):
     """Puts keys of a small set again and again while the block runs, `per_s` in a second."""
 
     targets: list[str]
     per_s: float
     acknowledged: list[Put] = field(default_factory=list)
     failed: int = 0
-    _stop: threading.Event = field(default_factory=threading.Event)
     _free: threading.Semaphore = field(
         default_factory=lambda: threading.BoundedSemaphore(ON_THE_WAY_MAX)
     )
-    _thread: threading.Thread | None = None
-
-    def __enter__(self) -> SteadyLoad:
-        self._thread = threading.Thread(target=self._run)
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Return when every put has been answered, or was given up; may be called twice."""
-        self._stop.set()
-        if self._thread is not None:
-            self._thread.join()
 
     def _run(self) -> None:
         rng = random.Random(1)
@@ -71,7 +56,7 @@ class SteadyLoad:
                 self._free.acquire()
                 self._put(rng.choice(connections), b"key%05d" % rng.randrange(KEYS), number)
             sent = due
-        for _ in range(ON_THE_WAY_MAX):
+        for _ in range(ON_THE_WAY_MAX):  # all have been answered, or were given up
             self._free.acquire()
         for one in connections:
             one.channel.close()

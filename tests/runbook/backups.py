@@ -6,7 +6,6 @@ import contextlib
 import random
 import subprocess
 import sys
-import threading
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import NamedTuple
@@ -30,6 +29,7 @@ from kvorum.proto.rpc_pb2 import (
 )
 from tests.programs import start_program
 from tests.robustness.calls import Calls
+from tests.robustness.worker import Worker
 from tests.runbook.ops_cli import KVORUM
 from tests.seeds import SEED
 from tests.servers import free_port, http_request
@@ -42,26 +42,13 @@ PAUSE_S = 0.01
 Keys = dict[bytes, bytes]
 
 
-class History:
+class History(Worker):
     """Changes keys all the time, and knows what there was at every revision."""
 
     def __init__(self, target: str) -> None:
         self._calls = Calls(target)
-        self._stopping = threading.Event()
-        self._thread = threading.Thread(target=self._run)
         self._choice = random.Random(SEED)
         self.states: dict[int, Keys] = {1: {}}
-
-    def __enter__(self) -> History:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        self._stopping.set()
-        self._thread.join()
 
     @property
     def newest(self) -> int:
@@ -70,7 +57,7 @@ class History:
     def _run(self) -> None:
         lease = self._calls.grant_call(LeaseGrantRequest(TTL=3600)).ID
         with self._calls:
-            while not self._stopping.wait(PAUSE_S):
+            while not self._stop.wait(PAUSE_S):
                 self._change(lease)
 
     def _change(self, lease: int) -> None:

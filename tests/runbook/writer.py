@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import threading
 from collections.abc import Sequence
 
 from kvorum.client import Client, ClientOptions
 from kvorum.errors import WireError
 from tests.robustness.calls import Calls
+from tests.robustness.worker import Worker
 from tests.waiting import wait_until
 
 PAUSE_S = 0.1
@@ -16,7 +16,7 @@ PAUSE_S = 0.1
 FOLLOW_S = 0.2
 
 
-class Writer:
+class Writer(Worker):
     """Writes `writer/<number>` one after the other while the block runs.
 
     Args:
@@ -31,33 +31,22 @@ class Writer:
         self._options = ClientOptions(
             timeout_s=timeout_s, auto_sync_interval_s=FOLLOW_S if follow_members else None
         )
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._run()))
-        self._stopping = threading.Event()
         self._awaited = 0
         self.acknowledged: list[int] = []
         self.failures: list[str] = []
-
-    def __enter__(self) -> Writer:
-        self._thread.start()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self.close()
-
-    def close(self) -> None:
-        """Write no more; may be called twice."""
-        self._stopping.set()
-        self._thread.join()
 
     def wait_written(self, count: int = 1) -> None:
         """Wait until `count` more writes are acknowledged."""
         total = self._awaited = len(self.acknowledged) + count
         wait_until(lambda: len(self.acknowledged) >= total, lambda: self.failures[-3:])
 
-    async def _run(self) -> None:
+    def _run(self) -> None:
+        asyncio.run(self._write())
+
+    async def _write(self) -> None:
         number = 0
         async with Client(self._endpoints, options=self._options) as client:
-            while not self._stopping.is_set():
+            while not self._stop.is_set():
                 number += 1
                 try:
                     await client.kv.put(b"writer/%d" % number, b"%d" % number)
