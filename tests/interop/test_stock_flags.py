@@ -30,9 +30,6 @@ NEW_IN_37 = {
 }
 """Source: etcd v3.7.0, etcdctl and etcdutl."""
 
-LATER = {"auth", "user", "role"}
-"""Commands about users, which the server does not have yet."""
-
 OURS_ALONE = {
     "etcdctl defrag": {"data-dir": "3.5 has it"},
     "etcdctl snapshot restore": {None: "3.5 has it"},
@@ -108,8 +105,6 @@ def test_cli_has_every_stock_flag(program: str, stock: BinDir) -> None:
     binary = str(stock / program)
     missing, different, seen = [], [], 0
     for words in ((), *stock_commands(binary)):
-        if words and words[0] in LATER:
-            continue
         path = " ".join((program, *words))
         mine = own_flags(program, words)
         if words and isinstance(ours(program, words).command, Group):
