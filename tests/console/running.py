@@ -17,17 +17,13 @@ from urllib.parse import urlsplit
 
 from tests.programs import start_program
 from tests.runbook.ops_cli import KVORUM
+from tests.servers import Response
 
 DEADLINE_S = 120.0
 CHROMIUM_FLAGS = ["--disable-gpu", "--disable-quic", "--disable-background-networking"]
 
 
-@dataclass(frozen=True)
-class Reply:
-    status: int
-    headers: http.client.HTTPMessage
-    body: bytes
-
+class Reply(Response):
     @property
     def lines(self) -> list[dict[str, Any]]:
         return [json.loads(line) for line in self.body.split(b"\n") if line]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
@@ -16,16 +15,13 @@ from kvorum.console.app import STATIC
 from kvorum.console.server import plan_listener
 from tests.certificates import Certificates
 from tests.console.running import start_console
+from tests.interop.conftest import server
 from tests.runbook.ops_cli import kvorum
-from tests.servers import Server, start_server
+from tests.servers import Server
+
+__all__ = ["server"]  # fixtures
 
 ROOT = Path(__file__).parents[2]
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as started:
-        yield started
 
 
 def test_bad_flags_get_an_error_that_names_the_cause(server: Server, tmp_path: Path) -> None:

@@ -18,11 +18,7 @@ from tests.servers import (
     Server,
     server_command,
 )
-from tests.stock import (
-    StockEtcd,
-    require_stock,
-    require_stock_35,
-)
+from tests.stock import StockEtcd, require_stock_35
 from tests.waiting import wait_until
 
 SNAPSHOT_COUNT = 100
@@ -31,11 +27,6 @@ LEASE_TTL_S = 3000
 
 # What a member writes of itself and of its cluster; compared as clients see it.
 OWN_BUCKETS = {b"meta", b"members", b"members_removed", b"cluster"}
-
-
-def stock_binary(version: str) -> str:
-    """Path of stock etcd of `3.4`, `3.5` or `3.6`; skips the test when there is none."""
-    return str(require_stock(version).etcd)
 
 
 def run_as(server: Server, kind: str, *flags: str) -> None:

@@ -191,7 +191,7 @@ def _parts(response: rpc.TxnResponse) -> object:
     return [part.WhichOneof("response") for part in response.responses]
 
 
-def _put(key: bytes, **fields: Any) -> rpc.RequestOp:
+def put_op(key: bytes, **fields: Any) -> rpc.RequestOp:
     return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=b"v", **fields))
 
 
@@ -242,27 +242,27 @@ def steps(caller: int) -> list[Step]:
         _txn("of nothing"),
         _txn("get a", _get(b"a1")),
         _txn("get b", _get(b"b1")),
-        _txn("put a", _put(b"a1")),
-        _txn("put b", _put(b"b1")),
-        _txn("put a prev_kv", _put(b"a1", prev_kv=True)),
-        _txn("put a on a lease of b", _put(b"a3", lease=LEASES["of b"])),
-        _txn("put a get b", _put(b"a1"), _get(b"b1")),
+        _txn("put a", put_op(b"a1")),
+        _txn("put b", put_op(b"b1")),
+        _txn("put a prev_kv", put_op(b"a1", prev_kv=True)),
+        _txn("put a on a lease of b", put_op(b"a3", lease=LEASES["of b"])),
+        _txn("put a get b", put_op(b"a1"), _get(b"b1")),
         _txn("delete a", _delete(b"a9")),
         _txn("delete a prev_kv", _delete(b"a9", prev_kv=True)),
         _txn("delete b", _delete(b"b9")),
         _txn("compare a", compare=[_exists(b"a1")]),
         _txn("compare b", compare=[_exists(b"b1")]),
-        _txn("compare a put a", _put(b"a1"), compare=[_exists(b"a1")]),
-        _txn("compare b put a", _put(b"a1"), compare=[_exists(b"b1")]),
-        _txn("else put b", failure=[_put(b"b1")]),
+        _txn("compare a put a", put_op(b"a1"), compare=[_exists(b"a1")]),
+        _txn("compare b put a", put_op(b"a1"), compare=[_exists(b"b1")]),
+        _txn("else put b", failure=[put_op(b"b1")]),
         _txn("nested get a", _nested(_get(b"a1"))),
         _txn("nested get b", _nested(_get(b"b1"))),
-        _txn("nested put a", _nested(_put(b"a1"))),
-        _txn("nested put b", _nested(_put(b"b1"))),
+        _txn("nested put a", _nested(put_op(b"a1"))),
+        _txn("nested put b", _nested(put_op(b"b1"))),
         _txn("nested delete b", _nested(_delete(b"b9"))),
         _txn("nested compare b", _nested(compare=[_exists(b"b1")])),
-        _txn("nested else put b", _nested(failure=[_put(b"b1")])),
-        _txn("nested twice put b", _nested(_nested(_put(b"b1")))),
+        _txn("nested else put b", _nested(failure=[put_op(b"b1")])),
+        _txn("nested twice put b", _nested(_nested(put_op(b"b1")))),
         kv("", "Compact", revision=1),
         kv("to come", "Compact", revision=10**9),
         # Watches.

@@ -9,7 +9,6 @@ from pathlib import Path
 from typing import Any
 
 from kvorum.storage.files import open_database
-from kvorum.storage.snapshot_stream import SnapshotStream
 from tests.programs import run_program
 from tests.stock import BinDir, require_stock_35
 
@@ -69,13 +68,6 @@ def data_rows(path: Path) -> Rows:
     kept = {name: found for name, found in rows.items() if name not in OWN_BUCKETS}
     kept[b"meta"] = [row for row in rows.get(b"meta", []) if row[0] not in OWN_META]
     return kept
-
-
-def stock_snapshot(database: Path, snapshot: Path) -> Path:
-    """Write the database of a stopped member as a snapshot file."""
-    with open_database(database) as source, snapshot.open("wb") as file:
-        file.writelines(SnapshotStream(source).chunks())
-    return snapshot
 
 
 def stock_restore(

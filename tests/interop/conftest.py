@@ -5,7 +5,9 @@ from collections.abc import Iterator
 import pytest
 
 from tests.certificates import Certificates
+from tests.interop.params import stock_versions
 from tests.servers import Server, start_server
+from tests.stock import BinDir, require_stock
 
 
 @pytest.fixture(scope="module")
@@ -18,3 +20,8 @@ def server() -> Iterator[Server]:
     """A member with default settings, which the tests of a file share."""
     with start_server() as started:
         yield started
+
+
+@pytest.fixture(scope="module", params=stock_versions("3.4", "3.5"))
+def bin_dir(request: pytest.FixtureRequest) -> BinDir:
+    return require_stock(request.param)

@@ -111,7 +111,7 @@ class _Runner:
     def _outcome(self, step: Step, returncode: int, stdout: bytes, stderr: bytes) -> Outcome:
         out, err = self._normaliser.stdout(stdout), self._normaliser.stderr(stderr)
         if step.usage:
-            out, err = _without_usage(out, err)
+            out, err = without_usage(out, err)
         if step.repeats:
             out = b"".join(dict.fromkeys(out.splitlines(keepends=True)))
         if step.any_order:
@@ -284,7 +284,7 @@ class Normaliser:
         return name if number > 2**32 else b"%d" % number
 
 
-def _without_usage(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
+def without_usage(stdout: bytes, stderr: bytes) -> tuple[bytes, bytes]:
     """Usage texts differ in wording; that there is one does not."""
     start = stderr.find(b"Usage:")
     if start >= 0:

@@ -51,6 +51,16 @@ def heartbeat(from_: int = 1, to: int = 1) -> Message:
     return Message(MessageType.HEARTBEAT_RESP, to, from_, 0)
 
 
+ODD_SENDERS = [
+    without(SENDER, "X-Server-Version"),
+    without(SENDER, "X-Min-Cluster-Version"),
+    without(SENDER, "X-Etcd-Cluster-ID"),
+    {**SENDER, "X-Etcd-Cluster-ID": "beef"},
+    {**SENDER, "X-Server-Version": "2.3.0"},
+    {**SENDER, "X-Min-Cluster-Version": "9.0.0"},
+    {**SENDER, "X-Server-Version": "9.0.0"},
+    {key.lower(): value for key, value in SENDER.items()},
+]
 RAFT = [
     Row(method="POST", path="/raft", headers=SENDER, message=heartbeat()),
     Row(method="POST", path="/raft", headers=SENDER, message=heartbeat(from_=3)),
@@ -61,54 +71,7 @@ RAFT = [
     Row(method="HEAD", path="/raft", headers=SENDER),
     Row(method="PUT", path="/raft", headers=SENDER, body=b"x"),
     Row(method="POST", path="/raft", message=heartbeat()),
-    Row(
-        method="POST",
-        path="/raft",
-        headers=without(SENDER, "X-Server-Version"),
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers=without(SENDER, "X-Min-Cluster-Version"),
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers=without(SENDER, "X-Etcd-Cluster-ID"),
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers={**SENDER, "X-Etcd-Cluster-ID": "beef"},
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers={**SENDER, "X-Server-Version": "2.3.0"},
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers={**SENDER, "X-Min-Cluster-Version": "9.0.0"},
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers={**SENDER, "X-Server-Version": "9.0.0"},
-        message=heartbeat(),
-    ),
-    Row(
-        method="POST",
-        path="/raft",
-        headers={key.lower(): value for key, value in SENDER.items()},
-        message=heartbeat(),
-    ),
+    *(Row(method="POST", path="/raft", headers=one, message=heartbeat()) for one in ODD_SENDERS),
     Row(method="POST", path="/raft?x=1", headers=SENDER, message=heartbeat()),
     Row(method="POST", path="/raft/", headers=SENDER, message=heartbeat()),
     Row(method="GET", path="/raft/probing", endless=True),

@@ -29,7 +29,6 @@ from tests.interop.adoption import (
     run_as,
     start,
     state_of,
-    stock_binary,
     write,
 )
 from tests.interop.backups import stock_restore
@@ -67,7 +66,7 @@ def give_back(server: Server, version: str) -> None:
     ],
 )
 def test_adoption_round_trip_preserves_state(version: str, ends: str) -> None:
-    stock = stock_binary(version)
+    stock = f"stock{version}"
     with start_server(stock, extra_flags=STOCK_FLAGS) as server:
         fill(server)
         for turn in range(2):
@@ -102,7 +101,7 @@ def test_adoption_round_trip_preserves_state(version: str, ends: str) -> None:
 )
 def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emulated: str) -> None:
     """So going back needs nothing to be lowered (U3)."""
-    stock = stock_binary(version)
+    stock = f"stock{version}"
     with start_server(stock, extra_flags=STOCK_FLAGS) as server:
         write(server, "stock", 120)
         before = state_of(server)
@@ -115,13 +114,12 @@ def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emul
         start(server)
         server.terminate()
         migrate(server.data_dir, format="stock", log=NO_LOG)
-        run_as(server, stock_binary(emulated))
+        run_as(server, f"stock{emulated}")
         assert state_of(server) == ours
 
 
 def test_adoption_by_older_member_leaves_directory_unchanged() -> None:
-    stock = stock_binary("3.5")
-    with start_server(stock, extra_flags=STOCK_FLAGS) as server:
+    with start_server("stock3.5", extra_flags=STOCK_FLAGS) as server:
         write(server, "stock", 20)
         before = state_of(server)
         server.terminate()
@@ -130,14 +128,14 @@ def test_adoption_by_older_member_leaves_directory_unchanged() -> None:
         server.start()
         assert server.wait_exit() != 0
         assert "determined cluster version 3.5" in server.log_text()
-        run_as(server, stock)
+        run_as(server, "stock3.5")
         assert state_of(server) == before
 
 
 @pytest.mark.parametrize("version", [extended("3.4"), extended("3.5"), "3.6"])
 def test_adoption_accepts_directory_restored_by_stock(version: str, tmp_path: Path) -> None:
     """Stale rows of the source's members and version are in it; the first start is ours."""
-    with start_server(stock_binary(version), extra_flags=STOCK_FLAGS) as source:
+    with start_server(f"stock{version}", extra_flags=STOCK_FLAGS) as source:
         fill(source)
         disarm(source)
         write(source, "third", 10)
@@ -196,8 +194,7 @@ def check_adopted(data_dir: Path, expected: State, removed: int) -> None:
 
 
 def test_adoption_rejects_directory_in_use() -> None:
-    stock = stock_binary("3.5")
-    with start_server(stock) as server:
+    with start_server("stock3.5") as server:
         write(server, "stock", 20)
         options = ImportOptions(
             data_dir=server.data_dir,

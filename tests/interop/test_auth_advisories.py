@@ -8,12 +8,11 @@ with all advisories, and where each is tested, is in docs/internals/threat-model
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any
 
 import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
-from tests.interop.auth_matrix import DENIED, LEASES, NOT_LOGGED_IN, Step, Target, step
+from tests.interop.auth_matrix import DENIED, LEASES, NOT_LOGGED_IN, Step, Target, put_op, step
 from tests.servers import Server, start_server, under_test_is_stock
 
 
@@ -36,10 +35,6 @@ def txn(*operations: rpc.RequestOp) -> Step:
     return step("KV/Txn", rpc.TxnRequest(success=operations))
 
 
-def put(key: bytes, **fields: Any) -> rpc.RequestOp:
-    return rpc.RequestOp(request_put=rpc.PutRequest(key=key, value=b"v", **fields))
-
-
 def test_CVE_2026_73499_watch_from_key_needs_permission_for_whole_range(
     target: Target,
 ) -> None:
@@ -59,9 +54,9 @@ def test_CVE_2026_44283_txn_put_checks_prev_kv_and_lease_permissions(
 ) -> None:
     """GHSA-x35m-3gp4-4fh5: `prev_kv` and the keys of the lease were not looked at."""
     writer = target.token("writer")
-    assert target.answer(txn(put(b"a1", prev_kv=True)), writer) == DENIED
-    assert target.answer(txn(put(b"a1", lease=LEASES["of b"])), writer) == DENIED
-    assert target.answer(txn(put(b"a1", lease=LEASES["of a"])), writer) == "ok"
+    assert target.answer(txn(put_op(b"a1", prev_kv=True)), writer) == DENIED
+    assert target.answer(txn(put_op(b"a1", lease=LEASES["of b"])), writer) == DENIED
+    assert target.answer(txn(put_op(b"a1", lease=LEASES["of a"])), writer) == "ok"
 
 
 def test_CVE_2026_33413_unauthenticated_calls_are_rejected(
@@ -87,13 +82,13 @@ def test_CVE_2026_33413_unauthenticated_calls_are_rejected(
 def test_CVE_2026_33343_nested_txn_is_authorized(target: Target) -> None:
     """GHSA-rfx7-8w68-q57q: what was nested was not, so everybody could do everything."""
     for depth in range(1, 5):
-        inner = put(b"b1")
+        inner = put_op(b"b1")
         for _ in range(depth):
             inner = rpc.RequestOp(request_txn=rpc.TxnRequest(failure=[inner], success=[inner]))
         assert target.answer(txn(inner), target.token("both")) == DENIED
     assert (
         target.answer(
-            txn(rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put(b"a1")]))),
+            txn(rpc.RequestOp(request_txn=rpc.TxnRequest(success=[put_op(b"a1")]))),
             target.token("both"),
         )
         == "ok"

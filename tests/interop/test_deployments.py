@@ -15,6 +15,7 @@ from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.upgrade.process_lookup import Process
 from tests.cluster import start_cluster
 from tests.network.namespace import why_not
+from tests.programs import run_program
 from tests.servers import Server, free_port, server_environment, start_server
 from tests.stock import require_stock
 
@@ -119,9 +120,7 @@ def test_wal_dir_may_be_a_mount_point(tmp_path: Path) -> None:
             for flag in server.flags()
             if flag.startswith(("--name", "--initial-adv", "--initial-cluster="))
         ]
-        subprocess.run(
-            [*mounted, *restore, *places, *founding], check=True, env=server_environment()
-        )
+        run_program(*mounted, *restore, *places, *founding, check=True)
         assert sorted(Path(name).suffix or name for name in os.listdir(disk)) == [
             ".wal",
             "lost+found",

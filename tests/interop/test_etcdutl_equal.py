@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.interop.etcdctl_runner import without_usage
 from tests.interop.etcdutl_table import RUNS, Run
 from tests.programs import run_program
 from tests.robustness.calls import Calls
@@ -63,19 +64,10 @@ def execute(command: tuple[str, ...], run: Run, files: Path, folder: Path) -> Ou
     done = run_program(*command, *shlex.split(run.line), cwd=folder, input="", env=dict(run.env))
     stdout, stderr = done.stdout, done.stderr
     if run.usage:
-        stdout, stderr = ("<usage>" if stdout else ""), without_usage(stderr)
+        stdout, stderr = map(bytes.decode, without_usage(stdout.encode(), stderr.encode()))
     stdout = re.sub(r"(version: )[\d.]+", r"\1<version>", stdout)
     lines = [plain(line) for line in stderr.splitlines() if "\tresolved URL Host\t" not in line]
     return Outcome(done.returncode, stdout, lines)
-
-
-def without_usage(stderr: str) -> str:
-    """Usage texts differ in wording; that there is one does not."""
-    start = stderr.find("Usage:")
-    if start < 0:
-        return stderr
-    end = stderr.find("Error:", start)
-    return f"{stderr[:start]}<usage>\n{stderr[end:] if end >= 0 else ''}"
 
 
 def plain(line: str) -> str:

@@ -11,7 +11,7 @@ import signal
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adoption import State, run_as, state_of, stock_binary, write
+from tests.interop.adoption import State, run_as, state_of, write
 from tests.runbook.commands import output_of
 from tests.servers import Server, start_server, under_test_is_stock
 
@@ -32,7 +32,6 @@ def seen(state: State) -> tuple[object, ...]:
 
 
 def test_shutdown_during_downgrade_exports_for_stock_35() -> None:
-    stock = stock_binary("3.5")
     with start_server() as server:
         write(server, "kvorum", 40)
         before = state_of(server)
@@ -40,7 +39,7 @@ def test_shutdown_during_downgrade_exports_for_stock_35() -> None:
         assert server.terminate() == -signal.SIGTERM
         assert is_stocks(server)
         assert "exported the data directory to etcd's format" in server.log_text()
-        run_as(server, stock)
+        run_as(server, "stock3.5")
         assert seen(state_of(server)) == seen(before)
         write(server, "stock", 40)
         before = state_of(server)
@@ -55,14 +54,13 @@ def test_shutdown_during_downgrade_exports_for_stock_35() -> None:
 
 
 def test_leave_format_etcd_exports_for_stock_36() -> None:
-    stock = stock_binary("3.6")
     with start_server(extra_flags=["--leave-format=etcd"]) as server:
         write(server, "kvorum", 40)
         before = state_of(server)
         assert server.process is not None
         server.process.send_signal(signal.SIGINT)
         assert server.wait_exit() == -signal.SIGINT
-        run_as(server, stock)
+        run_as(server, "stock3.6")
         assert seen(state_of(server)) == seen(before)
         server.terminate()
         run_as(server, "kvorum", "--leave-format=etcd")

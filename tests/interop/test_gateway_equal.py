@@ -19,7 +19,6 @@ from tests.interop.gateway_table import (
 )
 from tests.interop.params import extended
 from tests.servers import start_server
-from tests.stock import require_stock_34, require_stock_36
 
 
 def answers(kind: str, steps: Sequence[Step], flags: Sequence[str]) -> list[tuple[Step, object]]:
@@ -79,18 +78,16 @@ def test_json_gateway_matches_stock_35(script: Script) -> None:
 
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_json_gateway_matches_stock_36(script: Script) -> None:
-    folder = require_stock_36()
     steps = [step for step in script.steps if step not in STOPS_36]
-    found = differences(steps, str(folder.etcd), "3.6", spaced=True)
+    found = differences(steps, "stock3.6", "3.6", spaced=True)
     assert not found, "\n".join(found)
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("script", SCRIPTS, ids=lambda script: script.name)
 def test_json_gateway_matches_stock_34(script: Script) -> None:
-    folder = require_stock_34()
     steps = [step for step in script.steps if step not in NOT_34]
-    found = differences(steps, str(folder.etcd), "3.4")
+    found = differences(steps, "stock3.4", "3.4")
     # Stock 3.4 leaves the header out of the answer about alarms, by gRPC as well.
     found = [text for text in found if "/maintenance/alarm" not in text]
     assert not found, "\n".join(found)

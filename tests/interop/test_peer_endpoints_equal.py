@@ -25,10 +25,9 @@ from tests.interop.peer_rows import (
     Row,
     heartbeat,
 )
-from tests.programs import run_program
 from tests.robustness.calls import Calls
+from tests.runbook.commands import etcdctl
 from tests.servers import Server
-from tests.stock import require_stock
 from tests.waiting import wait_until
 
 ANSWER_S = 10.0
@@ -86,20 +85,18 @@ def pair(request: pytest.FixtureRequest) -> Iterator[Pair]:
 def remove_a_learner(cluster: Cluster, version: str) -> str:
     """Add a member that never starts, and remove it again. Returns its id."""
 
-    def etcdctl(*args: str) -> str | None:
-        done = run_program(
-            require_stock(version).etcdctl, f"--endpoints={cluster.endpoints[STOCK]}", *args
-        )
+    def output(*args: str) -> str | None:
+        done = etcdctl(f"--endpoints={cluster.endpoints[STOCK]}", *args, client=f"stock{version}")
         return done.stdout if done.returncode == 0 else None
 
     cluster.wait_open_to_changes()
     added = wait_until(
-        lambda: etcdctl("member", "add", "gone", "--learner", "--peer-urls=http://127.0.0.1:1"),
+        lambda: output("member", "add", "gone", "--learner", "--peer-urls=http://127.0.0.1:1"),
         "the learner was not added",
     )
     gone = added.split()[1]
-    assert etcdctl("member", "remove", gone) is not None
-    assert etcdctl("put", "a", "b") is not None
+    assert output("member", "remove", gone) is not None
+    assert output("put", "a", "b") is not None
     return gone
 
 

@@ -12,33 +12,15 @@ from kvorum.datadir.restore import RestoreOptions, restore
 from kvorum.datadir.status import snapshot_status
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.logs.logger import NO_LOG
-from tests.interop.backups import (
-    data_rows,
-    rows_of,
-    run,
-    seen,
-    stock_restore,
-    stock_snapshot,
-    stock_status,
-)
-from tests.interop.params import extended
+from tests.interop.backups import data_rows, rows_of, run, seen, stock_restore, stock_status
 from tests.robustness.calls import Calls
 from tests.runbook.commands import etcdutl_output
 from tests.servers import Server, free_port, start_server
-from tests.stock import (
-    BinDir,
-    StockEtcd,
-    require_stock_34,
-    require_stock_35,
-    start_stock_etcd,
-)
+from tests.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
+from tests.unit.datadir.files import make_snapshot
 
 QUOTA = 16_777_216
 BUMP = 1_000_000
-
-Stocks = pytest.mark.parametrize(
-    "stock", [require_stock_35, extended(require_stock_34)], ids=["3.5", "3.4"]
-)
 
 
 def etcdctl(url: str) -> Callable[..., str]:
@@ -103,10 +85,9 @@ def restored(snapshot: Path, data_dir: Path, peer_port: int, **more: object) -> 
     return data_dir
 
 
-@Stocks
-def test_restore_of_stock_snapshot_keeps_state(stock: Callable[[], BinDir], tmp_path: Path) -> None:
+def test_restore_of_stock_snapshot_keeps_state(bin_dir: BinDir, tmp_path: Path) -> None:
     snapshot = tmp_path / "snapshot.db"
-    with start_stock_etcd(stock()) as member:
+    with start_stock_etcd(bin_dir) as member:
         fill(member.client_url)
         fill_auth(member.client_url)
         member.etcdctl("snapshot", "save", str(snapshot))
@@ -135,15 +116,12 @@ def test_restore_of_stock_snapshot_keeps_state(stock: Callable[[], BinDir], tmp_
 
 
 @pytest.mark.extended
-@Stocks
-def test_restore_by_stock_accepts_kvorum_database(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
+def test_restore_by_stock_accepts_kvorum_database(bin_dir: BinDir, tmp_path: Path) -> None:
     with start_server("kvorum", data_dir=tmp_path / "ours") as server:
         fill(server.client_url)
         before = seen(server.client_url)
     database = tmp_path / "ours/member/snap/db"
-    snapshot = stock_snapshot(database, tmp_path / "snapshot.db")
+    snapshot = make_snapshot(database, tmp_path / "snapshot.db")
     status = snapshot_status(database)
     found = stock_status(snapshot)
     assert (found["hash"], found["revision"], found["totalKey"]) == (
@@ -151,9 +129,9 @@ def test_restore_by_stock_accepts_kvorum_database(
         status.revision,
         status.total_keys,
     )
-    stock_restore(stock(), snapshot, tmp_path / "stocks", "stock", "http://127.0.0.1:1")
+    stock_restore(bin_dir, snapshot, tmp_path / "stocks", "stock", "http://127.0.0.1:1")
     assert verify_data_dir(tmp_path / "stocks") == []
-    with start_stock_etcd(stock(), data_dir=tmp_path / "stocks") as member:
+    with start_stock_etcd(bin_dir, data_dir=tmp_path / "stocks") as member:
         assert seen(member.client_url) == before
     assert file_hash_kv(database).hash == before.hash_kv
 
@@ -212,9 +190,8 @@ def bumped(tmp_path: Path) -> Iterator[tuple[Server, int, Path]]:
         yield server, before.revision, data_dir
 
 
-@Stocks
 def test_restore_with_bumped_revision_can_return_to_stock(
-    bumped: tuple[Server, int, Path], stock: Callable[[], BinDir], tmp_path: Path
+    bumped: tuple[Server, int, Path], bin_dir: BinDir, tmp_path: Path
 ) -> None:
     server, revision, data_dir = bumped
     etcdctl(server.client_url)("put", "key1", "after")
@@ -222,10 +199,10 @@ def test_restore_with_bumped_revision_can_return_to_stock(
     server.terminate()
     database = data_dir / "member/snap/db"
     assert verify_data_dir(data_dir) == []
-    snapshot = stock_snapshot(database, tmp_path / "back.db")
+    snapshot = make_snapshot(database, tmp_path / "back.db")
     assert snapshot_status(snapshot).revision == stock_status(snapshot)["revision"]
-    stock_restore(stock(), snapshot, tmp_path / "stocks", "stock", "http://127.0.0.1:1")
-    with start_stock_etcd(stock(), data_dir=tmp_path / "stocks") as member:
+    stock_restore(bin_dir, snapshot, tmp_path / "stocks", "stock", "http://127.0.0.1:1")
+    with start_stock_etcd(bin_dir, data_dir=tmp_path / "stocks") as member:
         assert seen(member.client_url) == ours
         member.etcdctl("put", "key1", "later")
         assert seen(member.client_url).revision == revision + BUMP + 2

@@ -5,9 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import sys
 import threading
-from collections.abc import Callable
 from itertools import chain
 from pathlib import Path
 from random import Random
@@ -20,32 +18,21 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.rpc_pb2 import CompactionRequest
 from kvorum.storage.bbolt import BoltFile
 from tests.interop.backups import run, seen, stock_restore, stock_status
-from tests.interop.params import extended
+from tests.interop.params import extended, stock_versions
 from tests.programs import start_program
 from tests.robustness.calls import Calls
-from tests.runbook.commands import output_of
+from tests.runbook.commands import OURS, output_of
 from tests.seeds import SEED
 from tests.servers import Server, processes_with, start_server, workers_of
-from tests.stock import (
-    BinDir,
-    require_stock_34,
-    require_stock_35,
-    require_stock_36,
-    start_stock_etcd,
-)
+from tests.stock import BinDir, require_stock_35, start_stock_etcd
 from tests.waiting import wait_until
 
 DEADLINE_S = 60.0
 VALUE = b"v" * 3_000
 
-Stocks = pytest.mark.parametrize(
-    "stock", [require_stock_35, extended(require_stock_34)], ids=["3.5", "3.4"]
-)
-
 
 def save_command(url: str, path: Path) -> list[str]:
-    program = [sys.executable, "-m", "kvorum.cli.etcdctl"]
-    return [*program, f"--endpoints={url}", "snapshot", "save", str(path)]
+    return [*OURS, f"--endpoints={url}", "snapshot", "save", str(path)]
 
 
 def ours(url: str, path: Path) -> None:
@@ -69,33 +56,27 @@ def snapshot_workers(server: Server) -> list[str]:
     return list(workers_of(server.pid, "kvorum.server.workers.snapshot").values())
 
 
-@Stocks
-def test_snapshot_saved_by_stock_etcdctl_restores_on_stock(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
-    tools, path = stock(), tmp_path / "s.db"
+def test_snapshot_saved_by_stock_etcdctl_restores_on_stock(bin_dir: BinDir, tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
     with start_server() as server:
         asyncio.run(put_many(server.client_url, 1_500))
-        done = run(tools.etcdctl, f"--endpoints={server.client_url}", "snapshot", "save", path)
+        done = run(bin_dir.etcdctl, f"--endpoints={server.client_url}", "snapshot", "save", path)
         assert done.stdout == f"Snapshot saved at {path}\n"
         before = seen(server.client_url)
         again = tmp_path / "again.db"
         ours(server.client_url, again)
     assert stock_status(path) == stock_status(again)
-    stock_restore(tools, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
-    with start_stock_etcd(tools, data_dir=tmp_path / "restored") as member:
+    stock_restore(bin_dir, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
+    with start_stock_etcd(bin_dir, data_dir=tmp_path / "restored") as member:
         assert seen(member.client_url) == before
 
 
-@Stocks
-def test_snapshot_save_from_stock_matches_stock_etcdctl(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
-    tools, path, other = stock(), tmp_path / "ours.db", tmp_path / "stocks.db"
-    with start_stock_etcd(tools) as member:
+def test_snapshot_save_from_stock_matches_stock_etcdctl(bin_dir: BinDir, tmp_path: Path) -> None:
+    path, other = tmp_path / "ours.db", tmp_path / "stocks.db"
+    with start_stock_etcd(bin_dir) as member:
         asyncio.run(put_many(member.client_url, 400))
         ours(member.client_url, path)
-        run(tools.etcdctl, f"--endpoints={member.client_url}", "snapshot", "save", other)
+        run(bin_dir.etcdctl, f"--endpoints={member.client_url}", "snapshot", "save", other)
     assert stock_status(path) == stock_status(other)
     assert path.stat().st_size == other.stat().st_size
 
@@ -110,20 +91,16 @@ def overwrite(url: str, seed: int) -> None:
         calls.compact_call(CompactionRequest(revision=calls.revision() - 50, physical=True))
 
 
-@pytest.mark.parametrize(
-    "stock", [extended(require_stock_34), require_stock_36], ids=["3.4", "3.6"]
-)
-def test_snapshot_dense_pages_are_writable_by_stock(
-    stock: Callable[[], BinDir], tmp_path: Path
-) -> None:
-    tools, path = stock(), tmp_path / "s.db"
+@pytest.mark.parametrize("bin_dir", stock_versions("3.4", "3.6"), indirect=True)
+def test_snapshot_dense_pages_are_writable_by_stock(bin_dir: BinDir, tmp_path: Path) -> None:
+    path = tmp_path / "s.db"
     with start_server() as server:
         overwrite(server.client_url, SEED)
         ours(server.client_url, path)
         overwrite(server.client_url, SEED + 1)
         expected = seen(server.client_url)
-    stock_restore(tools, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
-    with start_stock_etcd(tools, data_dir=tmp_path / "restored") as member:
+    stock_restore(bin_dir, path, tmp_path / "restored", "stock", "http://127.0.0.1:1")
+    with start_stock_etcd(bin_dir, data_dir=tmp_path / "restored") as member:
         overwrite(member.client_url, SEED + 1)
         assert seen(member.client_url).keys == expected.keys
     with BoltFile.open(tmp_path / "restored/member/snap/db") as file:

@@ -20,17 +20,10 @@ from hypothesis import strategies as st
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.storage.bbolt import BoltFile, BoltLayout
 from kvorum.storage.buckets import BUCKETS
-from tests.interop.params import extended
 from tests.programs import run_program
 from tests.robustness.calls import Calls
 from tests.seeds import SEED
-from tests.stock import (
-    BinDir,
-    StockEtcd,
-    require_stock_34,
-    require_stock_35,
-    start_stock_etcd,
-)
+from tests.stock import BinDir, StockEtcd, require_stock_35, start_stock_etcd
 from tests.unit.storage.bbolt.forge import (
     Row,
     add_freelist,
@@ -40,11 +33,6 @@ from tests.unit.storage.bbolt.forge import (
     rows_of,
     set_header,
 )
-
-STOCK = pytest.mark.parametrize(
-    "stock", [extended(require_stock_34), require_stock_35], ids=["3.4", "3.5"]
-)
-Stock = Callable[[], BinDir]
 
 
 def status(path: Path) -> subprocess.CompletedProcess[str]:
@@ -229,10 +217,8 @@ def rewrite(path: Path) -> None:
     made.replace(path)
 
 
-@STOCK
-def test_bbolt_file_of_stock_is_read_rewritten_and_reused(tmp_path: Path, stock: Stock) -> None:
+def test_bbolt_file_of_stock_is_read_rewritten_and_reused(tmp_path: Path, bin_dir: BinDir) -> None:
     """A member's database: read by us, replaced by our own with the same rows, used by stock."""
-    bin_dir = stock()
     data_dir, snapshot = tmp_path / "data", tmp_path / "snapshot"
     database = data_dir / "member" / "snap" / "db"
     with start_stock_etcd(bin_dir, data_dir=data_dir) as member:

@@ -29,16 +29,10 @@ from kvorum.wal.records import (
     parse_record,
 )
 from kvorum.wal.segments import list_segments
-from tests.interop.params import stock_versions
 from tests.robustness.calls import Calls
-from tests.stock import BinDir, StockEtcd, require_stock_34, require_stock_35, start_stock_etcd
+from tests.stock import BinDir, StockEtcd, start_stock_etcd
 
 PUTS = 40
-
-
-@pytest.fixture(scope="module", params=stock_versions("3.4", "3.5"))
-def bin_dir(request: pytest.FixtureRequest) -> BinDir:
-    return require_stock_34() if request.param == "3.4" else require_stock_35()
 
 
 @pytest.fixture(scope="module")

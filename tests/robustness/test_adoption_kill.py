@@ -19,7 +19,7 @@ from pathlib import Path
 import pytest
 
 from kvorum.storage.bbolt import is_bolt
-from tests.interop.adoption import Client, State, run_as, state_of, stock_binary
+from tests.interop.adoption import Client, State, run_as, state_of
 from tests.servers import Server, server_environment, start_server, under_test_is_stock
 from tests.unit.datadir.stock_directory import StockDirectory
 from tests.waiting import wait_until
@@ -73,7 +73,6 @@ def everything(state: State) -> tuple[object, ...]:
 
 
 def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
-    stock = stock_binary("3.5")
     outcomes = {"stock's": 0, "ours": 0}
     with start_server(data_dir=copied(stock_dir, tmp_path), wait=False) as server:
         wait_importing(server)
@@ -92,7 +91,7 @@ def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
             server.kill9()
             if is_stocks(server.data_dir):
                 outcomes["stock's"] += 1
-                run_as(server, stock)
+                run_as(server, "stock3.5")
                 assert everything(state_of(server)) == expected
                 server.kill9()
             else:
@@ -107,7 +106,6 @@ def test_adoption_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
 
 @pytest.mark.extended
 def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
-    stock = stock_binary("3.5")
     data_dir = copied(stock_dir, tmp_path)
     with start_server(data_dir=data_dir, extra_flags=["--emulated-version=3.5"]) as server:
         expected = everything(state_of(server))
@@ -131,7 +129,7 @@ def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> Non
                 assert everything(state_of(server)) == expected
                 server.terminate()
                 assert give_back(data_dir).wait(DEADLINE_S) == 0
-            run_as(server, stock)
+            run_as(server, "stock3.5")
             assert everything(state_of(server)) == expected
             server.kill9()
     # How many come before the rename is the machine's pace; some must.
@@ -141,7 +139,6 @@ def test_export_to_stock_survives_kill_9(stock_dir: Path, tmp_path: Path) -> Non
 @pytest.mark.extended
 def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> None:
     """What systemd does to a member whose stop takes too long."""
-    stock = stock_binary("3.5")
     flags = ["--emulated-version=3.5", "--leave-format=etcd"]
     outcomes = {"stock's": 0, "ours": 0}
     with start_server(data_dir=copied(stock_dir, tmp_path), extra_flags=flags) as server:
@@ -161,7 +158,7 @@ def test_export_at_shutdown_survives_kill_9(stock_dir: Path, tmp_path: Path) -> 
             server.kill9()
             if is_stocks(server.data_dir):
                 outcomes["stock's"] += 1
-                run_as(server, stock)
+                run_as(server, "stock3.5")
                 assert everything(state_of(server)) == expected
                 server.kill9()
             else:

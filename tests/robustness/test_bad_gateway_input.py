@@ -16,6 +16,7 @@ from collections.abc import Iterator
 import pytest
 
 from tests.robustness.calls import Calls
+from tests.robustness.test_bad_input import everything
 from tests.robustness.test_crowds import open_file_limit, open_files, settled_files, wait_for_files
 from tests.servers import Server, start_server, under_test_is_stock
 
@@ -72,12 +73,6 @@ def server() -> Iterator[Server]:
         yield running
 
 
-def everything(server: Server) -> tuple[int, list[tuple[bytes, bytes]]]:
-    with Calls(server.target) as calls:
-        answer = calls.get(b"\0", b"\0")
-        return answer.header.revision, [(one.key, one.value) for one in answer.kvs]
-
-
 def ask(server: Server, method: str, path: str, body: bytes) -> tuple[int, bytes]:
     connection = http.client.HTTPConnection("127.0.0.1", server.client_port, timeout=ANSWER_S)
     try:
@@ -92,10 +87,11 @@ def ask(server: Server, method: str, path: str, body: bytes) -> tuple[int, bytes
 @pytest.mark.parametrize("name", BAD)
 def test_gateway_rejects_bad_request_without_effect(server: Server, name: str) -> None:
     method, path, body, expected = BAD[name]
-    before = everything(server)
-    status, answer = ask(server, method, path, body)
-    assert status == expected, answer[:300]
-    assert everything(server) == before
+    with Calls(server.target) as calls:
+        before = everything(calls)
+        status, answer = ask(server, method, path, body)
+        assert status == expected, answer[:300]
+        assert everything(calls) == before
 
 
 def test_bad_requests_cost_no_memory(server: Server) -> None:

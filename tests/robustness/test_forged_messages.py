@@ -2,25 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
-
 import pytest
 
 from kvorum.proto import entries
 from kvorum.proto.raftpb import ConfState, Entry, Message, MessageType, Snapshot, SnapshotMetadata
 from kvorum.proto.rpc_pb2 import PutRequest
 from kvorum.raft import APPEND_THREAD, APPLY_THREAD
+from tests.interop.conftest import server
 from tests.robustness.calls import Calls
-from tests.servers import Server, http_request, start_server
+from tests.servers import Server, http_request
+
+__all__ = ["server"]  # fixtures
 
 OWN, STRANGER = 0, 0x1234
 FAR = 1000
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    with start_server() as running:
-        yield running
 
 
 @pytest.mark.parametrize(

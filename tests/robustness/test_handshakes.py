@@ -19,6 +19,7 @@ from kvorum.client import Client, TlsOptions
 from kvorum.rpc.acceptor import HANDSHAKES_MAX
 from tests.certificates import Certificates
 from tests.interop.params import extended
+from tests.robustness.fuzz.requests import hello
 from tests.servers import Server, start_server
 from tests.waiting import wait_until
 
@@ -39,16 +40,6 @@ def server(certificates: Certificates) -> Iterator[Server]:
     flags = certificates.flags(certificates.server)
     with start_server(client_schemes=("http", "https"), extra_flags=flags) as running:
         yield running
-
-
-def hello() -> bytes:
-    """What a client says first."""
-    context = ssl.create_default_context()
-    outgoing = ssl.MemoryBIO()
-    client = context.wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="localhost")
-    with pytest.raises(ssl.SSLWantReadError):
-        client.do_handshake()
-    return outgoing.read()
 
 
 def is_answered(server: Server, certificates: Certificates, *, shown: bool = True) -> bool:

@@ -7,10 +7,11 @@ from pathlib import Path
 
 import pytest
 
-from tests.certificates import Certificates
+from tests.interop.conftest import certificates, server
 from tests.runbook.manual_operator import Operator, following_the_manual
 from tests.runbook.shell import programs_on_path
-from tests.servers import Server, start_server
+
+__all__ = ["certificates", "server"]  # fixtures
 
 
 @pytest.fixture
@@ -25,15 +26,3 @@ def operator(tmp_path: Path, shell_path: str) -> Iterator[Operator]:
     """Somebody who runs the commands of the manual, and compares their output with it."""
     with following_the_manual(tmp_path, shell_path) as operator:
         yield operator
-
-
-@pytest.fixture(scope="module")
-def server() -> Iterator[Server]:
-    """A member with default settings, which the tests of a file share."""
-    with start_server() as started:
-        yield started
-
-
-@pytest.fixture(scope="module")
-def certificates(tmp_path_factory: pytest.TempPathFactory) -> Certificates:
-    return Certificates(tmp_path_factory.mktemp("certificates"))

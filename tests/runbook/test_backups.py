@@ -21,7 +21,7 @@ from tests.runbook.commands import DOCS, etcdctl, output_of
 from tests.runbook.test_backup_service import keys_of
 from tests.runbook.test_snapshot_restore import etcdutl
 from tests.runbook.writer import Writer
-from tests.servers import Server, server_environment, start_server
+from tests.servers import Server, start_server
 
 KEYS = 30
 SNAPSHOT_FLAGS = ("--snapshot-count=20",)
@@ -107,25 +107,20 @@ def test_B4_cron_script_encrypts_and_rotates_backups(tmp_path: Path, shell_path:
     program, folder = DOCS.parent / "examples" / "etcd-backup.sh", tmp_path / "backups"
     folder.mkdir()
     for name in ("backup.key", "other.key"):
-        make = ["openssl", "rand", "-hex", "-out", str(tmp_path / name), "32"]
-        subprocess.run(make, check=True, timeout=30)
+        run_program("openssl", "rand", "-hex", "-out", tmp_path / name, "32", check=True)
     with start_server() as server:
         fill(server.target)
-        env = server_environment(
-            {
-                "PATH": shell_path,
-                "ETCDCTL_ENDPOINTS": server.client_url,
-                "ETCD_BACKUP_KEY": str(tmp_path / "backup.key"),
-                "ETCD_BACKUP_KEEP": "2",
-                "TMPDIR": str(tmp_path),
-            }
-        )
+        env = {
+            "PATH": shell_path,
+            "ETCDCTL_ENDPOINTS": server.client_url,
+            "ETCD_BACKUP_KEY": str(tmp_path / "backup.key"),
+            "ETCD_BACKUP_KEEP": "2",
+            "TMPDIR": str(tmp_path),
+        }
         made = []
         for number in range(3):
             output_of(f"--endpoints={server.target}", "put", "round", str(number))
-            subprocess.run(
-                [program, folder], env=env, stdin=subprocess.DEVNULL, check=True, timeout=60
-            )
+            run_program(program, folder, env=env, stdin=subprocess.DEVNULL, check=True)
             made.append(max(folder.iterdir()))
         keys, value = keys_of(server.target), hash_of(server.target)
     assert sorted(folder.iterdir()) == made[1:], "the newest two are kept, and nothing else"

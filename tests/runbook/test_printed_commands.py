@@ -7,7 +7,6 @@ import json
 import re
 import shlex
 import shutil
-import subprocess
 from pathlib import Path
 
 import pytest
@@ -30,7 +29,7 @@ from tests.runbook.ops_cli import (
     kvorum,
 )
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
-from tests.servers import free_port, server_environment, start_server
+from tests.servers import free_port, start_server
 from tests.waiting import wait_until
 
 NAMES = {"etcd grpc-proxy", "kvorum keys rollback", "kvorum member replace", "kvorum {}"}
@@ -140,9 +139,7 @@ def test_undo_of_undelete_leaves_keys_with_the_same_prefix(key: str) -> None:
         undo = told.partition("To undo: kvorum")[2]
         assert f"--endpoints={server.target}" in undo
         script = shlex.join(KVORUM) + undo
-        subprocess.run(
-            ["bash", "-c", script], env=server_environment(), check=True, timeout=DEADLINE_S
-        )
+        run_program("bash", "-c", script, check=True)
         left = {one.key: one.value for one in calls.get(name, name + b"2").kvs}
         assert left == {name + b"0": b"new", name + b"1": b"new"}
 

@@ -172,13 +172,8 @@ class MemberTarget:
         return f"{line} HTTP/1.1\r\n{head}\r\n".encode("latin-1") + body
 
     def _call(self, path: str, **message: Any) -> dict[str, Any]:
-        connection = http.client.HTTPConnection(
-            "127.0.0.1", self._server.client_port, timeout=ANSWERS_S_MAX
-        )
-        connection.request("POST", f"/v3{path}", json.dumps(message))
-        answer = connection.getresponse()
-        told: dict[str, Any] = json.load(answer)
-        connection.close()
+        answer = self._server.request(f"/v3{path}", json.dumps(message), timeout_s=ANSWERS_S_MAX)
+        told: dict[str, Any] = json.loads(answer.body)
         if answer.status != HTTPStatus.OK:  # it is stopping
             raise http.client.HTTPException(told, self._server.log_text()[-3000:])
         return told

@@ -9,7 +9,6 @@ does not answer others any more, grows, or tells a secret.
 from __future__ import annotations
 
 import atexit
-import http.client
 import json
 import re
 import socket
@@ -136,7 +135,7 @@ class RequestTarget:
         texts = [text_request("POST /v3/kv/range", b'{"key":"YQ=="}'), b"GET /version HTTP/1.0\r\n"]
         greeting = PREFACE + http2_frame(SETTINGS, 0, 0)
         frames = greeting + grpc_request("/etcdserverpb.KV/Range", b"\n\1a")
-        found += [b"r" + one for one in (*texts, frames, _hello())]
+        found += [b"r" + one for one in (*texts, frames, hello("a"))]
         return [*found, b"P" + texts[0]]
 
     def mutate(self, data: bytes, other: bytes, rng: Random) -> bytes:
@@ -186,11 +185,8 @@ class RequestTarget:
         return outcome_of(answer)
 
     def _post(self, path: str, **message: str) -> None:
-        connection = http.client.HTTPConnection("127.0.0.1", self._server.client_port)
-        connection.request("POST", f"/v3{path}", json.dumps(message))
-        answer = connection.getresponse()
-        assert answer.status == 200, answer.read()
-        connection.close()
+        answer = self._server.request(f"/v3{path}", json.dumps(message), timeout_s=ANSWERS_S_MAX)
+        assert answer.status == 200, answer.body
 
 
 class StrangerTarget(RequestTarget):
@@ -216,10 +212,10 @@ def answer_of(port: int, sent: bytes) -> bytes:
     return answer
 
 
-def _hello() -> bytes:
+def hello(host: str = "localhost") -> bytes:
     """What a client with TLS says first."""
     outgoing = ssl.MemoryBIO()
-    client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname="a")
+    client = ssl.create_default_context().wrap_bio(ssl.MemoryBIO(), outgoing, server_hostname=host)
     with suppress(ssl.SSLWantReadError):
         client.do_handshake()
     return outgoing.read()
