@@ -4,8 +4,9 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
+from kvorum.mvcc.compaction import STEP_ROWS
 from kvorum.mvcc.keyvalue import key_of
-from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, HashKVRequest
+from kvorum.proto.rpc_pb2 import CompactionRequest, DeleteRangeRequest, HashKVRequest, TxnRequest
 from kvorum.storage import Backend
 from kvorum.storage.buckets import KEY
 from tests.cluster import Cluster, start_cluster
@@ -101,14 +102,17 @@ def test_corrupt_check_ignores_unfinished_compaction() -> None:
         flags=["--corrupt-check-time=200ms", "--feature-gates=InitialCorruptCheck=true"],
         flags_of=lambda index, _: slow if index == 2 else [],
     ) as cluster:
-        with Calls(cluster.targets[0]) as calls:
-            for number in range(20):
-                calls.put(b"key%d" % number, b"value")
+        with Calls(cluster.targets[2]) as calls:
+            for first in range(0, STEP_ROWS + 100, 100):
+                puts = [{"request_put": {"key": b"key%d" % (first + at)}} for at in range(100)]
+                calls.txn_call(TxnRequest(success=puts))
             everything = DeleteRangeRequest(key=b"\0", range_end=b"\0")
             revision = calls.delete_call(everything).header.revision
             calls.compact_call(CompactionRequest(revision=revision))
-        # A member without any of the writes has the hash of one that has finished compacting.
-        wait_until(lambda: cluster.status(2).header.revision == revision, "m3 has the writes")
+            # As a periodic check may. It runs the compaction's first step, with STEP_ROWS deletes.
+            calls.hash_kv_call(HashKVRequest(revision=revision))
+        for index in (0, 1):
+            cluster.wait_log(index, "finished scheduled compaction")
         wait_until(more_checks(cluster, 5), "members are compared")
         assert len({hash_of(target) for target in cluster.targets}) == 2
         cluster.restart(2)
