@@ -67,6 +67,11 @@ def _accept_exempt(
     return _accept_connection(loop, factory, accepted, *more, **named)
 
 
+def pytest_configure(config: pytest.Config) -> None:
+    # Hypothesis finds no owner of its own generator: `gc.get_referrers` skips frozen objects.
+    config.addinivalue_line("filterwarnings", "ignore:It looks like `register_random` was passed")
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, Any, Any]:
     sys.unraisablehook = _on_unraisable
