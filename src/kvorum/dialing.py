@@ -86,10 +86,25 @@ def dial_unix(path: str) -> socket.socket:
 async def open_transport(
     sock: socket.socket, make_protocol: Callable[[], asyncio.Protocol]
 ) -> tuple[asyncio.Transport, asyncio.Protocol]:
-    """Hand a dialed socket to the event loop."""
+    """Hand a connected socket to the event loop. A cancellation aborts the connection.
+
+    If uvloop's own call is cancelled, it closes the socket without `connection_lost`, although the
+    protocol may have received data. The protocol would then never break its reference cycles.
+    """
+
+    def abort(opened: asyncio.Task[tuple[asyncio.Transport, asyncio.Protocol]]) -> None:
+        if _has_succeeded(opened):
+            opened.result()[0].abort()
+
     # If uvloop 0.21's `create_connection` is cancelled, it closes the descriptor but leaves it in
     # `sock`, which later closes whichever file has that number then.
-    return await asyncio.get_running_loop().connect_accepted_socket(make_protocol, sock)
+    loop = asyncio.get_running_loop()
+    opening = loop.create_task(loop.connect_accepted_socket(make_protocol, sock))
+    try:
+        return await asyncio.shield(opening)
+    except asyncio.CancelledError:
+        opening.add_done_callback(abort)
+        raise
 
 
 async def race(

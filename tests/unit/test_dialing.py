@@ -63,6 +63,24 @@ def test_many_silent_addresses_do_not_hide_the_last(
             assert sock.getpeername() == ("127.0.0.1", port)
 
 
+@pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
+@pytest.mark.parametrize("iterations", range(1, 8))
+def test_cancelled_open_reports_the_lost_connection(new_loop, iterations):
+    async def cancel():
+        reader = asyncio.StreamReader()
+        protocol = asyncio.StreamReaderProtocol(reader)
+        opening = asyncio.create_task(dialing.open_transport(ours, lambda: protocol))
+        for _ in range(iterations):
+            await asyncio.sleep(0)
+        if not opening.cancel():
+            opening.result()[0].abort()
+        return await in_time(reader.read(), TIMEOUT_S)
+
+    ours, theirs = socket.socketpair()
+    with theirs, asyncio.Runner(loop_factory=new_loop) as runner:
+        assert runner.run(cancel()) == theirs.recv(1) == b""
+
+
 async def test_failure_of_all_addresses_reports_the_first(zone: Zone) -> None:
     zone.add("a.test", "A", "127.0.0.3", "127.0.0.1")
     with pytest.raises(OSError, match=r"^dial tcp 127.0.0.3:1: connect: connection refused$"):

@@ -62,11 +62,7 @@ async def open_stream(
     if session is None:
         return asyncio.StreamWriter((await connect(lambda: protocol))[0], protocol, reader, loop)
     handshake = _Handshake(session, protocol)
-    try:
-        transport, _ = await connect(lambda: handshake)
-    except asyncio.CancelledError:
-        handshake.connection_lost(None)  # uvloop does not call it then
-        raise
+    transport, _ = await connect(lambda: handshake)
     try:
         outcome = await handshake.outcome
     except BaseException:

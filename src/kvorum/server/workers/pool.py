@@ -20,6 +20,7 @@ from contextlib import asynccontextmanager
 from typing import Final, NamedTuple
 
 from kvorum.children import module_command, module_environment
+from kvorum.dialing import open_transport
 from kvorum.errors import Code, StatusError, StoppedError
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.worker import READY
@@ -91,11 +92,8 @@ async def start_worker(
             ) from None
     output = WorkerOutput(2 * output_bytes_max)
     try:
-        transport, _ = await asyncio.get_running_loop().connect_accepted_socket(
-            lambda: output, ours
-        )
+        transport, _ = await open_transport(ours, lambda: output)
     except BaseException:
-        output.connection_lost(None)  # uvloop does not call it after a cancellation
         process.kill()
         process.communicate()
         raise
