@@ -89,6 +89,24 @@ def test_requests_during_failover_are_answered_before_the_request_timeout(sim, f
 
 
 @pytest.mark.slow
+@pytest.mark.parametrize("paused", [None, "transferee", "bystander"])
+def test_leadership_transfer_fails_no_write(sim, paused):
+    old, (new, other) = sim.leader, sim.followers
+    victim = {"transferee": new, "bystander": other}.get(paused)
+    if victim:
+        suffer(sim, victim, "pause", 4)
+    writes, request = [], rpc.MoveLeaderRequest(targetID=sim.id_of(new))
+    for step in range(100):
+        if step == 10:
+            send(sim, "Maintenance/MoveLeader", request, old)
+        writes += send_puts(sim, [one for one in (old, new, other) if one is not victim], 1)
+        sim.run(seconds=0.01 if victim else 0.0005)
+    sim.run(seconds=2)
+    assert sim.leader is (old if victim is new else new)
+    assert [write.result() for write in writes] == [None] * len(writes)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("blocked", ["leader", "followers", "all"])
 def test_blocked_event_loop_causes_no_election(sim, blocked):
     before, started_s = leader_and_terms(sim), sim.kernel.now

@@ -7,7 +7,7 @@ Source: etcd server (MoveLeader, TransferLeadership, parseProposeCtxErr); docs/f
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from typing import Final, Protocol
 
 from kvorum.clock import monotonic_s
@@ -44,7 +44,7 @@ class LeadershipNode(Protocol):
         """Return the leader's ID, or 0 if none is known."""
         ...
 
-    def transfer_leader(self, member_id: int) -> None: ...
+    def transfer_leader(self, member_id: int, followers: Collection[int] = ()) -> None: ...
     def is_transferring(self) -> bool:
         """Return whether a leadership transfer is in progress."""
         ...
@@ -199,7 +199,8 @@ class Leadership:
             transferee_member_id=target,
         )
         started_s = monotonic_s()
-        self._port.transfer_leader(target_id)
+        voters = (member.id for member in self._cluster.voters())
+        self._port.transfer_leader(target_id, set(filter(self._connectivity.is_reachable, voters)))
         while self._port.leader_id() != target_id and not self._ended():
             late = monotonic_s() - started_s > self._options.request_timeout_s
             if late or not self._connectivity.is_reachable(target_id):

@@ -19,7 +19,7 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
 from typing import Final, Protocol
@@ -53,6 +53,7 @@ from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import ProposalQueue
 from kvorum.server.replication.read_rounds import IndexWaiter, ReadRounds
 from kvorum.server.replication.trace_log import log_trace_event
+from kvorum.server.replication.transfer_notice import NOTICE, TransferNotice
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
 LOCAL_APPEND: Final[int] = MessageType.STORAGE_APPEND
@@ -135,6 +136,7 @@ class Node:
         self._loop = asyncio.get_running_loop()
         self._queue = ProposalQueue(pending)
         self.read_rounds = ReadRounds(raw, next_id)
+        self._notice = TransferNotice(raw)
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run."""
         self._outbox: list[Message] = []
@@ -173,7 +175,7 @@ class Node:
 
     def is_transferring(self) -> bool:
         """Return whether a leadership transfer is in progress."""
-        return self.raw.raft.lead_transferee != 0
+        return self._notice.transferee != 0 or self.raw.raft.lead_transferee != 0
 
     def matched(self) -> dict[int, int]:
         """Return each member's match index. Only valid on the leader."""
@@ -255,6 +257,7 @@ class Node:
         self._queue.drop_abandoned(self._loop.time())
         self.flush_state()
         self.read_rounds.tick()
+        self._notice.tick()
         self._schedule()
 
     def flush_state(self) -> None:
@@ -281,6 +284,8 @@ class Node:
             if isinstance(error, RaftError) and not isinstance(error, LogDamagedError):
                 raise
             self._end(error)
+        if message.context == NOTICE:
+            self._notice.receive(message)
         if self.is_withdrawn:
             self.raw.step_down()  # a snapshot has made its sender the leader
         self._schedule()
@@ -322,11 +327,9 @@ class Node:
                     self.raw.propose(b"")
             self._schedule()
 
-    def transfer_leader(self, member_id: int) -> None:
-        """Start a leadership transfer."""
-        if self._may_propose():
-            self._propose_queued()  # the core drops proposals from now on
-        self.raw.transfer_leader(member_id)
+    def transfer_leader(self, member_id: int, followers: Collection[int] = ()) -> None:
+        """Start a leadership transfer, once `followers` have no proposal in flight."""
+        self._deliver(self._notice.announce(member_id, followers))
         self._schedule()
 
     def campaign(self) -> None:
@@ -373,6 +376,8 @@ class Node:
             is_held = self._appends_in_flight and self.raw.raft.tracker.is_singleton
             if self._may_propose() and not is_held:
                 self._propose_queued()
+            if self._notice.transferee:
+                self._notice.transfer_if_drained()  # the core drops proposals from then on
             self.read_rounds.start()
             self._drain()
         except Exception as error:
@@ -389,7 +394,7 @@ class Node:
         A proposal that waits out a failover or a transfer succeeds; one that is sent can only fail.
         """
         raft = self.raw.raft
-        if not self._queue.batch or self.is_backlogged:
+        if not self._queue.batch or self.is_backlogged or raft.term == self._notice.paused_term:
             return False
         return raft.lead != 0 and not raft.leader_lost and not raft.lead_transferee
 

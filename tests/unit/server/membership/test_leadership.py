@@ -79,7 +79,7 @@ class LocalMember:
     def is_transferring(self) -> bool:
         return bool(self.transfers) and not self.takes_over
 
-    def transfer_leader(self, member_id: int) -> None:
+    def transfer_leader(self, member_id: int, followers: Any = ()) -> None:
         self.transfers.append(member_id)
         if self.takes_over:
             self.leader = member_id
