@@ -160,6 +160,7 @@ SMALL_STEPS = {
     "mvcc.long_reads.STEP_KEYS": 8,
     "mvcc.requests.KEYS_AT_ONCE_MAX": 16,
     "mvcc.watch.interfaces.WatchLimits.rows_per_round_max": 10,
+    "mvcc.watch.interfaces.WatchLimits.work_per_round_max": 1_000,
     "server.replication.snapshot_trigger.TRIM_ENTRIES": 10,
 }
 """For runs under load: long work takes many steps, but nothing waits for room."""
