@@ -37,3 +37,11 @@ def test_stress_runs_every_round_and_names_the_seeds_that_failed(monkeypatch):
     done = run("stress.py", "3", "1", "sh", "-c", "test $KVORUM_TEST_SEED = 6")
     assert done.returncode == 1
     assert done.stdout.endswith("2 of 3 rounds failed\nSEED=5\nSEED=7\n")
+
+
+def test_stress_without_rounds_fails():
+    assert run("stress.py", "0", "0", "true").returncode == 1
+
+
+def test_summary_names_a_colored_failure():
+    assert " FAILED a::b" in run("run_steps.py", r"printf '\033[31mFAILED\033[0m a::b'").stdout

@@ -12,6 +12,7 @@ import sys
 import time
 
 PIPE_BYTES_MAX = 1 << 20
+COLOR = re.compile(rb"\x1b\[[\d;]*m")
 NOTABLE = re.compile(rb"^(?:FAILED |ERROR |make\S*: \*\*\* |line coverage after ).*", re.MULTILINE)
 
 
@@ -32,7 +33,7 @@ def run(command: str) -> tuple[int, list[str]]:
                 sys.stdout.flush()
             if has_ended or chunk == b"":
                 break
-    lines = dict.fromkeys(NOTABLE.findall(output))
+    lines = dict.fromkeys(NOTABLE.findall(COLOR.sub(b"", output)))
     return step.returncode, [line.decode(errors="replace") for line in lines]
 
 

@@ -17,6 +17,8 @@ TESTS_FAILED = 1
 
 
 def main(rounds: int, busy: int, command: list[str]) -> int:
+    if rounds < 1:
+        sys.exit("ROUNDS must be at least 1")
     first = int(os.environ.get("KVORUM_TEST_SEED") or 1)
     failed = []
     with ExitStack() as stack:
