@@ -212,9 +212,10 @@ class DatabaseWorkers:
     async def _end(self, process: subprocess.Popen[bytes]) -> None:
         self._running.discard(process)
         process.kill()
-        await asyncio.get_running_loop().run_in_executor(None, process.wait)
         for pipe in (process.stdin, process.stderr):
             assert pipe is not None
             pipe.close()
+        # The caller can be cancelled here too. The periodic check then finds the dead reader.
+        await asyncio.shield(asyncio.get_running_loop().run_in_executor(None, process.wait))
         if not self._stopped:
             self._backend.forget_dead_readers()

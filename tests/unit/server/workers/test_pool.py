@@ -16,6 +16,7 @@ import uvloop
 from kvorum.errors import StatusError
 from kvorum.server.workers.pool import DatabaseWorkers
 from kvorum.storage import Backend
+from tests.waiting import async_wait_until
 
 NUMBERS = 60
 
@@ -49,3 +50,15 @@ def test_cancelled_worker_closes_no_foreign_descriptor(
                 await give_up(DatabaseWorkers(backend), turns)
 
     run(give_up_often())
+
+
+async def test_cancellation_while_a_worker_ends_still_cleans_up(backend: Backend) -> None:
+    workers = DatabaseWorkers(backend)
+    running = asyncio.ensure_future(workers.run_beside("code"))  # it waits for input
+    await async_wait_until(lambda: workers._running)
+    [process] = workers._running
+    while not running.done():
+        running.cancel()
+        await asyncio.sleep(0)
+    assert (process.stdin.closed, process.stderr.closed) == (True, True)
+    await async_wait_until(lambda: process.returncode is not None)
