@@ -6,7 +6,7 @@ import asyncio
 import os
 import socket
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any, Final, cast
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import unquote
 
 from kvorum.client.calls.endpoint import Endpoint, TlsUse
@@ -94,11 +94,11 @@ class Dialer:
 class _PendingProtocol(asyncio.Protocol):
     """Holds a new transport until the server is verified."""
 
+    transport: asyncio.Transport
+    """Set only once the dial has succeeded, or a cancelled one would leave a reference cycle."""
+
     def __init__(self, sock: socket.socket) -> None:
         self.sock, self.error_text, self.received = sock, "", b""
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        self.transport = cast("asyncio.Transport", transport)
 
     def data_received(self, data: bytes) -> None:
         self.received += data
@@ -115,7 +115,7 @@ async def _open(
     pending = _PendingProtocol(sock)
     tls = {} if context is None else {"ssl": context, "server_hostname": endpoint.host}
     try:
-        await create(lambda: pending, sock=sock, **tls)
+        pending.transport, _ = await create(lambda: pending, sock=sock, **tls)
     except asyncio.CancelledError:
         if type(loop).__module__.startswith("uvloop"):
             # libuv closes the descriptor. uvloop 0.21 leaves its number in `sock`, which would

@@ -24,6 +24,7 @@ from kvorum.client.errors import ConnectionFailedError
 from kvorum.http2.frames import PING, frame
 from kvorum.ops.connection_errors import explain
 from tests.chains import Case, authority, member
+from tests.cycles import collect_cycles, collector_off
 from tests.dns import Zone, black_hole
 from tests.unit.client.calls.h2_server import EchoServer
 from tests.unit.client.calls.test_transport import echo
@@ -160,7 +161,7 @@ async def test_write_avoids_a_connection_that_ended_while_the_loop_was_stopped(
     loop.close()
 
 
-async def test_cancelled_dial_on_uvloop_leaves_no_closed_descriptor_in_its_socket() -> None:
+async def test_cancelled_dial_on_uvloop_leaves_no_closed_descriptor_and_no_cycle() -> None:
     """uvloop 0.21 would close the descriptor twice."""
 
     async def cancel_dial() -> int:
@@ -173,7 +174,9 @@ async def test_cancelled_dial_on_uvloop_leaves_no_closed_descriptor_in_its_socke
             assert opening.cancelled()
             return sock.fileno()
 
-    assert await asyncio.to_thread(uvloop.run, cancel_dial()) == -1
+    with collector_off():
+        assert await asyncio.to_thread(uvloop.run, cancel_dial()) == -1
+        assert "_PendingProtocol" not in collect_cycles()
 
 
 async def test_https_proxy_tunnels_the_connection(monkeypatch: pytest.MonkeyPatch) -> None:
