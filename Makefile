@@ -42,6 +42,8 @@ endif
 # For `make stress`: the repetitions, and the processes that compete with the tests for the cores.
 ROUNDS ?= 10
 BUSY ?= $(shell echo $$((2 * $$(nproc))))
+# With --tier a skip is a failure, so no round passes for want of a tool.
+STRESS_TIERS = $(if $(findstring --tier,$(TESTS) $(PYTEST_FLAGS)),,--tier=fast --tier=integration --tier=extended)
 SEEDS = KVORUM_TEST_SEED=$(SEED) PYTHONHASHSEED=$(SEED)
 UNSEEDED = $(BIN)/python -m pytest $(if $(COMPILED),-m "not pure") $(PYTEST_FLAGS)
 SEEDED = $(SEEDS) $(UNSEEDED)
@@ -77,7 +79,7 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: soak-aging stress test-node images publish
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
-.PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes
+.PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes emulators
 
 help:  ## list the targets
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -92,7 +94,7 @@ test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=P
 
 stress: $(VENV)/.dev $(BUILD)  ## repeat TESTS=PATH on successive seeds beside busy processes (ROUNDS=10, BUSY=two per core)
 	$(if $(TESTS),,$(error name the tests: make stress TESTS=PATH))
-	@$(SEEDS) $(BIN)/python tools/stress.py $(ROUNDS) $(BUSY) $(UNSEEDED) --quiet --deadline=300 $(TESTS)
+	@$(SEEDS) $(BIN)/python tools/stress.py $(ROUNDS) $(BUSY) $(UNSEEDED) --quiet --deadline=300 $(STRESS_TIERS) $(TESTS)
 
 test-integration: $(INTEGRATION_TOOLS) $(BUILD)  ## the slow tests, and the integration tier: processes, stock 3.5 and 3.6, Kubernetes
 	$(PYTEST) -n $(PROCESS_JOBS) --costs=20 --tier=fast --tier=integration $(call MARKED,slow or integration)
@@ -195,7 +197,7 @@ robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running m
 	$(PYTEST) -n $(PROCESS_JOBS) tests/robustness
 
 soak: SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
-soak: $(EXTENDED_TOOLS) $(BUILD)  ## long tests, and the randomized ones on a random seed (SEED=N repeats it)
+soak: $(EXTENDED_TOOLS) emulators $(BUILD)  ## long tests, and the randomized ones on a random seed (SEED=N repeats it)
 	@echo "To repeat this run: make soak SEED=$(SEED)"
 	$(PYTEST) -n $(JOBS) --tier=fast
 	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration --tier=extended
@@ -221,6 +223,8 @@ stock37: .stock/3.7/.done  ## the same for 3.7
 
 kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes control plane, Helm and CoreDNS from conda-forge (needs micromamba)
 
+emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs micromamba)
+
 clean:  ## remove environments, builds and caches, but not .kvorum (your data)
 	rm -rf $(VENV) build .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
@@ -245,6 +249,11 @@ $(VENV)/.dev: pyproject.toml requirements.lock | $(VENV)/bin/python
 
 $(VENV)/.interop: $(VENV)/.dev
 	$(BIN)/python tools/lock.py install interop
+	@touch $@
+
+$(VENV)/.emulators: $(VENV)/.interop
+	$(BIN)/python tools/lock.py install backup-azure backup-gcs
+	$(BIN)/python -m pip install --quiet --no-deps gcp-storage-emulator==2026.7.19
 	@touch $@
 
 $(VENV)/.docs: $(VENV)/.dev
@@ -344,6 +353,12 @@ CONDA = rm -rf $(@D) && >/dev/null micromamba create --yes --prefix $(CURDIR)/$(
 .stock/helm/.done:
 	$(CONDA) kubernetes-helm=4 coredns
 	$(@D)/bin/helm version
+	@touch $@
+
+# Debian 12's Node.js is too old for it.
+.stock/azurite/.done:
+	$(CONDA) nodejs=22
+	PATH="$(CURDIR)/$(@D)/bin:$$PATH" npm install --global --prefix $(@D) --ignore-scripts --no-audit azurite@3.37.0
 	@touch $@
 
 # The sysroot decides which glibc the compiled modules need.

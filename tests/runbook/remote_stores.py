@@ -9,15 +9,15 @@ import subprocess
 import sys
 from collections.abc import Iterator, Sequence
 from pathlib import Path
-from shutil import which
 
 from tests.programs import start_program
 from tests.runbook.backups import ObjectStore
 from tests.servers import free_port
+from tests.stock import STOCK
 from tests.waiting import wait_until
 
 SSHD = "/usr/sbin/sshd"
-AZURITE = "azurite-blob"
+AZURITE = STOCK / "azurite/bin/azurite-blob"
 SSHD_CONFIG = """\
 Port {port}
 ListenAddress 127.0.0.1
@@ -97,16 +97,15 @@ def azure_server(folder: Path) -> Iterator[ObjectStore]:
     """azurite, in memory."""
     from azure.storage.blob import BlobServiceClient  # noqa: PLC0415 - an extra
 
-    port, program = free_port(), which(AZURITE)
-    assert program
+    port, program = free_port(), [str(AZURITE.with_name("node")), str(AZURITE)]
     url = f"http://127.0.0.1:{port}/{ACCOUNT}"
     connection = (
         f"DefaultEndpointsProtocol=http;AccountName={ACCOUNT};AccountKey={ACCOUNT_KEY};"
         f"BlobEndpoint={url};"
     )
-    flags = ["--silent", "--inMemoryPersistence", "--skipApiVersionCheck"]
+    flags = ["--silent", "--inMemoryPersistence", "--skipApiVersionCheck", "--disableTelemetry"]
     place = ["--blobHost=127.0.0.1", f"--blobPort={port}"]
-    with running([program, *flags, *place], folder, port) as process:
+    with running([*program, *flags, *place], folder, port) as process:
         with BlobServiceClient.from_connection_string(connection) as client:
             client.create_container("backups")
         env = {"AZURE_STORAGE_CONNECTION_STRING": connection}

@@ -6,7 +6,6 @@ from collections.abc import Callable
 from contextlib import AbstractContextManager
 from hashlib import sha256
 from pathlib import Path
-from shutil import which
 
 import pytest
 
@@ -33,7 +32,7 @@ from tests.servers import start_server
 from tests.waiting import wait_until
 
 needs_sshd = pytest.mark.skipif(not Path(SSHD).exists(), reason="install Debian's openssh-server")
-needs_azurite = pytest.mark.skipif(not which(AZURITE), reason="`npm install --global azurite`")
+needs_azurite = pytest.mark.skipif(not AZURITE.exists(), reason="run `make emulators`")
 STORES = [
     pytest.param(sftp_server, id="sftp", marks=[needs_sshd, needs("paramiko")]),
     pytest.param(
