@@ -9,9 +9,10 @@ A read sees one revision, the requested one or the current one at its start, and
 compaction (`mvcc.pins`). If a leader's snapshot replaces the store (`Store.reloads`), restart it.
 
 It holds the response in memory, plus a row key and a sort key for each filtered or sorted key.
-Their values are read again once the selection is known. A `streamed` read also keeps the row keys
-of its response (`mvcc.response_body`), and beyond `HELD_BYTES_MAX` only those: gRPC sends the size
-first, so the values are read once for that, and again as the client takes them.
+Sort keys come from the index, or for an older revision or a sort by value from the values, which
+are read again once the selection is known. A `streamed` read also keeps the row keys of its
+response (`mvcc.response_body`), and beyond `HELD_BYTES_MAX` only those: gRPC sends the size first,
+so the values are read once for that, and again as the client takes them.
 """
 
 from __future__ import annotations
@@ -25,6 +26,8 @@ from typing import Any, Final
 from kvorum.errors import CompactedError, WireError
 from kvorum.mvcc.compares import holds_for_none, predicate
 from kvorum.mvcc.keyvalue import parse
+from kvorum.mvcc.record import first_known, is_alive
+from kvorum.mvcc.record_sort import fields_of, select_records
 from kvorum.mvcc.requests import (
     SORT_BY_KEY,
     SORT_DESCEND,
@@ -37,19 +40,25 @@ from kvorum.mvcc.requests import (
     response_head,
     revision_header,
     selection,
+    selects_by_index,
     sort_key,
     txn_head,
 )
 from kvorum.mvcc.response_body import Chunks, Rows
+from kvorum.mvcc.revision import PUT_ROW_BYTES, first_row
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, RequestOp, TxnRequest
 
 Steps = Generator[int, None, Chunks]
 """A read in steps. Each yields the growth of its memory in bytes; the last returns the response."""
+_Candidates = Iterator[tuple[list[tuple[Any, bytes]], int]]
+"""For each step, the sort key and row key of what may be returned, and how many keys matched."""
 
 STEP_KEYS: Final = 512
 """Keys scanned per step: 0.2 to 1 ms."""
+STEP_RECORDS: Final = 1024
+"""Keys that are filtered and sorted by the index per step."""
 STEP_BYTES: Final = 256 * 1024
 """Bytes of values read per step, exceeded by at most one value. They stay in the CPU cache."""
 HELD_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -211,11 +220,20 @@ def _holds(store: Store, compare: Compare, revision: int) -> Generator[int, None
 
 
 def begin_range(
-    store: Store, request: RangeRequest, revision: int, room: _Room | None = None
+    store: Store,
+    request: RangeRequest,
+    revision: int,
+    room: _Room | None = None,
+    *,
+    as_older: bool = False,
 ) -> Steps:
-    """Return the steps of a range. The caller keeps `revision` from being compacted."""
+    """Return the steps of a range. The caller keeps `revision` from being compacted.
+
+    With `as_older`, it loads the values that it would need if `revision` were not the current one.
+    """
+    current = store.is_current(revision) and not as_older
     counting = begin_count(store, request.key, range_bound(request.range_end), revision)
-    return _range_steps(store, request, revision, counting, room)
+    return _range_steps(store, request, revision, counting, room, current=current)
 
 
 def begin_count(
@@ -241,6 +259,8 @@ def _range_steps(
     revision: int,
     counting: Generator[int, None, int],
     room: _Room | None,
+    *,
+    current: bool,
 ) -> Steps:
     count = yield from counting
     if request.count_only or not count:
@@ -250,7 +270,16 @@ def _range_steps(
     rows = scan_rows(store, request.key, end, revision, selected.fetch_max or count)
     matching = count
     if selected.filtered or selected.reorders:
-        chosen, matching = yield from _chosen(store, rows, request, selected)
+        if selected.target == SORT_BY_KEY and not selected.filtered:
+            choosing = _reversed(store, rows, selected.limit)
+        elif current and selects_by_index(request, selected):
+            records = _scan_records(
+                store, request.key, end or b"", revision, selected.fetch_max or count
+            )
+            choosing = _chosen(store, _by_index(records, request, selected), selected)
+        else:
+            choosing = _chosen(store, _by_values(store, rows, request, selected), selected)
+        chosen, matching = yield from choosing
         rows = (chosen[at : at + STEP_KEYS] for at in range(0, len(chosen), STEP_KEYS))
     chunks = yield from _encode(store, rows, room, keys_only=request.keys_only)
     chunks.parts.append(range_tail(count, more=0 < selected.limit < matching))
@@ -317,42 +346,112 @@ def scan_values(
             left = left[len(values) :]
 
 
-def _chosen(
+def _scan_records(
+    store: Store, start: bytes, end: bytes, revision: int, keys_max: int
+) -> Iterator[list[bytes]]:
+    """Yield the records of a range's first `keys_max` keys at a revision, a list for each step."""
+    index = store.index
+    next_start: bytes | None = start
+    while next_start is not None and keys_max > 0:
+        if store.is_current(revision):
+            keys = index.live_keys(next_start, end, min(keys_max, STEP_RECORDS))
+            next_start = keys[-1] + b"\0" if keys else None
+            store.work += len(keys)
+            records = index.records_of(keys)
+        else:
+            keys, next_start = index.known_keys(next_start, end, STEP_RECORDS)
+            store.work += len(keys)
+            records = yield from _records_at(store, keys, revision)
+        yield records[:keys_max]
+        keys_max -= len(records)
+
+
+def _records_at(
+    store: Store, keys: list[bytes], revision: int
+) -> Generator[list[bytes], None, list[bytes]]:
+    """Return the records that `keys` had at a revision, if they existed. Yields empty steps.
+
+    The index has only a key's newest numbers, so a key that has changed since needs its value.
+    """
+    index, bound = store.index, first_row(revision + 1)
+    records: list[bytes] = []
+    changed: dict[bytes, int] = {}
+    for key, record in zip(keys, index.records_of(keys), strict=True):
+        if record < bound:
+            if is_alive(record):
+                records.append(record)
+        elif (row := index.row_at(key, revision)) is not None:
+            changed[row] = len(records)
+            records.append(row)
+    for rows, values in scan_values(store, [list(changed)] if changed else []):
+        for row, kv in zip(rows, map(parse, values), strict=True):
+            records[changed[row]] = first_known(row, kv.create_revision, kv.version)
+        yield []
+    return records
+
+
+def _by_index(
+    lists: Iterable[list[bytes]], request: RangeRequest, selected: Selection
+) -> _Candidates:
+    for step, records in enumerate(lists):
+        best, matching = select_records(records, request, selected.limit)
+        # Steps ascend by key, and a stable sort keeps the order within each.
+        by_key = selected.target == SORT_BY_KEY
+        keys = (
+            [step] * len(best) if by_key else map(int.from_bytes, fields_of(best, selected.target))
+        )
+        rows = [record[:PUT_ROW_BYTES] for record in best]
+        yield list(zip(keys, rows, strict=True)), matching
+
+
+def _by_values(
     store: Store, lists: Iterable[Sequence[bytes]], request: RangeRequest, selected: Selection
+) -> _Candidates:
+    target = selected.target
+    for rows, values in scan_values(store, lists):
+        found = [
+            (kv.key if target == SORT_BY_KEY else sort_key(kv, target), row)
+            for row, kv in zip(rows, map(parse, values), strict=True)
+            if not selected.filtered or matches(kv, request)
+        ]
+        yield found, len(found)
+
+
+def _reversed(
+    store: Store, lists: Iterable[Sequence[bytes]], limit: int
 ) -> Generator[int, None, tuple[list[bytes], int]]:
-    """Filter, sort and limit. Returns the row keys, and the number of matching keys."""
-    limit, target = selected.limit, selected.target
-    descending = selected.order == SORT_DESCEND
+    """Like `_chosen`, for descending key order without a filter, which needs no sort keys."""
     chosen: list[bytes] = []
-    if target == SORT_BY_KEY and not selected.filtered:
-        for rows in lists:
-            chosen += rows
-            store.work += len(rows)
-            yield 0
-        chosen.reverse()
-        return chosen[: limit or None], len(chosen)
+    for rows in lists:
+        chosen += rows
+        store.work += len(rows)
+        yield 0
+    chosen.reverse()
+    return chosen[: limit or None], len(chosen)
+
+
+def _chosen(
+    store: Store, candidates: _Candidates, selected: Selection
+) -> Generator[int, None, tuple[list[bytes], int]]:
+    """Sort and limit. Returns the row keys, and the number of matching keys."""
+    limit, descending = selected.limit, selected.order == SORT_DESCEND
+    chosen: list[bytes] = []
     runs: list[list[tuple[Any, bytes]]] = []
     run: list[tuple[Any, bytes]] = []
     matching = held = run_bytes = 0
-    for rows, values in scan_values(store, lists):
-        grown = 0
-        for row, stored in zip(rows, values, strict=True):
-            kv = parse(stored)
-            if not selected.filtered or matches(kv, request):
-                key = kv.key if target == SORT_BY_KEY else sort_key(kv, target)
-                run.append((key, row))
-                grown += _size(key)
+    for found, matched in candidates:
+        run += found
+        matching += matched
+        grown = sum(_size(key) for key, _ in found)
         run_bytes += grown
         held += grown
         yield grown
         if len(run) >= RUN_KEYS or run_bytes >= RUN_BYTES:
-            matching += len(run)
             runs.append(_sorted(run, limit, descending=descending))
             freed = run_bytes - sum(_size(key) for key, _ in runs[-1]) if limit else 0
             run, run_bytes = [], 0
             held -= freed
             yield -freed
-    matching += len(run)
     runs.append(_sorted(run, limit, descending=descending))
     in_order = islice(merge(*runs, key=itemgetter(0), reverse=descending), limit or None)
     while rows := [row for _, row in islice(in_order, STEP_KEYS)]:

@@ -26,6 +26,7 @@ from kvorum.mvcc.checks import SINGLE_KEYS_MAX
 from kvorum.mvcc.compaction import Compaction
 from kvorum.mvcc.keyvalue import parse, value_of, without_value
 from kvorum.mvcc.record import is_alive
+from kvorum.mvcc.record_sort import select_records
 from kvorum.mvcc.revision import PUT_ROW_BYTES
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, value_work
@@ -165,6 +166,17 @@ def selection(request: RangeRequest, count: int) -> Selection:
     return Selection(limit, fetch_max, filtered, target, order)
 
 
+def selects_by_index(request: RangeRequest, selected: Selection) -> bool:
+    """Return whether a range filters or sorts by what the index has of the current revision."""
+    return (
+        (selected.filtered or selected.reorders)
+        and SORT_BY_KEY <= selected.target < SORT_BY_VALUE
+        and SORT_NONE <= selected.order <= SORT_DESCEND
+        # The row of `restore --bump-revision` has the empty key, and lacks its record's numbers.
+        and bool(request.key and request.range_end)
+    )
+
+
 def _range_many(
     store: Store, request: RangeRequest, revision: int, head: bytes, inline: bool
 ) -> bytes | None:
@@ -184,6 +196,8 @@ def _range_many(
     if request.count_only:
         return head + range_tail(count, more=False)
     selected = selection(request, count)
+    if not revision and selects_by_index(request, selected):
+        return _range_by_index(store, request, selected, count, head, inline=inline)
     limit, fetch_max, filtered, target, order = selected
     if inline and (fetch_max or count) > KEYS_AT_ONCE_MAX:
         return None
@@ -207,6 +221,30 @@ def _range_many(
         _sort(values, target, order == SORT_DESCEND)
     if limit:
         del values[limit:]
+    tail = range_tail(count, more=0 < limit < matching)
+    return b"".join((head, *encoded_kvs(values, keys_only=request.keys_only), tail))
+
+
+def _range_by_index(
+    store: Store,
+    request: RangeRequest,
+    selected: Selection,
+    count: int,
+    head: bytes,
+    *,
+    inline: bool,
+) -> bytes | None:
+    """Read a filtered or sorted range of `count` keys, and load only the values that it returns."""
+    index, limit, visited = store.index, selected.limit, selected.fetch_max or count
+    if inline and visited > (INLINE_WORK_MAX if 0 < limit < KEYS_AT_ONCE_MAX else KEYS_AT_ONCE_MAX):
+        return None
+    store.work += visited
+    keys = index.live_keys(request.key, range_bound(request.range_end), selected.fetch_max)
+    records, matching = select_records(index.records_of(keys), request, limit)
+    rows = [record[:PUT_ROW_BYTES] for record in records]
+    values = _values_within(store, rows, BYTES_AT_ONCE_MAX) if inline else store.values(rows)
+    if values is None:
+        return None
     tail = range_tail(count, more=0 < limit < matching)
     return b"".join((head, *encoded_kvs(values, keys_only=request.keys_only), tail))
 

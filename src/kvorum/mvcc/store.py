@@ -198,6 +198,11 @@ class Store:
         if revision < self.compact_revision:
             raise CompactedError
 
+    def is_current(self, revision: int) -> bool:
+        """Return whether nothing was written after `revision`, not even by an open transaction."""
+        writer = self.writer
+        return revision == (self.revision if writer is None else writer.revision)
+
     def value(self, row: bytes) -> bytes:
         """Return the encoded KeyValue of an indexed row.
 
@@ -227,8 +232,8 @@ class Store:
         Only an older revision has to visit deleted keys. They count as work here, and the others
         when their values are read.
         """
-        index, writer = self.index, self.writer
-        if revision == (self.revision if writer is None else writer.revision):
+        index = self.index
+        if self.is_current(revision):
             keys = index.live_keys(start, end, count)
             rows = [record[:PUT_ROW_BYTES] for record in index.records_of(keys)]
             return rows, keys[-1] + b"\0" if len(keys) == count else None

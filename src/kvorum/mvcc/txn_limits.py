@@ -13,10 +13,10 @@ from itertools import accumulate
 from typing import Final
 
 from kvorum.errors import TooManyKeysError
-from kvorum.mvcc.checks import Lookup
+from kvorum.mvcc.checks import SINGLE_KEYS_MAX, Lookup
 from kvorum.mvcc.compares import BY_VALUE
 from kvorum.mvcc.long_reads import begin_range, scan_rows, scan_values
-from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound
+from kvorum.mvcc.requests import WRITE_RESPONSE_BYTES_MAX, range_bound, selection, selects_by_index
 from kvorum.mvcc.store import Store
 from kvorum.mvcc.work import INLINE_WORK_MAX, OPERATION_WORK, value_work
 from kvorum.proto.rpc_pb2 import Compare, RangeRequest, TxnRequest
@@ -82,7 +82,7 @@ def _measure(store: Store, request: TxnRequest, lookups: Sequence[Lookup]) -> _S
         store.work += OPERATION_WORK
         if isinstance(lookup, RangeRequest):
             ranges.append(lookup)
-            yield from _measure_range(store, lookup)
+            yield from _measure_range(store, lookup, SINGLE_KEYS_MAX // len(lookups))
         elif not lookup.range_end:
             yield from _measure_compare(store, lookup)
         elif (name := lookup.SerializeToString()) not in seen:
@@ -103,18 +103,26 @@ def _measure_compare(store: Store, compare: Compare) -> _Steps:
         yield 0
 
 
-def _measure_range(store: Store, request: RangeRequest) -> _Steps:
+def _measure_range(store: Store, request: RangeRequest, unsized_max: int) -> _Steps:
+    """`unsized_max` is the range's share of the values that a transaction may read at any size."""
     if 0 < request.revision < store.compact_revision:
         return  # apply rejects it unread
     revision = request.revision if 0 < request.revision < store.revision else store.revision
     end = range_bound(request.range_end)
+    if request.revision <= 0 < request.limit <= unsized_max and not request.count_only:
+        count = store.index.count(request.key, end)
+        selected = selection(request, count)
+        if selects_by_index(request, selected):
+            # A lock asks for its owner in both branches. A scan would tell only that value's size.
+            yield (selected.fetch_max or count) + value_work(selected.limit or count, 0)
+            return
     if request.revision >= revision and end is not None and not request.count_only:
         yield store.index.count_dead(request.key, end)  # by apply, this is an older revision
     without_values = RangeRequest()
     without_values.CopyFrom(request)
     without_values.keys_only = True  # the same reads, without keeping the values
     held_bytes = 0
-    for grown_bytes in begin_range(store, without_values, revision):
+    for grown_bytes in begin_range(store, without_values, revision, as_older=request.revision > 0):
         held_bytes += grown_bytes
         if held_bytes > WRITE_RESPONSE_BYTES_MAX:
             return  # apply stops reading here too

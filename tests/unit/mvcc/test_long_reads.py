@@ -146,6 +146,7 @@ def test_expensive_range_is_not_read_inline(client: Client) -> None:
     page = RangeRequest(**ALL, limit=500)
     assert range_inline(client.store, page, b"") == apply_range(client.store, page)
     last = RangeRequest(**ALL, limit=1, sort_order=RangeRequest.DESCEND)
+    last.revision = client.store.revision - 1
     assert range_inline(client.store, last, b"") is None, "all keys have to be looked at"
     for number in range(30):
         client.put(b"long%02d" % number, b"v" * 1_000_000)
