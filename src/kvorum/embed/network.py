@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from kvorum.config.config import Config
+from kvorum.embed.open_files import reserved_connections_max
 from kvorum.embed.tls import Security
 from kvorum.logs.logger import Logger
 from kvorum.peer.api_client import HttpPeerApiClient
@@ -28,7 +29,9 @@ def peer_requests(
 ) -> HttpPeerApiClient:
     """Build the client for the peers' HTTP API."""
     options = peer_options(config, security, member_id, cluster_id)
-    return HttpPeerApiClient(options, timeout_s=config.request_timeout_s)
+    # A leader with the same open-file limit needs room for its other followers, and for Raft.
+    limit = reserved_connections_max() // 4
+    return HttpPeerApiClient(options, timeout_s=config.request_timeout_s, connections_max=limit)
 
 
 class PeerNetwork:

@@ -5,17 +5,17 @@ Source: docs/facts/peer.md, "Endpoints" and "Bootstrap and join".
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Sequence
+from contextlib import closing, suppress
 from typing import Any, Final
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
-from kvorum.peer.http import HeaderList, PeerHttpError, PeerResponse
+from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
-from kvorum.peer.pool import ConnectionPool
+from kvorum.peer.pool import ConnectionPool, PeerRequest, exchange
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
     LeaseKeepAliveRequest,
@@ -25,9 +25,9 @@ from kvorum.proto.rpc_pb2 import (
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefusedError
 
-REQUEST_TIMEOUTS: Final = 5
-"""A request's total deadline, in I/O timeouts: a peer that trickles bytes must not block startup.
-"""
+CONNECTIONS_MAX: Final = 256
+"""Connections for renewals to one peer: 8,500 renewals per second at a round trip of 30 ms."""
+RENEWALS: Final = "renewals"
 
 
 class HttpPeerApiClient:
@@ -35,16 +35,28 @@ class HttpPeerApiClient:
 
     Methods raise `PeerHttpError` if no URL is reachable, and `PeerRefusedError` for an error
     status.
+
+    Each kind of request that clients can cause has its own pool for each URL, so that neither a
+    slow kind nor a silent peer takes the connections of another.
+
+    Args:
+        connections_max: lowers `CONNECTIONS_MAX`. Other kinds get half as many as renewals.
     """
 
-    def __init__(self, options: PeerOptions, *, timeout_s: float) -> None:
+    def __init__(
+        self, options: PeerOptions, *, timeout_s: float, connections_max: int = CONNECTIONS_MAX
+    ) -> None:
         self._options = options
         self._timeout_s = timeout_s
-        self._pool = ConnectionPool(options, io_timeout_s=timeout_s)
+        self._connections_max = min(connections_max, CONNECTIONS_MAX)
+        self._pools: dict[tuple[str, str], ConnectionPool] = {}
+        self._is_closed = False
 
     def close(self) -> None:
-        """Close the pooled connections."""
-        self._pool.close()
+        """Close the pooled connections, and stop pooling."""
+        self._is_closed = True
+        while self._pools:
+            self._pools.popitem()[1].close()
 
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
         """Fetch the cluster ID and the members' JSON records (`id`, `peerURLs`, …)."""
@@ -74,7 +86,8 @@ class HttpPeerApiClient:
         return response.body.strip() == b"true"
 
     async def promote(self, urls: Sequence[str], member_id: int, token: str) -> None:
-        await self._request(urls, "POST", f"/members/promote/{member_id}", token=token)
+        path = f"/members/promote/{member_id}"
+        await self._request(urls, "POST", path, kind="promotions", token=token)
 
     async def hash_kv(self, urls: Sequence[str], revision: int) -> dict[str, Any]:
         """Fetch `hash`, `compact_revision`, `hash_revision` and `header`. Zeros are omitted."""
@@ -84,7 +97,7 @@ class HttpPeerApiClient:
     async def lease_renew(self, urls: Sequence[str], lease_id: int) -> int:
         """Renew a lease on the leader. Returns the TTL in seconds."""
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
-        response = await self._request(urls, "POST", "/leases", body, is_frequent=True)
+        response = await self._request(urls, "POST", "/leases", body, kind=RENEWALS)
         try:
             return LeaseKeepAliveResponse.FromString(response.body).TTL
         except ProtobufDecodeError as error:
@@ -97,7 +110,7 @@ class HttpPeerApiClient:
             LeaseTimeToLiveRequest=LeaseTimeToLiveRequest(ID=lease_id, keys=with_keys)
         )
         body = request.SerializeToString()
-        response = await self._request(urls, "POST", "/leases/internal", body, is_frequent=True)
+        response = await self._request(urls, "POST", "/leases/internal", body, kind="TTLs")
         try:
             ttl = LeaseInternalResponse.FromString(response.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
@@ -106,7 +119,7 @@ class HttpPeerApiClient:
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:
         response = await self._request(
-            urls, "POST", "/kvorum/database", (reason or "").encode(), is_frequent=True
+            urls, "POST", "/kvorum/database", (reason or "").encode(), kind="database"
         )
         try:
             return DatabaseState(**_object(response.body))
@@ -120,42 +133,45 @@ class HttpPeerApiClient:
         path: str,
         body: bytes = b"",
         *,
-        is_frequent: bool = False,
+        kind: str = "",
         token: str = "",
     ) -> PeerResponse:
-        """Send a request to each URL until one responds. `is_frequent` uses a pooled connection."""
+        """Send a request to each URL until one responds. One with a `kind` is pooled."""
         headers = [
             ("X-Etcd-Cluster-ID", f"{self._options.cluster_id:x}"),
             ("Content-Type", "application/protobuf"),
             *([("Authorization", token)] if token else []),
         ]
-        send = self._pool.request if is_frequent else self._request_once
-        for count, url in enumerate(urls, 1):
-            # No variable keeps an error: with its traceback, that would be a reference cycle.
-            try:
-                async with asyncio.timeout(REQUEST_TIMEOUTS * self._timeout_s):
-                    response = await send(url, method, path, headers, body)
-            except TimeoutError:
-                if count == len(urls):
-                    raise PeerHttpError(f"{url}: the request timed out") from None
-                continue
-            except PeerHttpError:
-                if count == len(urls):
-                    raise
-                continue
-            if response.status == 200:
-                return response
-            raise PeerRefusedError(response.status, response.text)
-        raise PeerHttpError("the member has no peer URLs")
+        if not urls:
+            raise PeerHttpError("the member has no peer URLs")
+        request = PeerRequest(method, path, headers, body)
+        if kind and len(urls) > 1:  # or every request would dial a URL that does not work
+            urls = sorted(urls, key=lambda url: not self._pool(url, kind).is_connected)
+        for url in urls[:-1]:
+            with suppress(PeerHttpError):
+                return await self._send(url, kind, request)
+        return await self._send(urls[-1], kind, request)
 
-    async def _request_once(
-        self, url: str, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> PeerResponse:
-        connection = connection_to(url, self._options, io_timeout_s=self._timeout_s)
-        try:
-            return await connection.request(method, path, headers, body)
-        finally:
-            connection.close()
+    async def _send(self, url: str, kind: str, request: PeerRequest) -> PeerResponse:
+        timeout_s = self._timeout_s
+        if kind and not self._is_closed:
+            response = await self._pool(url, kind).request(request)
+        else:
+            with closing(connection_to(url, self._options, io_timeout_s=timeout_s)) as connection:
+                response = await exchange(connection, request, timeout_s)
+        if response.status != 200:
+            raise PeerRefusedError(response.status, response.text)
+        return response
+
+    def _pool(self, url: str, kind: str) -> ConnectionPool:
+        if (url, kind) not in self._pools:
+            # Members and their URLs come and go.
+            self._pools = {key: pool for key, pool in self._pools.items() if not pool.is_unused}
+            limit = self._connections_max if kind == RENEWALS else self._connections_max // 2
+            self._pools[url, kind] = ConnectionPool(
+                url, self._options, connections_max=limit, io_timeout_s=self._timeout_s
+            )
+        return self._pools[url, kind]
 
 
 def _object(body: bytes) -> dict[str, Any]:

@@ -116,6 +116,22 @@ class PeerConnection:
         self._watch: asyncio.Handle
         self._was_silent = False
 
+    async def connect(self) -> None:
+        """Dial now, for small requests: one that TCP cannot deliver in the dial timeout fails.
+
+        That tells a broken path from a peer that is only slow, whose kernel still acknowledges.
+
+        Raises:
+            PeerHttpError
+        """
+        try:
+            await self._connected(unacknowledged_s=self._dial_timeout_s)
+        except Exception as error:
+            self._translate_error(error)
+            raise
+        if not self.is_usable:
+            raise PeerHttpError(f"{self.url}: EOF")
+
     async def request(
         self,
         method: str,
@@ -254,10 +270,11 @@ class PeerConnection:
                 async with asyncio.timeout(self._io_timeout_s):
                     await writer.drain()
             writer.write(self._machine.send(h11.EndOfMessage()) or b"")
-        async with asyncio.timeout(self._io_timeout_s):
-            await writer.drain()
+        if writer.transport.get_write_buffer_size():  # else the timer would cost more than the rest
+            async with asyncio.timeout(self._io_timeout_s):
+                await writer.drain()
 
-    async def _connected(self) -> asyncio.StreamWriter:
+    async def _connected(self, unacknowledged_s: float = 0) -> asyncio.StreamWriter:
         if self.is_usable:
             assert self._writer is not None
             return self._writer
@@ -269,20 +286,21 @@ class PeerConnection:
             if self._tls is None:
                 raise PeerHttpError(f"{self.url}: this member has no certificates for https")
             session = self._tls().session("localhost" if self._socket_path else self._host)
-        sock, reader = await self._dial(), _Reader(READ_BYTES)
+        sock, reader = await self._dial(unacknowledged_s), _Reader(READ_BYTES)
         connect = partial(open_transport, sock)
         async with asyncio.timeout(HANDSHAKE_S_MAX):
             self._reader, self._writer = reader, await open_stream(connect, session, reader)
         self._machine = h11.Connection(h11.CLIENT, max_incomplete_event_size=HEAD_BYTES_MAX)
         return self._writer
 
-    async def _dial(self) -> socket.socket:
+    async def _dial(self, unacknowledged_s: float) -> socket.socket:
         if self._socket_path:
             return dial_unix(self._socket_path)
         async with asyncio.timeout(self._dial_timeout_s):
             sock = await dial_tcp(self._host, self._parts.port or 0, self._local_address)
         for option in KEEP_ALIVE:
             sock.setsockopt(*option)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, int(1000 * unacknowledged_s))
         return sock
 
     async def _head(self) -> PeerResponse:

@@ -1,94 +1,193 @@
-"""A connection pool for the peer API.
+"""A bounded connection pool for one endpoint of a peer's API.
 
-A follower forwards every lease renewal to the leader, and dialing would dominate that cost.
+A follower forwards every lease renewal to the leader, over HTTP/1.1, so each renewal in flight
+takes a connection. After a pause or an election thousands arrive at once. If each dialed, the
+handshakes would delay the responses, clients would repeat their renewals, and those would dial too.
+
+So requests wait in one queue for whichever connection is free first, and the connections belong to
+the pool, not to a caller. A caller that gives up leaves the queue. A dial or a request that has
+begun goes on, within its timeout, because aborting it would cost the next caller a handshake.
 """
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections import OrderedDict, deque
+from typing import Final, NamedTuple
 
+from kvorum.errors import drop_tracebacks
 from kvorum.peer.http import HeaderList, PeerConnection, PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 
-IDLE_MAX: Final = 32
-"""The most idle connections kept."""
+DIALS_MAX: Final = 8
+"""Concurrent dials, each until the end of its TLS handshake."""
+REDIAL_S: Final = 0.05
+"""How long a failed dial keeps its slot. A refused one would otherwise repeat without a pause."""
 IDLE_S: Final = 30.0
 """The approximate idle timeout: leaders change, and members close unused connections."""
+REQUEST_TIMEOUTS: Final = 5
+"""A request's total deadline, in I/O timeouts: a peer may trickle bytes for ever."""
+
+_Outcome = asyncio.Future[PeerResponse | str]
+"""A response, or the text of an error. An exception in a future would form a reference cycle."""
+
+
+class PeerRequest(NamedTuple):
+    """An HTTP request with a small body."""
+
+    method: str
+    path: str
+    headers: HeaderList
+    body: bytes
+
+
+async def exchange(
+    connection: PeerConnection, request: PeerRequest, io_timeout_s: float
+) -> PeerResponse:
+    """Send a request and read its response, within the total deadline.
+
+    Raises:
+        PeerHttpError
+    """
+    try:
+        async with asyncio.timeout(REQUEST_TIMEOUTS * io_timeout_s):
+            return await connection.request(*request)
+    except TimeoutError as error:
+        raise PeerHttpError(f"{connection.url}: the request timed out") from error
 
 
 class ConnectionPool:
-    """Reuses connections to peers. Concurrent ones are unlimited; few are kept idle."""
+    """Up to `connections_max` connections to `url`, which are dialed while requests wait."""
 
-    def __init__(self, options: PeerOptions, *, io_timeout_s: float) -> None:
+    def __init__(
+        self, url: str, options: PeerOptions, *, connections_max: int, io_timeout_s: float
+    ) -> None:
+        self._url = url
         self._options = options
+        self._connections_max = connections_max
         self._io_timeout_s = io_timeout_s
-        self._idle: list[tuple[PeerConnection, float]] = []
+        self._loop = asyncio.get_running_loop()
+        self._queued: OrderedDict[_Outcome, tuple[PeerRequest, bool]] = OrderedDict()
+        """With whether the request has been sent before."""
+        self._dialing: dict[PeerConnection, asyncio.Task[None]] = {}
+        self._busy: dict[PeerConnection, tuple[asyncio.Task[None], _Outcome]] = {}
+        self._idle: deque[tuple[PeerConnection, float]] = deque()
         """With the time of last use, most recent last."""
         self._sweeping: asyncio.TimerHandle | None = None
-        self._is_open = True
 
-    async def request(
-        self, url: str, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> PeerResponse:
-        """Send an idempotent request.
+    @property
+    def is_connected(self) -> bool:
+        return bool(self._idle or self._busy)
 
-        If the peer has just closed a pooled connection, the request is retried on a new one.
+    @property
+    def is_unused(self) -> bool:
+        return not (self.is_connected or self._dialing)
+
+    async def request(self, request: PeerRequest) -> PeerResponse:
+        """Send a request, and once more if its connection turns out to be closed.
+
+        The caller limits the time in the queue.
 
         Raises:
             PeerHttpError
         """
-        kept = self._take(url)
-        if kept is not None:
-            try:
-                return await self._request(kept, method, path, headers, body)
-            except PeerHttpError as error:
-                if isinstance(error.__cause__, TimeoutError):
-                    raise
-        fresh = connection_to(url, self._options, io_timeout_s=self._io_timeout_s)
-        return await self._request(fresh, method, path, headers, body)
-
-    def close(self) -> None:
-        """Close all connections and stop pooling."""
-        self._is_open = False
-        if self._sweeping is not None:
-            self._sweeping.cancel()
-        for connection, _ in self._idle:
-            connection.close()
-        self._idle.clear()
-
-    async def _request(
-        self, connection: PeerConnection, method: str, path: str, headers: HeaderList, body: bytes
-    ) -> PeerResponse:
-        response = await connection.request(method, path, headers, body)
-        self._keep(connection)
+        outcome: _Outcome = self._loop.create_future()
+        self._queued[outcome] = request, False
+        self._dispatch()
+        try:
+            response = await outcome
+        finally:
+            self._queued.pop(outcome, None)
+        if isinstance(response, str):
+            raise PeerHttpError(response)
         return response
 
-    def _take(self, url: str) -> PeerConnection | None:
-        for position in range(len(self._idle) - 1, -1, -1):
-            connection, _ = self._idle[position]
-            if connection.url == url:
-                del self._idle[position]
-                if connection.is_usable:
-                    return connection
-                connection.close()
-        return None
-
-    def _keep(self, connection: PeerConnection) -> None:
-        if not self._is_open or not connection.is_usable:
+    def close(self) -> None:
+        """Close all connections, and fail all requests."""
+        reason = f"{self._url}: the member is stopping"
+        self._fail_queued(reason)
+        if self._sweeping is not None:
+            self._sweeping.cancel()
+        while self._dialing:
+            self._dialing.popitem()[1].cancel()
+        while self._busy:
+            connection, (task, outcome) = self._busy.popitem()
+            task.cancel()
             connection.close()
-            return
-        if len(self._idle) >= IDLE_MAX:
-            self._idle.pop(0)[0].close()
-        loop = asyncio.get_running_loop()
-        self._idle.append((connection, loop.time()))
-        if self._sweeping is None:
-            self._sweeping = loop.call_later(IDLE_S, self._sweep)
+            _settle(outcome, reason)
+        self._close_idle(self._loop.time())
+
+    def _dispatch(self) -> None:
+        """Give the idle connections to the oldest requests, and dial for the rest."""
+        while self._queued and self._idle:
+            connection, _ = self._idle.pop()
+            if connection.is_usable:
+                outcome, queued = self._queued.popitem(last=False)
+                task = self._loop.create_task(self._send(connection, outcome, *queued))
+                self._busy[connection] = task, outcome
+            else:
+                connection.close()
+        room = self._connections_max - len(self._busy)
+        while len(self._dialing) < min(len(self._queued), DIALS_MAX, room):
+            connection = connection_to(self._url, self._options, io_timeout_s=self._io_timeout_s)
+            self._dialing[connection] = self._loop.create_task(self._dial(connection))
+
+    async def _dial(self, connection: PeerConnection) -> None:
+        try:
+            await connection.connect()
+        except PeerHttpError as error:
+            drop_tracebacks(error)
+            if not self._busy:  # else the requests still get their turn
+                self._fail_queued(str(error))
+            await asyncio.sleep(REDIAL_S)
+        finally:
+            self._dialing.pop(connection, None)
+        self._release(connection)
+
+    async def _send(
+        self, connection: PeerConnection, outcome: _Outcome, request: PeerRequest, is_retry: bool
+    ) -> None:
+        sent_s = self._loop.time()
+        try:
+            if not outcome.done():
+                _settle(outcome, await exchange(connection, request, self._io_timeout_s))
+        except PeerHttpError as error:
+            # After a reboot of the peer or a firewall, each of them would cost another attempt.
+            self._close_idle(sent_s)
+            if is_retry or outcome.done() or isinstance(error.__cause__, TimeoutError):
+                _settle(outcome, str(error))
+            else:
+                self._queued[outcome] = request, True
+                self._queued.move_to_end(outcome, last=False)
+            drop_tracebacks(error)
+        finally:
+            self._busy.pop(connection, None)
+        self._release(connection)
+
+    def _release(self, connection: PeerConnection) -> None:
+        if connection.is_usable:
+            self._idle.append((connection, self._loop.time()))
+            if self._sweeping is None:
+                self._sweeping = self._loop.call_later(IDLE_S, self._sweep)
+        else:
+            connection.close()
+        self._dispatch()
+
+    def _fail_queued(self, reason: str) -> None:
+        while self._queued:
+            _settle(self._queued.popitem(last=False)[0], reason)
 
     def _sweep(self) -> None:
-        """Close the connections that have been idle too long."""
-        loop = asyncio.get_running_loop()
-        while self._idle and loop.time() - self._idle[0][1] >= IDLE_S / 2:
-            self._idle.pop(0)[0].close()
-        self._sweeping = loop.call_later(IDLE_S, self._sweep) if self._idle else None
+        self._close_idle(self._loop.time() - IDLE_S / 2)
+        self._sweeping = self._loop.call_later(IDLE_S, self._sweep) if self._idle else None
+
+    def _close_idle(self, since_s: float) -> None:
+        """Close the connections that have been idle since that time."""
+        while self._idle and self._idle[0][1] <= since_s:
+            self._idle.popleft()[0].close()
+
+
+def _settle(outcome: _Outcome, result: PeerResponse | str) -> None:
+    if not outcome.done():
+        outcome.set_result(result)

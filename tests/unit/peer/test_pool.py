@@ -15,7 +15,7 @@ from kvorum.config.config import Config
 from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.options import PeerOptions
-from kvorum.peer.pool import IDLE_MAX
+from kvorum.peer.pool import DIALS_MAX
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
 from tests.cycles import collect_cycles, collector_off
@@ -98,17 +98,17 @@ async def asking(**limits: int) -> AsyncIterator[tuple[Leader, HttpPeerApiClient
         await server.wait_closed()
 
 
-async def test_lease_requests_reuse_connection() -> None:
+async def test_lease_requests_reuse_one_connection_per_kind() -> None:
     async with asking() as (leader, requests):
         for _ in range(20):
             assert await requests.lease_renew([leader.url], 1) == TTL_S
             life = await requests.lease_time_to_live([leader.url], 1, with_keys=False)
             assert life.granted_s == TTL_S
-        assert (leader.questions, leader.connections) == (40, 1)
+        assert (leader.questions, leader.connections) == (40, 2)
 
 
 async def test_concurrent_requests_use_separate_connections() -> None:
-    count = IDLE_MAX + 8
+    count = 5 * DIALS_MAX
     async with asking(together=count) as (leader, requests):
         renewals = [requests.lease_renew([leader.url], 1) for _ in range(count)]
         assert await asyncio.gather(*renewals) == [TTL_S] * count
