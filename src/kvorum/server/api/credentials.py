@@ -1,7 +1,9 @@
 """Passwords and tokens: hashing, verification and login.
 
 bcrypt runs on threads, on all CPUs but one, which is left for KV requests. A queued login costs
-nothing while it waits.
+nothing while it waits, and is dropped if its caller gives up. In a long queue, a login starts just
+before its deadline. So a right password is cached even if its caller has gone, and the retry needs
+no bcrypt. JWTs are signed in a queue of their own, or that retry would wait as long again.
 """
 
 from __future__ import annotations
@@ -9,8 +11,8 @@ from __future__ import annotations
 import asyncio
 import os
 from base64 import b64encode
-from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from functools import partial
+from typing import Final
 
 from kvorum.auth import hash_password
 from kvorum.auth.jwt_token import JwtTokens
@@ -41,15 +43,15 @@ from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 
 HASHES_MAX: Final = 10_000
 """The bcrypt queue limit: this many clients may reconnect at once."""
+HASH_THREADS_MAX: Final = 24
+SIGNING_THREADS: Final = 2
+"""asyncio has 4 threads more than CPUs, and at most 32. Both limits leave some for file I/O."""
 
 SHOWN_BYTES_MAX: Final = 1024
 """The logged length of a user name. Failed logins could otherwise fill the disk."""
 
 UNKNOWN_USER: Final = b""
 """The queue key shared by all unknown user names."""
-
-
-T = TypeVar("T")
 
 
 class Credentials:
@@ -69,7 +71,9 @@ class Credentials:
         self._state = state
         self._reads = reads
         self._known = PasswordCache()
-        self._hash_slots = FairSemaphore(max(1, (os.cpu_count() or 1) - 1), HASHES_MAX)
+        threads = min(max(1, (os.cpu_count() or 1) - 1), HASH_THREADS_MAX)
+        self._hash_slots = FairSemaphore(threads, HASHES_MAX)
+        self._signing_slots = FairSemaphore(SIGNING_THREADS, HASHES_MAX)
         self.jwt_tokens = jwt_tokens
 
     async def authenticate(self, request: InternalAuthenticateRequest) -> bytes:
@@ -100,7 +104,8 @@ class Credentials:
         if not self._options.has_tokens:
             raise AuthFailedError
         if self.jwt_tokens is not None:
-            token = await self._on_thread(user, self.jwt_tokens.make, user, revision)
+            sign = partial(self.jwt_tokens.make, user, revision)
+            token = await self._signing_slots.run_on_thread(user, sign)
             return self._state.headers.at(self._state.store.revision) + delimited(b"\x12", token)
         login = InternalAuthenticateRequest(name=user, simple_token=new_token_secret())
         # Proposed by the member, not the caller, whose token may have expired.
@@ -112,22 +117,26 @@ class Credentials:
             user = self._state.auth.user(name)
         except UserNotFoundError:
             cost = self._options.bcrypt_cost
-            await self._on_thread(UNKNOWN_USER, lambda: is_password(password, dummy_hash(cost)))
+            await self._hash_slots.run_on_thread(
+                UNKNOWN_USER, lambda: is_password(password, dummy_hash(cost))
+            )
             raise AuthFailedError from None
         if user.options.no_password:
             text = "auth: authentication failed, password was given for no password user"
             raise StatusError(Code.UNKNOWN, text)
-        known, hashed = self._known, user.password
+        known, hashed, loop = self._known, user.password, asyncio.get_running_loop()
 
         def matches() -> bool:
-            # Another login may have cached it while this one was queued.
-            return known.has(password, hashed) or is_password(password, hashed)
+            if known.has(password, hashed):
+                return True  # another login cached it while this one was queued
+            if is_right := is_password(password, hashed):
+                loop.call_soon_threadsafe(known.add, password, hashed)
+            return is_right
 
         if known.has(password, hashed):
             return
-        if not await self._on_thread(name, matches):
+        if not await self._hash_slots.run_on_thread(name, matches):
             raise AuthFailedError
-        known.add(password, hashed)
 
     async def hash_password(
         self, request: AuthUserAddRequest | AuthUserChangePasswordRequest
@@ -137,16 +146,7 @@ class Credentials:
             check_change(request)
         if self._state.usable_version < HASHED_PASSWORD.since:
             return
-        cost = self._options.bcrypt_cost
-        hashed = await self._on_thread(request.name, hash_password, request.password, cost)
+        work = partial(hash_password, request.password, self._options.bcrypt_cost)
+        hashed = await self._hash_slots.run_on_thread(request.name, work)
         request.hashedPassword = b64encode(hashed)
         request.ClearField("password")
-
-    async def _on_thread(self, user: bytes, work: Callable[..., T], *arguments: Any) -> T:
-        """Run CPU-bound work on a thread, queued fairly by user.
-
-        Raises:
-            TooManyRequestsError: the queue is full.
-        """
-        async with self._hash_slots.acquire(user):
-            return await asyncio.to_thread(work, *arguments)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from typing import TypeVar
@@ -29,8 +28,7 @@ class TxnChecker:
 
     async def on_thread(self, check: Callable[[], _T]) -> _T:
         """Run a check that reads only the request."""
-        async with self._thread.acquire(current_client.get()):
-            return await asyncio.to_thread(check)
+        return await self._thread.run_on_thread(current_client.get(), check)
 
     def passes_inline(self, request: TxnRequest, lookups: Sequence[checks.Lookup]) -> bool:
         """Return whether `check_read_work` passes in one step. If not, that method has to decide.
