@@ -135,6 +135,7 @@ def client_services(
         tracer=tracer,
         guard=LearnerGuard(server.is_learner, config.version),
     )
+    app.has_lease_leader = server.has_lease_leader
     app.fast_parsers = FAST_PARSERS
     metrics.user_of = app.user_of
     app.on_finish.append(stop)

@@ -259,6 +259,7 @@ class EtcdServer:
         self.callers = Authenticator(parts)
         state.on_auth_enabled = reads.deny_waiting
         self.peer_api = PeerApi(state, node, self.maintenance, self.api, self.callers)
+        self.membership.leader_forwarder.local = self.peer_api
 
     # Lifecycle.
 

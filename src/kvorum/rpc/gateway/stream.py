@@ -205,8 +205,8 @@ class StreamRequest:
         if entry is None:
             raise services.unknown(path)
         wait_s = timeout_s(self._request.header(b"grpc-timeout"))
-        services.check_leader(self.metadata)
-        services.open_calls.add(self)
+        services.check_leader(self.metadata, path)
+        services.open_calls[self] = path
         if wait_s is not None:
             self._timer = asyncio.get_running_loop().call_later(wait_s, self._expired)
         self._exchange.disable_timeout()
@@ -341,7 +341,7 @@ class StreamRequest:
         if self._timer is not None:
             self._timer.cancel()
         services = self._gateway.services
-        services.open_calls.discard(self)
+        services.open_calls.pop(self, None)
         handler = self._handler
         # These refer back to this call.
         self._handler = self._on_writable = self._paused = self._encoder = None

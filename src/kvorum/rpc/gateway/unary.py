@@ -107,7 +107,7 @@ class UnaryRequest:
         entry = services.unary(route.grpc_path, metadata.headers)
         if entry is None:
             raise services.unknown(route.grpc_path)
-        services.check_leader(metadata)
+        services.check_leader(metadata, self._route.grpc_path)
         self._exchange.disable_timeout()
         kind, method = entry
         if services.metrics.has_observers:

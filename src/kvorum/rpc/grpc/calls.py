@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from google.protobuf.message import DecodeError as ProtobufDecodeError
 
@@ -46,6 +46,8 @@ from kvorum.rpc.options import RpcConfig
 from kvorum.server.interfaces.clients import AuthState, ReadResponse, Response
 from kvorum.server.scheduling.fair_semaphore import FairSemaphore
 from kvorum.server.scheduling.long_response import LongResponse
+
+LEASE_KEEP_ALIVE: Final = "/etcdserverpb.Lease/LeaseKeepAlive"
 
 UnaryMethod = Callable[[Any, bytes], "Response | ReadResponse | Awaitable[bytes]"]
 SettledMethod = Callable[[Any, bytes], "bytes | Awaitable[bytes | LongResponse]"]
@@ -120,10 +122,13 @@ class CallServer:
         self.metrics = metrics or CallMetrics()
         self.unary_versions = self.metrics.unary_versions
         self._has_leader = has_leader
+        self.has_lease_leader = has_leader
+        """Replaces `has_leader` for keep-alive streams."""
         self._log = log
         self.size_max = size_max
         self.deadlines = Deadlines()
-        self.open_calls: set[Call] = set()
+        self.open_calls: dict[Call, str] = {}
+        """The streaming calls, with their paths."""
         self.auth_state: AuthState = _NoUsers()
         """Tells whether auth is enabled. That can change between any two requests."""
         self.parse_lock = FairSemaphore(1)
@@ -135,13 +140,15 @@ class CallServer:
         """Return the unary method at `path`, bound to the caller. Used when auth is enabled."""
         raise NotImplementedError
 
-    def check_leader(self, metadata: Metadata) -> None:
-        """Reject a call that requires a leader while there is none.
+    def lacks_leader(self, metadata: Metadata, path: str) -> bool:
+        """Return whether a call requires a leader while there is none."""
+        if metadata.raw(b"hasleader") != b"true":
+            return False
+        return not (self.has_lease_leader() if path == LEASE_KEEP_ALIVE else self._has_leader())
 
-        Raises:
-            NoLeaderError
-        """
-        if metadata.raw(b"hasleader") == b"true" and not self._has_leader():
+    def check_leader(self, metadata: Metadata, path: str) -> None:
+        """Raise NoLeaderError if the call `lacks_leader`."""
+        if self.lacks_leader(metadata, path):
             raise NoLeaderError
 
     def check_head(self, head: CallHead) -> None:
@@ -314,14 +321,14 @@ class StreamCall:
     # For the connection.
 
     def open(self, method: StreamMethod) -> None:
-        self._server.open_calls.add(self)
+        self._server.open_calls[self] = self._metrics.path
         self._stream.on_writable = self._writable
         try:
             check_encoding(self.metadata.raw(b"grpc-encoding"))
             version = self.metadata.raw(CLIENT_API_VERSION)
             if version:
                 self._server.metrics.count_version(self._server.metrics.stream_versions, version)
-            self._server.check_leader(self.metadata)
+            self._server.check_leader(self.metadata, self._metrics.path)
             timeout = self.metadata.raw(b"grpc-timeout")
             if timeout:
                 timeout_s = parse_timeout_s(timeout)
@@ -397,7 +404,7 @@ class StreamCall:
                 self._server.metrics.finished(self._metrics, took_s, None)
         if self._timer is not None:
             self._timer.cancel()
-        self._server.open_calls.discard(self)
+        self._server.open_calls.pop(self, None)
         handler, self._handler, self._on_writable = self._handler, None, None
         if handler is not None:
             try:

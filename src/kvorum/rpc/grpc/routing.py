@@ -170,8 +170,8 @@ class GrpcApp(CallServer):
 
     def finish_leaderless(self) -> None:
         """Fail the streaming calls that require a leader, after a long time without one."""
-        for call in tuple(self.open_calls):
-            if call.metadata.raw(b"hasleader") == b"true":
+        for call, path in tuple(self.open_calls.items()):
+            if self.lacks_leader(call.metadata, path):
                 call.finish(NoLeaderError())
 
     def finish_all(self, error: WireError) -> None:

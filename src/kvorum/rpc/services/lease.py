@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Awaitable
 from functools import partial
 from typing import Final, Protocol
@@ -94,13 +94,18 @@ class KeepAlives:
 
     Every message reaches the server when it arrives, so a leader restarts the TTL at once, however
     many responses are outstanding. It usually returns the TTL too. Other results are awaited a few
-    at a time.
+    at a time, and only one for each lease.
+
+    A Go client repeats an unanswered request every 500 ms. A repeat cannot share the renewal in
+    flight, because the client counts the TTL from no earlier than its request. So all repeats share
+    the lease's next renewal, and a delay of any length costs two.
     """
 
     __slots__ = (
         "_call",
         "_is_half_closed",
         "_queued",
+        "_ready",
         "_response",
         "_running",
         "_server",
@@ -114,9 +119,11 @@ class KeepAlives:
         """Reused for every response, which is faster than allocating one."""
         self._unanswered: deque[_Renewal] = deque()
         """An item for each request."""
-        self._queued: OrderedDict[int, _Renewal] = OrderedDict()
-        """Those that are not awaited yet, by lease. A Go client repeats them every 500 ms."""
-        self._running: set[asyncio.Future[int]] = set()
+        self._queued: dict[int, _Renewal] = {}
+        """Those that are not awaited yet, by lease."""
+        self._ready: deque[int] = deque()
+        """The leases in `_queued` that are not in `_running`, oldest first."""
+        self._running: dict[int, asyncio.Task[None]] = {}
         self._is_half_closed = False
 
     def message(self, request: LeaseKeepAliveRequest) -> None:
@@ -125,6 +132,8 @@ class KeepAlives:
         lease_id = request.ID
         result = self._server.lease_renew(lease_id)
         if not isinstance(result, int):
+            if lease_id not in self._queued and lease_id not in self._running:
+                self._ready.append(lease_id)
             renewal = self._queued.setdefault(lease_id, _Renewal(lease_id, result))
             renewal.result = result  # it is valid for the earlier requests too
             self._unanswered.append(renewal)
@@ -141,27 +150,33 @@ class KeepAlives:
     def closed(self) -> None:
         self._unanswered.clear()
         self._queued.clear()
+        self._ready.clear()
         while self._running:
-            self._running.pop().cancel()
+            self._running.popitem()[1].cancel()
 
     def _advance(self) -> None:
         """Send the responses whose turn has come, and await further renewals."""
         unanswered = self._unanswered
         while unanswered and isinstance(ttl_s := unanswered[0].result, int):
             self._respond(unanswered.popleft().lease_id, ttl_s)
-        while self._queued and len(self._running) < RUNNING_MAX:
-            _, renewal = self._queued.popitem(last=False)
-            assert not isinstance(renewal.result, int)
-            future = asyncio.ensure_future(renewal.result)
-            future.add_done_callback(partial(self._renewed, renewal))
-            self._running.add(future)
+        while self._ready and len(self._running) < RUNNING_MAX:
+            lease_id = self._ready.popleft()
+            task = self._running[lease_id] = asyncio.create_task(self._renew(lease_id))
+            task.add_done_callback(partial(self._renewed, lease_id))
         if self._is_half_closed and not unanswered:
             self._call.finish()
 
-    def _renewed(self, renewal: _Renewal, future: asyncio.Future[int]) -> None:
-        self._running.discard(future)
+    async def _renew(self, lease_id: int) -> None:
+        renewal = self._queued.pop(lease_id)  # only now: requests that arrived together share it
+        assert not isinstance(renewal.result, int)
+        renewal.result = await renewal.result
+
+    def _renewed(self, lease_id: int, task: asyncio.Task[None]) -> None:
+        self._running.pop(lease_id, None)
+        if lease_id in self._queued:
+            self._ready.append(lease_id)
         try:
-            renewal.result = future.result()
+            task.result()
         except asyncio.CancelledError:
             return
         except WireError as error:

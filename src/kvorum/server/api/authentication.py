@@ -7,6 +7,7 @@ from functools import lru_cache
 from typing import Final
 
 from kvorum.auth.simple_token import index_of
+from kvorum.errors import NoLeaderError
 from kvorum.server.api.authorization import CallerAccess
 from kvorum.server.api.member import MemberApi
 from kvorum.server.api.parts import MemberParts
@@ -27,7 +28,12 @@ class Authenticator:
         self._jwt_tokens = parts.credentials.jwt_tokens
         self._has_tokens = parts.options.has_tokens
         self.users = parts.state.auth
-        self.wait_linearizable = parts.reads.wait_linearizable
+
+    async def wait_linearizable(self) -> None:
+        if self._parts.node.is_withdrawn:
+            # It cannot learn of the login. Waiting would keep a lease's client from other members.
+            raise NoLeaderError
+        await self._parts.reads.wait_linearizable()
 
     def caller(self, token: bytes | None, common_name: bytes) -> Caller:
         if token is None:

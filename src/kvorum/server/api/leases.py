@@ -44,6 +44,9 @@ class LeasesApi:
         applier = self._state.applier
         return self._propose(entries.LEASE_REVOKE, raw, applier.lease_revoke, request)
 
+    def has_lease_leader(self) -> bool:
+        return self._node.lease_leader_id() != 0
+
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]:
         try:
             renewed = self._leases.renew(lease_id)
@@ -64,10 +67,10 @@ class LeasesApi:
             return await self._renew_at_leader(lease_id)
 
     async def _renew_at_leader(self, lease_id: int) -> int:
-        # It may have been queued behind other renewals since the gate admitted it.
-        self._access.check(LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(ID=lease_id))
+        # It may have waited for other renewals or for a leader since the gate admitted it.
+        check = partial(self._access.check, LEASE_KEEP_ALIVE, LeaseKeepAliveRequest(ID=lease_id))
         try:
-            return await self._leader_forwarder.lease_renew(lease_id)
+            return await self._leader_forwarder.lease_renew(lease_id, check)
         except LeaseNotFoundError:
             return 0
 

@@ -64,6 +64,10 @@ class LeaseServer(Protocol):
 
     def lease_grant(self, request: LeaseGrantRequest) -> Response: ...
     def lease_revoke(self, request: LeaseRevokeRequest, raw: bytes) -> Response: ...
+    def has_lease_leader(self) -> bool:
+        """Return whether renewals have a leader. On a stalled disk, nothing else may have one."""
+        ...
+
     def lease_renew(self, lease_id: int) -> int | Awaitable[int]:
         """Renew a lease, locally on the leader and by forwarding on a follower.
 

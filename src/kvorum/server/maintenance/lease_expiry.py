@@ -35,6 +35,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from math import inf
 from typing import Any, Final
@@ -55,12 +56,12 @@ from kvorum.proto.rpc_pb2 import LeaseCheckpoint, LeaseCheckpointRequest, LeaseR
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.coroutines import Deferred, shared_result
 from kvorum.server.options import ServerOptions
+from kvorum.server.scheduling.poller import Poller
 from kvorum.server.scheduling.steps import sorted_in_steps
 from kvorum.server.scheduling.time_budget import next_turn
 
 ROUND_S: Final = 0.5
 REVOKES_PER_ROUND_MAX: Final = int(REVOKES_PER_S_MAX * ROUND_S)
-END_POLL_S: Final = 0.05
 
 Done = Callable[["asyncio.Future[bytes]"], None]
 ProposeOwn = Callable[[bytes, Any], "asyncio.Future[bytes]"]
@@ -113,6 +114,7 @@ class LeaseManager:
         self._unsettled: dict[int, asyncio.Future[bytes]] = {}
         """By lease, the last proposed checkpoint, until it is known to be applied."""
         self._revoking: asyncio.Task[None] | None = None
+        self._poller = Poller()
         self._stopped = False
         self.expired_total = 0
         """Leases revoked because they expired."""
@@ -231,14 +233,8 @@ class LeaseManager:
 
     async def _unless_deposed(self, wait: Awaitable[None]) -> None:
         """Wait, but give up with the leadership: the local disk may be stalled."""
-        waiting = asyncio.ensure_future(wait)
-        try:
-            while self._lessor.is_leader and not waiting.done():
-                await asyncio.wait((waiting,), timeout=END_POLL_S)
-            if waiting.done():
-                waiting.result()
-        finally:
-            waiting.cancel()
+        with suppress(TimeoutError):
+            await self._poller.cancel_when(lambda: not self._lessor.is_leader, wait)
 
     def _renew(self, lease_id: int) -> int | Awaitable[int]:
         lessor = self._lessor
@@ -265,15 +261,19 @@ class LeaseManager:
     async def _wait_end(self, lease_id: int) -> int:
         """Wait until an expired lease is revoked: a new leader might still keep it."""
         lessor, deadline_s = self._lessor, monotonic_s() + self._timeout_s
-        while lessor.exists(lease_id):
+
+        def outcome() -> type[WireError] | None:
+            if not lessor.exists(lease_id):
+                return LeaseNotFoundError
             if not lessor.is_leader:
-                raise NotLeaderError
+                return NotLeaderError
             if self._stopped:
-                raise StoppedError
-            if monotonic_s() >= deadline_s:
-                raise RequestTimeoutError
-            await asyncio.sleep(END_POLL_S)
-        raise LeaseNotFoundError
+                return StoppedError
+            return RequestTimeoutError if monotonic_s() >= deadline_s else None
+
+        while (error := outcome()) is None:
+            await self._poller.wait_until(lambda: outcome() is not None)
+        raise error
 
     def renewed(self) -> asyncio.Future[bytes] | None:
         """Reset checkpoints after a renewal, so that they cannot expire the lease early.

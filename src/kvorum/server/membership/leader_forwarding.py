@@ -3,6 +3,11 @@
 Only the leader knows lease TTLs and a learner's progress. A follower calls it on the peer port, and
 retries until the request timeout, because leaders change.
 
+Thousands of renewals may wait here, so waiting must cost next to nothing. An attempt has no timeout
+of its own, since repeating it would only add to the load of a slow leader. It is abandoned when
+another member leads. After a failure one call at a time tries again, and the others follow
+once any call has had a response.
+
 Source: etcd server (LeaseRenew, LeaseTimeToLive, PromoteMember, waitLeader).
 """
 
@@ -10,8 +15,9 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final, Protocol, TypeVar
 
+from kvorum.clock import monotonic_s
 from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.errors import (
@@ -21,83 +27,105 @@ from kvorum.errors import (
     MemberNotFoundError,
     MemberNotLearnerError,
     NoLeaderError,
+    NotLeaderError,
     RequestTimeoutError,
     StatusError,
     StoppedError,
     WireError,
 )
 from kvorum.server.interfaces.clients import LeaseTtl
-from kvorum.server.interfaces.peers import PeerApiClient, PeerError, PeerRefusedError
+from kvorum.server.interfaces.peers import (
+    PeerApiClient,
+    PeerApiHandler,
+    PeerError,
+    PeerRefusedError,
+)
+from kvorum.server.scheduling.poller import POLL_INTERVAL_S, Poller
 
-RETRY_S: Final = 0.05
-"""The delay between attempts. Source: etcd (LeaseRenew)."""
-ATTEMPT_ELECTIONS: Final = 2
-"""The timeout of one attempt, in election timeouts: by then there is a new leader."""
+RETRY_S: Final = POLL_INTERVAL_S / 2
+"""The least time between two retries, which allows one at each poll. etcd retries every 50 ms."""
 
 T = TypeVar("T")
+
+
+class LeaderSource(Protocol):
+    """The part of the Raft node that `LeaderForwarder` uses."""
+
+    is_withdrawn: bool
+
+    def leader_id(self) -> int: ...
+    def lease_leader_id(self) -> int: ...
 
 
 class LeaderForwarder:
     """Calls the leader, with retries until the request timeout.
 
     Args:
-        leader_id: returns the leader's ID, or 0.
         queries: the peer API client; None without a network.
         stopping: set at shutdown.
     """
 
     def __init__(
         self,
+        own_id: int,
         cluster: Cluster,
+        node: LeaderSource,
         queries: PeerApiClient | None,
         *,
-        leader_id: Callable[[], int],
         stopping: asyncio.Event,
-        election_timeout_s: float,
         timeout_s: float,
     ) -> None:
+        self.local: PeerApiHandler
+        """Serves the waiting lease calls once this member leads. Set before the start."""
+        self._own_id = own_id
         self._cluster = cluster
+        self._node = node
         self._queries = queries
-        self._leader_id = leader_id
         self._stopping = stopping
-        self._attempt_s = ATTEMPT_ELECTIONS * election_timeout_s
-        assert self._attempt_s <= timeout_s, "a silent leader would use up the whole time"
         self._timeout_s = timeout_s
+        self._poller = Poller()
+        self._responses = 0
+        self._next_retry_s = 0.0
 
-    async def lease_renew(self, lease_id: int) -> int:
-        """Renew a lease on the leader. Returns its TTL in seconds.
+    async def lease_renew(self, lease_id: int, authorize: Callable[[], None] = lambda: None) -> int:
+        """Renew a lease on the leader, and return its TTL. `authorize` precedes each attempt.
 
         Raises:
             LeaseNotFoundError
             UnavailableError: no leader responded in time.
         """
-        return await self._request(
-            lambda queries, leader: queries.lease_renew(leader.peer_urls, lease_id),
-            _to_lease_error,
-            self._attempt_s,
-        )
+
+        def call(queries: PeerApiClient, leader: Member) -> Awaitable[int]:
+            if leader.id == self._own_id:
+                return self.local.lease_renew_here(lease_id)
+            return self._while_leading(leader, queries.lease_renew(leader.peer_urls, lease_id))
+
+        return await self._request(self._node.lease_leader_id, call, _to_lease_error, authorize)
 
     async def lease_time_to_live(self, lease_id: int, *, with_keys: bool) -> LeaseTtl:
         """Fetch a lease's TTL from the leader. Raises the errors of `lease_renew`."""
-        return await self._request(
-            lambda queries, leader: queries.lease_time_to_live(
-                leader.peer_urls, lease_id, with_keys=with_keys
-            ),
-            _to_lease_error,
-            self._attempt_s,
-        )
+
+        def call(queries: PeerApiClient, leader: Member) -> Awaitable[LeaseTtl]:
+            if leader.id == self._own_id:
+                return self.local.lease_time_to_live_here(lease_id, with_keys=with_keys)
+            attempt = queries.lease_time_to_live(leader.peer_urls, lease_id, with_keys=with_keys)
+            return self._while_leading(leader, attempt)
+
+        return await self._request(self._node.lease_leader_id, call, _to_lease_error)
 
     async def promote(self, member_id: int, token: str = "") -> None:
         """Ask the leader to promote a learner. With auth enabled it needs a root token.
+
+        An attempt outlasts a change of leader, since its entry may still be committed.
 
         Raises:
             MemberNotFoundError, MemberNotLearnerError, LearnerNotReadyError
             UnavailableError: no leader responded in time.
         """
         await self._request(
+            self._node.leader_id,
             lambda queries, leader: queries.promote(leader.peer_urls, member_id, token),
             _to_promote_error,
-            self._timeout_s,
         )
 
     def stop(self) -> None:
@@ -105,43 +133,67 @@ class LeaderForwarder:
         if self._queries is not None:
             self._queries.close()
 
+    def _while_leading(self, leader: Member, attempt: Awaitable[T]) -> Awaitable[T]:
+        def is_replaced() -> bool:
+            # A member that only misses some heartbeats may still get its response.
+            leader_id = self._node.lease_leader_id()
+            return leader_id != leader.id and (leader_id != 0 or self._node.is_withdrawn)
+
+        return self._poller.cancel_when(is_replaced, attempt)
+
     async def _request(
         self,
+        leader_id: Callable[[], int],
         call: Callable[[PeerApiClient, Member], Awaitable[T]],
         refusal: Callable[[PeerRefusedError], WireError | None],
-        attempt_s: float,
+        authorize: Callable[[], None] = lambda: None,
     ) -> T:
-        queries = self._queries
-        if queries is None:
-            raise NoLeaderError  # no peers, and not the leader
         try:
             async with asyncio.timeout(self._timeout_s):
-                while True:
-                    leader = await self._wait_leader()
+                while not self._stopping.is_set():
+                    authorize()
+                    if self._queries is None:
+                        raise NoLeaderError  # no peers, and not the leader
+                    tried_id = leader_id()
                     try:
-                        async with asyncio.timeout(attempt_s):
-                            return await call(queries, leader)
+                        if (leader := self._cluster.member(tried_id)) is not None:
+                            response = await call(self._queries, leader)
+                            self._responses += 1
+                            return response
                     except PeerRefusedError as error:
                         final = refusal(error)
                         if final is not None:
+                            self._responses += 1
                             try:
                                 raise final from None
                             finally:
                                 del final  # its traceback refers to this frame
-                    except (PeerError, TimeoutError):
-                        pass  # the leader is down, or about to be replaced
-                    await asyncio.sleep(RETRY_S)
+                    except (PeerError, NotLeaderError, TimeoutError):
+                        pass  # the leader is down, or was replaced
+                    if leader_id() == tried_id:
+                        await self._wait_retry(leader_id, tried_id)
         except TimeoutError:
-            raise (RequestTimeoutError if self._leader_id() else NoLeaderError) from None
+            raise (RequestTimeoutError if self._node.leader_id() else NoLeaderError) from None
+        raise StoppedError
 
-    async def _wait_leader(self) -> Member:
-        while True:
-            if self._stopping.is_set():
-                raise StoppedError
-            leader = self._cluster.member(self._leader_id())
-            if leader is not None and leader.peer_urls:
-                return leader
-            await asyncio.sleep(RETRY_S)
+    async def _wait_retry(self, leader_id: Callable[[], int], tried_id: int) -> None:
+        node, responses = self._node, self._responses
+        if node.is_withdrawn:
+            raise NoLeaderError  # the client is better off with any other member
+
+        def is_due() -> bool:
+            if leader_id() != tried_id or self._responses != responses:
+                return True
+            return node.is_withdrawn or self._stopping.is_set() or self._take_retry()
+
+        await self._poller.wait_until(is_due)
+
+    def _take_retry(self) -> bool:
+        now_s = monotonic_s()
+        if now_s < self._next_retry_s:
+            return False
+        self._next_retry_s = now_s + RETRY_S
+        return True
 
 
 def _to_lease_error(error: PeerRefusedError) -> WireError | None:

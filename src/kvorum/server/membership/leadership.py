@@ -83,7 +83,9 @@ class Leadership:
         self._elected_s = 0.0
         self._leaderless = 0
         self.on_leader_lost: Callable[[], None] = _noop
-        """Called after `LEADERLESS_MAX` election timeouts without a leader."""
+        """Called after `LEADERLESS_MAX` election timeouts without a leader, and after each further
+        one: a withdrawn member's keep-alive streams can lose their leader later than the others.
+        """
 
     def note(self, term: int) -> None:
         """Record a possible leader change in `term`.
@@ -109,7 +111,7 @@ class Leadership:
             self._leaderless = 0
             return
         self._leaderless += 1
-        if self._leaderless == LEADERLESS_MAX:
+        if self._leaderless >= LEADERLESS_MAX:
             self.on_leader_lost()
 
     # The cause of a timeout.

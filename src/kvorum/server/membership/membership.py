@@ -83,12 +83,7 @@ class ClusterMembership:
             log=log,
         )
         self.leader_forwarder = LeaderForwarder(
-            cluster,
-            queries,
-            leader_id=node.leader_id,
-            stopping=stopping,
-            election_timeout_s=options.election_timeout_s,
-            timeout_s=options.request_timeout_s,
+            own_id, cluster, node, queries, stopping=stopping, timeout_s=options.request_timeout_s
         )
         self.downgrading = DowngradeManager(
             options.version,

@@ -8,7 +8,7 @@ waits for each fsync. Instead, the time for which one write has been running dec
                           campaign
     4                     a leader transfers its leadership
     5                     the member withdraws from Raft: it neither leads nor responds, so a leader
-                          whose quorum needs it steps down
+                          whose quorum needs it steps down; it still forwards lease renewals
 
 The later stages come late because a pause must not become an outage. An election fails the writes
 in flight and restarts all TTLs, so under recurring pauses no lease would expire. Until then, a

@@ -49,6 +49,7 @@ from kvorum.raft import (
 from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
 from kvorum.server.options import ServerOptions
+from kvorum.server.replication.heard_leader import HeardLeader
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import ProposalQueue
 from kvorum.server.replication.read_rounds import IndexWaiter, ReadRounds
@@ -137,6 +138,7 @@ class Node:
         self._queue = ProposalQueue(pending)
         self.read_rounds = ReadRounds(raw, next_id)
         self._notice = TransferNotice(raw)
+        self._heard = HeardLeader(raw.raft.config.election_tick)
         self._appends_in_flight = 0
         """WAL jobs whose `done` has not run."""
         self._outbox: list[Message] = []
@@ -162,6 +164,10 @@ class Node:
     def leader_id(self) -> int:
         """Return the leader's ID, or 0 if none is known."""
         return self.raw.raft.lead
+
+    def lease_leader_id(self) -> int:
+        """Like `leader_id`, but a withdrawn member has one too, while it hears heartbeats."""
+        return self.raw.raft.lead or self._heard.member_id(self.raw.raft.term)
 
     def is_only_voter(self) -> bool:
         raft = self.raw.raft
@@ -258,6 +264,7 @@ class Node:
         self.flush_state()
         self.read_rounds.tick()
         self._notice.tick()
+        self._heard.tick()
         self._schedule()
 
     def flush_state(self) -> None:
@@ -272,6 +279,8 @@ class Node:
         Raises:
             RaftError: the core rejected it; nothing has changed.
         """
+        if self.is_stalled and message.type == MessageType.HEARTBEAT:
+            self._heard.on_heartbeat(message.from_, message.term)
         if self._stopped or (self.is_stalled and self._is_ignored(message)):
             return
         if message.type == _PROP and self.is_leader() and self._keep_forwarded(message):
@@ -293,6 +302,8 @@ class Node:
     def _is_ignored(self, message: Message) -> bool:
         if self.is_withdrawn:
             return message.type != _SNAP  # its database has just been fsynced, and is costly
+        if message.type == MessageType.TIMEOUT_NOW:
+            return True  # a campaign; see `tick`
         return self.is_backlogged and message.type == _APP
 
     def _keep_forwarded(self, message: Message) -> bool:

@@ -40,6 +40,7 @@ class LocalMember:
 
     def __init__(self, cluster: Any, folder: Path) -> None:
         self.leader = 1
+        self.is_withdrawn = False
         self.takes_over = True
         self.transfers: list[int] = []
         self.connected_s: dict[int, float] = {2: 100.0, 3: 200.0}
@@ -58,12 +59,7 @@ class LocalMember:
             log=log,
         )
         self.calls = LeaderForwarder(
-            cluster,
-            self.others,
-            leader_id=self.leader_id,
-            stopping=self.stopping,
-            election_timeout_s=options.election_timeout_s,
-            timeout_s=TIMEOUT_S,
+            1, cluster, self, self.others, stopping=self.stopping, timeout_s=TIMEOUT_S
         )
 
     def active_since(self, member_id: int) -> float | None:
@@ -72,6 +68,8 @@ class LocalMember:
 
     def leader_id(self) -> int:
         return self.leader
+
+    lease_leader_id = leader_id
 
     def matched(self) -> dict[int, int]:
         return self.matches
@@ -139,14 +137,14 @@ async def test_timeout_without_leader_is_plain(member: LocalMember) -> None:
     assert reason(member, 7.0) is RequestTimeoutError
 
 
-async def test_leader_loss_is_reported_once_after_three_checks(member: LocalMember) -> None:
+async def test_leader_loss_is_reported_from_the_third_check_on(member: LocalMember) -> None:
     lost: list[int] = []
     member.leadership.on_leader_lost = lambda: lost.append(1)
     member.leadership.count_leaderless()
     member.leader = 0
     for look in range(1, 2 * LEADERLESS_MAX):
         member.leadership.count_leaderless()
-        assert len(lost) == (look >= LEADERLESS_MAX)
+        assert len(lost) == max(0, look + 1 - LEADERLESS_MAX)
 
 
 # Handing over.
