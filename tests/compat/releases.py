@@ -80,5 +80,9 @@ RELEASES = (
     Release("6b488abe18c4253c6f9f9ab11a703b34f3773cc1", has_journal=False),
     Release("a2564b02155845fde2ad4f0bbdc0afb37630e097"),
     Release("9cd7f6e810a98ddf065e1d11b3bf56680b95717f"),
+    Release("07b020c474ca8b8e3a10bd5f1bc06b78e4ab5415"),
 )
 FIRST_WITH_CHART = RELEASES[4]
+BEFORE_LAYOUT_2, WITH_LAYOUT_2 = RELEASES[:5], RELEASES[5:]
+WITH_LOGOUTS = RELEASES[5:]
+"""These store the invalidations of JWTs."""

@@ -16,12 +16,22 @@ from urllib.request import urlopen
 
 import pytest
 
+from kvorum.auth.logouts import Logouts
 from kvorum.client import Client, from_key_range, op_put, prefix_range
 from kvorum.proto.auth_pb2 import Permission
+from kvorum.storage import Backend
 from kvorum.storage.layouts import SPLIT, WHOLE
 from kvorum.storage.lmdb_file import LmdbFile
 from tests.cluster import start_cluster
-from tests.compat.releases import DEADLINE_S, RELEASES, TODAY, Release
+from tests.compat.releases import (
+    BEFORE_LAYOUT_2,
+    DEADLINE_S,
+    RELEASES,
+    TODAY,
+    WITH_LAYOUT_2,
+    WITH_LOGOUTS,
+    Release,
+)
 from tests.interop.params import extended
 from tests.servers import free_port, is_healthy, server_environment, start_server
 from tests.waiting import in_time, wait_until
@@ -214,7 +224,7 @@ def layout_of(data_dir: Path) -> int:
 
 @pytest.mark.parametrize(
     "release",
-    [*(pytest.param(one, marks=pytest.mark.extended) for one in RELEASES[:-1]), RELEASES[-1]],
+    [*map(extended, BEFORE_LAYOUT_2[:-1]), BEFORE_LAYOUT_2[-1]],
     ids=lambda release: release.commit[:7],
 )
 def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
@@ -261,8 +271,51 @@ def test_upgrade_can_be_rolled_back_and_a_new_layout_is_refused(
         assert serve_with(release) == expected
 
 
+@pytest.mark.parametrize("release", WITH_LAYOUT_2, ids=lambda release: release.commit[:7])
+def test_upgrade_in_layout_2_can_be_rolled_back(release: Release, tmp_path: Path) -> None:
+    release = replace(release.extract(), has_auth=False)
+    with start_server(data_dir=tmp_path / "data", env=release.variables) as server:
+        asyncio.run(write_first(server.target, release, 100))
+        for prefix, following in ((b"old", TODAY), (b"new", release)):
+            asyncio.run(write_history(server.target, release, prefix))
+            TODAY.run("etcdctl", f"--endpoints={server.target}", "defrag", "--command-timeout=60s")
+            expected = contents_at(server.target, release)
+            server.terminate()
+            assert layout_of(server.data_dir) == SPLIT
+            server.env = following.variables
+            server.restart()
+            assert contents_at(server.target, release) == expected
+
+
+@pytest.mark.parametrize("release", WITH_LOGOUTS, ids=lambda release: release.commit[:7])
+def test_jwt_invalidations_survive_an_upgrade(release: Release, tmp_path: Path) -> None:
+    async def delete_user(endpoint: str) -> int:
+        await write_first(endpoint, release, 100)
+        async with connect(endpoint, release) as client:
+            revision = (await client.auth.status()).authRevision
+            await client.auth.user_delete("app")
+            return revision
+
+    key, data_dir = tmp_path / "key", tmp_path / "data"
+    key.write_text("k" * 32)
+    flags = ["--bcrypt-cost=4", f"--auth-token=jwt,sign-method=HS256,priv-key={key}"]
+    variables = release.extract().variables
+    with start_server(data_dir=data_dir, extra_flags=flags, env=variables) as server:
+        revision = asyncio.run(delete_user(server.target))
+        server.terminate()
+        server.env = TODAY.variables
+        server.restart()
+        server.terminate()
+    logouts = Logouts()
+    with Backend.open(data_dir / "member/snap/db", fsync=False) as backend:
+        logouts.merge(backend)
+    assert logouts.covers(b"app", revision)
+    assert not logouts.covers(b"app", revision + 1)
+    assert not logouts.covers(b"root", revision)
+
+
 def test_member_keeps_its_layout_through_snapshots_from_another() -> None:
-    release = RELEASES[-1].extract()
+    release = BEFORE_LAYOUT_2[-1].extract()
     old = replace(release, has_auth=False)
     with start_cluster((), wait=False) as cluster:
         for one in (TODAY, TODAY, release):
