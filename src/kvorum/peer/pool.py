@@ -150,6 +150,8 @@ class ConnectionPool:
     ) -> None:
         sent_s = self._loop.time()
         try:
+            if not connection.is_usable:  # since `_dispatch`; it would dial without a slot
+                raise PeerHttpError(f"{self._url}: EOF")
             if not outcome.done():
                 _settle(outcome, await exchange(connection, request, self._io_timeout_s))
         except PeerHttpError as error:

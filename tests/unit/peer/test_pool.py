@@ -3,25 +3,34 @@
 from __future__ import annotations
 
 import asyncio
+import socket
+from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
+from random import Random
 
 import h11
 import pytest
 
 from kvorum.cluster.urls import check_urls
 from kvorum.config.config import Config
+from kvorum.peer import http, pool
 from kvorum.peer.api_client import HttpPeerApiClient
 from kvorum.peer.http import PeerHttpError
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pool import DIALS_MAX
 from kvorum.proto.lease_pb2 import LeaseInternalResponse
-from kvorum.proto.rpc_pb2 import LeaseKeepAliveResponse, LeaseTimeToLiveResponse
+from kvorum.proto.rpc_pb2 import (
+    LeaseKeepAliveRequest,
+    LeaseKeepAliveResponse,
+    LeaseTimeToLiveResponse,
+)
 from tests.cycles import collect_cycles, collector_off
+from tests.seeds import seeds
 from tests.servers import free_port
 from tests.unit.peer.transports import answer_head, fake_peer
-from tests.waiting import TIMEOUT_S, in_time
+from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 TTL_S = 60
 OPTIONS = PeerOptions(config=Config(), member_id=1, cluster_id=2)
@@ -167,3 +176,253 @@ async def test_endless_response_times_out() -> None:
         with pytest.raises(PeerHttpError, match="the request timed out"):
             await in_time(questions.versions([url]), TIMEOUT_S)
         questions.close()
+
+
+# Crowds.
+
+LIMIT = 2 * DIALS_MAX
+
+
+class Dials:
+    """Counts the dials by port, and holds the handshakes with the ports in `silent`."""
+
+    def __init__(self, monkeypatch):
+        self.started, self.silent = Counter(), set()
+        self.running = self.running_max = self.open_max = 0
+        self._sockets = {}
+        self._dial_tcp, self._open_stream = http.dial_tcp, http.open_stream
+        monkeypatch.setattr(http, "dial_tcp", self._dial)
+        monkeypatch.setattr(http, "open_stream", self._shake_hands)
+
+    def count_open(self):
+        return sum(sock.fileno() >= 0 for sock in self._sockets)
+
+    async def _dial(self, host, port, local_address):
+        self.started[port] += 1
+        self.running += 1
+        self.running_max = max(self.running_max, self.running)
+        sock = await self._dial_tcp(host, port, local_address)
+        self._sockets[sock] = port
+        self.open_max = max(self.open_max, self.count_open())
+        return sock
+
+    async def _shake_hands(self, connect, *arguments):
+        (sock,) = connect.args
+        try:
+            await async_wait_until(lambda: self._sockets[sock] not in self.silent)
+        except asyncio.CancelledError:
+            sock.close()
+            raise
+        writer = await self._open_stream(connect, *arguments)
+        self.running -= 1
+        return writer
+
+
+@pytest.fixture
+def dials(monkeypatch):
+    return Dials(monkeypatch)
+
+
+class Crowd:
+    """Callers, and a leader that holds its responses until `resume`. A lease's TTL is its ID."""
+
+    def __init__(self, timeout_s):
+        self.client = HttpPeerApiClient(OPTIONS, timeout_s=timeout_s, connections_max=LIMIT)
+        self.url, self.port, self.is_paused = "", 0, True
+        self.calls, self.received, self.writers, self.held = [], [], [], []
+        self.ttl_requests = 0
+
+    def renew(self, count, urls=None):
+        """Start renewals of new leases, whose IDs are their indexes in `calls`."""
+        for _ in range(count):
+            renewal = self.client.lease_renew(urls or [self.url], len(self.calls))
+            self.calls.append(asyncio.create_task(renewal))
+        return self.calls[-count:]
+
+    async def occupy(self, count):
+        calls = self.renew(count)
+        await async_wait_until(lambda: len(self.held) >= min(count, LIMIT))
+        return calls
+
+    def respond(self, index):
+        lease_id, writer = self.held.pop(index)
+        body = LeaseKeepAliveResponse(TTL=lease_id).SerializeToString()
+        writer.write(answer_head("200 OK", [f"Content-Length: {len(body)}"]) + body)
+
+    def resume(self):
+        self.is_paused = False
+        while self.held:
+            self.respond(0)
+
+    async def serve(self, head, reader, writer):
+        self.writers.append(writer)
+        while True:
+            body = await reader.readexactly(int(head.split(b"Content-Length:")[1].split()[0]))
+            if b"/leases/internal" in head:
+                self.ttl_requests += 1  # it never gets a response
+            else:
+                self.received.append(LeaseKeepAliveRequest.FromString(body).ID)
+                self.held.append((self.received[-1], writer))
+                if not self.is_paused:
+                    self.resume()
+            head = await reader.readuntil(b"\r\n\r\n")
+
+
+@asynccontextmanager
+async def crowded(timeout_s=2 * TIMEOUT_S):
+    crowd = Crowd(timeout_s)
+    async with fake_peer(crowd.serve) as crowd.url, asyncio.timeout(TIMEOUT_S):
+        crowd.port = int(crowd.url.rpartition(":")[2])
+        try:
+            yield crowd
+        finally:
+            await cancel(crowd.calls)
+            crowd.client.close()
+
+
+async def cancel(calls):
+    for call in calls:
+        call.cancel()
+    await asyncio.gather(*calls, return_exceptions=True)
+
+
+async def test_random_crowd_keeps_the_bounds_and_each_caller_gets_its_own_response(dials):
+    for seed in seeds(5):
+        rng, broken = Random(seed), 0
+        weights = 1, rng.choice((0, 3)), rng.choice((1, 8)), rng.choice((0, 1)), 0.3
+        async with crowded() as crowd:
+            dials.started.clear()
+            for action in rng.choices(
+                ("renew", "cancel", "respond", "close", "hold"), weights, k=90
+            ):
+                if action == "renew":
+                    crowd.renew(rng.choice((1, 1, 3, LIMIT + 1)))
+                elif action == "cancel" and crowd.calls:
+                    rng.choice(crowd.calls[-2 * LIMIT :]).cancel()
+                elif action == "respond" and crowd.held:
+                    crowd.respond(rng.randrange(len(crowd.held)))
+                elif action == "close" and crowd.writers:
+                    crowd.writers.pop(rng.randrange(len(crowd.writers))).transport.abort()
+                    broken += 1
+                elif action == "hold":
+                    dials.silent ^= {crowd.port}
+                for _ in range(rng.randrange(3)):
+                    await asyncio.sleep(0)
+            dials.silent.clear()
+            crowd.resume()
+            results = await asyncio.gather(*crowd.calls, return_exceptions=True)
+            await async_wait_until(lambda: not dials.running)
+        for lease_id, result in enumerate(results):
+            assert result == lease_id or isinstance(result, PeerHttpError | asyncio.CancelledError)
+        assert sum(isinstance(result, PeerHttpError) for result in results) <= broken // 2
+        assert len(crowd.received) - len(set(crowd.received)) <= broken
+        assert dials.running_max <= DIALS_MAX
+        assert dials.open_max <= LIMIT
+        assert dials.started.total() <= LIMIT * (1 + broken)  # a failure closes the idle ones too
+        await async_wait_until(lambda: not dials.count_open())
+
+
+async def test_cancelled_requests_keep_their_connections_and_queued_ones_are_not_sent(dials):
+    async with crowded() as crowd:
+        await cancel(await crowd.occupy(3 * LIMIT))
+        crowd.resume()
+        later = await asyncio.gather(*crowd.renew(LIMIT))
+        assert later == [*range(3 * LIMIT, 4 * LIMIT)]
+        assert sorted(crowd.received) == [*range(LIMIT), *later]
+        assert dials.started.total() == LIMIT
+
+
+async def test_dial_outlives_its_caller_and_its_slot_ends_with_the_handshake(dials):
+    async with crowded() as crowd:
+        dials.silent.add(crowd.port)
+        for _ in range(3):
+            calls = crowd.renew(LIMIT)
+            await asyncio.sleep(0)
+            await async_wait_until(lambda: dials.count_open() >= DIALS_MAX)
+            await cancel(calls)
+        assert dials.started.total() == DIALS_MAX
+        dials.silent.clear()
+        await crowd.occupy(LIMIT)
+        assert dials.started.total() == len(crowd.received) == LIMIT
+
+
+async def test_connections_that_close_as_a_crowd_arrives_are_redialed_within_the_bound(dials):
+    """After a pause, one iteration of the loop finds both the requests and the closed sockets."""
+    async with crowded() as crowd:
+        calls = await crowd.occupy(LIMIT)
+        crowd.resume()
+        await asyncio.gather(*calls)
+        for writer in crowd.writers:
+            writer.get_extra_info("socket").shutdown(socket.SHUT_RDWR)
+        assert await asyncio.gather(*crowd.renew(LIMIT)) == [*range(LIMIT, 2 * LIMIT)]
+        assert dials.running_max == DIALS_MAX
+
+
+async def test_slow_time_to_live_and_silent_url_delay_no_renewal(dials):
+    async with crowded() as crowd, crowded() as old:
+        dials.silent.add(old.port)
+        crowd.renew(2 * LIMIT, [old.url])
+        for _ in range(2 * LIMIT):
+            request = crowd.client.lease_time_to_live([crowd.url], 1, with_keys=False)
+            crowd.calls.append(asyncio.create_task(request))
+        await async_wait_until(lambda: crowd.ttl_requests >= LIMIT // 2)
+        await crowd.occupy(LIMIT)
+        assert not any(call.done() for call in crowd.calls)
+        assert dials.started == {old.port: DIALS_MAX, crowd.port: LIMIT + LIMIT // 2}
+
+
+async def test_dead_first_url_is_not_dialed_while_another_is_connected(dials):
+    async with crowded() as crowd:
+        crowd.resume()
+        dead_port = free_port()
+        for _ in range(3):
+            await asyncio.gather(*crowd.renew(LIMIT, [f"http://127.0.0.1:{dead_port}", crowd.url]))
+        assert dials.started[dead_port] == DIALS_MAX
+
+
+async def test_sweep_closes_only_idle_connections(dials, monkeypatch):
+    async with crowded() as crowd:
+        monkeypatch.setattr(pool, "IDLE_S", 0.01)
+        calls = await crowd.occupy(3)
+        while crowd.held:
+            crowd.respond(0)
+            await async_wait_until(lambda: dials.count_open() == len(crowd.held))
+        assert await asyncio.gather(*calls) == [0, 1, 2]
+        assert dials.started.total() == 3
+
+
+async def test_close_fails_all_requests_and_ends_all_connections(dials):
+    async with crowded() as crowd:
+        await crowd.occupy(2)
+        dials.silent.add(crowd.port)
+        crowd.renew(LIMIT)
+        await async_wait_until(lambda: dials.count_open() >= 2 + DIALS_MAX)
+        crowd.client.close()
+        for call in crowd.calls:
+            with pytest.raises(PeerHttpError, match="stopping"):
+                await call
+        await async_wait_until(lambda: not dials.count_open())
+        assert dials.started.total() == 2 + DIALS_MAX
+
+
+@pytest.mark.parametrize("end", ["cancel", "reset", "timeout", "close"])
+async def test_failed_request_leaves_no_reference_cycle(end):
+    async def renew():
+        with suppress(PeerHttpError, asyncio.CancelledError):
+            await crowd.client.lease_renew([crowd.url], 1)
+
+    async with crowded(0.05 if end == "timeout" else TIMEOUT_S) as crowd:
+        with collector_off():
+            call = asyncio.create_task(renew())
+            await async_wait_until(lambda: crowd.held)
+            if end == "cancel":
+                call.cancel()
+            elif end == "close":
+                crowd.client.close()
+            elif end == "reset":
+                for _ in range(2):
+                    (await async_wait_until(lambda: crowd.held)).pop()[1].transport.abort()
+            await call
+            await asyncio.sleep(0)
+            assert not collect_cycles()
+        assert len(crowd.received) == (2 if end == "reset" else 1)
