@@ -14,6 +14,7 @@ import signal
 import socket
 import subprocess
 from contextlib import suppress
+from functools import partial
 from typing import Any, Final
 
 from google.protobuf.message import Error as ProtobufError
@@ -100,7 +101,10 @@ class Decoder:
         return to_protobuf(kind, body, self._dialect, self._size_max)
 
     def decode_later(self, kind: Any, body: bytes) -> asyncio.Task[bytes]:
-        """Decode any body in the worker. Cancel the task to give up."""
+        """Decode any body in the worker. Cancel the task to give up.
+
+        A body that the worker has begun is finished anyway, or each retry would start a process.
+        """
         return asyncio.create_task(self._decode_in_worker(kind, body), name="kvorum-json-decode")
 
     async def parse(self, kind: Any, raw: bytes) -> Any:
@@ -120,16 +124,23 @@ class Decoder:
 
     async def _decode_in_worker(self, kind: Any, body: bytes) -> bytes:
         arguments = kind.DESCRIPTOR.full_name, body, self._version, self._size_max
-        async with self._turn.acquire(current_client.get()):
-            try:
-                if self._worker is None or not self._worker.is_usable:
-                    self._worker = _Worker()
-                result: bytes | str | tuple[int, str] = await self._worker.call(arguments)
-            except (OSError, EOFError) as error:
-                raise UnavailableError(f"the JSON decoder failed: {error}; try again") from None
+        try:
+            result = await self._turn.run(current_client.get(), partial(self._start, arguments))
+        except (OSError, EOFError) as error:
+            raise UnavailableError(f"the JSON decoder failed: {error}; try again") from None
         if isinstance(result, bytes):
             return result
         raise BodyError(result) if isinstance(result, str) else StatusError(*result)
+
+    def _start(self, arguments: tuple[Any, ...]) -> asyncio.Task[bytes | str | tuple[int, str]]:
+        if self._worker is None or not self._worker.is_usable:
+            self._worker = _Worker()
+        worker, caller = self._worker, asyncio.current_task()
+        assert caller is not None
+        call = asyncio.create_task(worker.call(arguments), name="kvorum-json-call")
+        # Work without a caller counts as idle time, so that a worker that hangs is replaced.
+        caller.add_done_callback(lambda _: None if call.done() else worker.restart_idle_timer())
+        return call
 
 
 class _Worker:
@@ -169,8 +180,13 @@ class _Worker:
         except BaseException:
             self._is_over.set()  # its response would go to the next caller
             raise
-        self._idle_timer = self._loop.call_later(WORKER_IDLE_S, self._is_over.set)
+        self.restart_idle_timer()
         return result
+
+    def restart_idle_timer(self) -> None:
+        if self._idle_timer is not None:
+            self._idle_timer.cancel()
+        self._idle_timer = self._loop.call_later(WORKER_IDLE_S, self._is_over.set)
 
     async def close(self) -> None:
         self._is_over.set()

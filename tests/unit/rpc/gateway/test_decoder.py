@@ -6,6 +6,7 @@ import asyncio
 import base64
 import json
 import random
+import signal
 import sys
 from collections.abc import Awaitable
 from types import FrameType
@@ -14,6 +15,7 @@ from typing import Any, TypeVar
 import pytest
 from wsproto.events import TextMessage
 
+from kvorum.proto.rpc_pb2 import RangeRequest
 from kvorum.proto.versions import Version
 from kvorum.rpc.gateway import decoder, stream, values
 from kvorum.rpc.gateway.values import ValueReader
@@ -28,7 +30,7 @@ from tests.unit.rpc.gateway_client import (
     WATCH,
     serve,
 )
-from tests.waiting import async_wait_until
+from tests.waiting import TIMEOUT_S, async_wait_until, in_time
 
 T = TypeVar("T")
 
@@ -147,6 +149,36 @@ async def test_worker_that_dies_or_is_idle_is_replaced(
     assert (await client.ask(RANGE, body))[0] == 200
     await async_wait_until(lambda: workers._worker._process.poll() is not None)
     assert (await client.ask(RANGE, body))[0] == 200
+
+
+@pytest.mark.slow
+async def test_worker_outlives_cancelled_callers_unless_it_hangs(
+    monkeypatch: pytest.MonkeyPatch, server
+) -> None:
+    workers: Any = server.gateway.decoder
+
+    async def worker_that_decodes() -> Any:
+        raw = await in_time(workers.decode_later(RangeRequest, b'{"limit":1}'), TIMEOUT_S)
+        assert RangeRequest.FromString(raw).limit == 1
+        return workers._worker._process
+
+    async def give_up() -> None:
+        task = workers.decode_later(RangeRequest, b'{"limit":2}')
+        await asyncio.sleep(0)
+        task.cancel()
+        await asyncio.wait([task])
+
+    first = await worker_that_decodes()
+    first.send_signal(signal.SIGSTOP)
+    for _ in range(3):
+        await give_up()
+    first.send_signal(signal.SIGCONT)
+    assert await worker_that_decodes() is first
+
+    monkeypatch.setattr(decoder, "WORKER_IDLE_S", 0)
+    first.send_signal(signal.SIGSTOP)
+    await give_up()
+    assert await worker_that_decodes() is not first
 
 
 async def test_stream_that_yields_after_every_message_answers_all(
