@@ -195,7 +195,7 @@ class Socket(_Descriptor):
             self._lost = []
             for segment in lost:
                 self._carry(segment, delay_s)
-        elif not self.is_closed and 1000 * waited_s >= self.options.get(_USER_TIMEOUT, inf):
+        elif not self.is_closed and 1000 * waited_s >= (self.options.get(_USER_TIMEOUT) or inf):
             self._kernel.reach(TIMED_OUT)
             self.break_off(errno.ETIMEDOUT)
         else:
