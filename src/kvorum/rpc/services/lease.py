@@ -148,6 +148,7 @@ class KeepAlives:
         self._advance()
 
     def closed(self) -> None:
+        self._is_half_closed = False  # or a renewal that has just ended would finish the call again
         self._unanswered.clear()
         self._queued.clear()
         self._ready.clear()

@@ -32,6 +32,7 @@ from kvorum.errors import (
     StatusError,
     StoppedError,
     WireError,
+    drop_tracebacks,
 )
 from kvorum.server.interfaces.clients import LeaseTtl
 from kvorum.server.interfaces.peers import (
@@ -172,7 +173,8 @@ class LeaderForwarder:
                         pass  # the leader is down, or was replaced
                     if leader_id() == tried_id:
                         await self._wait_retry(leader_id, tried_id)
-        except TimeoutError:
+        except TimeoutError as error:
+            drop_tracebacks(error)
             raise (RequestTimeoutError if self._node.leader_id() else NoLeaderError) from None
         raise StoppedError
 

@@ -86,3 +86,62 @@ async def test_failed_renewal_ends_the_call_and_cancels_the_others():
     stream.running.pop().set_exception(error)
     await async_wait_until(lambda: all(future.cancelled() for future in stream.running))
     assert (stream.responses, stream.status) == ([], [error])
+
+
+class StampedStream(Stream):
+    """Every renewal is slow. Its TTL is the number of requests that had arrived at its start."""
+
+    def __init__(self):
+        super().__init__(lambda: True)
+        self.started = []
+
+    async def _slowly(self, lease_id):
+        stamp, end = len(self.arrived), asyncio.Event()
+        self.started.append((lease_id, stamp))
+        self.running.append((lease_id, end))
+        await end.wait()
+        return stamp
+
+    def send(self, frames):
+        response = LeaseKeepAliveResponse.FromString(frames[HEAD_BYTES:])
+        self.responses.append((response.ID, response.TTL))
+
+    def waiting_leases(self):
+        stamps = dict(self.started)
+        return {one for index, one in enumerate(self.arrived) if stamps.get(one, 0) <= index}
+
+
+async def run_iterations(count):
+    for _ in range(count):
+        await asyncio.sleep(0)
+
+
+async def test_repeats_share_the_next_renewal_of_their_lease_and_delay_no_other():
+    for seed in seeds(15):
+        rng, stream = random.Random(seed), StampedStream()
+        leases, request_share = rng.choice((1, 4, 2 * RUNNING_MAX)), rng.choice((0.5, 0.9))
+        while len(stream.responses) < 80:
+            if len(stream.arrived) < 80 and rng.random() < request_share:
+                stream.request(rng.randint(1, leases))
+            elif stream.running:
+                stream.running.pop(rng.randrange(len(stream.running)))[1].set()
+            await run_iterations(iterations := rng.randint(0, 4))
+            running = dict(stream.running)
+            assert len(running) == len(stream.running) <= RUNNING_MAX
+            if iterations == 4 and len(running) < RUNNING_MAX:
+                assert stream.waiting_leases() <= running.keys()
+        assert stream.responses == [
+            next((one, stamp) for one, stamp in stream.started if one == lease_id and stamp > index)
+            for index, lease_id in enumerate(stream.arrived)
+        ]
+        assert sorted(stream.started) == sorted(set(stream.responses))
+
+
+async def test_renewals_that_end_together_finish_a_half_closed_call_once():
+    stream = Stream(lambda: True)
+    stream.request(1)
+    stream.request(2)
+    stream.handler.half_closed()
+    for renewal in await async_wait_until(lambda: stream.running):
+        renewal.set_result(None)
+    assert await async_wait_until(lambda: stream.status) == [None]
