@@ -25,7 +25,6 @@ from kvorum.clock import monotonic_s
 from kvorum.logs.logger import Logger
 from kvorum.tls.connection import TlsConnection, address_text, unmapped
 from kvorum.tls.handshakes import (
-    HANDSHAKE_S_MAX,
     HANDSHAKE_THREADS,
     Handshake,
     Handshakes,
@@ -40,7 +39,7 @@ ACCEPTS_AT_ONCE_MAX: Final = 32
 HANDSHAKES_MAX: Final = 1024
 """TLS handshakes in flight, over all ports.
 
-Above it the oldest is aborted: a legitimate client needs only a few milliseconds.
+At the limit, the oldest is aborted if its client has stalled. Else new ones wait in the backlog.
 """
 RETRY_S: Final = 1.0
 """Pause after `accept` fails (out of file descriptors or memory)."""
@@ -48,8 +47,6 @@ WARNING_S: Final = 60.0
 """Minimum interval between warnings: at the limit, every disconnect admits another client."""
 GRACE_S: Final = 0.1
 """A connection is evicted only after this long, so that a new one can send its request."""
-HANDSHAKE_GRACE_S: Final = 1.0
-"""Added after a ClientHello: the rest takes round trips, CPU time and perhaps a DNS lookup."""
 
 
 class Evictable(Protocol):
@@ -141,8 +138,14 @@ class Acceptor:
             self._retry = loop.call_later(GRACE_S / 4, self._resume)
             self._evict_idle()
             return
+        if self._ports[port][1] is not None:
+            free_slots = min(free_slots, HANDSHAKES_MAX - len(self._handshakes))
         if free_slots <= 0 and self._handshakes:
-            self._abort_oldest_handshake()
+            oldest = next(iter(self._handshakes))
+            if oldest.idle_s() < GRACE_S:
+                self._wait_for_handshakes(port)
+                return
+            self._abort_handshake(oldest)
             free_slots = 1
         if free_slots <= 0:
             self._pause("client connection limit reached; new connections are queued")
@@ -169,10 +172,7 @@ class Acceptor:
         """Close the longest idle connections: up to a quarter of all, to make the scan rare."""
         candidates = [(connection.idle_s(), connection.abort) for connection in self.connections]
         for handshake in self._handshakes:
-            age_s = monotonic_s() - (handshake.until_s - HANDSHAKE_S_MAX)
-            if handshake.has_hello():
-                age_s -= HANDSHAKE_GRACE_S
-            candidates.append((age_s, partial(self._abort_handshake, handshake)))
+            candidates.append((handshake.idle_s(), partial(self._abort_handshake, handshake)))
         candidates.sort(key=itemgetter(0), reverse=True)
         for idle_s, abort in candidates[: len(candidates) // 4 + 1]:
             if idle_s >= GRACE_S:
@@ -194,8 +194,6 @@ class Acceptor:
     # Handshakes.
 
     def _begin_handshake(self, handshake: Handshake, port: socket.socket) -> None:
-        if len(self._handshakes) >= HANDSHAKES_MAX:
-            self._abort_oldest_handshake()
         self._handshakes[handshake] = port
         self._threads[0].begin(handshake)
         self._threads.rotate()
@@ -219,9 +217,14 @@ class Acceptor:
             handshake.secured.refusal, remote_addr=where, error=describe_rejection(error)
         )
 
-    def _abort_oldest_handshake(self) -> None:
-        """Abort the oldest handshake, to free a slot for a legitimate client."""
-        self._abort_handshake(next(iter(self._handshakes)))
+    def _wait_for_handshakes(self, port: socket.socket) -> None:
+        """Pause one port, until a handshake ends or the oldest may have stalled."""
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(port)
+        self._is_paused = True
+        if self._retry is not None:
+            self._retry.cancel()
+        self._retry = loop.call_later(GRACE_S / 4, self._resume)
 
     def _abort_handshake(self, handshake: Handshake) -> None:
         del self._handshakes[handshake]

@@ -5,6 +5,10 @@ after it is authenticated, so clients that never finish cost it nothing.
 
 The check of the client's address is part of the handshake, so a client that waits for DNS is
 aborted like any other: at the connection limit, and at shutdown.
+
+After a restart, thousands of clients wait here for seconds. A signature is wasted if its handshake
+is then aborted, and the client returns for another. So the time in the queue is not held against a
+handshake that has begun, and none begins whose client has left.
 """
 
 from __future__ import annotations
@@ -31,7 +35,9 @@ if TYPE_CHECKING:
     from kvorum.tls.session import Session
 
 HANDSHAKE_S_MAX: Final = 10.0
-"""The handshake timeout. Source: etcd 3.7."""
+"""The timeout until a handshake begins, and again until it ends. Source: etcd 3.7."""
+HELLO_GRACE_S: Final = 1.0
+"""After a ClientHello, the rest takes round trips, CPU time and perhaps a DNS lookup."""
 HANDSHAKE_THREADS: Final = 2
 BEGIN_ONE_IN: Final = 16
 """The share of waiting clients that a round takes on. A fixed count would take quadratic time."""
@@ -105,12 +111,21 @@ class Handshake:
         with suppress(OSError):
             self.client.shutdown(socket.SHUT_RDWR)
 
-    def has_hello(self) -> bool:
-        """Return whether the ClientHello has arrived, even if a busy thread has not read it."""
-        with suppress(OSError):
-            if self.tls is None and self.client.recv(1, socket.MSG_PEEK):
-                return True
-        return self.tls is not None
+    def idle_s(self) -> float:
+        """Return how long the client or DNS has been overdue; 0 while it waits for the thread."""
+        if self.check is None and self._peek():
+            return 0.0
+        waited_s = monotonic_s() - (self.until_s - HANDSHAKE_S_MAX)
+        return waited_s if self.tls is None else waited_s - HELLO_GRACE_S
+
+    def _peek(self) -> bytes | None:
+        """Return the next unread byte, None if there is none yet, or b"" if the client has left."""
+        try:
+            return self.client.recv(1, socket.MSG_PEEK)
+        except BlockingIOError:
+            return None
+        except OSError:
+            return b""
 
     def set_error(self, error: Exception | None) -> None:
         drop_tracebacks(error)
@@ -140,6 +155,8 @@ class Handshake:
             # OpenSSL allocates 50 kB per handshake, so wait for the complete first record.
             if len(data) < _first_record_bytes(data):
                 return False
+            if self._peek() == b"":
+                raise ConnectionResetError
             self._early = b""
             self.tls = self.secured.server.session()
         try:
@@ -175,7 +192,7 @@ class Handshakes:
         self._selector.register(self._bell, selectors.EVENT_READ)
         self._new: deque[Handshake] = deque()
         self._open: dict[Handshake, None] = {}
-        """Oldest first, which is deadline order since all have the same timeout."""
+        """In the order of their deadlines."""
         self._checks: set[asyncio.Task[None]] = set()
         self._is_stopping = False
         self._stopped = asyncio.Event()
@@ -249,7 +266,8 @@ class Handshakes:
                 waiting.append(handshake)
         waiting.sort(key=attrgetter("until_s"))
         for handshake in waiting[: 1 + len(waiting) // BEGIN_ONE_IN]:
-            handshake.has_begun = True
+            handshake.has_begun, handshake.until_s = True, monotonic_s() + HANDSHAKE_S_MAX
+            self._open[handshake] = self._open.pop(handshake)
             self._advance(handshake)
 
     def _take(self) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import socket
+import threading
 import time
 from collections.abc import AsyncIterator
 
@@ -17,7 +18,7 @@ from kvorum.rpc import acceptor as module
 from kvorum.rpc.acceptor import Acceptor
 from kvorum.rpc.http.messages import HttpRequest, HttpResponse
 from kvorum.rpc.listener import Listener, bind
-from kvorum.tls.handshakes import Handshake
+from kvorum.tls.handshakes import Handshake, Secured
 from tests.exhaustion import no_file_left
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import TIMEOUT_S, async_wait_until
@@ -136,8 +137,7 @@ async def test_idle_connections_are_evicted_but_not_requests_in_flight(sent: byt
     await listener.stop()
 
 
-def test_eviction_spares_a_hello_that_a_busy_thread_has_not_read(monkeypatch) -> None:
-    monkeypatch.setattr("kvorum.rpc.acceptor.HANDSHAKE_GRACE_S", 3600)
+def test_eviction_spares_a_hello_that_a_busy_thread_has_not_read() -> None:
     acceptor, (ours, theirs) = Acceptor(NO_LOG, 1, evicts_idle=True), socket.socketpair()
     with ours, theirs:
         ours.setblocking(False)
@@ -150,3 +150,26 @@ def test_eviction_spares_a_hello_that_a_busy_thread_has_not_read(monkeypatch) ->
         ours.recv(1)
         acceptor._evict_idle()
         assert not acceptor._handshakes
+
+
+async def test_handshake_limit_queues_a_crowd_and_aborts_none_of_it(monkeypatch) -> None:
+    has_cpu, advance = threading.Event(), Handshake.advance
+    monkeypatch.setattr(Handshake, "advance", lambda one: has_cpu.wait(TIMEOUT_S) and advance(one))
+    monkeypatch.setattr(module, "HANDSHAKES_MAX", 3)
+    port, plain, acceptor = bind("127.0.0.1", 0), bind("127.0.0.1", 0), Acceptor(NO_LOG)
+    secured = {port: Secured(None, allows_plain=True)}
+    listener = Listener(
+        [port, plain], answer, None, config=Config(), acceptor=acceptor, secured=secured, log=NO_LOG
+    )
+    crowd = [Client(port) for _ in range(20)]
+    await listener.start()
+    await async_wait_until(lambda: acceptor._handshakes)
+    other = Client(plain)
+    with other.socket:
+        assert await other.is_answered()
+    assert len(acceptor._handshakes) == 3
+    has_cpu.set()
+    for client in crowd:
+        with client.socket:
+            assert await client.is_answered()
+    await listener.stop()
