@@ -91,6 +91,19 @@ def start_beside(program: Path, job: str, target: str, **flags: object) -> subpr
 
 
 @contextmanager
+def interactive(
+    program: Path, job: str, target: str, **flags: object
+) -> Iterator[subprocess.Popen[str]]:
+    """Run a job that takes commands on its standard input."""
+    command, pipe = _command(program, job, target, flags), subprocess.PIPE
+    with subprocess.Popen(command, stdin=pipe, stdout=pipe, text=True) as process:
+        try:
+            yield process
+        finally:
+            process.kill()
+
+
+@contextmanager
 def relay(program: Path, port: int, target: str, round_trip_ms: float) -> Iterator[None]:
     """Forward a local port to `target`, over a link with that round-trip time."""
     flags: dict[str, object] = {"listen": f"127.0.0.1:{port}", "round_trip": f"{round_trip_ms}ms"}

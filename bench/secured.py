@@ -11,7 +11,7 @@ from typing import NamedTuple
 from unittest.mock import patch
 
 from cryptography.hazmat.primitives.asymmetric import rsa
-from tests.certificates import Certificates
+from tests.certificates import Certificates, Pair
 
 from kvorum.tls.issuer import new_key
 
@@ -30,6 +30,12 @@ def certificates(*, with_rsa: bool) -> Iterator[Certificates]:
     make_key = partial(rsa.generate_private_key, 65537, 2048) if with_rsa else new_key
     with tempfile.TemporaryDirectory() as folder, patch("kvorum.tls.authority.new_key", make_key):
         yield Certificates(Path(folder))
+
+
+def issue_ecdsa_client(certs: Certificates) -> Pair:
+    """Issue `certs.client` now, with a key that costs the load generator little to sign with."""
+    with patch("kvorum.tls.authority.new_key", new_key):
+        return certs.client
 
 
 @contextmanager

@@ -25,17 +25,20 @@ type job struct {
 }
 
 var jobs = map[string]job{
+	"crowd":      {"clients that hold leases, watch or lock, and retry; driven through stdin", runCrowd},
 	"fill":       {"write keys, each the same number of times", runFill},
 	"handshake":  {"make connections with TLS", runHandshake},
 	"kubernetes": {"guarded updates, reads and watches, as three API servers send them", runKubernetes},
 	"lease":      {"grant leases, then keep some of them alive", runLease},
 	"list":       {"range over a prefix: first pages, whole walks, or all at once", runList},
 	"login":      {"log in as --user, again and again", runLogin},
+	"overload":   {"put at a fixed rate, whatever the responses", runOverload},
 	"put":        {"put single keys", runPut},
 	"range":      {"get single keys", runRange},
 	"ready":      {"wait for the first Range that succeeds", runReady},
 	"relay":      {"forward connections to a server, with a round-trip time", runRelay},
 	"relist":     {"create, list or watch a large cluster's Pods, beside a leader election", runRelist},
+	"renewals":   {"renew leases as fast as the responses arrive", runRenewals},
 	"txn":        {"compare mod revision, put, else get", runTxn},
 	"watch":      {"many watchers, paced puts, delivery latency", runWatch},
 }

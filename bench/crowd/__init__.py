@@ -1,0 +1,1 @@
+"""Thousands of clients that retry, through failures of three members."""

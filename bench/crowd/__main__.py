@@ -1,0 +1,160 @@
+"""Thousands of clients that retry, on three members with mTLS: `python -m bench.crowd`.
+
+The servers are those of `bench.production`. They take each row in turn, in alternating order.
+"""
+
+from __future__ import annotations
+
+import argparse
+import itertools
+import json
+import math
+import resource
+import sys
+import time
+from contextlib import closing
+from pathlib import Path
+
+from tests.certificates import Certificates
+from tests.servers import ServerError
+
+from bench.arguments import ROUNDS, between, commands_of, new_file, run
+from bench.crowd.rows import OVERLOAD_CORES, ROWS, Measured, RampUpError
+from bench.crowd.table import shown, table
+from bench.crowd.trial import new_trial
+from bench.facts import machine_facts
+from bench.loadgen import LoadError, build
+from bench.production import Figures
+from bench.secured import certificates, issue_ecdsa_client
+
+SIZES = {
+    "--agents": (2000, "failover and restart"),
+    "--paused-clients": (1200, "pause"),
+    "--waiters": (1000, "lock"),
+    "--holders": (50, "overload"),
+    "--leases": (500, "renewals"),
+}
+
+
+def row_names(text: str) -> list[str]:
+    names = text.split(",")
+    if unknown := [name for name in names if name not in ROWS]:
+        raise argparse.ArgumentTypeError(f"{unknown[0]!r} is not one of {', '.join(ROWS)}")
+    return [name for name in ROWS if name in names]
+
+
+def new_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(prog="python -m bench.crowd", description=__doc__)
+    add = parser.add_argument
+    add("servers", nargs="*", metavar="NAME[=COMMAND]", default=["stock 3.6", "compiled"])
+    add("--rows", type=row_names, default=list(ROWS), help=f"of {','.join(ROWS)}")
+    add("--rounds", type=ROUNDS, default=3)
+    for flag, (size, rows) in SIZES.items():
+        add(flag, type=between(1, 20_000), default=size, help=f"in {rows} (default: {size})")
+    add(
+        "--cpu-limit",
+        type=between(0.0, 1024.0),
+        help=f"cores for each member; 0: no limit (default: {OVERLOAD_CORES} in overload, else 0)",
+    )
+    add("--timeout", type=between(1.0, 3600.0), default=65, help="of a wait (default: 65 s)")
+    add(
+        "--rsa",
+        action=argparse.BooleanOptionalAction,
+        default=True,
+        help="members' keys; else ECDSA",
+    )
+    add("--json", type=new_file, help="write every round to this file")
+    return parser
+
+
+def cores_of(row: str, chosen: argparse.Namespace) -> float:
+    return ROWS[row].cores if chosen.cpu_limit is None else float(chosen.cpu_limit)
+
+
+def conditions(chosen: argparse.Namespace) -> list[str]:
+    keys = "RSA 2048" if chosen.rsa else "ECDSA P-256"
+    lines = [f"mTLS for clients and peers; members have {keys} keys, clients ECDSA P-256"]
+    for row in chosen.rows:
+        limit = f"{cores:g} cores per member" if (cores := cores_of(row, chosen)) else "none"
+        lines.append(f"{row}: {ROWS[row].about.format_map(vars(chosen))}; CPU limit: {limit}")
+    return lines
+
+
+def measure(
+    program: Path, command: str, certs: Certificates, row: str, chosen: argparse.Namespace
+) -> Measured:
+    with new_trial(
+        program,
+        command,
+        certs,
+        cores=cores_of(row, chosen),
+        round_trip_ms=ROWS[row].round_trip_ms,
+        timeout_s=chosen.timeout,
+    ) as trial:
+        try:
+            yield from ROWS[row].measure(trial, chosen)
+        except RampUpError as error:
+            yield row, error.figures
+
+
+def measure_round(
+    program: Path, commands: dict[str, str], certs: Certificates, chosen: argparse.Namespace
+) -> tuple[dict[str, Figures], list[str]]:
+    """Return each server's figures, and the rows that failed."""
+    found: dict[str, Figures] = {name: {} for name in commands}
+    done, failed = set(), []
+    for row, name in itertools.product(chosen.rows, commands):
+        if (row, name) in done:  # it shared another row's cluster
+            continue
+        began_s = time.monotonic()
+        try:
+            with closing(measure(program, commands[name], certs, row, chosen)) as results:
+                for title, figures in results:
+                    done.add((title, name))
+                    found[name] |= {f"{title}: {key}": value for key, value in figures.items()}
+                    text = "; ".join(f"{k}: {shown(v, chosen.timeout)}" for k, v in figures.items())
+                    took_s, began_s = time.monotonic() - began_s, time.monotonic()
+                    print(f"{title}, {name} (took {took_s:.0f} s): {text}", flush=True)
+        except (LoadError, ServerError, AssertionError, OSError) as error:
+            failed.append(f"{row}, {name}")
+            print(f"FAILED {failed[-1]}: {error}", file=sys.stderr, flush=True)
+    return found, failed
+
+
+def write_json(rounds: list[dict[str, Figures]], chosen: argparse.Namespace) -> None:
+    def finite(figures: Figures) -> dict[str, float | str]:
+        return {k: shown(v, chosen.timeout) if math.isinf(v) else v for k, v in figures.items()}
+
+    facts = machine_facts()
+    del facts["build of Kvorum"]
+    written = [{name: finite(figures) for name, figures in one.items()} for one in rounds]
+    result = {"facts": facts, "conditions": conditions(chosen), "rounds": written}
+    chosen.json.write_text(json.dumps(result, indent=1) + "\n")
+
+
+def main() -> None:
+    parser = new_parser()
+    chosen = parser.parse_args()
+    commands = commands_of(chosen.servers, parser)
+    # The members inherit this limit, and need a file for each client.
+    _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    program, rounds, failures = build(), [], []
+    print(*conditions(chosen), sep="\n")
+    with certificates(with_rsa=chosen.rsa) as certs:
+        issue_ecdsa_client(certs)
+        for count in range(chosen.rounds):
+            print(f"\nround {count + 1}", flush=True)
+            order = dict(reversed(commands.items())) if count % 2 else commands
+            found, failed = measure_round(program, order, certs, chosen)
+            rounds.append(found)
+            failures += failed
+            if chosen.json:
+                write_json(rounds, chosen)
+    print(f"\n{table(rounds, list(commands), chosen.timeout)}")
+    if failures:
+        raise LoadError(f"failed: {'; '.join(failures)}")
+
+
+if __name__ == "__main__":
+    run(main)

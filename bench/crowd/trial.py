@@ -1,0 +1,107 @@
+"""A new cluster for one row, the loads on it, and what they cost."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from tests.certificates import Certificates
+from tests.servers import LOG_TAIL_CHARS, Server, ServerError
+from tests.waiting import wait_until
+
+from bench.crowd.clients import Crowd
+from bench.crowd.resources import Meter, accepted_connections, cpu_s, metered
+from bench.loadgen import interactive, load
+from bench.production import Figures, Members, three_members
+
+
+@dataclass(slots=True)
+class Trial:
+    program: Path
+    members: Members
+    meters: list[Meter]
+    timeout_s: float
+    _stack: ExitStack
+    _crowd: Crowd | None = None
+    _job_connections: int = 0
+    _job_cpu_s: float = 0.0
+
+    def leader(self) -> Meter:
+        def leaders() -> list[int]:
+            return [n for n in range(3) if self.members.metric(n, "etcd_server_is_leader")]
+
+        return self.meters[wait_until(leaders, "no leader")[0]]
+
+    def follower(self) -> Meter:
+        leader = self.leader()
+        return next(meter for meter in self.meters if meter is not leader)
+
+    def start_crowd(self, size: int, at: Server | None, **flags: object) -> Crowd:
+        """Start clients of one member, or of all. They end with the trial."""
+        flags = self.members.client_flags | flags | {"clients": size}
+        job = interactive(self.program, "crowd", self._targets(at), **flags)
+        self._crowd = Crowd(self._stack.enter_context(job), size, self.timeout_s)
+        return self._crowd
+
+    def load(self, job: str, at: Server | None, conns: int, **flags: object) -> dict[str, Any]:
+        flags = self.members.client_flags | flags | {"conns": conns}
+        before_s = sum(os.times()[2:4])
+        report = load(self.program, job, self._targets(at), **flags)
+        self._job_cpu_s += sum(os.times()[2:4]) - before_s
+        self._job_connections += conns
+        return report
+
+    @contextmanager
+    def cpu(self, figures: Figures) -> Iterator[None]:
+        """Add the CPU time of the block to `figures`."""
+        before, generator_s = [meter.used_s for meter in self.meters], self._generator_cpu_s()
+        yield
+        spent = [meter.used_s - used_s for meter, used_s in zip(self.meters, before, strict=True)]
+        figures["CPU of the members, s"] = sum(spent)
+        figures["CPU of the busiest member, s"] = max(spent)
+        figures["CPU of the load generator, s"] = self._generator_cpu_s() - generator_s
+
+    @contextmanager
+    def footprint(self, figures: Figures, *, relayed: bool = False) -> Iterator[None]:
+        """Add the memory and the peer connections of the block to `figures`."""
+        for meter in self.meters:
+            meter.peak_mib = 0
+        before = self._peer_connections()
+        yield
+        figures["peak anonymous memory, MiB"] = max(meter.peak_mib for meter in self.meters)
+        # A relay accepts each connection once more.
+        opened = (self._peer_connections() - before) // (2 if relayed else 1)
+        figures["peer connections opened"] = max(0, opened)
+
+    def _targets(self, at: Server | None) -> str:
+        return at.target if at else ",".join(server.target for server in self.members.servers)
+
+    def _generator_cpu_s(self) -> float:
+        return self._job_cpu_s + (cpu_s(self._crowd.process.pid) if self._crowd else 0)
+
+    def _peer_connections(self) -> int:
+        of_crowd = self._crowd.counters().connections if self._crowd else 0
+        return accepted_connections() - of_crowd - self._job_connections
+
+
+@contextmanager
+def new_trial(
+    program: Path,
+    command: str,
+    certs: Certificates,
+    *,
+    cores: float,
+    round_trip_ms: float,
+    timeout_s: float,
+) -> Iterator[Trial]:
+    with three_members(program, command, certs, round_trip_ms) as members, ExitStack() as stack:
+        meters = [stack.enter_context(metered(server, cores)) for server in members.servers]
+        yield Trial(program, members, meters, timeout_s, stack)
+        for server in members.servers:
+            if server.returncode is not None:
+                tail = server.log_text()[-LOG_TAIL_CHARS:]
+                raise ServerError(f"{server.name} exited with {server.returncode}:\n{tail}")
