@@ -74,6 +74,8 @@ class ConnectionPool:
         self._busy: dict[PeerConnection, tuple[asyncio.Task[None], _Outcome]] = {}
         self._idle: deque[tuple[PeerConnection, float]] = deque()
         """With the time of last use, most recent last."""
+        self._failures = 0
+        """Requests that have failed since the last response."""
         self._sweeping: asyncio.TimerHandle | None = None
 
     @property
@@ -154,11 +156,16 @@ class ConnectionPool:
                 raise PeerHttpError(f"{self._url}: EOF")
             if not outcome.done():
                 _settle(outcome, await exchange(connection, request, self._io_timeout_s))
+                self._failures = 0
         except PeerHttpError as error:
             # After a reboot of the peer or a firewall, each of them would cost another attempt.
             self._close_idle(sent_s)
             if is_retry or outcome.done() or isinstance(error.__cause__, TimeoutError):
                 _settle(outcome, str(error))
+                self._failures += 1
+                if self._failures > DIALS_MAX:
+                    # A proxy in front of a dead peer accepts every dial, and then closes.
+                    self._fail_queued(str(error))
             else:
                 self._queued[outcome] = request, True
                 self._queued.move_to_end(outcome, last=False)

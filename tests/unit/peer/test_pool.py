@@ -143,6 +143,15 @@ async def test_closed_connection_is_redialed() -> None:
         assert (leader.questions, leader.connections) == (10, 10)
 
 
+async def test_peer_that_accepts_and_closes_is_not_dialed_for_every_request() -> None:
+    async with asking(lasts=0) as (leader, requests):
+        renewals = [requests.lease_renew([leader.url], 1) for _ in range(300)]
+        errors = await asyncio.gather(*renewals, return_exceptions=True)
+        assert {type(error) for error in errors} == {PeerHttpError}
+        assert leader.connections <= 10 * DIALS_MAX
+        await async_wait_until(lambda: len(asyncio.all_tasks()) == 1, "dials go on")
+
+
 async def test_request_after_close_is_not_pooled() -> None:
     async with asking() as (leader, requests):
         requests.close()

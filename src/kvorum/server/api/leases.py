@@ -6,7 +6,7 @@ import contextlib
 from collections.abc import Awaitable
 from functools import partial
 
-from kvorum.errors import LeaseNotFoundError, NotLeaderError
+from kvorum.errors import LeaseNotFoundError, NoLeaderError, NotLeaderError
 from kvorum.proto import entries
 from kvorum.proto.rpc_pb2 import LeaseGrantRequest, LeaseKeepAliveRequest, LeaseRevokeRequest
 from kvorum.server.api.authorization import Access
@@ -87,6 +87,8 @@ class LeasesApi:
             life = await self._leader_forwarder.lease_time_to_live(lease_id, with_keys=with_keys)
             if self._state.auth.enabled and not self._access.is_open:
                 # The users and tokens that authorize the response must be as new as it is.
+                if self._node.is_withdrawn:
+                    raise NoLeaderError
                 await self._reads.wait_linearizable()
             return life
         except LeaseNotFoundError:

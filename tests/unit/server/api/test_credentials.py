@@ -361,7 +361,7 @@ async def test_time_to_live_from_the_leader_is_authorized_after_catching_up(memb
         await happen(member, "password change", b"bob")
 
     api = server.callers.api(lambda: server.callers.caller(token, b""))
-    api._node = SimpleNamespace(is_leader=lambda: False)
+    api._node = SimpleNamespace(is_leader=lambda: False, is_withdrawn=False)
     api._leader_forwarder = SimpleNamespace(lease_time_to_live=answer_as_leader)
     api._reads = SimpleNamespace(wait_linearizable=catch_up)
     with pytest.raises(InvalidAuthTokenError):
