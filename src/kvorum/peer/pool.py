@@ -20,8 +20,11 @@ from kvorum.peer.http import HeaderList, PeerConnection, PeerHttpError, PeerResp
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
 
-DIALS_MAX: Final = 8
-"""Concurrent dials, each until the end of its TLS handshake."""
+DIALS_MAX: Final = 4
+"""Concurrent dials, each until the end of its TLS handshake.
+
+More would fill a long link sooner, but a handshake costs as much CPU time as ten renewals.
+"""
 REDIAL_S: Final = 0.05
 """How long a failed dial keeps its slot. A refused one would otherwise repeat without a pause."""
 IDLE_S: Final = 30.0

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from collections import deque
 from contextlib import suppress
 from datetime import datetime
+from hashlib import sha256
 from pathlib import Path
 from typing import TypeAlias
 
@@ -27,6 +29,9 @@ from kvorum.tls.der import Cert, Outline
 KEY_MODE = 0o600
 _CRL_BEGIN = b"-----BEGIN X509 CRL-----"
 _CRL_END = b"-----END X509 CRL-----"
+
+_validated: deque[bytes] = deque(maxlen=16)
+"""Digests of valid keys. A start loads each several times, and validating RSA takes 50 ms."""
 
 SigningKey: TypeAlias = (
     ec.EllipticCurvePrivateKey
@@ -112,13 +117,17 @@ def read_key(path: Path, *, any_label: bool = False) -> SigningKey:
     Raises:
         ConfigError, OSError
     """
-    block = read_private_key(path, any_label=any_label)
+    pem = read_private_key(path, any_label=any_label).encode()
+    digest = sha256(pem).digest()
+    is_validated = digest in _validated
     try:
-        key = load_pem_private_key(block.encode(), password=None)
+        key = load_pem_private_key(pem, None, unsafe_skip_rsa_key_validation=is_validated)
     except (ValueError, UnsupportedAlgorithm):
         raise ConfigError(f"{path}: no PEM private key found") from None
     if not isinstance(key, SigningKey):
         raise ConfigError(f"{path}: this type of key cannot sign")
+    if not is_validated:
+        _validated.append(digest)
     return key
 
 
