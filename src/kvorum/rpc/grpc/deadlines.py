@@ -2,7 +2,7 @@
 
 A timer per call would cost 1.8 µs; adding and removing a call here costs 0.1 µs. Clients enforce
 their own deadlines and cancel. Ours only release a call's resources and respond to clients that do
-not, so expiring up to `SWEEP_S` late is harmless.
+not, so expiring one sweep late is harmless.
 """
 
 from __future__ import annotations
@@ -14,6 +14,9 @@ from kvorum.clock import monotonic_s
 
 SWEEP_S: Final = 0.05
 """Interval between sweeps, while any call has a deadline."""
+SWEEP_S_PER_CALL: Final = 0.00005
+SWEEP_S_MAX: Final = 1.0
+"""A sweep visits every call, so the interval grows when thousands wait, and CPU time is scarce."""
 
 
 class Expiring(Protocol):
@@ -53,4 +56,5 @@ class Deadlines:
                 call.expired()
         self._running = bool(self._deadlines_s)
         if self._running:
-            asyncio.get_running_loop().call_later(SWEEP_S, self._sweep)
+            interval_s = min(max(SWEEP_S, len(self._deadlines_s) * SWEEP_S_PER_CALL), SWEEP_S_MAX)
+            asyncio.get_running_loop().call_later(interval_s, self._sweep)

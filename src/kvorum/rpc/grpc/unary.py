@@ -6,6 +6,7 @@ Source: gRPC over HTTP/2; error texts are those of grpc-go.
 from __future__ import annotations
 
 import asyncio
+from functools import partial
 from typing import Any, Final
 
 from kvorum.clock import monotonic_s
@@ -172,7 +173,8 @@ class UnaryCall:
                 response.waiter = self._applied  # the proposal times out before the client does
             else:
                 response.waiter = self._applied_in_time
-                server.deadlines.add(self, start_s + head.timeout_s)
+                response.caller_deadline_s = start_s + head.timeout_s
+                server.deadlines.add(self, response.caller_deadline_s)
             return
         self._wait(response, None if head.timeout_s is None else start_s + head.timeout_s)
 
@@ -314,13 +316,18 @@ class UnaryCall:
         self, took_s: float, status: int, response: bytes | LongResponse | None, text: str = ""
     ) -> None:
         """Report a finished call that was slow, or any call if all are timed or audited."""
+        describe = partial(self._describe, took_s, status, response, text)
+        self._server.metrics.finished(self._metrics, took_s, describe)
+
+    def _describe(
+        self, took_s: float, status: int, response: bytes | LongResponse | None, text: str
+    ) -> EndedCall:
         stream = self._stream
         assert stream is not None  # the response has not been sent yet
         client = self._client or client_of(stream, self._headers)
-        ended = EndedCall(
+        return EndedCall(
             took_s, client, self._kind, self._message, response, status, self._parsed, text
         )
-        self._server.metrics.finished(self._metrics, took_s, ended)
 
 
 def _send_in_frames(stream: Stream, response: bytes) -> None:

@@ -152,6 +152,10 @@ class EndedCall(NamedTuple):
         return self.kind.FromString(self.message) if self.parsed is None else self.parsed
 
 
+Describe = Callable[[], EndedCall]
+"""Under overload every call is slow and few are logged, so a call is described only on demand."""
+
+
 class Audit(Protocol):
     """An audit log."""
 
@@ -178,7 +182,7 @@ class CallMetrics:
     Args:
         extensive: record the latency of every call (`--metrics=extensive`).
         warning_s: unary calls that take longer are reported to `slow`.
-        slow: called with the method's path and the call.
+        slow: called with the method's path, the duration and the call.
         audit: receives calls regardless of their duration.
         version: the presented etcd version; newer methods are exported only once used.
     """
@@ -188,7 +192,7 @@ class CallMetrics:
         *,
         extensive: bool = False,
         warning_s: float = NEVER_S,
-        slow: Callable[[str, EndedCall], None] | None = None,
+        slow: Callable[[str, float, Describe], None] | None = None,
         audit: Audit | None = None,
         version: Version = DEFAULT_SERVER_VERSION,
     ) -> None:
@@ -260,15 +264,16 @@ class CallMetrics:
         wants_all = self._extensive or is_audited or self._observers
         return ALWAYS_S if wants_all else self._log_above_s
 
-    def finished(self, metrics: MethodMetrics, took_s: float, call: EndedCall | None) -> None:
+    def finished(self, metrics: MethodMetrics, took_s: float, call: Describe | None) -> None:
         """Report a call that took longer than `report_above_s`. `call` is None for a stream."""
         if metrics.seconds is not None:
             metrics.seconds.observe(took_s)
         if call is None:
             return
         if took_s > self._log_above_s and self._slow is not None:
-            self._slow(metrics.path, call)
-        self.report(metrics.path, call)
+            self._slow(metrics.path, took_s, call)
+        if self.has_observers:
+            self.report(metrics.path, call())
 
     @property
     def has_observers(self) -> bool:

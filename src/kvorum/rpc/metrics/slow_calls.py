@@ -29,7 +29,7 @@ from kvorum.proto.rpc_pb2 import (
     TxnRequest,
     TxnResponse,
 )
-from kvorum.rpc.metrics.calls import EndedCall
+from kvorum.rpc.metrics.calls import Describe, EndedCall
 from kvorum.server.metrics.request_text import request_text
 from kvorum.server.scheduling.long_response import LongResponse
 
@@ -49,10 +49,11 @@ class SlowCalls:
         self._log = log
         self._warning_s = warning_s
 
-    def __call__(self, path: str, call: EndedCall) -> None:
-        level = Level.WARN if call.took_s > self._warning_s else Level.DEBUG
+    def __call__(self, path: str, took_s: float, describe: Describe) -> None:
+        level = Level.WARN if took_s > self._warning_s else Level.DEBUG
         if not self._log.takes(level, MESSAGE):
             return
+        call = describe()
         fields = {
             "start time": _timestamp(unix_ms() / 1000 - call.took_s),
             "time spent": duration_text(call.took_s),

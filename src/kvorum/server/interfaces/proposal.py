@@ -21,6 +21,7 @@ class Proposal:
     Attributes:
         method, request: `method(request)` is called when the entry is committed.
         deadline_s: the monotonic time at which it times out.
+        caller_deadline_s: the same, or the client's deadline if that is known to be earlier.
         term: the Raft term in which it left the proposal queue; 0 until then.
         is_done: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
@@ -30,6 +31,7 @@ class Proposal:
     """
 
     __slots__ = (
+        "caller_deadline_s",
         "deadline_s",
         "error",
         "is_done",
@@ -44,6 +46,7 @@ class Proposal:
         self.method = method
         self.request = request
         self.deadline_s = deadline_s
+        self.caller_deadline_s = deadline_s
         self.term = 0
         self.is_done = False
         self.response = b""

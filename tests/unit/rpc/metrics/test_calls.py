@@ -134,10 +134,10 @@ def test_slow_call_is_logged_with_request_details() -> None:
     request = PutRequest(key=b"a", value=b"b").SerializeToString()
     response = PutResponse().SerializeToString()
     quick = EndedCall(0.1, Client(), PutRequest, request, response)
-    figures.finished(method, quick.took_s, quick)
+    figures.finished(method, quick.took_s, lambda: quick)
     assert not events
     slow = EndedCall(0.412, Client("127.0.0.1:5276"), PutRequest, request, response)
-    figures.finished(method, slow.took_s, slow)
+    figures.finished(method, slow.took_s, lambda: slow)
     (event,) = events
     assert event.message == "request stats"
     fields = dict(event.fields)
@@ -165,27 +165,28 @@ def test_debug_level_logs_every_call() -> None:
     quick = EndedCall(took_s, Client(), PutRequest, b"", None)
     for method in (before, later):
         assert method.report_above_s < 0
-        figures.finished(method, took_s, quick)
+        figures.finished(method, took_s, lambda: quick)
     assert not events, "the level of the log is info"
     log.set_level(Level.DEBUG)
-    figures.finished(later, took_s, quick)
+    figures.finished(later, took_s, lambda: quick)
     slow = EndedCall(0.4, Client(), PutRequest, b"", None)
-    figures.finished(later, slow.took_s, slow)
+    figures.finished(later, slow.took_s, lambda: slow)
     assert [event.level for event in events] == [Level.DEBUG, Level.WARN]
     figures.set_log_all(False)
     assert [method.report_above_s for method in (before, later)] == [0.3, 0.3]
-    figures.finished(later, took_s, quick)
+    figures.finished(later, took_s, lambda: quick)
     assert len(events) == 2
 
 
 def test_failed_slow_call_omits_request_content() -> None:
     events: list[Event] = []
     tell = SlowCalls(Logger(events.append), 0.3)
-    tell("/etcdserverpb.KV/Txn", EndedCall(1, Client(), TxnRequest, b"", None))
+    tell("/etcdserverpb.KV/Txn", 1, lambda: EndedCall(1, Client(), TxnRequest, b"", None))
     assert events[0].fields["request content"] == ""
     assert events[0].fields["request count"] == -1
     tell(
         "/etcdserverpb.KV/Txn",
-        EndedCall(1, Client(), TxnRequest, b"", TxnResponse().SerializeToString()),
+        1,
+        lambda: EndedCall(1, Client(), TxnRequest, b"", TxnResponse().SerializeToString()),
     )
     assert events[1].fields["request content"] == "compare:<> success:<> failure:<>"
