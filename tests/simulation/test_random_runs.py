@@ -115,8 +115,8 @@ ONE_ENTRY_PER_ROUND_TRIP = Settings(
     network_latency_s=0.02,
     disk_latency_s=0.02,
     constants={
-        "server.replication.node.MAX_INFLIGHT_MESSAGES": 1,
-        "server.replication.node.MAX_SIZE_PER_MESSAGE": 1,
+        "server.replication.core_config.MAX_INFLIGHT_MESSAGES": 1,
+        "server.replication.core_config.MAX_SIZE_PER_MESSAGE": 1,
     },
 )
 

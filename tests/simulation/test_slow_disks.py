@@ -6,6 +6,7 @@ import pytest
 
 from kvorum.proto import rpc_pb2 as rpc
 from tests.simulation.settings import Settings
+from tests.simulation.test_scenarios import send_puts, suffer
 from tests.unit.rounds import extended
 
 TTL_S = 4
@@ -75,3 +76,26 @@ def test_returning_member_gets_one_snapshot_although_connecting_is_slow(sim):
     sim.run_until(lambda: late.is_serving, "it catches up")
     sim.run(2)
     assert len(transfers) == 1
+
+
+WINDOW = 2
+
+
+def paced(voters):
+    return Settings(
+        voters=voters, constants={"server.replication.proposal_queue.WINDOW_MAX": WINDOW}
+    )
+
+
+@pytest.mark.parametrize(
+    ("sim", "leads"), [(paced(1), True), (paced(3), True), (paced(3), False)], indirect=["sim"]
+)
+def test_windows_of_a_burst_wait_for_no_fsync(sim, leads):
+    for member in sim.members():
+        suffer(sim, member, "stalled_disk", 0.4)
+    log = sim.leader.server.node.raw.raft.log
+    puts = send_puts(sim, [sim.leader if leads else sim.followers[0]], 10 * WINDOW)
+    sim.run(0.3)
+    assert log.last_index - log.committed >= 9 * WINDOW
+    sim.run(0.3)
+    assert {put.result() for put in puts} == {None}

@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+from collections import deque
 from collections.abc import Mapping, Sequence
 from typing import Final, Protocol, cast
 
@@ -34,6 +35,7 @@ from kvorum.rpc.http.http1 import Http1Connection
 from kvorum.rpc.http.messages import HttpApp
 from kvorum.rpc.http.on_http2 import Http2Exchange
 from kvorum.rpc.http.router import PathService, Router
+from kvorum.rpc.intake import FREE_BYTES, SLICE_BYTES, Intake
 from kvorum.rpc.options import RpcConfig
 from kvorum.rpc.unix_sockets import remove_file
 from kvorum.server.scheduling.time_budget import call_in_turn, current_client
@@ -138,6 +140,7 @@ class Listener:
         self.limits = limits or (Limits() if grpc is None else client_limits(config))
         self.keep_alive = KeepAlive() if grpc is None else client_keep_alive(config)
         self.log = log
+        self.intake = Intake()
         self.connections: set[ClientConnection] = set()
         self._sockets = list(sockets)
         self._acceptor = acceptor or Acceptor(log)
@@ -241,6 +244,7 @@ class ClientConnection(asyncio.Protocol):
         "_start",
         "_start_timer",
         "_transport",
+        "_unread",
     )
 
     def __init__(self, listener: Listener) -> None:
@@ -250,6 +254,8 @@ class ClientConnection(asyncio.Protocol):
         self._http2: Connection | None = None
         self._pings = PingPolicy(listener.keep_alive, monotonic_s)
         self._start = b""
+        self._unread: deque[bytes] | None = None
+        """Slices of input that wait for the `Intake`. Reading is paused meanwhile."""
         self._client = object()
         """Its `current_client`. Timers inherit that, and must not keep the connection alive."""
         self._flushing = False
@@ -281,9 +287,11 @@ class ClientConnection(asyncio.Protocol):
         if http2 is None:
             self._first_data(data)
             return
-        http2.receive(data)
-        if http2.pending_ping_ack and self._ping_timer is None:
-            self._ping_timer = self._loop.call_later(PING_ACK_DELAY_S, self._send_ping_ack, http2)
+        intake = self._listener.intake
+        if self._unread is None and len(data) <= (SLICE_BYTES if intake.has_time else FREE_BYTES):
+            self._receive(http2, data)
+        else:
+            self._receive_in_slices(http2, data)
         self._flush()
 
     def connection_lost(self, exc: Exception | None) -> None:
@@ -313,11 +321,53 @@ class ClientConnection(asyncio.Protocol):
     def resume_writing(self) -> None:
         self._is_write_paused = False
         if not self._transport.is_closing():
-            self._transport.resume_reading()
+            if self._unread is None:
+                self._transport.resume_reading()
             if self._http2 is not None:
                 self._wake()
             elif self._http1 is not None:
                 self._http1.writable()
+
+    # HTTP/2 input.
+
+    def _receive(self, http2: Connection, data: bytes) -> None:
+        started_s = monotonic_s()
+        http2.receive(data)
+        self._listener.intake.charge(monotonic_s() - started_s)
+        if http2.pending_ping_ack and self._ping_timer is None:
+            self._ping_timer = self._loop.call_later(PING_ACK_DELAY_S, self._send_ping_ack, http2)
+
+    def _receive_in_slices(self, http2: Connection, data: bytes) -> None:
+        slices = deque([data[at : at + SLICE_BYTES] for at in range(0, len(data), SLICE_BYTES)])
+        if self._unread is not None:
+            self._unread += slices
+            return
+        intake = self._listener.intake
+        while slices and intake.has_time:
+            self._receive(http2, slices.popleft())
+        if slices and not self._transport.is_closing():
+            self._unread = slices
+            self._transport.pause_reading()
+            intake.add(self._take_turn)
+
+    def _take_turn(self) -> bool:
+        """Handle a slice of the unread input, and return whether there are more."""
+        if self._http2 is None or self._transport.is_closing():
+            return False
+        assert self._unread is not None
+        current_client.set(self._client)
+        self._received_s = self._loop.time()
+        try:
+            self._receive(self._http2, self._unread.popleft())
+        except Exception:
+            self._transport.abort()  # as the event loop does if `data_received` raises
+            raise
+        if not self._unread:
+            self._unread = None
+            if not (self._is_write_paused or self._transport.is_closing()):
+                self._transport.resume_reading()
+        self._flush()
+        return self._unread is not None
 
     # Protocol detection.
 

@@ -45,9 +45,10 @@ from kvorum.server.membership.membership import ClusterMembership
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.metrics.slow import SlowRequests
 from kvorum.server.options import ServerOptions
+from kvorum.server.replication.core_config import consensus_core
 from kvorum.server.replication.disk_monitor import DiskMonitor
 from kvorum.server.replication.heartbeat_thread import HeartbeatThread
-from kvorum.server.replication.node import Node, consensus_core
+from kvorum.server.replication.node import Node
 from kvorum.server.replication.proposals import Proposals
 from kvorum.server.replication.read_index import Reads
 from kvorum.server.replication.retention import LogRetention

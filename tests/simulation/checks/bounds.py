@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from math import inf
 from typing import TYPE_CHECKING, Any
 
-from kvorum.server.replication import node, retention
+from kvorum.server.replication import core_config, retention
 from tests.simulation.world.machine import Machine
 
 if TYPE_CHECKING:
@@ -120,4 +120,6 @@ class MemberBounds:
         reads = (*server.reads._waiting, *(read for _, read in server.reads._behind))
         self._check(all(one.requested_s > late_s for one in reads), "a read is overdue")
         for peer in server.node.raw.status().progress.values():
-            self._check(peer.inflight_count <= node.MAX_INFLIGHT_MESSAGES, "appends in flight")
+            self._check(
+                peer.inflight_count <= core_config.MAX_INFLIGHT_MESSAGES, "appends in flight"
+            )

@@ -20,7 +20,7 @@ from kvorum.errors import KvorumError
 from kvorum.mvcc.saved_index import UnfitIndexError, read_saved
 from kvorum.proto import snap_pb2
 from kvorum.server.api.kv import KvApi
-from kvorum.server.replication import node
+from kvorum.server.replication import core_config, node
 from kvorum.storage.buckets import CONSISTENT_INDEX, MARKS, META
 from kvorum.storage.environment import Environment
 from kvorum.storage.lmdb_file import LmdbFile
@@ -102,7 +102,7 @@ class Disks:
         patches.set(Environment, "write", checked_write)
         disk.install(patches, kernel)
         patches.set(snapfiles.log, "disabled", True)
-        patches.set(node, "RawNode", core)
+        patches.set(core_config, "RawNode", core)
         patches.set(KvApi, "compact", checked_compact)
 
     def add(self, machine: Machine) -> None:

@@ -55,7 +55,7 @@ MODULES = (
 )
 ORDERED = (
     *("peer.pipeline", "server.workers.pool", "server.snapshots.sender", "rpc.listener"),
-    *("rpc.grpc.calls", "rpc.services.lease", "client.keepalive", "client.watch_stream"),
+    *("client.keepalive", "client.watch_stream"),
     *("client.calls.endpoint", "client.concurrency.claims", "mvcc.pins"),
 )
 """Modules whose sets would iterate in the order of addresses."""

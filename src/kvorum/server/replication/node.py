@@ -18,14 +18,11 @@ Everything here runs on the event loop, except `WalWriter`.
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Collection
 from contextlib import suppress
-from functools import partial
 from typing import Final, Protocol
 
 from kvorum.errors import StoppedError
-from kvorum.logs.logger import Logger
 from kvorum.proto.raftpb import (
     ConfChange,
     ConfState,
@@ -36,7 +33,6 @@ from kvorum.proto.raftpb import (
     MessageType,
     Snapshot,
 )
-from kvorum.raft import Config as RaftConfig
 from kvorum.raft import (
     LogDamagedError,
     MemoryStorage,
@@ -46,14 +42,11 @@ from kvorum.raft import (
     RawNode,
     StateRole,
 )
-from kvorum.server.bootstrap import OpenedMember
 from kvorum.server.interfaces.peers import NoPeers
-from kvorum.server.options import ServerOptions
 from kvorum.server.replication.heard_leader import HeardLeader
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import ProposalQueue
 from kvorum.server.replication.read_rounds import IndexWaiter, ReadRounds
-from kvorum.server.replication.trace_log import log_trace_event
 from kvorum.server.replication.transfer_notice import NOTICE, TransferNotice
 from kvorum.server.replication.wal_thread import AppendJob, WalJob, WalWriter, noop
 
@@ -65,11 +58,6 @@ _APP: Final[int] = MessageType.APP
 _SNAP: Final[int] = MessageType.SNAP
 _NORMAL: Final[int] = EntryType.NORMAL
 
-MAX_INFLIGHT_MESSAGES: Final = 512
-MAX_SIZE_PER_MESSAGE: Final = 1024 * 1024
-APPLY_BYTES_MAX: Final = 64 * 1024 * 1024
-"""Committed entries per Ready; bounds how long one apply pass blocks the loop."""
-assert MAX_SIZE_PER_MESSAGE <= APPLY_BYTES_MAX, "what comes in one message is applied in one pass"
 UNCOMMITTED_BYTES_MAX: Final = 64 * 1024 * 1024
 UNCOMMITTED_ENTRIES_MAX: Final = 50_000
 """At either limit a leader appends no more, and proposals wait in the queue."""
@@ -213,8 +201,10 @@ class Node:
 
         It is never forwarded: its waiter fails with NotLeaderError instead.
         """
-        self.propose(data)
-        self._queue.bind_to_term(data, self.raw.raft.term)
+        if self._stopped:
+            raise StoppedError
+        self._queue.add_bound(data, self.raw.raft.term)
+        self._schedule()
 
     def propose_conf_change(self, change: ConfChange) -> None:
         """Propose a membership change.
@@ -260,7 +250,7 @@ class Node:
         # A candidate that cannot store its own vote would only take the votes of the others.
         if self.is_leader() or not self.is_stalled:
             self.raw.tick()
-        self._queue.drop_abandoned(self._loop.time())
+        self._queue.tick(self._loop.time())
         self.flush_state()
         self.read_rounds.tick()
         self._notice.tick()
@@ -384,9 +374,12 @@ class Node:
             return
         try:
             # With no peer to send to, nothing is gained before the write in flight has ended.
-            is_held = self._appends_in_flight and self.raw.raft.tracker.is_singleton
-            if self._may_propose() and not is_held:
+            raft, queue = self.raw.raft, self._queue
+            is_held = self._appends_in_flight and raft.tracker.is_singleton
+            if self._may_propose() and (queue.backlog.count or not is_held):
                 self._propose_queued()
+            if queue.open_window(raft.log.last_index, raft.role is StateRole.LEADER):
+                self._schedule()
             if self._notice.transferee:
                 self._notice.transfer_if_drained()  # the core drops proposals from then on
             self.read_rounds.start()
@@ -571,28 +564,4 @@ class Node:
             self.transport.send(messages)
 
 
-def consensus_core(options: ServerOptions, opened: OpenedMember, log: Logger) -> RawNode:
-    """Create the Raft core, with the backend's consistent index as its applied index."""
-    return RawNode(
-        RaftConfig(
-            id=opened.member_id,
-            election_tick=options.election_ticks,
-            heartbeat_tick=1,
-            storage=opened.storage,
-            rng=random.Random(),
-            applied=opened.applied_index,
-            max_size_per_msg=MAX_SIZE_PER_MESSAGE,
-            max_committed_size_per_ready=APPLY_BYTES_MAX,
-            max_inflight_msgs=MAX_INFLIGHT_MESSAGES,
-            check_quorum=True,
-            pre_vote=options.pre_vote,
-            async_storage_writes=True,
-            apply_unstable=True,
-            fewer_messages=True,
-            is_restart=not opened.is_new,
-            trace=partial(log_trace_event, log.named("raft")),
-        )
-    )
-
-
-__all__ = ["Node", "Transport", "consensus_core"]
+__all__ = ["Node", "Transport"]

@@ -66,13 +66,18 @@ class PendingTable:
             self.failed += data in self._by_data  # a forwarded one counts on its follower
             self.fail(data, NoLeaderError())
 
+    def awaited(self, data: bytes) -> Proposal | None:
+        """Return the proposal of unsent `data`. If nobody waits for it, forget it instead."""
+        pending = self._by_data.get(data)
+        if pending is not None and pending.is_done:
+            del self._by_data[data]
+            return None
+        return pending
+
     def mark_sent(self, data: bytes, term: int) -> bool:
         """Record that the Raft core gets `data` in `term`. Returns False if nobody waits for it."""
-        pending = self._by_data.get(data)
+        pending = self.awaited(data)
         if pending is None:
-            return False
-        if pending.is_done:
-            del self._by_data[data]
             return False
         pending.term = term
         return True

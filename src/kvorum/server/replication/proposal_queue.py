@@ -6,14 +6,28 @@ ago could overwrite a later one.
 A leader's own decisions, such as the revoke of an expired lease, leave first. The leader made them
 from its state and its log, without seeing this queue. A request that got ahead could invalidate
 one: a client might revoke the lease and grant its ID again, and the expiry would end the new lease.
+
+Accepting a write costs a member far less than applying it costs all members. Under overload the
+followers would swamp the leader, whose loop iterations would then last seconds, too long for lease
+renewals. So a member admits `WINDOW_MAX` of its own proposals at a time, and holds the rest back,
+where they can still be dropped. A leader opens the next window in the next iteration. A follower
+does so when its log has grown, which shows that the leader has had an iteration too. That takes a
+round trip, but no fsync, so a slow disk does not shrink the group commit.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final
 
+from kvorum.clock import monotonic_s
 from kvorum.errors import NotLeaderError, TooManyRequestsError
 from kvorum.server.replication.pending import PendingTable
+from kvorum.server.replication.proposal_backlog import ProposalBacklog
+
+WINDOW_MAX: Final = 128
+REOPEN_TICKS: Final = 5
+"""A window also opens this often. The last one may be lost, and a long link has room for more."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -34,6 +48,12 @@ class ProposalQueue:
     def __init__(self, pending: PendingTable) -> None:
         self.limits = ProposalLimits()
         self.batch: list[bytes] = []
+        self.backlog = ProposalBacklog(pending)
+        self._window = WINDOW_MAX
+        """What is left of it. 0 while there is a backlog."""
+        self._window_index = 0
+        """The log's last index when it was opened."""
+        self._ticks = 0
         self._pending = pending
         self._size_bytes = 0
         self._leader_terms: dict[bytes, int] = {}
@@ -47,25 +67,55 @@ class ProposalQueue:
         Raises:
             TooManyRequestsError: the queue is full.
         """
+        self._reserve(data)
+        if self._window:
+            self._window -= 1
+            self.batch.append(data)
+            return
+        backlog, limits = self.backlog, self.limits
+        # Holding proposals back must not get others rejected, so it uses only half of the limits.
+        if backlog.count * 2 >= limits.count_max:
+            self.batch.append(backlog.pop(monotonic_s()))
+        while backlog.count and self._size_bytes * 2 > limits.size_bytes_max:
+            self.batch.append(backlog.pop(monotonic_s()))
+        backlog.add(data)
+
+    def add_bound(self, data: bytes, term: int) -> None:
+        """Like `add`, for a proposal that fails unless this member leads `term` when it leaves."""
+        self._reserve(data)
+        self.batch.append(data)
+        self._leader_terms[data] = term
+
+    def _reserve(self, data: bytes) -> None:
         limits = self.limits
         if (
-            len(self.batch) >= limits.count_max
+            len(self.batch) + self.backlog.count >= limits.count_max
             or self._size_bytes + len(data) > limits.size_bytes_max
         ):
             raise TooManyRequestsError
-        self.batch.append(data)
         self._size_bytes += len(data)
 
-    def bind_to_term(self, data: bytes, term: int) -> None:
-        """Have a queued proposal fail unless this member leads `term` when it is taken."""
-        self._leader_terms[data] = term
+    def open_window(self, last_index: int, is_leader: bool) -> bool:
+        """Admit the next proposals, if it is time. Returns whether the backlog had any."""
+        if self.batch or not (is_leader or last_index != self._window_index):
+            return False
+        self._window, self._window_index = WINDOW_MAX, last_index
+        while self.backlog.count and self._window:
+            data = self.backlog.pop(monotonic_s())
+            if self._pending.awaited(data) is None:
+                self._size_bytes -= len(data)
+            else:
+                self._window -= 1
+                self.batch.append(data)
+        return bool(self.batch)
 
     def add_forwarded(self, data: bytes, term: int, deadline_s: float) -> None:
         """Queue a follower's proposal. The follower fails it at `deadline_s`, or after `term`."""
         try:
-            self.add(data)
+            self._reserve(data)
         except TooManyRequestsError:
             return  # Raft has no response to a proposal, so the follower times out
+        self.batch.append(data)
         self._forwarded[data] = (term, deadline_s)
 
     def take(
@@ -101,8 +151,12 @@ class ProposalQueue:
         self._remove_first(count)
         return awaited
 
-    def drop_abandoned(self, now_s: float) -> None:
+    def tick(self, now_s: float) -> None:
         """Free the oldest proposals once they have timed out, so that they reject no new one."""
+        self._ticks += 1
+        if self._ticks % REOPEN_TICKS == 0:
+            self._window_index = -1
+        self._size_bytes -= self.backlog.drop_abandoned()
         count = 0
         for data in self.batch:
             until = self._forwarded.get(data)
@@ -112,7 +166,7 @@ class ProposalQueue:
         self._remove_first(count)
 
     def _remove_first(self, count: int) -> None:
-        if count == len(self.batch):
+        if count == len(self.batch) and not self.backlog.count:
             self.batch, self._size_bytes, self._leader_terms, self._forwarded = [], 0, {}, {}
             return
         for data in self.batch[:count]:
