@@ -9,7 +9,7 @@ one: a client might revoke the lease and grant its ID again, and the expiry woul
 
 Accepting a write costs a member far less than applying it costs all members. Under overload the
 followers would swamp the leader, whose loop iterations would then last seconds, too long for lease
-renewals. So a member admits `WINDOW_MAX` of its own proposals at a time, and holds the rest back,
+renewals. So a member admits a window of its own proposals at a time, and holds the rest back,
 where they can still be dropped. A leader opens the next window in the next iteration. A follower
 does so when its log has grown, which shows that the leader has had an iteration too. That takes a
 round trip, but no fsync, so a slow disk does not shrink the group commit.
@@ -25,7 +25,10 @@ from kvorum.errors import NotLeaderError, TooManyRequestsError
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_backlog import ProposalBacklog
 
-WINDOW_MAX: Final = 128
+WINDOW_MAX: Final = 1024
+DELAYED_WINDOW_MAX: Final = 128
+"""The window while a write has waited for `DELAYED_S`. Otherwise it would only cost throughput."""
+DELAYED_S: Final = 1.0
 REOPEN_TICKS: Final = 5
 """A window also opens this often. The last one may be lost, and a long link has room for more."""
 
@@ -43,12 +46,15 @@ class ProposalQueue:
 
     Args:
         pending: the waiters of this member's own proposals.
+        timeout_s: how long they wait.
     """
 
-    def __init__(self, pending: PendingTable) -> None:
+    def __init__(self, pending: PendingTable, timeout_s: float) -> None:
         self.limits = ProposalLimits()
         self.batch: list[bytes] = []
         self.backlog = ProposalBacklog(pending)
+        self._timeout_s = timeout_s
+        self._window_size = WINDOW_MAX
         self._window = WINDOW_MAX
         """What is left of it. 0 while there is a backlog."""
         self._window_index = 0
@@ -99,7 +105,7 @@ class ProposalQueue:
         """Admit the next proposals, if it is time. Returns whether the backlog had any."""
         if self.batch or not (is_leader or last_index != self._window_index):
             return False
-        self._window, self._window_index = WINDOW_MAX, last_index
+        self._window, self._window_index = self._window_size, last_index
         while self.backlog.count and self._window:
             data = self.backlog.pop(monotonic_s())
             if self._pending.awaited(data) is None:
@@ -152,10 +158,15 @@ class ProposalQueue:
         return awaited
 
     def tick(self, now_s: float) -> None:
-        """Free the oldest proposals once they have timed out, so that they reject no new one."""
+        self._drop_abandoned(now_s)
+        waited_s = monotonic_s() - (self._pending.first_deadline_s() - self._timeout_s)
+        self._window_size = DELAYED_WINDOW_MAX if waited_s > DELAYED_S else WINDOW_MAX
         self._ticks += 1
         if self._ticks % REOPEN_TICKS == 0:
             self._window_index = -1
+
+    def _drop_abandoned(self, now_s: float) -> None:
+        """Free the oldest proposals once they have timed out, so that they reject no new one."""
         self._size_bytes -= self.backlog.drop_abandoned()
         count = 0
         for data in self.batch:

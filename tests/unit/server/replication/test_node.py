@@ -19,7 +19,7 @@ from kvorum.logs.logger import NO_LOG
 from kvorum.proto.raftpb import Message, MessageType, Snapshot
 from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse
 from kvorum.server.bootstrap import open_member
-from kvorum.server.replication.proposal_queue import WINDOW_MAX, ProposalLimits
+from kvorum.server.replication.proposal_queue import ProposalLimits
 from kvorum.server.server import EtcdServer
 from kvorum.wal import Wal, WalSnapshot
 from tests.unit.server.members import (
@@ -61,9 +61,9 @@ async def test_proposals_of_one_iteration_share_wal_write(server: EtcdServer) ->
         save(state, entries, must_sync=must_sync)
 
     server._disk._save = counted
-    await put_many(server, WINDOW_MAX)
-    assert max(counts) == WINDOW_MAX
-    assert len(rows(server)) == WINDOW_MAX
+    await put_many(server, 300)
+    assert max(counts) == 300
+    assert len(rows(server)) == 300
 
 
 async def test_proposal_over_count_limit_is_rejected(server: EtcdServer) -> None:

@@ -11,7 +11,6 @@ from kvorum.server.replication import proposal_backlog, proposal_queue
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import (
     REOPEN_TICKS,
-    WINDOW_MAX,
     ProposalLimits,
     ProposalQueue,
 )
@@ -20,13 +19,14 @@ from tests.seeds import seeds
 pytestmark = pytest.mark.pure
 
 TIMEOUT_S = 5
+WINDOW_MAX, DELAYED_WINDOW_MAX = 40, 10
 
 
 class Member:
     def __init__(self):
         self.now_s, self.last_index = 0, 0
         self.pending = PendingTable()
-        self.queue = ProposalQueue(self.pending)
+        self.queue = ProposalQueue(self.pending, TIMEOUT_S)
         self.proposals, self._ids = {}, itertools.count()
 
     def add(self, count):
@@ -45,6 +45,8 @@ class Member:
 
 @pytest.fixture
 def member(monkeypatch):
+    monkeypatch.setattr(proposal_queue, "WINDOW_MAX", WINDOW_MAX)
+    monkeypatch.setattr(proposal_queue, "DELAYED_WINDOW_MAX", DELAYED_WINDOW_MAX)
     member = Member()
     for module in (proposal_backlog, proposal_queue):
         monkeypatch.setattr(module, "monotonic_s", lambda: member.now_s)
@@ -81,15 +83,19 @@ def test_follower_waits_for_its_log_to_grow_or_for_some_ticks(member):
     assert [forwarded(), forwarded()] == [WINDOW_MAX, 0]
 
 
-def test_under_lasting_overload_proposals_leave_with_time_to_spare(member):
+def test_under_lasting_overload_small_windows_leave_with_time_to_spare(member):
     for _ in range(100):
         member.add(2 * WINDOW_MAX)
         member.now_s += 0.2
         member.pending.expire(member.now_s)
         member.queue.tick(member.now_s)
         left_s = [member.proposals[data].deadline_s - member.now_s for data in member.iterate()]
-        assert len(left_s) == WINDOW_MAX
         assert min(left_s) > 0.6 * TIMEOUT_S
+    assert len(left_s) == DELAYED_WINDOW_MAX
+    member.pending.expire(member.now_s + TIMEOUT_S)
+    member.queue.tick(member.now_s)
+    assert not member.iterate()
+    assert member.add(WINDOW_MAX) == member.iterate()
 
 
 def test_late_burst_keeps_its_order(member):
