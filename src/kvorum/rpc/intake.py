@@ -18,7 +18,7 @@ from typing import Final
 INTAKE_S: Final = 0.02
 SLICE_BYTES: Final = 8 * 1024
 """The input of one turn: about 150 requests at most."""
-FREE_BYTES: Final = 128
+FREE_BYTES: Final = 64
 """A read this small, such as a renewal, is handled at once: pausing a socket costs as much."""
 
 

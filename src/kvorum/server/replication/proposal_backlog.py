@@ -1,9 +1,9 @@
 """The proposals that a member holds back under overload (`proposal_queue`).
 
 They leave in order of arrival, with one exception. Under lasting overload the oldest would always
-leave just before its deadline, so every write would be applied and none answered in time. So one
-that has waited for `LATE_SHARE` of its timeout lets those pass that have not. The writes of a burst
-become late together, and keep their order.
+leave just before its deadline, so every write would be applied and none answered in time. So a
+proposal is *late*, and lets the others pass, once one has arrived `LATE_SHARE` of its timeout after
+it. A burst by itself keeps its order, however long it waits.
 """
 
 from __future__ import annotations
@@ -36,10 +36,10 @@ class ProposalBacklog:
         self._timely.append((data, monotonic_s()))
         self.count += 1
 
-    def pop(self, now_s: float) -> bytes:
+    def pop(self) -> bytes:
         """Remove the next proposal. Its caller may have gone."""
         timely = self._timely
-        while timely and self._is_late(timely[0][0], timely[0][1], now_s):
+        while timely and self._is_late(timely[0][0], timely[0][1], timely[-1][1]):
             self._late.append(timely.popleft())
         self.count -= 1
         return (timely or self._late).popleft()[0]
@@ -53,8 +53,8 @@ class ProposalBacklog:
                 self.count -= 1
         return size_bytes
 
-    def _is_late(self, data: bytes, arrived_s: float, now_s: float) -> bool:
+    def _is_late(self, data: bytes, arrived_s: float, newest_s: float) -> bool:
         proposal = self._pending.awaited(data)
         if proposal is None:
             return False
-        return now_s - arrived_s > LATE_SHARE * (proposal.caller_deadline_s - arrived_s)
+        return newest_s - arrived_s > LATE_SHARE * (proposal.caller_deadline_s - arrived_s)

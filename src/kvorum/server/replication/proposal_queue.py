@@ -11,8 +11,8 @@ Accepting a write costs a member far less than applying it costs all members. Un
 followers would swamp the leader, whose loop iterations would then last seconds, too long for lease
 renewals. So a member admits a window of its own proposals at a time, and holds the rest back,
 where they can still be dropped. A leader opens the next window in the next iteration. A follower
-does so when its log has grown, which shows that the leader has had an iteration too. That takes a
-round trip, but no fsync, so a slow disk does not shrink the group commit.
+does so when its log has grown, which shows that the leader has had an iteration too. That takes at
+most a round trip, and no fsync, so a slow disk does not shrink the group commit.
 """
 
 from __future__ import annotations
@@ -26,9 +26,11 @@ from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_backlog import ProposalBacklog
 
 WINDOW_MAX: Final = 1024
-DELAYED_WINDOW_MAX: Final = 128
-"""The window while a write has waited for `DELAYED_S`. Otherwise it would only cost throughput."""
+SMALL_WINDOW_MAX: Final = 128
+"""For a member that lacks CPU time. Otherwise it would only cost throughput over a long link."""
+STALL_S: Final = 0.25
 DELAYED_S: Final = 1.0
+"""The window is small from an iteration of `STALL_S`, while any write is `DELAYED_S` old."""
 REOPEN_TICKS: Final = 5
 """A window also opens this often. The last one may be lost, and a long link has room for more."""
 
@@ -81,9 +83,9 @@ class ProposalQueue:
         backlog, limits = self.backlog, self.limits
         # Holding proposals back must not get others rejected, so it uses only half of the limits.
         if backlog.count * 2 >= limits.count_max:
-            self.batch.append(backlog.pop(monotonic_s()))
+            self.batch.append(backlog.pop())
         while backlog.count and self._size_bytes * 2 > limits.size_bytes_max:
-            self.batch.append(backlog.pop(monotonic_s()))
+            self.batch.append(backlog.pop())
         backlog.add(data)
 
     def add_bound(self, data: bytes, term: int) -> None:
@@ -107,7 +109,7 @@ class ProposalQueue:
             return False
         self._window, self._window_index = self._window_size, last_index
         while self.backlog.count and self._window:
-            data = self.backlog.pop(monotonic_s())
+            data = self.backlog.pop()
             if self._pending.awaited(data) is None:
                 self._size_bytes -= len(data)
             else:
@@ -157,10 +159,16 @@ class ProposalQueue:
         self._remove_first(count)
         return awaited
 
+    def on_stall(self, took_s: float) -> None:
+        """Note that the event loop was late by `took_s`."""
+        if took_s >= STALL_S:
+            self._window_size = SMALL_WINDOW_MAX
+
     def tick(self, now_s: float) -> None:
         self._drop_abandoned(now_s)
         waited_s = monotonic_s() - (self._pending.first_deadline_s() - self._timeout_s)
-        self._window_size = DELAYED_WINDOW_MAX if waited_s > DELAYED_S else WINDOW_MAX
+        if waited_s < DELAYED_S:
+            self._window_size = WINDOW_MAX
         self._ticks += 1
         if self._ticks % REOPEN_TICKS == 0:
             self._window_index = -1

@@ -19,7 +19,7 @@ from tests.seeds import seeds
 pytestmark = pytest.mark.pure
 
 TIMEOUT_S = 5
-WINDOW_MAX, DELAYED_WINDOW_MAX = 40, 10
+WINDOW_MAX, SMALL_WINDOW_MAX = 40, 10
 
 
 class Member:
@@ -46,7 +46,7 @@ class Member:
 @pytest.fixture
 def member(monkeypatch):
     monkeypatch.setattr(proposal_queue, "WINDOW_MAX", WINDOW_MAX)
-    monkeypatch.setattr(proposal_queue, "DELAYED_WINDOW_MAX", DELAYED_WINDOW_MAX)
+    monkeypatch.setattr(proposal_queue, "SMALL_WINDOW_MAX", SMALL_WINDOW_MAX)
     member = Member()
     for module in (proposal_backlog, proposal_queue):
         monkeypatch.setattr(module, "monotonic_s", lambda: member.now_s)
@@ -86,22 +86,27 @@ def test_follower_waits_for_its_log_to_grow_or_for_some_ticks(member):
 def test_under_lasting_overload_small_windows_leave_with_time_to_spare(member):
     for _ in range(100):
         member.add(2 * WINDOW_MAX)
-        member.now_s += 0.2
+        member.now_s += 0.3
+        member.queue.on_stall(0.3)
         member.pending.expire(member.now_s)
         member.queue.tick(member.now_s)
         left_s = [member.proposals[data].deadline_s - member.now_s for data in member.iterate()]
         assert min(left_s) > 0.6 * TIMEOUT_S
-    assert len(left_s) == DELAYED_WINDOW_MAX
+    assert len(left_s) == SMALL_WINDOW_MAX
     member.pending.expire(member.now_s + TIMEOUT_S)
     member.queue.tick(member.now_s)
     assert not member.iterate()
     assert member.add(WINDOW_MAX) == member.iterate()
 
 
-def test_late_burst_keeps_its_order(member):
-    burst, taken = member.add(9 * WINDOW_MAX), []
+def test_burst_after_a_pause_keeps_its_order_and_the_large_window(member):
+    burst, taken = [], []
     for _ in range(9):
-        member.now_s += TIMEOUT_S / 10
+        burst += member.add(WINDOW_MAX)
+        member.now_s += 0.1
+    for _ in range(9):
+        member.now_s += 0.3
+        member.queue.tick(member.now_s)
         taken += member.iterate()
     assert taken == burst
 
