@@ -121,12 +121,12 @@ def measure_round(
     return found, failed
 
 
-def write_json(rounds: list[dict[str, Figures]], chosen: argparse.Namespace) -> None:
+def write_json(
+    facts: dict[str, str], rounds: list[dict[str, Figures]], chosen: argparse.Namespace
+) -> None:
     def finite(figures: Figures) -> dict[str, float | str]:
         return {k: shown(v, chosen.timeout) if math.isinf(v) else v for k, v in figures.items()}
 
-    facts = machine_facts()
-    del facts["build of Kvorum"]
     written = [{name: finite(figures) for name, figures in one.items()} for one in rounds]
     result = {"facts": facts, "conditions": conditions(chosen), "rounds": written}
     chosen.json.write_text(json.dumps(result, indent=1) + "\n")
@@ -139,6 +139,8 @@ def main() -> None:
     # The members inherit this limit, and need a file for each client.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
+    facts = machine_facts()
+    del facts["build of Kvorum"]
     program, rounds, failures = build(), [], []
     print(*conditions(chosen), sep="\n")
     with certificates(with_rsa=chosen.rsa) as certs:
@@ -150,7 +152,7 @@ def main() -> None:
             rounds.append(found)
             failures += failed
             if chosen.json:
-                write_json(rounds, chosen)
+                write_json(facts, rounds, chosen)
     print(f"\n{table(rounds, list(commands), chosen.timeout)}")
     if failures:
         raise LoadError(f"failed: {'; '.join(failures)}")
