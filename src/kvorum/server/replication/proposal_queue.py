@@ -105,7 +105,8 @@ class ProposalQueue:
 
     def open_window(self, last_index: int, is_leader: bool) -> bool:
         """Admit the next proposals, if it is time. Returns whether the backlog had any."""
-        if self.batch or not (is_leader or last_index != self._window_index):
+        has_own = len(self.batch) > len(self._forwarded)  # forwarded ones may never run out
+        if has_own or not (is_leader or last_index != self._window_index):
             return False
         self._window, self._window_index = self._window_size, last_index
         while self.backlog.count and self._window:
@@ -115,7 +116,7 @@ class ProposalQueue:
             else:
                 self._window -= 1
                 self.batch.append(data)
-        return bool(self.batch)
+        return self._window < self._window_size
 
     def add_forwarded(self, data: bytes, term: int, deadline_s: float) -> None:
         """Queue a follower's proposal. The follower fails it at `deadline_s`, or after `term`."""

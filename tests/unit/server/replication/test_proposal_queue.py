@@ -111,6 +111,16 @@ def test_burst_after_a_pause_keeps_its_order_and_the_large_window(member):
     assert taken == burst
 
 
+def test_forwarded_proposals_at_a_full_log_do_not_starve_the_leaders_own(member):
+    own, taken = member.add(2 * WINDOW_MAX), []
+    for number in range(4 * WINDOW_MAX):
+        member.queue.add_forwarded(b"forwarded %d" % number, 1, TIMEOUT_S)
+        taken += member.queue.take(1, True, 0, 1, 10**9)
+        member.queue.open_window(0, True)
+    assert set(own) <= set(taken)
+    assert not member.queue.open_window(0, True), "the node would spin"
+
+
 def test_decisions_of_the_leader_and_forwarded_proposals_pass_the_backlog(member):
     own = member.add(3 * WINDOW_MAX)
     member.queue.add_forwarded(b"forwarded", 1, TIMEOUT_S)
