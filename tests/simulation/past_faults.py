@@ -30,6 +30,7 @@ class ReadQueue:
 
 class Unused:"""
 _NODE = "server/replication/node.py"
+_CORE_CONFIG = "server/replication/core_config.py"
 _LEASES = "server/maintenance/lease_expiry.py"
 _LONG_READS = "server/scheduling/long_reads.py"
 _INDEX_WITH_CHANGES_ONLY = [
@@ -48,8 +49,8 @@ _INDEX_WITH_CHANGES_ONLY = [
 ]
 # Some faults need the replication of their time: a slow disk held up its leader's proposals and
 # its member's apply.
-_HELD_PROPOSALS = (_NODE, "and self.raw.raft.tracker.is_singleton", "and self.is_leader()")
-_APPLY_AFTER_FSYNC = (_NODE, "apply_unstable=True", "apply_unstable=False")
+_HELD_PROPOSALS = (_NODE, "and raft.tracker.is_singleton", "and self.is_leader()")
+_APPLY_AFTER_FSYNC = (_CORE_CONFIG, "apply_unstable=True", "apply_unstable=False")
 PAST_FAULTS = {
     "read-index-retry": [
         ("raft/readonly.py", "\nclass ReadQueue:", _READS_BY_CONTEXT),
