@@ -39,7 +39,7 @@ class Keyspace:
         self.granted = [prefix_range(b"")]
         self.revision: Callable[[], int] = lambda: 2
         self.lags: Callable[[], bool] = lambda: False
-        self.client: Any = SimpleNamespace(kv=self, maintenance=self)
+        self.client: Any = SimpleNamespace(kv=self, maintenance=self, endpoints=["member"])
 
     async def busiest(self, *_: object, **__: object) -> None:
         """By answering this it passes for Kvorum."""
@@ -75,6 +75,7 @@ class Keyspace:
 def no_pauses(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(browse, "KVORUM_PAUSE", 0)
     monkeypatch.setattr(pager, "PAGE_KEYS", 250)
+    monkeypatch.setattr(pager, "LARGE_PAGE_KEYS", 250)
 
 
 def random_key(random: Random, longest: int = 6) -> bytes:
@@ -106,7 +107,8 @@ async def test_browse_matches_model_with_any_cached_state(
             monkeypatch.setattr(browse, name, random.choice([1, 2, 7]))
         for module in (browse, reader):
             monkeypatch.setattr(module, "WINDOW_KEYS", random.choice([2, 9, 40]))
-        monkeypatch.setattr(pager, "PAGE_KEYS", random.choice([1, 2, 7]))
+        for name in ("PAGE_KEYS", "LARGE_PAGE_KEYS"):
+            monkeypatch.setattr(pager, name, random.choice([1, 2, 7]))
         space = Keyspace([])
         space.lags = lambda: random.random() < 0.1  # noqa: B023
         browser = Browser(space.client)

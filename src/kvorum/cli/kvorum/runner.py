@@ -50,6 +50,7 @@ from kvorum.ops.checks import Checks
 from kvorum.ops.connection_errors import explain
 from kvorum.ops.errors import NotCheckedError, RefusedError
 from kvorum.ops.invocation import Invocation
+from kvorum.ops.keys.reader import read_progress
 
 FORMS = ("text", "json")
 
@@ -224,6 +225,7 @@ def run_operation(call: Context, work: Work) -> None:
 
 
 async def _run(call: Context, settings: Settings, work: Work) -> None:
+    read_progress.set(report_progress)
     async with new_client(settings, settings.endpoints) as client:
         operation = Operation(call, client, settings)
         await work(operation)

@@ -14,6 +14,7 @@ from kvorum.client import Client, op_get
 from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOpsError
 from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
+from kvorum.ops.keys.reader import may_grow_pages
 from kvorum.ops.keys.sizes import key_prefix
 from kvorum.ops.keys.throttle import WINDOW_COST_KEYS, Throttle
 from kvorum.proto.auth_pb2 import Permission
@@ -129,10 +130,11 @@ class Browser:
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
         pause = await self._pause()
+        may_grow = await may_grow_pages(self._client, keys_only=keys_only)
         get: Get = partial(self._paced, pause, self._getter(keys_only=keys_only))
         get = self._throttled(get) if throttled else get
         for keys in ranges:
-            async for page in (await self._pager(get, keys)).pages():
+            async for page in (await self._pager(get, keys)).pages(may_grow=may_grow):
                 for kv in page.kvs:
                     yield kv
 

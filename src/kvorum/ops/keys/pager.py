@@ -17,20 +17,22 @@ from math import ceil, log2
 from operator import attrgetter
 from typing import NamedTuple
 
+from kvorum.errors import Code, WireError, status_of
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import RangeResponse
 
 PAGE_KEYS = 20
-"""Any value may have 1.5 MiB, and stock etcd needs a few times a response's size to send it.
-
-No page tells the size of the next one, and even `keys_only` loads the values.
-"""
+"""Any value may have 1.5 MiB, and stock etcd needs a few times a response's size to send it."""
+LARGE_PAGE_KEYS = 200
+SMALL_VALUE_BYTES = 16_000
+"""A large page follows one that averages at most this. No request can limit a page's bytes."""
 SLACK = 4
 """Keys are uneven, so windows aim at this many times fewer keys than they may hold."""
 SPANS_MAX = 20_000
 SPAN_KEY_BYTES_MAX = 1024
 EMPTY_WINDOWS = 48
 """Windows grow fourfold. After this many empty ones in a row, the factor is squared."""
+_TOO_MUCH = (Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED)
 
 Range = tuple[bytes, bytes]
 """A key and its `range_end`; see `kvorum.proto.ranges`."""
@@ -170,9 +172,22 @@ class Pager:
                 total, self._next = total + page.count, self._after_window
         return total
 
-    async def pages(self) -> AsyncGenerator[RangeResponse, None]:
-        """Yield the remaining pages."""
-        while page := await self.next_page(PAGE_KEYS):
+    async def pages(self, *, may_grow: bool) -> AsyncGenerator[RangeResponse, None]:
+        """Yield the remaining pages. With `may_grow`, they are large while the values are small."""
+        limit = PAGE_KEYS
+        while True:
+            try:
+                page = await self.next_page(limit)
+            except WireError as error:
+                # A large page may be too much for a slow link, or for one message.
+                if limit == PAGE_KEYS or status_of(error) not in _TOO_MUCH:
+                    raise
+                limit, may_grow = PAGE_KEYS, False
+                continue
+            if page is None:
+                return
+            is_small = page.ByteSize() <= SMALL_VALUE_BYTES * len(page.kvs)
+            limit = LARGE_PAGE_KEYS if may_grow and is_small else PAGE_KEYS
             yield page
 
 

@@ -6,25 +6,34 @@ import asyncio
 import re
 from collections.abc import AsyncGenerator
 from contextlib import suppress
+from contextvars import ContextVar
 from dataclasses import dataclass
 from functools import partial
 from time import monotonic
 
 from kvorum.client import Client
-from kvorum.errors import CompactedError
+from kvorum.errors import CompactedError, WireError
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import OperationError, RefusedError
+from kvorum.ops.errors import OperationError, ProgressCallback, RefusedError
+from kvorum.ops.implementation import STOCK, implementation_of
 from kvorum.ops.keys.pager import Pager, Range, Shape, is_in_range
 from kvorum.proto.kv_pb2 import Event, KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER
 
-WINDOW_KEYS = 2_000
+WINDOW_KEYS = 10_000
+SMALL_DATABASE_BYTES = 100_000_000
+"""The memory that a read may add to a member."""
+PROBE_S_MAX = 1.0
+REPORT_INTERVAL_S = 5.0
 PROGRESS_S = 0.5
 """The interval between watch progress requests."""
 SILENCE_S_MAX = 60.0
 """The timeout for a watch that delivers nothing."""
 FIRST_REVISION = 1
 """The revision of a store that has never been written to."""
+
+read_progress: ContextVar[ProgressCallback | None] = ContextVar("read_progress", default=None)
+"""Where long reads report. A command sets it once, for the reads at any depth of its work."""
 
 _VERSION = re.compile(r"(\d+)\.(\d+)\.(\d+)")
 
@@ -40,9 +49,35 @@ async def read(
         CompactedError: the revision has been compacted, possibly since the last page.
     """
     get = partial(client.kv.get, revision=revision, keys_only=keys_only)
-    async for page in Pager(get, keys, Shape(WINDOW_KEYS)).pages():
+    may_grow = await may_grow_pages(client, keys_only=keys_only)
+    source = f" from {client.endpoints[0]}" if len(client.endpoints) == 1 else ""
+    count, total, reported_s = 0, 0, monotonic()
+    async for page in Pager(get, keys, Shape(WINDOW_KEYS)).pages(may_grow=may_grow):
+        count += len(page.kvs)
+        total = max(total or page.count, count)  # the first window is the whole range
+        if (report := read_progress.get()) and monotonic() - reported_s >= REPORT_INTERVAL_S:
+            report(f"  read {count} of {total} keys{source}")
+            reported_s = monotonic()
         for kv in page.kvs:
             yield kv
+
+
+async def may_grow_pages(client: Client, *, keys_only: bool) -> bool:
+    """Return whether a small page shows that a larger one is cheap for any of the endpoints.
+
+    Stock etcd loads the values even for `keys_only`, and the page then hides their size.
+    """
+    if not keys_only:
+        return True
+    with suppress(WireError):  # Status may need the root role
+        status = await client.maintenance.status()
+        if (status.dbSizeInUse or status.dbSize) < SMALL_DATABASE_BYTES:
+            return True
+    probes = (implementation_of(client, endpoint) for endpoint in client.endpoints)
+    try:
+        return STOCK not in await asyncio.wait_for(asyncio.gather(*probes), PROBE_S_MAX)
+    except TimeoutError:
+        return False
 
 
 async def read_versions(client: Client, key: bytes, until: int) -> AsyncGenerator[KeyValue, None]:
