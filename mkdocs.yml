@@ -122,4 +122,5 @@ nav:
           - facts/flags.md
           - facts/commands.md
           - facts/kubernetes.md
+          - facts/programs.md
           - facts/promises.md

@@ -154,22 +154,22 @@ def kvorum_service(release: Release, *arguments: str) -> Iterator[subprocess.Pop
             process.kill()
 
 
+def covered_revision(status_port: int) -> int:
+    with contextlib.suppress(OSError), urlopen(f"http://127.0.0.1:{status_port}/") as response:
+        return json.load(response)["covered_revision"]
+    return 0
+
+
 def write_backup_store(endpoint: str, release: Release, store: Path) -> None:
     """Store a full backup, and incremental backups after it."""
     store.mkdir()
     port = free_port()
     flags = [f"--endpoints={endpoint}", f"--user=root:{PASSWORD}", "--changes-period=200ms"]
     flags += [f"--store={store}", f"--listen-status-url=http://127.0.0.1:{port}"]
-
-    def covered_revision() -> int:
-        with contextlib.suppress(OSError), urlopen(f"http://127.0.0.1:{port}/") as response:
-            return json.load(response)["covered_revision"]
-        return 0
-
     with kvorum_service(release, "backup", *flags) as service:
-        wait_while_running(covered_revision, service)
+        wait_while_running(lambda: covered_revision(port), service)
         revision = asyncio.run(write_history(endpoint, release, b"incremental"))
-        wait_while_running(lambda: covered_revision() >= revision, service)
+        wait_while_running(lambda: covered_revision(port) >= revision, service)
 
 
 @pytest.fixture(scope="module")

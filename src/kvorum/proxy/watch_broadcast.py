@@ -205,7 +205,8 @@ class Feed:
                 receiver.client.on_cancelled(receiver, last)
 
     def _deliver(self, response: WatchResponse) -> None:
-        self._feeds.header = response.header
+        if response.header.revision >= self._feeds.header.revision:  # not so during a catch-up
+            self._feeds.header = response.header
         if response.watch_id == PROGRESS_FOR_ALL:
             for receiver in tuple(self.receivers):
                 receiver.client.on_progress(receiver, response)
@@ -279,7 +280,7 @@ class Feeds:
         self.namespace = namespace
         self.metrics = metrics
         self.header = ResponseHeader()
-        """The latest upstream response header."""
+        """The upstream header with the member's latest known revision."""
         self._main: dict[Topic, Feed] = {}
 
     def begin(self, receiver: Receiver) -> None:

@@ -228,12 +228,13 @@ class Watches:
             self._require(watch.request.fragment, "nobody asked for", response)
             self._sim.kernel.reach(FRAGMENTED)
             return
-        last = events[-1].kv.mod_revision
-        if not (watch.is_complete(events, last) and last <= response.header.revision):
-            self._require(False, watch.request, "got", *events, "and not", *watch.missing(last))
+        last, told = events[-1].kv.mod_revision, response.header.revision
+        if not watch.is_complete(events, told):
+            missing = watch.missing(told)
+            self._require(False, watch.request, f"got up to {told}", *events, "and not", *missing)
         if events[0].kv.mod_revision < last:
             self._sim.kernel.reach(CAUGHT_UP, self._machine)
-        watch.next_revision, watch.fragments, watch.has_events = last + 1, [], True
+        watch.next_revision, watch.fragments, watch.has_events = told + 1, [], True
 
     def _check_progress(self, watch: Watch, response: rpc.WatchResponse) -> None:
         """A client resumes after this revision, so it must neither skip nor repeat an event."""

@@ -85,7 +85,10 @@ class GroupEvents:
 
 @final
 class Part:
-    """One response of a group's history: its frames up to `end`, once it is complete."""
+    """One response of a group's history: its frames up to `end`, once it is complete.
+
+    No later response has an event up to `last_revision`.
+    """
 
     __slots__ = ("end", "is_complete", "last_revision", "response")
 
@@ -228,8 +231,8 @@ class HistoryWindow:
         part = self._parts.get(first)
         if part is None:
             end = events.end_of_response(first, limits.response_bytes_max)
-            response = new_response(group, (), limits)
-            part = self._parts[first] = Part(end, events.revisions[end - 1], response)
+            last = self.last_revision if end == len(events.frames) else events.revisions[end - 1]
+            part = self._parts[first] = Part(end, last, new_response(group, (), limits))
         if not part.is_complete:
             start, work_max = first + part.response.events_count, limits.work_per_round_max
             end = min(part.end, start + work_max, events.end_of_bytes(start, work_max << 10))

@@ -10,6 +10,9 @@ or its stream's sink is full, it is unsynced: `notify` skips it, and sync rounds
 nothing can intervene on a single thread. `lookups`, `lanes` and `cohorts` decide whose history a
 round reads.
 
+The header of a response with events has the revision up to which its watcher is complete. Clients
+resume after that revision, and stock's gRPC proxy coalesces watches by it.
+
 A full sink only marks the stream; each watcher becomes unsynced at the first event that it misses.
 Beyond what its sink holds, a slow client costs one number, `min_revision`, while its events stay in
 the store. If compaction overtakes it, the watcher is cancelled.
@@ -482,7 +485,7 @@ class WatchHub:
         part = window.next_part(watcher)
         if part.is_complete:
             watcher.min_revision, watcher.is_quiet = part.last_revision + 1, False
-            stream.send_events(part.response, self.header(), watcher.id_part)
+            stream.send_events(part.response, self._header(part.last_revision), watcher.id_part)
             self._events_total += part.response.events_count
             window.work += WATCHER_WORK + (part.response.size_bytes >> 10)
         return window.work - work_before

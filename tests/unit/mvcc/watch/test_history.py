@@ -50,7 +50,7 @@ def test_window_ends_at_byte_limit() -> None:
     with member(WatchLimits(window_bytes_max=2_500)) as m:
         for _ in range(9):
             m.put(b"k", bytes(1_000))
-        assert first_round(m, ALL) == [["0: +k@2 +k@3 +k@4 at 10"]]
+        assert first_round(m, ALL) == [["0: +k@2 +k@3 +k@4 at 4"]]
 
 
 def test_window_ends_at_revision_that_reaches_event_limit() -> None:
@@ -80,7 +80,7 @@ def test_responses_are_split_only_between_revisions() -> None:
         for key in (b"a", b"b", b"c"):
             m.put(key, bytes(600))
         assert first_round(m, ALL) == [
-            ["0: +a@2 at 6", "0: +a@3 +b@3 +c@3 at 6", "0: +a@4 +b@5 at 6", "0: +c@6 at 6"]
+            ["0: +a@2 at 2", "0: +a@3 +b@3 +c@3 at 3", "0: +a@4 +b@5 at 5", "0: +c@6 at 6"]
         ]
 
 

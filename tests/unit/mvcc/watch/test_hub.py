@@ -346,7 +346,7 @@ def test_full_sink_resumes_history_where_it_stopped() -> None:
         for first in (2, 4, 6):
             client.drain(capacity=2)
             m.catch_up()
-            assert client.take_texts() == [f"0: +k@{first} at 7", f"0: +k@{first + 1} at 7"]
+            assert client.take_texts() == [f"0: +k@{one} at {one}" for one in (first, first + 1)]
         client.drain()
         m.catch_up()
         m.put(b"k")

@@ -80,7 +80,7 @@ def test_write_between_chunks_follows_the_revision(m: Member) -> None:
     client = half_way(m)
     m.put(b"k")
     m.catch_up()
-    assert [(len(one.events), one.header.revision) for one in client.take()] == [(KEYS, 4), (1, 4)]
+    assert [(len(one.events), one.header.revision) for one in client.take()] == [(KEYS, 3), (1, 4)]
 
 
 def test_cancel_between_chunks_sends_no_events(m: Member) -> None:

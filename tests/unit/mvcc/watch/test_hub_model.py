@@ -105,7 +105,6 @@ class Run:
         self.alive: dict[bytes, bytes] = {}
         self.clients = [m.client() for _ in range(CLIENTS)]
         self.watches: list[dict[int, Watch]] = [{} for _ in range(CLIENTS)]
-        self.last_header = [0] * CLIENTS
 
     def step(self, kind: str, *args: Any) -> None:
         match kind:
@@ -184,21 +183,25 @@ class Run:
                     watch.cancelled_at = response.compact_revision
                 continue
             assert response.header.revision == self.m.store.revision or response.events
-            assert response.header.revision >= self.last_header[number]
-            self.last_header[number] = response.header.revision
             self.take_events(watch, response)
 
     def take_events(self, watch: Watch, response: WatchResponse) -> None:
         assert not response.fragment or watch.fields["fragment"]
         revisions = [event.kv.mod_revision for event in response.events]
         if revisions:
-            assert response.header.revision >= revisions[-1]
+            assert revisions[-1] <= response.header.revision <= self.m.store.revision
             if not watch.fields["fragment"] and watch.got:
                 assert revisions[0] > watch.got[-1][0], "a revision was split"
         for event in response.events:
             kv = event.kv
             watch.got.append((kv.mod_revision, kv.key, None if event.type else kv.value))
             watch.prevs.append(event.prev_kv.value if event.HasField("prev_kv") else None)
+        if not response.created and not response.fragment:
+            self.check_complete(watch, response.header.revision)
+
+    def check_complete(self, watch: Watch, revision: int) -> None:
+        """A client may resume after a header's revision."""
+        assert watch.got == [event for event in self.expected(watch) if event[0] <= revision]
 
     def check_progress(self, number: int, response: WatchResponse) -> None:
         """What a progress answer promises: everything up to its revision has been sent."""
@@ -206,7 +209,7 @@ class Run:
         for watch in self.watches[number].values():
             if watch.cancelled_at is None:
                 assert watch.first_revision <= told + 1
-                assert watch.got == [e for e in self.expected(watch) if e[0] <= told]
+                self.check_complete(watch, told)
 
     def expected(self, watch: Watch) -> list[tuple[int, bytes, bytes | None]]:
         return [(c.revision, c.key, c.value) for c in self.history if watch.wants(c)]
