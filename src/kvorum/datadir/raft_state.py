@@ -1,7 +1,8 @@
 """The membership and the position at the end of a data directory's Raft log.
 
 It reads only the Raft snapshot and the WAL, and changes nothing. So the member may be running, be
-stock etcd, or have no database yet.
+stock etcd, or have no database yet. It keeps no request, because a Pod's supervisor shares its
+memory limit with a member that holds them all.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ from kvorum.cluster.store import MembershipStore
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.errors import CorruptionError, DecodeError, WireError
 from kvorum.proto.raftpb import ConfChange, EntryType, Snapshot
-from kvorum.wal import WalContents, WalSnapshot, read_snapshot, read_wal
+from kvorum.wal import WalContents, WalSnapshot, read_snapshot
+from kvorum.wal.reader import read_wal_outline
 
 
 class RaftState(NamedTuple):
@@ -52,7 +54,7 @@ def _read_log(member_dir: Path) -> tuple[Snapshot | None, WalContents]:
         with suppress(CorruptionError, DecodeError):
             snapshot = read_snapshot(path)
             start = WalSnapshot(snapshot.metadata.index, snapshot.metadata.term)
-            log = read_wal(member_dir / "wal", start)
+            log = read_wal_outline(member_dir / "wal", start)
             if start.index <= log.hard_state.commit:
                 return snapshot, log
-    return None, read_wal(member_dir / "wal", WalSnapshot())
+    return None, read_wal_outline(member_dir / "wal", WalSnapshot())

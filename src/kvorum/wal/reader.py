@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final, TypeVar
 
 from kvorum.errors import CorruptionError, DecodeError
-from kvorum.proto.raftpb import Entry, HardState
+from kvorum.proto.raftpb import Entry, EntryType, HardState
 from kvorum.wal import torn_write
 from kvorum.wal.batch_decoder import RUN_BYTES, Run, read_run
 from kvorum.wal.records import (
@@ -200,6 +200,38 @@ class ContentsCollector:
             raise CorruptionError(directory, None, reason, ADVICE)
 
 
+class _OutlineCollector:
+    """Feeds a `ContentsCollector`, and replaces its normal entries with one placeholder per term.
+
+    It needs only the term of each entry, and the index of the last.
+    """
+
+    __slots__ = ("_placeholder", "collector")
+
+    def __init__(self, start: WalSnapshot) -> None:
+        self.collector = ContentsCollector(start)
+        self._placeholder = Entry()
+
+    def take(self, kind: int, data: bytes) -> None:
+        self.collector.take(kind, data)
+        self._replace_before_last(1)
+
+    def take_run(self, run: Run) -> bool:
+        is_taken = self.collector.take_run(run)
+        self._replace_before_last(len(run.columns.indexes))
+        return is_taken
+
+    def _replace_before_last(self, count: int) -> None:
+        entries = self.collector.contents.entries
+        last = len(entries) - 1
+        for place in range(max(last - count, 0), last):
+            entry = entries[place]
+            if entry.type == EntryType.NORMAL:
+                if entry.term != self._placeholder.term:
+                    self._placeholder = Entry(term=entry.term)
+                entries[place] = self._placeholder
+
+
 class _SnapshotCollector:
     """Collects only the snapshot records."""
 
@@ -225,6 +257,21 @@ def read_wal(directory: Path, start: WalSnapshot) -> WalContents:
         CorruptionError: the WAL is corrupt, or lacks `start`.
     """
     return _confirmed(lambda: read_to_end(directory, start)[0].contents)
+
+
+def read_wal_outline(directory: Path, start: WalSnapshot) -> WalContents:
+    """Like `read_wal`, but keep only the configuration changes and the last entry.
+
+    Any other entry has just its term, and takes eight bytes of memory.
+    """
+    return _confirmed(lambda: _read_outline(directory, start))
+
+
+def _read_outline(directory: Path, start: WalSnapshot) -> WalContents:
+    outline = _OutlineCollector(start)
+    read_segments(segments_from(directory, start.index, ADVICE), outline.take, outline.take_run)
+    outline.collector.check(directory)
+    return outline.collector.contents
 
 
 def read_metadata(directory: Path) -> bytes:
