@@ -4,6 +4,7 @@ from dataclasses import replace
 
 import pytest
 
+from kvorum.cli.kvorum.backup_listing import catalog_text
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.catalog.layout import Backup, Catalog, Segment, Unusable, format_time
 from kvorum.ops.errors import OperationError
@@ -142,3 +143,33 @@ def test_clusters_that_ran_at_once_need_a_lineage(goal: RestoreTarget) -> None:
     with pytest.raises(ConfigError, match=r"share this store.*--lineage=two \(cluster b"):
         chosen(goal, *backups)
     assert chosen(replace(goal, lineage="two"), *backups) == "other"
+
+
+DRILL = backup("drill", 900, 2500, 910, 2600, cluster="b", lineage="two")
+
+
+@for_each("goal", [RestoreTarget(), RestoreTarget(revision=905), RestoreTarget(time_ms=2550)])
+def test_segment_after_a_drill_began_needs_a_lineage(goal: RestoreTarget) -> None:
+    choices = f"=two .* to {format_time(2600)}, or --lineage=one .* to {format_time(3000)}$"
+    with pytest.raises(ConfigError, match=choices):
+        chosen(goal, FIRST, SECOND, DRILL)
+    behind_gap = replace(SECOND, segments=(), stranded=SECOND.segments)
+    for live in (behind_gap, replace(SECOND, without_quorum=True)):
+        with pytest.raises(ConfigError, match="share this store"):
+            chosen(goal, live, DRILL)
+    assert chosen(replace(goal, lineage="two"), FIRST, SECOND, DRILL) == "drill"
+    assert chosen(goal, FIRST, DRILL) == "drill"  # as a successor
+
+
+def test_time_in_an_earlier_lineage_beside_another_cluster_needs_a_lineage() -> None:
+    backups = SECOND, DRILL, backup("later", 450, 4000, 460, 4100, lineage="three")
+    assert chosen(RestoreTarget(), *backups) == "later"
+    with pytest.raises(ConfigError, match=r"share this store.*=two .*=one "):
+        chosen(RestoreTarget(time_ms=2550), *backups)
+
+
+def test_list_calls_a_lineage_the_newest_only_if_a_restore_would_take_it() -> None:
+    assert "lineage two (newest)" in catalog_text(Catalog([FIRST, DRILL]))
+    shared = catalog_text(Catalog([FIRST, SECOND, DRILL]))
+    assert "newest" not in shared
+    assert "needs --lineage" in shared

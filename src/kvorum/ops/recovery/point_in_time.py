@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from functools import partial
-from itertools import dropwhile, pairwise
+from itertools import pairwise
 from typing import Final
 
 from kvorum.errors import ConfigError
@@ -19,7 +19,12 @@ from kvorum.ops.backup.catalog.layout import (
     read_summaries,
     sequence_number,
 )
-from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
+from kvorum.ops.backup.catalog.lineage import (
+    Lineage,
+    concurrent_with,
+    format_ranges,
+    group_lineages,
+)
 from kvorum.ops.backup.catalog.recent import read_recent
 from kvorum.ops.backup.catalog.timeline import conflicting_revisions, windows_at, windows_of
 from kvorum.ops.backup.stores.store import Store
@@ -85,6 +90,8 @@ def choose_backups(catalog: Catalog, target: RestoreTarget) -> list[Backup]:
         same = _searched_by_time(lineages, lineage, target)
         covering = (_covering_time(_dated(one, target), target.time_ms) for one in reversed(same))
         found = next(filter(None, covering), [])
+        if found and found[0].lineage != lineage.id:
+            _check_one_cluster(catalog, next(one for one in same if one.id == found[0].lineage))
     else:
         _check_newest(catalog, lineage, target)
         found = _covering_revision(lineage, lineage.newest)
@@ -116,16 +123,14 @@ def _choose_lineage(
 
 
 def _check_one_cluster(catalog: Catalog, lineage: Lineage) -> None:
-    """Refuse to choose between clusters that ran at the same time, and so share the store.
-
-    A restored cluster has a new ID too, but its predecessor has no quorum once its lineage begins.
-    """
-    current = (backup for backup in catalog.backups if not backup.without_quorum)
-    since = dropwhile(lambda backup: backup.lineage != lineage.id, current)
-    latest = {backup.cluster_id: backup.lineage for backup in since}
-    if len(latest) > 1:
-        choices = (f"--lineage={name} (cluster {cluster})" for cluster, name in latest.items())
-        raise ConfigError(f"several clusters share this store; pass {' or '.join(choices)}")
+    """Refuse to choose between clusters that ran at the same time, and so share the store."""
+    if others := concurrent_with(lineage, catalog.backups):
+        choices = (
+            f"--lineage={one.id} (cluster {one.last.cluster_id}), from"
+            f" {format_time(one.backups[0].time_ms)} to {format_time(one.newest_ms)}"
+            for one in sorted([lineage, *others], key=lambda one: one.newest_ms)
+        )
+        raise ConfigError(f"several clusters share this store; pass {', or '.join(choices)}")
 
 
 def _searched_by_time(

@@ -13,7 +13,7 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import chain, islice
+from itertools import chain, dropwhile, islice
 from typing import Final
 
 from kvorum.datadir.hashkv import live_rows
@@ -132,6 +132,27 @@ def _is_ahead(lineage: Lineage, lineages: Sequence[Lineage]) -> bool:
     if superseded is None:  # written concurrently, or by an earlier release
         return current.newest > last.newest and current.newest_ms > last.newest_ms
     return current.newest > max(last.newest, superseded)
+
+
+def concurrent_with(lineage: Lineage, backups: Sequence[Backup]) -> list[Lineage]:
+    """Return the latest lineage of each other cluster that has run since `lineage` began.
+
+    A restored cluster has a new ID too, but its predecessor has no quorum by then, and so no new
+    revisions. `backups` are in the order of writing. Segments have no place in that order, so for
+    them the clocks of two machines decide.
+    """
+    since = list(dropwhile(lambda backup: backup.lineage != lineage.id, backups))
+    clusters = {backup.cluster_id for backup in since if not backup.without_quorum}
+    clusters |= {one.cluster_id for one in backups if _last_segment_ms(one) > since[0].time_ms}
+    clusters.discard(lineage.last.cluster_id)
+    return [
+        group_lineages(backup for backup in backups if backup.cluster_id == cluster)[-1]
+        for cluster in sorted(clusters)
+    ]
+
+
+def _last_segment_ms(backup: Backup) -> int:
+    return max((one.end_ms for one in (*backup.segments[-1:], *backup.stranded)), default=0)
 
 
 def superseded_by(backup: Backup, lineages: Iterable[Lineage]) -> dict[str, int]:
