@@ -10,6 +10,7 @@ from kvorum.proto.ranges import prefix_range
 from tests.cluster import start_member
 from tests.runbook.ops_cli import DONE, kvorum
 from tests.runbook.test_rolling_operations import counter
+from tests.runbook.writer import Writer
 
 EVERYTHING = prefix_range(b"")
 
@@ -87,8 +88,8 @@ async def test_top_and_defrag_of_100_000_small_keys_send_at_most_1200_requests()
             await fill(client, [key.encode() for key in keys], 300)
         for command in ("keys top", "defrag"):
             before = counter(server.client_url, ranges)
-            done = kvorum(*command.split(), f"--endpoints={server.client_url}")
+            with Writer([server.client_url]):
+                done = kvorum(*command.split(), f"--endpoints={server.client_url}")
             assert done.returncode == DONE, done.stderr
             sent = counter(server.client_url, ranges) - before
-            print(command, sent)
             assert 500 <= sent <= 1200, command

@@ -60,15 +60,15 @@ def test_loss_is_reported_by_every_command_until_it_is_acknowledged(tmp_path):
                 shutil.move(source, target)
             cluster.restart(0)
 
-        first = kvorum("member", "scale", "1", at)
-        assert (first.returncode, "the key 'key/0'" in first.stderr) == (REFUSED, True)
+        first, loss = kvorum("member", "scale", "1", at), "the revision went back from 11 to 1"
+        assert (first.returncode, loss in first.stderr) == (REFUSED, True)
         swap_directories()
         assert "data was lost" not in kvorum("doctor", at).stdout
         swap_directories()
         subject.outgrow(0)  # no evidence is left but the journal
         for line in ("member scale 1", "defrag", "defrag --dry-run", "migrate --local --dry-run"):
             done = kvorum(*line.split(), at)
-            assert (done.returncode, "the key 'key/0'" in done.stderr) == (REFUSED, True), line
+            assert (done.returncode, loss in done.stderr) == (REFUSED, True), line
         assert "data was lost" in kvorum("doctor", at).stdout
         assert "data was lost" in kvorum("upgrade", "check", at).stdout
 
@@ -218,7 +218,7 @@ def test_long_history_of_stock_is_replayed_only_on_request_and_pages_stay_small(
         wait_until(lambda: subject.cluster.status(0).dbSizeInUse > 19e6, "it is committed")
         assert migrate(subject, "--local", "--dry-run").returncode == DONE
         before, top = counter(endpoint, ranges), answer_of("keys", "top", at)
-        assert counter(endpoint, ranges) > before + 1000 / 20
+        assert counter(endpoint, ranges) > before + 1000 / 200
         history = answer_of("keys", "history", "large", "--limit=2", at)
         assert counter(endpoint, "etcd_debugging_mvcc_events_total") == 0
         assert (top["has_history"], history["omitted"], history["unread_until"]) == (

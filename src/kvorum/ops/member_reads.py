@@ -7,7 +7,7 @@ from typing import Final
 
 from kvorum.client import Client
 from kvorum.client.calls.methods import MEMBER_LIST, RANGE
-from kvorum.errors import Code, StatusError
+from kvorum.errors import Code, CompactedError, StatusError
 from kvorum.proto.alarms import DISK_STALLED
 from kvorum.proto.rpc_pb2 import (
     MemberListRequest,
@@ -34,6 +34,16 @@ async def read_revision(client: Client, endpoint: str, timeout_s: float = REQUES
     request = RangeRequest(key=b"\0", count_only=True)
     response = await client.transport.unary(RANGE, request, timeout_s=timeout_s, endpoint=endpoint)
     return response.header.revision
+
+
+async def is_compacted(client: Client, endpoint: str, revision: int, timeout_s: float) -> bool:
+    """Return whether the member has applied a compaction at `revision` or later."""
+    request = RangeRequest(key=b"\0", revision=revision - 1, count_only=True, serializable=True)
+    try:
+        await client.transport.unary(RANGE, request, timeout_s=timeout_s, endpoint=endpoint)
+    except CompactedError:
+        return True
+    return False
 
 
 async def wait_applied(client: Client, endpoint: str, index: int = 0) -> None:

@@ -159,11 +159,17 @@ class RollingOperation:
             self._report_unknown(verdict)
 
     async def step(
-        self, view: ClusterView, text: str, act: Callable[[], Awaitable[object]], touched: int = 0
+        self,
+        view: ClusterView,
+        text: str,
+        act: Callable[[], Awaitable[object]],
+        touched: int = 0,
+        announce: Callable[[], Awaitable[None]] | None = None,
     ) -> ClusterView:
         """Take a step, wait until the cluster is healthy, and return its verified status.
 
         `touched` is the ID of the member whose data the step rewrites or removes, if there is one.
+        `announce` runs after all reads and waits. If it fails, the step has not begun.
 
         Raises:
             OperationError: it is unhealthy or fails the verification. The journal then stays.
@@ -173,11 +179,12 @@ class RollingOperation:
         if self._is_verifying:
             with self._checking(f"before the step '{text}'"):
                 before = self._baseline or await self._take_baseline(view)
-                if len(self._compared) > 1:
-                    witnesses = {member.id for member in self._compared} - {touched}
-                else:
+                witnesses = {member.id for member in self._compared} - {touched}
+                if not witnesses:
                     before = await _retry(partial(with_keys, client, self._compared[0], before))
         view = await self.wait(f"before the step '{text}', the cluster has not become healthy")
+        if announce:
+            await announce()
         journal.record(view, before, client.endpoints)
         verdict = SAME
         with self.interruptible(text):
@@ -213,16 +220,27 @@ class RollingOperation:
         self, view: ClusterView, before: ClusterBaseline, witnesses: Set[int]
     ) -> Verdict:
         """Take a new baseline, and return whether it continues `before`."""
+        is_alone = len(self._compared) == 1
         now = await self._take_baseline(view)
         losses = find_regressions(before, now, self.journal.seen_revision)
         losses += find_new_cluster(before, now)
         if any(member.id in witnesses for member in self._compared):
+            # An only member is its own witness, so its hash must not have changed either.
+            if is_alone and not losses and await self._has_other_hash(view, before, now):
+                raise NotCheckedError(f"the earlier keys cannot be verified: {UNEXPLAINED.reason}")
             return _with_losses(SAME, losses)
         if witnesses and not losses:
             raise NotCheckedError("no member that it has left untouched is healthy")
         if now.revision == before.revision:
             self._baseline = replace(now, keys=before.keys)  # the next step need not read them
         return _with_losses(await self._compare_keys(view, before, now), losses)
+
+    async def _has_other_hash(
+        self, view: ClusterView, before: ClusterBaseline, now: ClusterBaseline
+    ) -> bool:
+        if now.compact_revision > before.compact_revision:
+            return False
+        return await self._compare_keys(view, replace(before, keys=None), now) is UNEXPLAINED
 
     def _members(self, view: ClusterView) -> list[MemberView]:
         return [member for member in self.voters_of(view) if member.id not in self.outliers]

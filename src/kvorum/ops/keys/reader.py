@@ -75,7 +75,8 @@ async def may_grow_pages(client: Client, *, keys_only: bool) -> bool:
             return True
     probes = (implementation_of(client, endpoint) for endpoint in client.endpoints)
     try:
-        return STOCK not in await asyncio.wait_for(asyncio.gather(*probes), PROBE_S_MAX)
+        async with asyncio.timeout(PROBE_S_MAX):
+            return STOCK not in await asyncio.gather(*probes)
     except TimeoutError:
         return False
 

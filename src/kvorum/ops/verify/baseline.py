@@ -129,7 +129,7 @@ async def compare_keys(
     if found and (revision, found.hash) == (before.revision, before.hash):
         return SAME
     if before.keys is None:
-        # A later compaction changes a hash. At the compaction revision itself, so does a restart.
+        # A later compaction changes a hash. At its own revision, so may leftover tombstones.
         is_comparable = found and found.compact_revision <= before.compact_revision < revision
         if is_comparable and before.hash is not None:
             return UNEXPLAINED

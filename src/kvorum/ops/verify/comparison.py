@@ -19,9 +19,9 @@ from kvorum.client import Client
 from kvorum.errors import Code, CompactedError, WireError, status_of
 from kvorum.ops.cluster_status import ClusterView, MemberView
 from kvorum.ops.connection_errors import is_auth_error, reason_of
-from kvorum.ops.member_reads import read_revision
+from kvorum.ops.member_reads import is_compacted, read_revision
 from kvorum.ops.verify.inventory import AUTH_REVISION, READ_S_MAX, Inventory, read_inventory
-from kvorum.ops.verify.key_digest import read_block, read_digest, read_oldest
+from kvorum.ops.verify.key_digest import choose_block_keys, read_block, read_digest, read_oldest
 from kvorum.ops.verify.verdict import SAME, Verdict, first_difference
 from kvorum.proto.rpc_pb2 import HashKVResponse
 from kvorum.proto.versions import Version
@@ -59,12 +59,13 @@ async def compare_members(
 ) -> Comparison:
     """Compare voting members. An attempt that a compaction or an election disturbs is repeated."""
     reason = "no voting member is healthy"
+    comparer = _Comparer(client, view, members, timeout_s)
     try:
         async with asyncio.timeout(timeout_s):
             for attempt in range(ATTEMPTS if members else 0):
                 await asyncio.sleep(attempt * PAUSE_S)
                 try:
-                    return await _Comparer(client, view, members, timeout_s).compare()
+                    return await comparer.compare()
                 except WireError as error:
                     reason = reason_of(error)
                     if is_auth_error(error):
@@ -72,23 +73,39 @@ async def compare_members(
                         return Comparison(verdict=verdict, is_denied=True)
     except TimeoutError:
         reason = f"it took longer than {timeout_s:g} s"
+    if comparer.suspicion:
+        reason = f"{comparer.suspicion}, and the search for the key has not ended: {reason}"
     return Comparison(verdict=Verdict.unknown(reason))
 
 
 async def read_hash(
     client: Client, view: ClusterView, member: MemberView, revision: int, timeout_s: float
 ) -> HashKVResponse | None:
-    """Return a member's HashKV; None if it has none for that revision. Raises WireError."""
+    """Return a HashKV that the member computes now; None if it cannot for that revision.
+
+    For the revision of a compaction, a member returns the hash that it has cached then, and the
+    response does not say so. Revision 0 avoids the cache, but serves only until the next write.
+
+    Raises:
+        WireError: a request has failed.
+    """
     if view.oldest_version < HASH_KV_SINCE:
         return None
+    hash_kv = partial(client.maintenance.hash_kv, member.endpoint, timeout_s=timeout_s)
+    may_be_cached = partial(is_compacted, client, member.endpoint, revision, READ_S_MAX)
     try:
-        call = client.maintenance.hash_kv
-        return await call(member.endpoint, revision=revision, timeout_s=timeout_s)
+        if not await may_be_cached():
+            response = await hash_kv(revision=revision)
+            if not await may_be_cached():  # a compaction may have come in between
+                return response
+        if await read_revision(client, member.endpoint, READ_S_MAX) != revision:
+            return None
+        response = await hash_kv(revision=0)
     except WireError as error:
-        # Until 3.5.16 there is no HashKV at the compaction revision.
         if isinstance(error, CompactedError) or status_of(error) == Code.UNIMPLEMENTED:
             return None
         raise
+    return response if response.header.revision == revision else None
 
 
 def _hashes_of(responses: Mapping[int, HashKVResponse | None]) -> dict[int, int | None]:
@@ -99,12 +116,14 @@ def _are_equal(values: Mapping[int, int | None]) -> bool:
     return len({*values.values()}) == 1 and None not in values.values()
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class _Comparer:
     client: Client
     view: ClusterView
     members: Sequence[MemberView]
     timeout_s: float
+    suspicion: str = ""
+    """Whose hash differs, until the keys have confirmed or refuted that."""
 
     async def compare(self) -> Comparison:
         client, view = self.client, self.view
@@ -115,13 +134,16 @@ class _Comparer:
             revision = min(revisions.values())
             responses = await self._read_hashes(revision)
             hashes = _hashes_of(responses)
-            if len(self.members) == 1 or (_are_equal(revisions) and _are_equal(hashes)):
+            if _are_equal(revisions) and _are_equal(hashes):
                 break
+            self.suspicion = self._describe_hashes(responses) or self.suspicion
         else:
-            if mismatch := (
-                await self._compare_keys(revisions) or await self._compare_history(revision)
+            if len(self.members) > 1 and (
+                mismatch := await self._compare_keys(revisions)
+                or await self._compare_history(revision)
             ):
                 return mismatch
+        self.suspicion = ""
         inventories = await self._each(partial(read_inventory, client, view))
         first = responses[self.members[0].id]
         return await self._compare_inventories(inventories) or Comparison(
@@ -131,6 +153,17 @@ class _Comparer:
             compact_revision=first.compact_revision if first else -1,
             inventory=inventories[self.members[0].id],
         )
+
+    def _describe_hashes(self, responses: Mapping[int, HashKVResponse | None]) -> str:
+        """Name the members whose hash differs, unless a compaction explains that."""
+        known = [(one.label, hashed) for one in self.members if (hashed := responses[one.id])]
+        counts = Counter(hashed.hash for _, hashed in known)
+        if len(counts) < 2 or len({hashed.compact_revision for _, hashed in known}) > 1:
+            return ""
+        odd = [label for label, hashed in known if 2 * counts[hashed.hash] <= len(self.members)]
+        if len(odd) == len(known):
+            return f"the hashes of {' and '.join(odd)} differ, without a majority"
+        return f"the hash of {' and '.join(odd)} differs from the majority's"
 
     async def _read_hashes(self, revision: int) -> dict[int, HashKVResponse | None]:
         return await self._each(
@@ -155,10 +188,8 @@ class _Comparer:
         self, revisions: Mapping[int, int], kind: str = "key"
     ) -> Comparison | None:
         client, first = self.client, self.members[0]
-        digests = {first.id: await read_digest(client, first, revisions[first.id])}
-        size = digests[first.id].block_keys
-        for other in self.members[1:]:
-            digests[other.id] = await read_digest(client, other, revisions[other.id], size)
+        size = await choose_block_keys(client, first, revisions[first.id])
+        digests = await self._each(lambda one: read_digest(client, one, revisions[one.id], size))
 
         async def describe(usual: MemberView, odd: MemberView) -> str:
             if (start := digests[usual.id].first_mismatch(digests[odd.id])) is None:
@@ -245,5 +276,12 @@ class _Comparer:
         return Comparison(verdict=verdict, outliers=outliers if 2 * count > len(values) else {})
 
     async def _each(self, read: Callable[[MemberView], Awaitable[T]]) -> dict[int, T]:
-        results = await asyncio.gather(*map(read, self.members))
+        tasks = [asyncio.ensure_future(read(member)) for member in self.members]
+        try:
+            results = await asyncio.gather(*tasks)
+        except WireError:
+            for task in tasks:  # a long read must not go on beside the next attempt
+                task.cancel()
+            await asyncio.wait(tasks)
+            raise
         return {member.id: result for member, result in zip(self.members, results, strict=True)}

@@ -1,7 +1,7 @@
 """A digest of a member's live keys at one revision.
 
-HashKV depends on a member's history too: on its compactions, and on whether it has restarted since
-the last. This digest depends on the keys alone. It has one hash per block of keys, so that it stays
+HashKV depends on a member's history too: on its compactions, and on the tombstones that they have
+left. This digest depends on the keys alone. It has one hash per block of keys, so that it stays
 small and still shows where two members, or two states of one, differ.
 """
 
@@ -40,15 +40,20 @@ class KeyDigest:
         return None
 
 
+async def choose_block_keys(client: Client, member: MemberView, revision: int) -> int:
+    """Return the `block_keys` that suits a member's number of keys."""
+    async with member_client(client, member) as single:
+        total = await single.kv.get(*_EVERYTHING, revision=revision, count_only=True)
+    return math.ceil(total.count / BLOCKS_MAX) or 1
+
+
 async def read_digest(
     client: Client, member: MemberView, revision: int, block_keys: int = 0
 ) -> KeyDigest:
     """Read all keys of a member. Raises WireError, such as CompactedError."""
     blocks: list[tuple[bytes, int]] = []
+    block_keys = block_keys or await choose_block_keys(client, member, revision)
     async with member_client(client, member) as single:
-        if not block_keys:
-            total = await single.kv.get(*_EVERYTHING, revision=revision, count_only=True)
-            block_keys = math.ceil(total.count / BLOCKS_MAX) or 1
         count = 0
         async for kv in read(single, _EVERYTHING, revision):
             first, crc = blocks.pop() if count % block_keys else (kv.key, 0)

@@ -1,5 +1,7 @@
 """The comparison of members, and of a member with its baseline, on real servers."""
 
+import asyncio
+import mmap
 from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import replace
 from random import Random
@@ -9,8 +11,13 @@ import pytest
 from kvorum.client import Client, ConnectDeadlineError
 from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
+from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import fetch_cluster_status
+from kvorum.ops.errors import NotCheckedError
 from kvorum.ops.http_probes import probe_member
+from kvorum.ops.invocation import Invocation
+from kvorum.ops.journal import Journal
+from kvorum.ops.rolling import RollingOperation
 from kvorum.ops.verify import key_digest
 from kvorum.ops.verify.baseline import (
     compare_keys,
@@ -19,10 +26,11 @@ from kvorum.ops.verify.baseline import (
     take_baseline,
     with_keys,
 )
-from kvorum.ops.verify.comparison import compare_members
+from kvorum.ops.verify.comparison import compare_members, read_hash
 from kvorum.ops.verify.verdict import SAME, VerdictKind
 from tests.cluster import start_cluster, start_member
 from tests.seeds import seeds
+from tests.waiting import wait_until
 
 pytestmark = pytest.mark.integration
 KINDS = [
@@ -162,3 +170,77 @@ async def test_request_for_one_member_is_not_sent_to_another():
             assert "another member responds" in probe_member(other, None).problem
             await client.maintenance.defragment(member.endpoint)
             assert probe_member(member.endpoint, None).problem == ""
+
+
+def damage_running(server):
+    path = server.data_dir / "member/snap/db"
+    wait_until(lambda: b"correct-value" in path.read_bytes(), "the value is in the database")
+    with path.open("r+b") as file, mmap.mmap(file.fileno(), 0) as data:
+        while (at := data.find(b"correct-value")) >= 0:
+            data[at : at + 7] = b"damaged"
+
+
+async def put_and_compact(client):
+    await client.kv.put(b"balance", b"earlier")
+    revision = (await client.kv.put(b"balance", b"correct-value")).header.revision
+    await client.kv.compact(revision, physical=True)
+    return revision
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_hash_that_a_compaction_has_cached_is_no_proof(kind):
+    with start_member(kind) as server:
+        async with Client([server.client_url]) as client:
+            revision = await put_and_compact(client)
+            view, before = await baseline_of(client)
+            (member,) = view.members
+            damage_running(server)
+            await client.leases.grant(600)  # until any write, stock serves the value from a buffer
+            assert (await compare_keys(client, view, member, before, before)).is_diverged
+            later = (await client.kv.put(b"other", b"")).header.revision
+            assert (await compare_keys(client, view, member, before, before)).is_diverged
+            await client.kv.compact(later, physical=True)
+            assert await read_hash(client, view, member, revision, 60) is None
+
+
+async def test_no_key_is_read_from_quiet_members_of_which_one_has_restarted(monkeypatch):
+    monkeypatch.setattr(key_digest, "read", lambda *_: pytest.fail("keys are read"))
+    with start_cluster(["stock3.6", "kvorum3.6", "stock3.6"]) as cluster:
+        async with Client(cluster.endpoints) as client:
+            await put_and_compact(client)
+            cluster.stop(2)
+            cluster.restart(2)
+            cluster.wait_healthy()
+            assert (await compare(client, await fetch_cluster_status(client))).verdict == SAME
+
+
+async def test_members_are_read_concurrently_and_a_timeout_names_the_odd_hash(twins, monkeypatch):
+    view, clients = twins
+    all_are_read = asyncio.Barrier(3)
+
+    async def time_out(*_):
+        await all_are_read.wait()
+        finished.append(True)
+        raise TimeoutError
+
+    finished = []
+    monkeypatch.setattr("kvorum.ops.verify.comparison.read_digest", time_out)
+    for client, value in zip(clients, (b"usual", b"odd", b"usual"), strict=True):
+        await client.kv.put(b"key", value)
+    verdict = (await compare(clients[0], view)).verdict
+    assert finished
+    assert verdict.outcome is VerdictKind.UNKNOWN
+    assert verdict.reason.startswith("the hash of m2 differs from the majority's")
+
+
+async def test_step_that_leaves_an_only_member_alone_checks_its_hash_and_reads_no_key(monkeypatch):
+    monkeypatch.setattr(key_digest, "read", lambda *_: pytest.fail("keys are read"))
+    with start_member("stock3.6") as server:
+        async with Client([server.client_url]) as client:
+            invocation = Invocation(client, None, Checks(pytest.fail, set()))
+            rolling = RollingOperation(invocation, Journal(None), 60, lambda _: [])
+            await rolling.begin(view := await fetch_cluster_status(client))
+            await rolling.step(view, "compact", lambda: put_and_compact(client))
+            await rolling.step(view, "put", lambda: client.kv.put(b"other", b""))
+            with pytest.raises(NotCheckedError, match="hash has changed"):
+                await rolling.step(view, "wait", lambda: asyncio.to_thread(damage_running, server))
