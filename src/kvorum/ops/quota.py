@@ -4,14 +4,17 @@ from __future__ import annotations
 
 import math
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import Final
 
 from kvorum.client import Client
+from kvorum.errors import CompactedError
 from kvorum.ops.cluster_status import ClusterView, MemberView, member_client
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.keys.reader import changes, oldest_revision, read
 from kvorum.proto.alarms import QUOTA_BYTES_DEFAULT
+from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.ranges import EVERYTHING_AFTER
 from kvorum.proto.rpc_pb2 import NOSPACE, StatusResponse
 from kvorum.rules.defrag import Sizes
@@ -23,6 +26,7 @@ GROWTH_MAX: Final = 1.5
 USAGE_MAX: Final = 0.95
 """A conversion may not grow a database to this part of its quota."""
 ROOMY_USAGE: Final = 0.75
+_EVERYTHING: Final = (b"\0", EVERYTHING_AFTER)
 
 
 def reported_quota(status: StatusResponse, probe: HttpProbe | None) -> int:
@@ -73,14 +77,24 @@ def quota_flag(sizes: Sizes) -> str:
 
 async def _estimate_size(client: Client) -> int:
     """Return the size of a new database with the keys and their history, by reading them all."""
-    everything = (b"\0", EVERYTHING_AFTER)
-    oldest = await oldest_revision(client, everything)
+    size = 0
+    async for kv in read(client, _EVERYTHING):  # at no fixed revision, which could be compacted
+        size += kv.ByteSize() + ROW_BYTES
+    with suppress(CompactedError):  # the second replay has a whole interval of compaction
+        return size + await _history_size(client)
+    return size + await _history_size(client)
+
+
+async def _history_size(client: Client) -> int:
+    """Return the size of the replaced values and the tombstones."""
+    oldest = await oldest_revision(client, _EVERYTHING)
     newest = (await client.kv.get(b"\0", count_only=True)).header.revision
     size = 0
-    async for kv in read(client, everything, oldest):
-        size += kv.ByteSize() + ROW_BYTES
-    async for event in changes(client, everything, oldest, newest):
-        size += event.kv.ByteSize() + ROW_BYTES
+    async for event in changes(client, _EVERYTHING, oldest, newest, prev_kv=True):
+        if event.prev_kv.key:
+            size += event.prev_kv.ByteSize() + ROW_BYTES
+        if event.type == Event.DELETE:
+            size += event.kv.ByteSize() + ROW_BYTES
     return size
 
 

@@ -134,6 +134,15 @@ class Migration(Rollout):
         if target.implementation == KVORUM:
             added = f"--emulated-version={target.version.short}"
             return swap, f"start Kvorum's etcd with the same flags and {added}"
+        return swap, (
+            "stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
+            " the same flags, without --emulated-version"
+        )
+
+    async def announce(self, target: Target, member: MemberView) -> None:
+        """Request the export. That cannot be taken back, so it waits until the last moment."""
+        if target.implementation == KVORUM:
+            return
         try:
             await self.invocation.client.maintenance.export_on_shutdown(member.endpoint)
         except WireError as error:
@@ -142,10 +151,6 @@ class Migration(Rollout):
             raise OperationError(
                 f"{member.label} runs an earlier release of Kvorum; upgrade Kvorum on it first"
             ) from None
-        return swap, (
-            "stop it with SIGTERM, and it exports its data directory; then start stock etcd with"
-            " the same flags, without --emulated-version"
-        )
 
 
 def _unpatched_binary(program: str) -> list[Lenient]:

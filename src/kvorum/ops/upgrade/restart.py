@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import asyncio
 import json
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final, NoReturn, TypeVar
@@ -64,7 +64,7 @@ class MemberRestart:
         swap = resume_swap(entry.swap, (journal.cluster_id, entry.id), log, local=local)
         return cls(rolling, entry, swap.with_pod_watch())
 
-    async def run(self, view: ClusterView) -> ClusterView:
+    async def run(self, view: ClusterView, announce: Callable[[], Awaitable[None]]) -> ClusterView:
         """Restart the member as a step, and return the verified status.
 
         Raises:
@@ -86,7 +86,7 @@ class MemberRestart:
                     failures.append(error)
 
         rolling.journal.entries = [entry]
-        after = await rolling.step(view, f"restart {entry.label}", act, entry.id)
+        after = await rolling.step(view, f"restart {entry.label}", act, entry.id, announce)
         if after.nospace_alarms and entry.new.implementation:  # a conversion may have caused it
             await disarm_nospace(rolling.invocation, after, after.members, USAGE_MAX)
             after = await self.status() or after
@@ -110,6 +110,7 @@ class MemberRestart:
             # may have been restarted since.
             if not (is_over := is_up and await self._runs(entry.new)):
                 self.swap.apply()
+                self.rolling.journal.save()
             try:
                 await self._wait_for(entry.new, None if is_over else self.swap.check)
             except OperationError as error:
@@ -277,7 +278,7 @@ class MemberRestart:
                 ignore_attempts(swap.record["pod"])
                 extra_s = BACK_OFF_S_MAX
             elif self.entry.is_restarting:
-                swap.apply()
+                (swap.roll_forward or swap.apply)()
             else:
                 swap.roll_back()
             self.rolling.journal.save()

@@ -101,7 +101,10 @@ class Rollout(ABC):
     async def prepare(
         self, view: ClusterView, target: Target, member: MemberView, swap: BinarySwap | None
     ) -> tuple[BinarySwap | None, str]:
-        """Get a member ready. Return its local swap, and a hint for a restart by hand."""
+        """Return a member's local swap, and a hint for a restart by hand."""
+
+    async def announce(self, target: Target, member: MemberView) -> None:  # noqa: B027
+        """Tell a member, if it must know, that its restart is the next thing to happen."""
 
     async def execute(self) -> RolloutResult:
         """Finish an interrupted restart, and then restart the members that this run can.
@@ -393,7 +396,8 @@ class Rollout(ABC):
         entry = RestartEntry(
             id=member.id, label=member.label, old=old, new=target, swap=swap.record
         )
-        view = await MemberRestart(rolling, entry, swap.with_pod_watch()).run(view)
+        restart = MemberRestart(rolling, entry, swap.with_pod_watch())
+        view = await restart.run(view, partial(self.announce, target, member))
         report(f"{member.label} runs {target}, and the cluster is healthy")
         return view
 

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from kvorum.durable import replace_file
+from kvorum.ops.command_line import is_kvorum
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade import reexec
 from kvorum.ops.upgrade.export import Export
@@ -211,7 +212,15 @@ def _resume_process(record: Record, ids: tuple[int, int], log: Path) -> BinarySw
 
     roll_back = partial(restart, record["old"])
     roll_forward = partial(restart, record["new"]) if "new" in record else None  # since 0.5.0
-    return BinarySwap("", lambda: None, roll_back, check, roll_forward, record=record)
+
+    def apply() -> None:
+        # Stock's exit is no failure if the interrupted run has made the export only afterwards.
+        is_way_back = "export" in record and is_kvorum(record["old"])
+        has_exited = "process" in record and not _is_alive(record)
+        if roll_forward and is_way_back and has_exited and not find_process(*ids):
+            roll_forward()
+
+    return BinarySwap("", apply, roll_back, check, roll_forward, record=record)
 
 
 def _is_alive(record: Record) -> bool:
