@@ -207,5 +207,5 @@ async def test_rollback_from_copy_only_puts_and_spares_leases(client: Client, co
             await live.auth.user_add("root", "secret")
             await live.auth.user_grant_role("root", "root")
             await live.auth.enable()
-            with pytest.raises(OperationError, match=r"the copy cannot be read.* of its backup"):
+            with pytest.raises(OperationError, match=r"the copy cannot be read.* with TLS"):
                 await anext(copy_back(client, live, keys, 0, dry_run=False), None)

@@ -53,6 +53,7 @@ from kvorum.ops.invocation import Invocation
 from kvorum.ops.keys.reader import read_progress
 
 FORMS = ("text", "json")
+GRPC_MESSAGE_BYTES_MAX = 2**31 - 1
 
 CONNECTION_FLAGS = (
     "endpoints",
@@ -244,4 +245,5 @@ def _settings(call: Context) -> Settings:
             except FlagError as error:
                 raise CommandError(Outcome.WRONG_USE, f"{variable_of(name)}: {error}") from None
     defaults = {flag.name: flag.default for flag in ETCDCTL.flags}
+    defaults["max-request-bytes"] = GRPC_MESSAGE_BYTES_MAX  # the members enforce their own limit
     return Settings(defaults | flag_set.values)

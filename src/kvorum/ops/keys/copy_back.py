@@ -12,21 +12,22 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from kvorum.client import Client
+from kvorum.client import Client, compare_mod
 from kvorum.errors import (
     AuthFailedError,
     CompactedError,
     ConfigError,
     FutureRevisionError,
-    RequestTooLargeError,
-    TooManyOpsError,
+    PermissionDeniedError,
+    UserEmptyError,
     WireError,
 )
 from kvorum.ops.connection_errors import is_auth_error, reason_of
 from kvorum.ops.errors import OperationError
-from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import Difference, compare_reads, read
-from kvorum.ops.keys.rollback import OPS_MAX, guard_of, operation_of
+from kvorum.ops.keys.rollback import OPS_MAX, guard_of, is_too_large, operation_of
+from kvorum.proto.kv_pb2 import KeyValue
 
 BATCH_BYTES_MAX: Final = 400_000
 """Below what gRPC accepts with any --max-request-bytes, so that the error is etcd's own."""
@@ -37,7 +38,8 @@ class Skip(Enum):
 
     LEASE = "it has a lease"
     CONFLICT = "it was written during the command"
-    TOO_LARGE = "it is too large for a guarded write"
+    TOO_LARGE = "it exceeds the cluster's --max-request-bytes"
+    DENIED = "this user may not write it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -73,8 +75,7 @@ async def _plan(
     revision = await _check_copy(client, copy, keys, revision, begun)
     changes: list[Difference] = []
     size_bytes = 0
-    # The cluster is not read at one revision, which a compaction could overtake.
-    async for change in compare_reads(read(client, keys), read(copy, keys, revision)):
+    async for change in compare_reads(_read_live(client, keys, begun), read(copy, keys, revision)):
         live, old = change.before, change.after
         if old is None:
             continue
@@ -93,6 +94,22 @@ async def _plan(
         yield Batch(changes)
 
 
+async def _read_live(client: Client, keys: Range, begun: int) -> AsyncGenerator[KeyValue, None]:
+    """Yield the keys as the command has found them, so that a guard also fails after a delete.
+
+    If a compaction overtakes the read, the remaining keys are yielded as they are now.
+    """
+    start = keys[0]
+    try:
+        async for kv in read(client, keys, begun):
+            start = kv.key + b"\0"
+            yield kv
+    except CompactedError:
+        if is_in_range(start, keys):
+            async for kv in read(client, (start, keys[1])):
+                yield kv
+
+
 async def _check_copy(client: Client, copy: Client, keys: Range, revision: int, begun: int) -> int:
     """Return the revision to read. A copy that can restore nothing must not look like a success."""
     try:
@@ -103,7 +120,12 @@ async def _check_copy(client: Client, copy: Client, keys: Range, revision: int, 
         ) from None
     except WireError as error:
         reason = reason_of(error)
-        if is_auth_error(error) or isinstance(error, AuthFailedError):
+        if isinstance(error, UserEmptyError):
+            reason += (
+                ". It has the authentication of its backup: pass --user, or for a login by"
+                " certificate, start the copy with TLS and --client-cert-auth"
+            )
+        elif is_auth_error(error) or isinstance(error, AuthFailedError):
             reason += (
                 ". It has the users and passwords of its backup: update them on the copy, with"
                 " `etcdctl user`"
@@ -132,13 +154,44 @@ async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerato
     txn = client.kv.txn().when(*map(guard_of, changes)).then(*map(operation_of, changes))
     try:
         response = await txn.commit()
-    except (TooManyOpsError, RequestTooLargeError):
-        response = None
-    if response and response.succeeded:
-        yield Batch(changes, response.header.revision)
-    elif middle := len(changes) // 2:
+    except WireError as error:
+        skip = _skip_for(error)
+    else:
+        if response.succeeded:
+            yield Batch(changes, response.header.revision)
+            return
+        skip = Skip.CONFLICT
+    if middle := len(changes) // 2:
         for half in (changes[:middle], changes[middle:]):
             async for batch in _apply(client, half):
                 yield batch
+    elif skip is Skip.TOO_LARGE:
+        yield await _put_unguarded(client, changes[0])
     else:
-        yield Batch(changes, skip=Skip.CONFLICT if response else Skip.TOO_LARGE)
+        yield Batch(changes, skip=skip)
+
+
+def _skip_for(error: WireError) -> Skip:
+    """Return why a key is rejected. Raise an error that any key would get, such as NOSPACE."""
+    if is_too_large(error):
+        return Skip.TOO_LARGE
+    if isinstance(error, PermissionDeniedError):
+        return Skip.DENIED
+    raise error
+
+
+async def _put_unguarded(client: Client, change: Difference) -> Batch:
+    """Write a value that leaves no room for a guard. A write that slips in is put back."""
+    assert change.after is not None
+    if not (await client.kv.txn().when(guard_of(change)).commit()).succeeded:
+        return Batch([change], skip=Skip.CONFLICT)
+    try:
+        revision = (await client.kv.put(change.key, change.after.value)).header.revision
+    except WireError as error:
+        return Batch([change], skip=_skip_for(error))
+    replaced = next(iter((await client.kv.get(change.key, revision=revision - 1)).kvs), None)
+    if replaced == change.before:
+        return Batch([change], revision)
+    undo = operation_of(Difference(change.key, change.after, replaced))
+    await client.kv.txn().when(compare_mod(change.key, "=", revision)).then(undo).commit()
+    return Batch([change], skip=Skip.CONFLICT)

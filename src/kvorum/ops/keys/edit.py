@@ -6,15 +6,15 @@ revisions, so a `mod_revision` does not identify a value; a digest, if one is gi
 
 from __future__ import annotations
 
-from contextlib import suppress
 from hashlib import sha256
 
 from kvorum.client import Client, compare_mod, compare_value, op_delete
-from kvorum.errors import RequestTooLargeError
+from kvorum.errors import WireError
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.keys.pager import Range
 from kvorum.ops.keys.rollback import (
     CHANGES_BYTES_MAX,
+    is_too_large,
     operation_of,
     plan_rollback,
     require_range_guards,
@@ -72,8 +72,11 @@ async def _write(
             raise _reused_error(mod_revision)
         # If both values do not fit into one request, the check above has to do.
         if len(kvs[0].value) + operation.ByteSize() <= CHANGES_BYTES_MAX:
-            with suppress(RequestTooLargeError):
+            try:
                 return await commit(compare_value(key, "=", kvs[0].value))
+            except WireError as error:
+                if not is_too_large(error):
+                    raise
     return await commit()
 
 

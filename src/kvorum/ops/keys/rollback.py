@@ -16,6 +16,7 @@ from kvorum.errors import (
     FutureRevisionError,
     RequestTooLargeError,
     TooManyOpsError,
+    WireError,
 )
 from kvorum.golang.quote import quote
 from kvorum.ops.cluster_status import fetch_cluster_status
@@ -225,11 +226,19 @@ async def _commit(client: Client, guards: list[Compare], changed: Sequence[Diffe
         ]
     try:
         response = await client.kv.txn().when(*guards).then(*operations).commit()
-    except (TooManyOpsError, RequestTooLargeError) as error:
+    except WireError as error:
+        if not is_too_large(error):
+            raise
         raise _too_large_error(error.message) from None
     if not response.succeeded:
         raise _conflict_error()
     return response.header.revision
+
+
+def is_too_large(error: WireError) -> bool:
+    """Return whether etcd, or gRPC before it, has rejected a request for its size."""
+    is_etcds = isinstance(error, (TooManyOpsError, RequestTooLargeError))
+    return is_etcds or "message larger than max" in error.message
 
 
 def guard_of(change: Difference) -> Compare:

@@ -79,7 +79,8 @@ class _Report:
         document = {**counts, "revision": self.revision, **self._lists}
         self._operation.result(with_legacy_fields(document, skipped="left_out"), text)
         if (failed := skipped - self._skips[Skip.LEASE]) and not self._operation.dry_run:
+            again = ". Another run overwrites what was written during this one"
             raise OperationError(
-                f"{pluralize(failed, 'key')} could not be copied; see the lines with `skipped`."
-                " Another run overwrites what was written during this one"
+                f"{pluralize(failed, 'key')} could not be copied; see the lines with `skipped`"
+                + (again if self._skips[Skip.CONFLICT] else "")
             )
