@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import shlex
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable
 from dataclasses import dataclass
 from ipaddress import ip_address
 from pathlib import PurePosixPath
@@ -28,16 +28,6 @@ HEALTH_PORT = 2381
 FORMS = ("command", "systemd", "pod")
 CLIENT_URLS = "kubeadm.kubernetes.io/etcd.advertise-client-urls"
 """The annotation by which kubeadm finds the members."""
-SHARED_FLAGS = (
-    "auto-compaction-mode",
-    "auto-compaction-retention",
-    "election-timeout",
-    "heartbeat-interval",
-    "max-request-bytes",
-    "max-txn-ops",
-    "quota-backend-bytes",
-)
-"""Flags that should be equal on all members of a cluster."""
 
 
 @dataclass(frozen=True)
@@ -165,16 +155,6 @@ class MemberSpec:
 
     def _has_tls(self) -> bool:
         return any(url.startswith("https://") for url in (*self.peer_urls, *self.client_urls))
-
-
-def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
-    """Return the `SHARED_FLAGS` on which the command lines of the running members agree."""
-    first, *others = [flags_of(args) for args in command_lines if args] or [{}]
-    return {
-        name: first[name]
-        for name in SHARED_FLAGS
-        if name in first and all(member.get(name) == first[name] for member in others)
-    }
 
 
 def tls_flags(directory: str, *, server: str, peer: str) -> list[str]:

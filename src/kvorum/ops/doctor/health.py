@@ -38,6 +38,12 @@ def _endpoints(evidence: Evidence) -> Findings:
         yield Finding(OK, Check.ENDPOINTS, CLUSTER, f"cluster ID {evidence.view.id:x}", text)
 
 
+def _token_fix(problem: str) -> str:
+    if "invalid auth token" not in problem:
+        return ""
+    return "Check that all members have the same --auth-token and keys."
+
+
 def _members(evidence: Evidence) -> Findings:
     for member in evidence.view.members:
         label = member.label
@@ -49,7 +55,9 @@ def _members(evidence: Evidence) -> Findings:
             fix = "If it is down, start it."
             if evidence.view.has_quorum:
                 fix += f" If its disk is lost: `{replace_command(member)}`."
-            yield Finding(PROBLEM, Check.MEMBER, label, "unreachable", text, fix)
+            yield Finding(
+                PROBLEM, Check.MEMBER, label, "unreachable", text, _token_fix(text) or fix
+            )
         elif member.status is None:
             text = f"{label} was added and never started ({', '.join(member.peer_urls)})"
             fix = (
@@ -64,7 +72,7 @@ def _members(evidence: Evidence) -> Findings:
         elif text := evidence.view.problem_of(member):
             value = "not replicating" if member.read_error else "no leader"
             fix = "Check its server log, its disk, and the network to the other members' peer URLs."
-            yield Finding(PROBLEM, Check.MEMBER, label, value, text, fix)
+            yield Finding(PROBLEM, Check.MEMBER, label, value, text, _token_fix(text) or fix)
         elif member.is_learner:
             text = f"{label} is a learner and does not vote"
             fix = f"When it has caught up: `etcdctl member promote {member.id:x}`."
@@ -163,7 +171,7 @@ def _corruption(evidence: Evidence) -> Findings:
         yield Finding(OK, Check.HASH, CLUSTER, text, f"keys, leases, users and roles are {text}")
     elif not comparison.verdict.is_diverged:
         text = f"not compared between members: {comparison.verdict.reason}"
-        fix = "It needs a quorum, the root role and, for a large database, enough time."
+        fix = "It needs a quorum, the root role and, for a large database, more --compare-timeout."
         yield Finding(UNKNOWN, Check.HASH, CLUSTER, "not checked", text, fix)
     elif not comparison.outliers:
         text = f"the members' data differs, and no majority agrees: {comparison.verdict.reason}"

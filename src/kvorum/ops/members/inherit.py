@@ -1,4 +1,4 @@
-"""The program and the TLS flags of a new member, from the running members' command lines."""
+"""The program and the flags of a new member, from the running members' command lines."""
 
 from __future__ import annotations
 
@@ -14,6 +14,36 @@ from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.members.plan import NewMember
 
+SHARED_FLAGS: Final[Sequence[str]] = (
+    "auth-token",
+    "auth-token-ttl",
+    "auto-compaction-mode",
+    "auto-compaction-retention",
+    "bcrypt-cost",
+    "compact-hash-check-time",
+    "corrupt-check-time",
+    "cors",
+    "election-timeout",
+    "feature-gates",
+    "grpc-keepalive-interval",
+    "grpc-keepalive-min-time",
+    "grpc-keepalive-timeout",
+    "heartbeat-interval",
+    "host-whitelist",
+    "max-concurrent-streams",
+    "max-learners",
+    "max-request-bytes",
+    "max-txn-ops",
+    "quota-backend-bytes",
+    "snapshot-count",
+    "watch-progress-notify-interval",
+)
+"""Flags that should be equal on all members. Any other may be unsafe to copy, and is only named."""
+SHARED_SWITCHES: Final[Sequence[str]] = ("enable-grpc-gateway", "pre-vote", "strict-reconfig-check")
+_FLAG_NAME: Final = re.compile(r"[a-z][a-z0-9-]{3,}")
+"""Unlike the options of a Python interpreter."""
+_BOOTSTRAP: Final = re.compile(r"initial-cluster-token|force-new-cluster|discovery.*")
+"""A joining member needs none of these, and some would harm it."""
 _SWITCH: Final = re.compile(r".*(client-cert-auth|auto-tls|skip-client-san-verification)")
 _SETTING: Final = re.compile(
     r"(peer-)?(client-)?((cert|key|trusted-ca|crl)-file|cert-allowed-(cn|hostname))"
@@ -32,6 +62,28 @@ def find_program(command_lines: Iterable[Sequence[str]], *, of_kvorum: bool) -> 
                     return word
     own = Path(sysconfig.get_path("scripts"), "etcd")
     return str(own) if of_kvorum and own.exists() else "etcd"
+
+
+def inherited_flags(command_lines: Iterable[Sequence[str]]) -> dict[str, str]:
+    """Return the shared flags on which the command lines of the running members agree."""
+    first, *others = [_shared_flags(args) for args in command_lines if args] or [{}]
+    return {
+        name: value
+        for name, value in first.items()
+        if all(flags.get(name) == value for flags in others)
+    }
+
+
+def find_uncopied(command_lines: Iterable[Sequence[str]], known: Collection[str]) -> list[str]:
+    """Return the names of the members' flags, apart from `known`. Their values may be secret."""
+    names = {name for args in command_lines for name in flags_of(args)}.difference(known)
+    return sorted(one for one in names if _FLAG_NAME.fullmatch(one) and not _BOOTSTRAP.match(one))
+
+
+def _shared_flags(args: Sequence[str]) -> dict[str, str]:
+    flags = flags_of(args)
+    switches = {name: flags[name] or "true" for name in SHARED_SWITCHES if name in flags}
+    return {name: flags[name] for name in SHARED_FLAGS if name in flags} | switches
 
 
 def inherit_tls(

@@ -11,8 +11,8 @@ import pytest
 import yaml
 
 from kvorum.ops.cluster_status import MemberView
-from kvorum.ops.deploy.member import MemberSpec, default_client_url, inherited_flags
-from kvorum.ops.members.inherit import find_program, inherit_tls
+from kvorum.ops.deploy.member import MemberSpec, default_client_url
+from kvorum.ops.members.inherit import find_program, inherit_tls, inherited_flags
 from kvorum.ops.members.plan import NewMember
 from tests.programs import run_program
 
@@ -99,6 +99,9 @@ def test_new_member_inherits_the_shared_flags_that_all_members_agree_on() -> Non
     common = ["etcd", "--name=m", "--quota-backend-bytes", "-1"]
     lines = [[*common, "--max-txn-ops=1"], [*common, "--max-txn-ops=2"], []]
     assert inherited_flags(lines) == {"quota-backend-bytes": "-1"}
+    assert inherited_flags([["etcd", "--pre-vote"], ["etcd", "--pre-vote=true"]]) == {
+        "pre-vote": "true"
+    }
 
 
 @pytest.mark.parametrize("count", [1, 3])

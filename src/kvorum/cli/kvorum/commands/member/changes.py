@@ -26,11 +26,12 @@ from kvorum.golang.text import NS_PER_S
 from kvorum.ops.cluster_status import ClusterView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of, is_kvorum
 from kvorum.ops.deploy.image_names import release_image_name
-from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url, inherited_flags
+from kvorum.ops.deploy.member import FORMS, MemberSpec, default_client_url
+from kvorum.ops.deploy.paths import flag_paths
 from kvorum.ops.deploy.systemd import BIN
 from kvorum.ops.errors import OperationError
 from kvorum.ops.members.execute import PlanExecutor
-from kvorum.ops.members.inherit import find_program, inherit_tls
+from kvorum.ops.members.inherit import find_program, find_uncopied, inherit_tls, inherited_flags
 from kvorum.ops.members.plan import (
     NewMember,
     Step,
@@ -252,8 +253,8 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
                 operation.report_progress(
                     f"If its node cannot pull {start.image}, pass another with --image."
                 )
-            tls, unknown = _tls_flags(call, view, new, command_lines)
-            _report_tls(operation, start, tls, unknown)
+            unknown = _tls_flags(call, view, new, command_lines)[1]
+            _report_needs(operation, start, command_lines, unknown)
 
         join_s_max = call.flag_set.values.get("wait", JOIN_NS) / NS_PER_S
         view = await PlanExecutor(operation, view, steps, on_start_needed, join_s_max).execute()
@@ -273,11 +274,25 @@ def _change(call: Context, plan: Callable[[ClusterView], list[Step]]) -> None:
         run_operation(call, work)
 
 
-def _report_tls(
-    operation: Operation, start: MemberSpec, tls: dict[str, str], unknown: list[str]
+def _report_needs(
+    operation: Operation,
+    start: MemberSpec,
+    command_lines: Sequence[Sequence[str]],
+    unknown: list[str],
 ) -> None:
-    if files := sorted({path for name, path in tls.items() if name.endswith("-file")}):
+    """Name the files and the flags that the start command does not bring along."""
+    flags = flags_of(start.pod_args() if operation.call.get_str("start") == "pod" else start.args())
+    if files := sorted({one.path for one in flag_paths(start.extra_flags) if one.is_file}):
         operation.report_progress(f"Its machine needs {', '.join(files)}.")
+    if others := find_uncopied(command_lines, {*flags, *unknown, _EMULATED}):
+        operation.report_progress(
+            f"These flags of the members are not copied; add those that it needs:"
+            f" --{', --'.join(others)}."
+        )
+    if operation.user and "auth-token" not in {*flags, *others}:
+        operation.report_progress(
+            "If a variable or a configuration file gives the members an --auth-token, add that."
+        )
     if unknown:
         operation.report_progress(
             f"The members differ in these flags, so add them: --{', --'.join(unknown)}."
@@ -330,6 +345,8 @@ def _member_spec(
         inherited[_EMULATED] = version.short
     given = flags_of(call.passthrough_args)
     flags = [f"--{name}={value}" for name, value in inherited.items() if name not in given]
+    if call.get_str("start") == "pod":  # it cannot mount a relative path
+        flags = [one for one in flags if all(file.is_below("/") for file in flag_paths([one]))]
     program = find_program(command_lines, of_kvorum=_EMULATED in inherited | given)
     if "bin" in call.flag_set.changed:
         program = str(Path(call.get_str("bin"), "etcd"))
