@@ -46,7 +46,7 @@ LINES: Final = {
     Action.WAIT_QUORUM: "waiting for a quorum; {position}",
     Action.WAIT_LOGIN: (
         "cannot log in: name a Secret with the cluster's root password in auth.rootPasswordSecret."
-        " A Pod reads it when it starts, and a newline at its end counts"
+        " A newline at its end counts. If the Secret has been right for minutes, delete this Pod"
     ),
     Action.WAIT_PREDECESSOR: "waiting: the volume is empty, but this Pod's member still answers",
     Action.HALT_OTHER_CLUSTER: "not starting: the data is not of the recorded cluster",

@@ -28,6 +28,10 @@ REVISIONS_PER_MS: Final = 100
 
 Lua's JSON encoder rounds a longer number, so a client such as APISIX would watch from another one.
 """
+_RESTORE_FAILED: Final = (
+    "the restore has failed. If its error asks for a flag, put that into restore.extraArgs, and"
+    " delete this Pod"
+)
 
 
 async def stage_cluster(
@@ -41,23 +45,28 @@ async def stage_cluster(
     ids = Ids(cluster.cluster_id, cluster.members[0].id)
     staged, scratch = pod.directories.staged, pod.directories.scratch
     if volume.read_ids(staged) == ids:
+        _set_root_password(pod, staged)  # the Secret may have changed since
         return ids
     volume.move(staged, scratch)
     volume.check_writable(scratch)
     needs_bump = bool(command) or has_predecessor
     if command:
         await _run_restore(pod, command, token)
-    elif needs_bump or pod.root_password:
+    elif needs_bump or pod.read_root_password:
         _restore_empty_database(pod, token)
     else:
         volume.create(scratch, ids, cluster)
     database = volume.database_of(scratch)
     if needs_bump:  # clients may have seen later revisions, and must resynchronize
         amend.bump_revision_to(database, _first_revision(amend.read_revision(database)))
-    if pod.root_password:
-        amend.enable_auth(database, pod.root_password)
+    _set_root_password(pod, scratch)
     volume.move(scratch, staged)
     return ids
+
+
+def _set_root_password(pod: PodSettings, data_dir: Path) -> None:
+    if pod.read_root_password:
+        amend.enable_auth(volume.database_of(data_dir), pod.read_root_password().encode())
 
 
 def _first_revision(revision: int) -> int:
@@ -84,7 +93,9 @@ async def _run_restore(pod: PodSettings, command: Sequence[str], token: str) -> 
     )
     if await process.wait():
         await asyncio.sleep(RESTORE_RETRY_S)
-        raise OperationError("the restore has failed")
+        raise OperationError(
+            _RESTORE_FAILED if command == pod.restore_command else "the restore has failed"
+        )
 
 
 def _restore_empty_database(pod: PodSettings, token: str) -> None:

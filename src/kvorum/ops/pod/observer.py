@@ -46,7 +46,7 @@ class Observer:
         if needs_history(facts):
             # Last, or a voter that was promoted meanwhile would make the data seem old.
             facts = replace(facts, history=await self._read_history(is_running))
-        if facts.data and pod.root_password:
+        if facts.data and pod.read_root_password:
             facts = replace(facts, is_unprotected=await self._is_unprotected(quorum, is_running))
         return facts, quorum
 

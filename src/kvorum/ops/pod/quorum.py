@@ -1,7 +1,7 @@
 """A Pod's calls to the running cluster: finds a voter that has a quorum, and removes members."""
 
 import asyncio
-from collections.abc import Coroutine, Iterable, Sequence
+from collections.abc import Callable, Coroutine, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlsplit
@@ -20,6 +20,7 @@ from kvorum.ops.members.execute import disarm_alarms, remove_member
 from kvorum.ops.members.plan import check_can_remove
 from kvorum.ops.pod.decision import is_surplus
 from kvorum.ops.pod.facts import FOREIGN_POD, Members, Peer
+from kvorum.ops.pod.password import client_with_password
 from kvorum.ops.pod.release import Release
 from kvorum.proto.rpc_pb2 import MemberListRequest
 
@@ -75,9 +76,15 @@ class Miss:
 class QuorumFinder:
     """Keeps a client for each Pod while that answers, so a look needs no handshake and no login."""
 
-    def __init__(self, release: Release, invocation: Invocation) -> None:
+    def __init__(
+        self,
+        release: Release,
+        invocation: Invocation,
+        read_password: Callable[[], str] | None = None,
+    ) -> None:
         self._release = release
         self._invocation = invocation
+        self._read_password = read_password
         self._clients: dict[int, Client] = {}
         self._answer_s: dict[int, float] = {}
 
@@ -111,7 +118,7 @@ class QuorumFinder:
     async def _ask(self, cluster_id: int, ordinal: int, misses: dict[int, Miss]) -> Quorum | None:
         url = self._release.client_url.format(ordinal)
         if ordinal not in self._clients:
-            self._clients[ordinal] = self._invocation.client.at(url)
+            self._clients[ordinal] = self._new_client(url)
         client, answer_s = self._clients[ordinal], self._answer_s.get(ordinal, ANSWER_S_MIN)
         try:
             if quorum := await self._list_members(client, url, cluster_id, answer_s):
@@ -122,8 +129,13 @@ class QuorumFinder:
             misses[ordinal] = Miss(f"{url}: {reason_of(error)}", is_denied)
             longer_s = min(2 * answer_s, ANSWER_S_MAX)
             self._answer_s[ordinal] = longer_s if _may_be_slow(error) else ANSWER_S_MIN
-        await self._clients.pop(ordinal).close()  # the address or the certificates may be new
+        await self._clients.pop(ordinal).close()  # the address or the credentials may be new
         return None
+
+    def _new_client(self, url: str) -> Client:
+        if self._read_password is None:
+            return self._invocation.client.at(url)
+        return client_with_password(self._invocation, self._read_password(), url)
 
     async def _list_members(
         self, client: Client, url: str, cluster_id: int, answer_s: float

@@ -1,7 +1,7 @@
 """What the chart tells a member's Pod."""
 
-from collections.abc import Sequence
-from dataclasses import dataclass, field
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 
 from kvorum.ops.pod.release import Release
 from kvorum.ops.pod.volume import Directories
@@ -20,8 +20,8 @@ class PodSettings:
     """Restores a backup. Without it, a new cluster is empty."""
     values_hash: str = ""
     """Empty with the chart of 0.4.0."""
-    root_password: bytes = field(default=b"", repr=False)
-    """If set, a new cluster has authentication enabled."""
+    read_root_password: Callable[[], str] | None = None
+    """If set, a new cluster has authentication enabled. The password can change at any time."""
     relies_on_auth: bool = False
     """The member has TLS, but asks for no client certificate."""
 

@@ -35,7 +35,7 @@ class Supervisor:
     def __init__(self, pod: PodSettings, invocation: Invocation) -> None:
         self._pod = pod
         self._log = PodLog(pod, invocation.report_progress)
-        self._finder = QuorumFinder(pod.release, invocation)
+        self._finder = QuorumFinder(pod.release, invocation, pod.read_root_password)
         self._observer = Observer(pod, self._finder, self._log.write)
         self._member: asyncio.subprocess.Process | None = None
         self._replicas: int | None = None

@@ -4,11 +4,17 @@ import itertools
 import os
 import shutil
 from contextlib import closing
+from functools import partial
+
+import pytest
 
 from kvorum.auth.passwords import hash_password, is_password
 from kvorum.auth.store import AuthStore
 from kvorum.datadir.amend import read_revision
+from kvorum.errors import ConfigError
+from kvorum.ops.errors import OperationError
 from kvorum.ops.pod import new_cluster, volume
+from kvorum.ops.pod.password import read_password
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.storage import Backend
 from tests.unit.ops.pod.model import release_in
@@ -27,7 +33,7 @@ async def test_each_restore_has_a_later_revision_and_the_current_password(tmp_pa
             ordinal=0,
             directories=directories,
             recover_command=(),
-            root_password=name.encode(),
+            read_root_password=partial(str, name),
         )
         await new_cluster.stage_cluster(pod, name, restore if source else (), has_predecessor=True)
         shutil.rmtree(directories.staged / "member/wal", ignore_errors=True)  # large
@@ -47,3 +53,34 @@ def test_data_with_a_revision_in_microseconds_gets_a_later_one_each_time(monkeyp
     monkeypatch.setattr("kvorum.ops.recovery.restore.unix_ms", clock)
     first, second = (new_cluster._first_revision(10**15) for _ in range(2))
     assert 10**15 < first < second
+
+
+def first_pod(path, **fields):
+    directories = volume.Directories(path / "data")
+    return PodSettings(
+        release=release_in("prod"), ordinal=0, directories=directories, recover_command=(), **fields
+    )
+
+
+async def test_each_attempt_stages_the_secret_s_password_or_nothing(tmp_path, monkeypatch):
+    monkeypatch.setattr("kvorum.auth.store.hash_password", lambda text, _: hash_password(text, 4))
+    secret = tmp_path / "password"
+    pod = first_pod(tmp_path, read_root_password=partial(read_password, secret))
+    for invalid in (b"", b"\xff"):
+        secret.write_bytes(invalid)
+        with pytest.raises(ConfigError, match="rootPasswordSecret"):
+            await new_cluster.stage_cluster(pod, "1", (), has_predecessor=False)
+        assert not pod.directories.staged.exists()
+    for password in (b"first", b"second\r\n"):
+        secret.write_bytes(password)
+        await new_cluster.stage_cluster(pod, "1", (), has_predecessor=False)
+        with closing(Backend.open(volume.database_of(pod.directories.staged))) as backend:
+            root = AuthStore(backend, has_newer_rules=True).user(b"root")
+        assert is_password(password, root.password)
+
+
+async def test_failed_restore_names_the_value_for_its_flags(tmp_path, monkeypatch):
+    monkeypatch.setattr(new_cluster, "RESTORE_RETRY_S", 0)
+    pod = first_pod(tmp_path, restore_command=["false"])
+    with pytest.raises(OperationError, match=r"restore\.extraArgs"):
+        await new_cluster.stage_cluster(pod, "1", pod.restore_command, has_predecessor=False)

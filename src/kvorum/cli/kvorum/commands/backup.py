@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import asyncio
+from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -36,10 +39,17 @@ from kvorum.ops.backup.full.retention import Retention
 from kvorum.ops.backup.service.incremental import IncrementalOptions
 from kvorum.ops.backup.service.metrics import ServiceMetrics
 from kvorum.ops.backup.service.service import Service
+from kvorum.ops.backup.service.tasks import race
 from kvorum.ops.backup.stores.store import open_store, place_of
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.errors import OperationError
 from kvorum.ops.output import pluralize
+from kvorum.ops.pod.password import (
+    client_with_password,
+    find_password_file,
+    read_password,
+    wait_new_password,
+)
 from kvorum.rules.schedule import Schedule
 
 HEALTHY_PERIODS: Final = 6
@@ -123,8 +133,10 @@ def backup(call: Context) -> None:
         if modes == ["verify"]:
             _verify(call)
             return
+    has_own_login = any(name in call.flag_set.changed for name in ("user", "password"))
+    password_file = None if has_own_login else find_password_file(report_progress)
     with cleanup_on_signal():
-        run_operation(call, _once if modes else _serve)
+        run_operation(call, _once if modes else partial(_serve, password_file=password_file))
 
 
 def _verify(call: Context) -> None:
@@ -184,7 +196,7 @@ async def _once(operation: Operation) -> None:
         )
 
 
-async def _serve(operation: Operation) -> None:
+async def _serve(operation: Operation, password_file: Path | None) -> None:
     call = operation.call
     pace = IncrementalOptions(
         interval_s=call.get_int("incremental-interval") / NS_PER_S,
@@ -196,7 +208,14 @@ async def _serve(operation: Operation) -> None:
     if pace.verify_interval_s < 0:
         raise ConfigError("--verify-interval must not be negative")
     schedule = Schedule(call.get_str("schedule"))
-    metrics = ServiceMetrics(max(HEALTHY_PERIODS * pace.interval_s, HEALTHY_S_MIN), report_progress)
+    healthy_s_max = max(HEALTHY_PERIODS * pace.interval_s, HEALTHY_S_MIN)
+
+    async def run_service(job: BackupJob, ending: asyncio.Event) -> ServiceMetrics:
+        metrics = ServiceMetrics(healthy_s_max, report_progress)
+        with status_page(call.get_str("listen-status-url"), metrics):
+            await Service(job, schedule, pace, metrics).run(ending)
+        return metrics
+
     with _job(operation, may_be_down=not operation.dry_run) as job:
         if job.retention == Retention():
             report_progress(
@@ -206,12 +225,42 @@ async def _serve(operation: Operation) -> None:
         if operation.dry_run:
             await _preview(operation, job, schedule)
             return
-        with status_page(call.get_str("listen-status-url"), metrics):
-            async with interrupt_event() as stop_event:
-                await Service(job, schedule, pace, metrics).run(stop_event)
+        async with interrupt_event() as stop_event:
+            if password_file is None:
+                metrics = await run_service(job, stop_event)
+            else:
+                metrics = await _follow_password(
+                    operation, password_file, run_service, job, stop_event
+                )
     if metrics.last_error:
         raise OperationError(f"the backup is incomplete: {metrics.last_error}")
     operation.result(metrics.document(), f"stored up to revision {metrics.covered_revision}")
+
+
+async def _follow_password(
+    operation: Operation,
+    file: Path,
+    run_service: Callable[[BackupJob, asyncio.Event], Awaitable[ServiceMetrics]],
+    job: BackupJob,
+    stop_event: asyncio.Event,
+) -> ServiceMetrics:
+    """Run the service anew for each password of a Pod's Secret; each needs a full backup anyway."""
+
+    async def end_run(password: str, ending: asyncio.Event) -> None:
+        await race(stop_event.wait(), wait_new_password(file, password))
+        ending.set()
+
+    while True:
+        password, ending = read_password(file), asyncio.Event()
+        async with client_with_password(operation, password, *job.client.endpoints) as client:
+            watching = asyncio.create_task(end_run(password, ending))
+            try:
+                metrics = await run_service(replace(job, client=client), ending)
+            finally:
+                watching.cancel()
+        if stop_event.is_set():
+            return metrics
+        report_progress("the Secret has a new root password; continuing with it")
 
 
 @contextmanager

@@ -1,16 +1,18 @@
 """`kvorum pod`: the commands that run in the Pods of the Helm chart."""
 
 import os
+from functools import partial
 from pathlib import Path
 
 from kvorum.cli.kvorum.offline import offline
-from kvorum.cli.kvorum.runner import Outcome, connection_flags, run_operation
+from kvorum.cli.kvorum.runner import Outcome, connection_flags, report_progress, run_operation
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import CommandError
 from kvorum.cli.shared.pflag import BOOL, STRING, STRINGS
 from kvorum.ops.backup.workdir import work_directory
 from kvorum.ops.pod import kubernetes
 from kvorum.ops.pod.certificates import issue_secrets
+from kvorum.ops.pod.password import find_password_file, read_password
 from kvorum.ops.pod.release import VALUES_HASH, Release
 from kvorum.ops.pod.settings import PodSettings
 from kvorum.ops.pod.supervisor import Supervisor
@@ -21,7 +23,7 @@ _ONLY_IN_POD = "this command runs only in a Pod of the Helm chart"
 
 # A flag, so that an older image fails. It would ignore a variable, and serve without a password.
 @command("run", "[-- RESTORE-COMMAND...]", "Run the Pod's member, and keep it in the cluster")
-@flag("enable-auth", BOOL, False, "give a new cluster the root password in ETCDCTL_PASSWORD")
+@flag("enable-auth", BOOL, False, "give a new cluster the root password of the Pod's Secret")
 @connection_flags
 def run(call: Context) -> None:
     pod = _read_settings(call)
@@ -31,9 +33,11 @@ def run(call: Context) -> None:
 def _read_settings(call: Context) -> PodSettings:
     release, ordinal = _read_release()
     data_dir = Path(_require_variable("ETCD_DATA_DIR"))
-    password = b""
-    if call.get_bool("enable-auth") and not (password := os.environb.get(b"ETCDCTL_PASSWORD", b"")):
-        raise CommandError(Outcome.WRONG_USE, "the password in auth.rootPasswordSecret is empty")
+    read_root_password = None
+    if call.get_bool("enable-auth"):
+        read_root_password = partial(read_password, find_password_file(report_progress))
+        with offline():
+            read_root_password()  # an invalid one fails the start
     has_tls = release.peer_url.startswith("https:")
     return PodSettings(
         release=release,
@@ -42,7 +46,7 @@ def _read_settings(call: Context) -> PodSettings:
         recover_command=["kvorum", "restore", f"--from-data-dir={data_dir}"],
         restore_command=call.args,
         values_hash=os.environ.get(VALUES_HASH, ""),
-        root_password=password,
+        read_root_password=read_root_password,
         relies_on_auth=has_tls and os.environ.get("ETCD_CLIENT_CERT_AUTH") == "false",
     )
 
