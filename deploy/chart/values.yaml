@@ -24,7 +24,7 @@ auth:
 
 tls:
   # Who issues the certificates: chart, cert-manager or secrets. none: no TLS.
-  # Choose between none and the others at install: the members' URLs depend on it.
+  # A cluster of several members cannot go back to none.
   source: chart
   # false: clients need no certificate. Only with auth.rootPasswordSecret. Peers always need theirs.
   clientCertAuth: true
@@ -111,6 +111,7 @@ restore:
   # Instead of a store: the path of a snapshot file in the first Pod, which waits for it.
   snapshot: ""
   # More flags of `kvorum restore`, such as --to-time=2026-12-17T09:30:00Z.
+  # Clear them afterwards, or they decide the next restore too.
   extraArgs: []
 
 monitoring:

@@ -132,7 +132,7 @@ class Operator:
         (self.home / "kubeconfig").touch(0o600)
         (self.home / "kubeconfig").write_text(json.dumps(config))
         programs = (self.home / "bin", require_helm(), Path(sys.executable).parent)
-        self._env = {
+        self.env = {
             "PATH": ":".join([*map(str, programs), os.environ["PATH"]]),
             "HOME": str(self.home),
             "KUBECONFIG": str(self.home / "kubeconfig"),
@@ -157,7 +157,7 @@ class Operator:
 
     def attempt(self, script: str) -> subprocess.CompletedProcess[str]:
         command = ["bash", "-euo", "pipefail", "-c", script]
-        return run_merged(*command, cwd=self.home, env=self._env, timeout=WAIT_S)
+        return run_merged(*command, cwd=self.home, env=self.env, timeout=WAIT_S)
 
     def run(self, script: str) -> str:
         done = self.attempt(script)

@@ -49,7 +49,7 @@ IMPLEMENTED = {
     "probe": "httpGet periodSeconds timeoutSeconds failureThreshold successThreshold",
     "mount": "name mountPath readOnly",
     "volume": "name emptyDir secret projected persistentVolumeClaim",
-    "secret": "secretName defaultMode optional",
+    "secret": "secretName defaultMode optional items",
 }
 
 
@@ -209,6 +209,8 @@ class Pod:
                 files = self._secret(implemented("secret", secret)["secretName"])
                 if not (files or secret.get("optional")):
                     return None
+                if "items" in secret:
+                    files = {item["path"]: files[item["key"]] for item in secret["items"]}
                 self._project(path, files, secret["defaultMode"])
             elif "projected" in volume:
                 self._project(path, self._account_files(), volume["projected"]["defaultMode"])

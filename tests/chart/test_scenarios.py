@@ -8,19 +8,34 @@ from __future__ import annotations
 import compileall
 import itertools
 import json
-import re
 import time
 from contextlib import closing
 from pathlib import Path
 
 import pytest
 
-from tests.chart import writer
+from kvorum import __version__
 from tests.chart.cluster import Operator, start_kubernetes, write_parent_chart
+from tests.chart.steps import (
+    ROLLOUT,
+    UPGRADE,
+    Writes,
+    assert_no_forced_restart,
+    back_up,
+    changed,
+    copy_namespace,
+    create_backup_claim,
+    kill,
+    lose_volumes,
+    revision,
+    scale,
+    voters,
+    wait_until_whole,
+)
 from tests.stock import require_stock
 
-UPGRADE = "helm upgrade etcd deploy/chart --reset-then-reuse-values"
-ROLLOUT = "kubectl rollout status statefulset/etcd"
+BACKUP = "backup.enabled=true,backup.store=/store,backup.existingClaim=backups"
+BACKUP_ROLLOUT = "kubectl rollout status deployment/etcd-backup"
 # What the model of tests/unit/ops/pod/ assumes of the API server, and what RBAC must deny.
 FORBIDDEN_WRITES = """
 import re
@@ -50,110 +65,6 @@ def operator(kubelet, request):
         yield operator
     assert not kubelet.errors
     assert not [pod.name for pod in operator.pods if PASSWORD in pod.log or "Traceback" in pod.log]
-
-
-def create_writer(operator):
-    user = {"runAsUser": 1002, "runAsGroup": 1002, "fsGroup": 1002, "runAsNonRoot": True}
-    container = {
-        "name": "main",
-        "image": "any",
-        "command": ["python", "-P", writer.__file__],
-        "env": [{"name": "PASSWORD", "value": operator.password}],
-        "securityContext": {"allowPrivilegeEscalation": False, "capabilities": {"drop": ["ALL"]}},
-        "volumeMounts": [{"name": "files", "mountPath": "/tls"}],
-    }
-    spec = {
-        "containers": [container],
-        "volumes": [{"name": "files", "secret": {"secretName": "etcd-client"}}],
-        "enableServiceLinks": False,
-        "securityContext": user | {"seccompProfile": {"type": "RuntimeDefault"}},
-    }
-    operator.create("pods", "writer", spec=spec)
-
-
-class Writes:
-    """The Pod `writer`, and what its log says."""
-
-    def __init__(self, operator):
-        self._operator = operator
-        create_writer(operator)
-        self.wait()
-
-    def outcomes(self, kind):
-        return re.findall(rf"^{kind} (.+)\n", self._operator.pod("writer").log, re.MULTILINE)
-
-    def wait(self):
-        wanted = len(self.outcomes("acknowledged")) + 10
-        self._operator.wait(lambda: len(self.outcomes("acknowledged")) >= wanted, "no writes")
-
-    def assert_kept(self, replicas=3):
-        """Writes go on, and every member has every acknowledged one."""
-        self.wait()
-        acknowledged = {f"writer/{number}" for number in self.outcomes("acknowledged")}
-        for ordinal in range(replicas):
-            get = f"kubectl exec etcd-{ordinal} -- etcdctl get --prefix --keys-only writer/"
-            assert not acknowledged - set(self._operator.attempt(get).stdout.split())
-        print(f"{len(acknowledged)} writes acknowledged; failed: {self.outcomes('failed')}")
-
-
-def voters(operator, pod="etcd-0"):
-    """Return the cluster's ID, and its members' by name; nothing unless all of them vote."""
-    done = operator.attempt(f"kubectl exec {pod} -- etcdctl member list --write-out=json")
-    listed = json.loads(done.stdout) if done.returncode == 0 else {"members": [{"isLearner": 1}]}
-    if any(member.get("isLearner") for member in listed["members"]):
-        return {}
-    ids = {member["name"]: member["ID"] for member in listed["members"]}
-    return ids | {"cluster": listed["header"]["cluster_id"]}
-
-
-def revision(operator):
-    response = operator.run("kubectl exec etcd-0 -- etcdctl get greeting --write-out=json")
-    return json.loads(response)["header"]["revision"]
-
-
-def changed(before, after):
-    return {name for name in before | after if before.get(name) != after.get(name)}
-
-
-def lose_volumes(operator, *ordinals, name="etcd"):
-    """Kill the Pods at once, as a failing disk or node does."""
-    old = [operator.pod(f"{name}-{ordinal}") for ordinal in ordinals]
-    operator.run(f"kubectl delete pvc --wait=false {' '.join(f'data-{pod.name}' for pod in old)}")
-    kill(operator, *old)
-
-
-def kill(operator, *pods):
-    api, send = f"/api/v1/namespaces/{operator.namespace}", operator.kubelet.send
-
-    def is_replaced(pod):
-        # The StatefulSet may create the Pod just before its old claim is gone, and no new claim.
-        new = send("GET", f"{api}/pods/{pod.name}")
-        if new and not send("GET", f"{api}/persistentvolumeclaims/data-{pod.name}"):
-            options = {"preconditions": {"uid": new["metadata"]["uid"]}}
-            send("DELETE", f"{api}/pods/{pod.name}", options)
-        return operator.pod(pod.name) is not pod
-
-    for pod in pods:
-        operator.plane.request("DELETE", f"{api}/pods/{pod.name}", {"gracePeriodSeconds": 0})
-    operator.wait(lambda: all(map(is_replaced, pods)), "no new Pod")
-
-
-def wait_until_whole(operator, replicas=3):
-    for ordinal in range(replicas):
-        operator.wait_for_log(f"etcd-{ordinal}", "the member votes")
-    operator.run(ROLLOUT)
-
-
-def scale(operator, replicas):
-    operator.run(f"{UPGRADE} --set replicaCount={replicas}")
-    wait_until_whole(operator, replicas)
-    leaving = " ".join(f"pod/etcd-{ordinal}" for ordinal in range(replicas, 7))
-    operator.run(f"kubectl wait --for=delete {leaving} --timeout=3m")
-    assert voters(operator).keys() == {"cluster", *(f"etcd-{one}" for one in range(replicas))}
-
-
-def assert_no_forced_restart(operator):
-    assert not [pod.name for pod in operator.pods if pod.restarts or pod.was_killed]
 
 
 def test_install_and_replace_a_lost_volume(operator):
@@ -287,12 +198,6 @@ def test_copy_from_before_the_cluster_grew_stays_out_of_it(operator):
     writes.assert_kept()
 
 
-def back_up(operator):
-    spec = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
-    operator.create("persistentvolumeclaims", "backups", spec=spec)
-    operator.follow("Back up")
-
-
 @pytest.mark.extended
 def test_all_volumes_lost_wait_for_the_restore(operator):
     operator.follow("Install")
@@ -317,24 +222,6 @@ def test_backup_is_restored_into_a_new_release(operator):
     assert voters(operator)["cluster"] != voters(operator, "restored-0")["cluster"]
     operator.follow("Uninstall")
     assert "data-etcd" not in operator.run("kubectl get pvc")
-
-
-def copy_namespace(original, copy, volumes):
-    """Copy the objects and some volumes' content, as a restore into another namespace does."""
-    kinds = "pvc,secret,cm,sa,role,rolebinding,service,cronjob,deployment,statefulset"
-    items = json.loads(original.attempt(f"kubectl get {kinds} --output=json").stdout)["items"]
-    root = original.kubelet.directory / "volumes"
-    for item in items:
-        name, spec = item["metadata"]["name"], item.get("spec", {})
-        item["metadata"], source = {"name": name}, spec.pop("volumeName", None)
-        if spec.pop("clusterIPs", ["None"]) != ["None"]:
-            del spec["clusterIP"]
-        if name not in {"default", "kube-root-ca.crt"}:
-            (copy.home / "item").write_text(json.dumps(item))
-            uid = copy.run("kubectl create --validate=false -f item -o jsonpath={.metadata.uid}")
-        if name in volumes:
-            copy.wait((root / uid).exists)
-            copy.run(f"cp -a {root / source}/data {root / uid}")
 
 
 @pytest.mark.extended
@@ -377,21 +264,130 @@ def test_upgrade_from_0_4_0_and_rollback_keep_the_cluster(operator, old_release,
     assert_no_forced_restart(operator)
 
 
-def install_bitnami(operator, version):
+@pytest.mark.extended
+@pytest.mark.parametrize("way", ["rollback", "other_image"])
+def test_upgrade_from_0_5_0_and_back_keeps_the_cluster(operator, release_0_5_0, way):
+    compileall.compile_dir(release_0_5_0 / "src", quiet=1)
+    operator.kubelet.sources["0.5.0"] = release_0_5_0 / "src"
+    old = release_0_5_0 / "deploy/chart"
+    values = f"--set={BACKUP}"
+    if operator.password:
+        values += ",auth.rootPasswordSecret=root,tls.clientCertAuth=false"
+    create_backup_claim(operator)
+    operator.run(f"helm install etcd {old} {values} && {ROLLOUT}")
+    before, writes = voters(operator), Writes(operator)
+    ways = {
+        "rollback": [
+            (f"upgrade etcd deploy/chart {values}", __version__),
+            ("rollback etcd", "0.5.0"),
+        ],
+        "other_image": [
+            (f"upgrade etcd deploy/chart {values},image.tag=3.6.16-0.5.0", "0.5.0"),
+            (f"upgrade etcd {old} {values},image.tag=3.6.16-{__version__}", __version__),
+        ],
+    }
+    for command, version in ways[way]:
+        operator.run(f"helm {command} && {ROLLOUT} && {BACKUP_ROLLOUT}")
+        wait_until_whole(operator)
+        assert version in operator.run("kubectl exec etcd-0 -- kvorum --version")
+        writes.assert_kept()
+        assert voters(operator) == before
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+@with_default_values
+@pytest.mark.parametrize("server_side", ["true", "false"])
+def test_backup_account_exists_after_upgrades_and_rollbacks(operator, release_0_5_0, server_side):
+    plain = f"--set={BACKUP},replicaCount=0,tls.source=none"  # without its claim, no Pod starts
+    annotated = f"{plain},backup.serviceAccount.annotations.role=writer"
+    old = release_0_5_0 / "deploy/chart"
+    account = "kubectl get deployment etcd-backup --output=jsonpath={..spec.serviceAccountName}"
+    for command, expected in (
+        (f"install etcd {old} {plain}", "default"),
+        (f"upgrade etcd {old} {annotated}", "etcd-backup"),
+        (f"upgrade etcd deploy/chart {plain}", "default"),
+        ("rollback etcd", "etcd-backup"),
+        (f"upgrade etcd deploy/chart {annotated}", "etcd-backup"),
+        (f"upgrade etcd deploy/chart {plain}", "default"),
+        ("rollback etcd", "etcd-backup"),
+        ("rollback etcd 1", "default"),
+    ):
+        operator.run(f"helm {command} --server-side={server_side}")
+        assert (operator.run(account) or "default") == expected, command
+
+
+@pytest.mark.extended
+@pytest.mark.parametrize("operator", ["password"], indirect=True)
+def test_changed_password_backs_up_and_scales_down_without_a_restart(operator):
+    operator.follow("Install")
+    back_up(operator)
+    service = operator.pods[-1]
+    operator.run("echo new | kubectl exec -i etcd-0 -- etcdctl user passwd root --interactive=0")
+    operator.wait_for_log("etcd-0", "cannot log in")
+    operator.run("""kubectl patch secret root --patch '{"stringData": {"password": "new"}}'""")
+    for pod in (service, *(operator.pod(f"etcd-{ordinal}") for ordinal in range(3))):
+        pod.prepare_volumes()
+    operator.wait_for_log(service.name, "(?s)new root password.*stored 0")
+    operator.run(f"{UPGRADE} --set replicaCount=1")
+    operator.run("kubectl wait --for=delete pod/etcd-{1,2} --timeout=3m")
+    operator.run("kubectl exec etcd-0 -- env ETCDCTL_PASSWORD=new etcdctl put greeting again")
+    operator.run(BACKUP_ROLLOUT)
+    assert_no_forced_restart(operator)
+
+
+@pytest.mark.extended
+@with_default_values
+def test_restore_after_a_drill_in_the_live_store_waits_for_a_choice(operator):
+    values = "replicaCount=1,tls.source=none,restore.existingClaim=backups"
+    create_backup_claim(operator)
+    operator.run(f"helm install etcd deploy/chart --set {values},{BACKUP} && {BACKUP_ROLLOUT}")
+    operator.run(f"helm install drill deploy/chart --set {values},{BACKUP},restore.store=/store")
+    operator.run("kubectl rollout status deployment/drill-backup && helm uninstall drill")
+    operator.run("kubectl exec etcd-0 -- etcdctl put greeting live")
+
+    def live_backup():
+        listing = "kubectl exec etcd-0 -- kvorum backup --list --store=/store --output=json"
+        return json.loads(operator.run(listing))["backups"][0]
+
+    operator.wait(lambda: live_backup()["segments"])
+    operator.env["LINEAGE"] = live_backup()["lineage"]
+    lose_volumes(operator, 0)
+    operator.follow("Recover from the loss of all volumes", slice(3))
+    operator.wait_for_log("etcd-0", r"will try again: .*restore\.extraArgs")
+    operator.follow("Choose what to restore")
+    operator.run(ROLLOUT)
+    assert "live" in operator.run("kubectl exec etcd-0 -- etcdctl get greeting")
+    assert "--lineage" not in operator.run("helm get manifest etcd")
+
+
+def install_bitnami(operator, version, *, has_defaults):
     chart, stock = Path(__file__).with_name("bitnami"), require_stock(version).resolve()
-    operator.run(f"helm install old {chart} --set bin={stock}")
+    values = f"bin={stock},usePasswordFiles={has_defaults},allowExternal={has_defaults}"
+    operator.run(f"helm install old {chart} --set {values}")
     for ordinal in range(3):
         operator.wait_for_log(f"old-etcd-{ordinal}", "ready to serve client requests")
     members = voters(operator, "old-etcd-0")
     for words in ("put greeting hello", "user add root:secret", "auth enable"):
         operator.run(f"kubectl exec old-etcd-0 -- etcdctl {words}")
+    operator.follow("Carry over Bitnami's settings")
     return members
+
+
+def assert_settings_carried_over(operator, name, *, has_defaults):
+    names = "ETCD_QUOTA_BACKEND_BYTES ETCD_AUTO_COMPACTION_{MODE,RETENTION}"
+    settings = operator.run(f"kubectl exec {name}-0 -- printenv {names}")
+    assert settings.split() == ["4294967296", "revision", "1000"]
+    clients = operator.run(f"kubectl get networkpolicy {name} -o jsonpath={{.spec.ingress[1]}}")
+    assert ("namespaceSelector" in clients) == has_defaults
+    assert ("old-etcd-client" in clients) != has_defaults
 
 
 @pytest.mark.extended
 def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
-    install_bitnami(operator, "3.5")
+    install_bitnami(operator, "3.5", has_defaults=not operator.password)
     operator.follow("Move from Bitnami's chart")
+    assert_settings_carried_over(operator, "etcd", has_defaults=not operator.password)
     assert "Status: true" in operator.run("kubectl exec etcd-1 -- etcdctl auth status")
 
 
@@ -399,8 +395,9 @@ def test_snapshot_of_stock_etcd_with_rbac_is_moved(operator):
 @with_default_values
 @pytest.mark.parametrize("version", ["3.5", "3.6"])
 def test_claims_of_stock_etcd_with_rbac_are_taken_over(operator, version):
-    before = install_bitnami(operator, version)
+    before = install_bitnami(operator, version, has_defaults=version == "3.6")
     operator.follow("Move from Bitnami's chart in place")
+    assert_settings_carried_over(operator, "old-etcd", has_defaults=version == "3.6")
     assert voters(operator, "old-etcd-0") == before
     lose_volumes(operator, 1, name="old-etcd")
     operator.wait_for_log("old-etcd-1", "the member votes")
@@ -429,6 +426,17 @@ def test_tls_corrects_the_url_and_certificates_stay_until_auth_is_on(operator):
     for words in ("user add root:secret", "auth enable"):
         operator.run(f"kubectl exec etcd-0 -- etcdctl {words}")
     operator.run(ROLLOUT)
+
+
+@pytest.mark.extended
+def test_three_members_get_tls_in_a_rolling_update(operator):
+    operator.run(f"helm install etcd deploy/chart --set tls.source=none && {ROLLOUT}")
+    before = voters(operator)
+    operator.run(f"{UPGRADE} --set tls.source=chart && {ROLLOUT}")
+    wait_until_whole(operator)
+    operator.run("kubectl exec etcd-0 -- etcdctl put greeting hello")
+    assert "http:" not in operator.run("kubectl exec etcd-0 -- etcdctl member list")
+    assert voters(operator) == before
 
 
 @pytest.mark.extended

@@ -65,7 +65,7 @@ def identity(rendered):
     pods = pods_of(rendered)
     return (
         {key: [*map(spec.get, fields)] for key, spec in specs.items()},
-        {kind: pod["spec"].get("serviceAccountName") for kind, pod in pods.items()},
+        {kind: pod["spec"].get("serviceAccountName", "default") for kind, pod in pods.items()},
         re.findall(r"https://[^']*", repr(pods).replace("$(KVORUM_NAMESPACE)", "ns")),
     )
 
@@ -117,6 +117,22 @@ def test_credentials_are_in_no_command_line_and_not_in_the_member_s_environment(
     assert {"name": "ETCDCTL_USER", "value": "root:a=b"} in backup["env"]
     assert "envFrom" not in repr(pods["StatefulSet"])
     assert "envFrom" in repr(pod_template(f"--set={EVERYTHING},image.tag=3.6.16-0.4.0"))
+
+
+def test_backup_pod_names_its_account_in_both_fields():
+    for values, name in (("", "default"), (",backup.serviceAccount.annotations.a=b", "db-backup")):
+        spec = pods_of(objects(f"--set={EVERYTHING}{values}"))["Deployment"]["spec"]
+        assert spec["serviceAccountName"] == spec["serviceAccount"] == name
+
+
+def test_only_the_password_s_key_is_mounted_and_only_where_root_logs_in():
+    values = f"--set={EVERYTHING},auth.rootPasswordSecret=shared,auth.rootPasswordKey=etcd"
+    items = [{"key": "etcd", "path": "password"}]
+    secret = {"secretName": "shared", "defaultMode": 0o440, "items": items}
+    for kind, pod in pods_of(objects(values)).items():
+        assert (secret in [one.get("secret") for one in pod["spec"]["volumes"]]) == (kind != "Job")
+    own_login = pods_of(objects(values, "--set=backup.extraArgs={--user=a:b}"))["Deployment"]
+    assert not re.search("shared|PASSWORD", repr(own_login))
 
 
 def test_chart_has_no_symbolic_link():
@@ -205,6 +221,7 @@ def test_bad_value_is_rejected_by_name(values, named):
 
 
 def test_scenarios_follow_every_section_of_the_page():
-    scenarios = Path(__file__).with_name("test_scenarios.py").read_text()
+    files = map(Path(__file__).with_name, ("test_scenarios.py", "steps.py"))
+    scenarios = "".join(file.read_text() for file in files)
     headings = {step.heading for step in steps_of((DOCS / "helm.md").read_text())}
     assert headings == set(re.findall(r'\.follow\("([^"]+)"', scenarios))

@@ -139,13 +139,28 @@ securityContext:
 - {name: ETCDCTL_KEY, value: /etc/etcd/client/tls.key}
 {{- end }}
 
+{{/* The file follows the Secret. The variable does not, but etcdctl and an image of 0.5.0 need it. */}}
 {{- define "kvorum.passwordEnv" -}}
+- {name: KVORUM_ROOT_PASSWORD_FILE, value: /run/kvorum/root/password}
 - {name: ETCDCTL_USER, value: root}
 - name: ETCDCTL_PASSWORD
   valueFrom:
     secretKeyRef:
       name: {{ quote .Values.auth.rootPasswordSecret }}
       key: {{ .Values.auth.rootPasswordKey | default "password" | quote }}
+{{- end }}
+
+{{- define "kvorum.passwordMount" -}}
+- {name: kvorum-root, mountPath: /run/kvorum/root, readOnly: true}
+{{- end }}
+
+{{- define "kvorum.passwordVolume" -}}
+- name: kvorum-root
+  secret:
+    secretName: {{ quote .Values.auth.rootPasswordSecret }}
+    defaultMode: 288
+    items:
+      - {key: {{ .Values.auth.rootPasswordKey | default "password" | quote }}, path: password}
 {{- end }}
 
 {{/* Helm reads a number in a values file as a float, and would print 4.294967296e+09. */}}

@@ -16,8 +16,11 @@
 {{- $args = append $args . }}
 {{- end }}
 {{- end }}
+{{- $isRoot := and (.Values.auth).rootPasswordSecret (not $login) }}
 
+{{- $account := "default" }}
 {{- with ($backup.serviceAccount).annotations }}
+{{- $account = print (include "kvorum.name" $) "-backup" }}
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -41,9 +44,10 @@ spec:
       {{- include "kvorum.podMetadata" (list . "backup" $backup) | nindent 6 }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
-      {{- if ($backup.serviceAccount).annotations }}
-      serviceAccountName: {{ include "kvorum.name" . }}-backup
-      {{- end }}
+      # Kubernetes fills each of these from the other, so one that Helm does not manage would bring
+      # back the name of a deleted account.
+      serviceAccountName: {{ $account }}
+      serviceAccount: {{ $account }}
       automountServiceAccountToken: false
       containers:
         - name: backup
@@ -79,7 +83,7 @@ spec:
             {{- range $flag, $value := $login }}
             - {name: ETCDCTL_{{ $flag }}, value: {{ quote $value }}}
             {{- end }}
-            {{- if and (.Values.auth).rootPasswordSecret (not $login) }}
+            {{- if $isRoot }}
             {{- include "kvorum.passwordEnv" . | nindent 12 }}
             {{- end }}
           ports:
@@ -90,6 +94,9 @@ spec:
           resources: {{ toJson $backup.resources }}
           volumeMounts:
             - {name: tmp, mountPath: /tmp}
+            {{- if $isRoot }}
+            {{- include "kvorum.passwordMount" . | nindent 12 }}
+            {{- end }}
             {{- if $hasTls }}
             - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
             {{- end }}
@@ -99,6 +106,9 @@ spec:
             {{- include "kvorum.items" .Values.extraVolumeMounts | indent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- if $isRoot }}
+        {{- include "kvorum.passwordVolume" . | nindent 8 }}
+        {{- end }}
         {{- if $hasTls }}
         {{- include "kvorum.secretVolume" (list . "client") | nindent 8 }}
         {{- end }}

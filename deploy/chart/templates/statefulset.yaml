@@ -167,6 +167,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/etcd}
             - {name: tmp, mountPath: /tmp}
+            {{- if $password }}
+            {{- include "kvorum.passwordMount" . | nindent 12 }}
+            {{- end }}
             {{- if $hasTls }}
             - {name: member-tls, mountPath: /etc/etcd/member, readOnly: true}
             - {name: client-tls, mountPath: /etc/etcd/client, readOnly: true}
@@ -180,6 +183,9 @@ spec:
             {{- include "kvorum.items" .Values.extraVolumeMounts | indent 12 }}
       volumes:
         - {name: tmp, emptyDir: {}}
+        {{- if $password }}
+        {{- include "kvorum.passwordVolume" . | nindent 8 }}
+        {{- end }}
         {{- if $hasTls }}
         {{- include "kvorum.secretVolume" (list . "member") | nindent 8 }}
         {{- include "kvorum.secretVolume" (list . "client") | nindent 8 }}
