@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.compat import lock_programs
 from tests.compat.releases import TODAY, Release
 from tests.servers import start_server
 
@@ -225,6 +226,19 @@ PROGRAMS = {
     "a2564b0": LOSER_SPARES_THE_HOLD + CONTENTION + CONTENDED_FINALLY,
     "9cd7f6e": CONTENTION + CONTENDED_HOLD,
 }
+SECOND_RELEASE = "assert raises(RuntimeError, lock.release)"
+LATE_RELEASE = CONTENDED_FINALLY.replace(SECOND_RELEASE, f"time.sleep(0.015); {SECOND_RELEASE}")
+assert LATE_RELEASE != CONTENDED_FINALLY
+
+TABLE = {
+    **{commit: (commit, "-c", START + program) for commit, program in PROGRAMS.items()},
+    "late_second_release": ("a2564b0", "-c", START + CONTENTION + LATE_RELEASE),
+    **{
+        name: (commit, lock_programs.__file__, name)
+        for name, commit in lock_programs.RELEASE_OF.items()
+    },
+}
+"""Each program's release, and the arguments with which Python runs it."""
 
 
 @pytest.fixture(scope="module")
@@ -233,12 +247,13 @@ def endpoint() -> Iterator[str]:
         yield server.target
 
 
-@pytest.mark.parametrize("commit", PROGRAMS)
-def test_program_runs_today(commit: str, endpoint: str) -> None:
-    TODAY.python("-c", START + PROGRAMS[commit], endpoint)
+@pytest.mark.parametrize("name", TABLE)
+def test_program_runs_today(name: str, endpoint: str) -> None:
+    TODAY.python(*TABLE[name][1:], endpoint)
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("commit", PROGRAMS)
-def test_program_runs_with_its_release(commit: str, endpoint: str) -> None:
-    Release(commit).extract().python("-c", START + PROGRAMS[commit], endpoint)
+@pytest.mark.parametrize("name", [name for name, (commit, *_) in TABLE.items() if commit])
+def test_program_runs_with_its_release(name: str, endpoint: str) -> None:
+    commit, *arguments = TABLE[name]
+    Release(commit).extract().python(*arguments, endpoint)

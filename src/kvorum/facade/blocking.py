@@ -21,7 +21,7 @@ from kvorum.client.calls.direct import DirectCalls
 from kvorum.client.calls.process import process_key
 from kvorum.client.calls.retry import Deadline
 from kvorum.client.calls.transport import Transport
-from kvorum.client.concurrency.callers import note_caller
+from kvorum.client.concurrency.callers import note_caller, note_user
 from kvorum.errors import WireError
 from kvorum.facade.cache import AsyncCache
 from kvorum.facade.etcd import AsyncEtcd
@@ -104,25 +104,26 @@ class BlockingResource(Blocking[ResourceT]):
         run(self._twin.__aenter__, undo=self._twin._abandon)
 
 
-class BlockingLock(Blocking[AsyncLock]):
-    """The base of `Lock`."""
-
+class _BlockingGuard(Blocking[TwinT]):
     @property
-    def _twin(self) -> AsyncLock:
-        # Every use comes through here, in the caller's thread. The caller must be neither a task of
-        # the loop, nor one that this thread has inherited with its context.
-        note_caller()
+    def _twin(self) -> TwinT:
+        note_user()  # every use comes through here, in the user's thread
         return super()._twin
+
+
+class BlockingLock(_BlockingGuard[AsyncLock]):
+    """The base of `Lock`."""
 
     def _enter(self) -> None:
         self._acquire(DEFAULT, is_block=True)
 
     def _acquire(self, timeout_s: Timeout, *, is_block: bool = False) -> AsyncHold:
         twin = self._twin
+        note_caller()
         return run(partial(twin._acquire, timeout_s, is_block=is_block), undo=twin._abandon)
 
 
-class BlockingHold(Blocking[AsyncHold]):
+class BlockingHold(_BlockingGuard[AsyncHold]):
     """The base of `Hold`."""
 
     _survives_fork = False

@@ -9,13 +9,14 @@ from typing import Any, Generic, Self, Unpack, overload
 
 from kvorum.client import Client, prefix_range
 from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.concurrency.callers import notes_user_of_guard
 from kvorum.client.concurrency.queue import first_request, is_waiter
 from kvorum.client.pages import read_range
 from kvorum.errors import WireError
 from kvorum.facade.cache import AsyncCache
 from kvorum.facade.feeds import LeaderFeed, range_feed
 from kvorum.facade.lease import AsyncLease, checked_ttl
-from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, claim_of
+from kvorum.facade.lock import AsyncElection, AsyncHold, AsyncLock, hold_of
 from kvorum.facade.resource import Context, R
 from kvorum.facade.settings import (
     DEFAULT_ENDPOINT,
@@ -195,6 +196,7 @@ class AsyncEtcd(Generic[T]):
         keys, get = prefix_range(self._codec.encode(prefix)), self.client.kv.get
         return (await get(*keys, revision=revision, count_only=True, timeout_s=timeout_s)).count
 
+    @notes_user_of_guard
     async def put(
         self,
         key: Data,
@@ -214,6 +216,7 @@ class AsyncEtcd(Generic[T]):
         response = await self.client.kv.put(key, value, lease=lease, timeout_s=timeout_s)
         return response.header.revision
 
+    @notes_user_of_guard
     async def put_if_not_exists(
         self,
         key: Data,
@@ -236,6 +239,7 @@ class AsyncEtcd(Generic[T]):
                 await self.client.leases.revoke(put.request_put.lease, timeout_s=timeout_s)
         return is_created
 
+    @notes_user_of_guard
     async def replace(
         self,
         key: Data,
@@ -251,6 +255,7 @@ class AsyncEtcd(Generic[T]):
         is_old = self._transactions.value(key) == old
         return (await self._commit([is_old], put, guard, timeout_s)).succeeded
 
+    @notes_user_of_guard
     async def update(
         self,
         key: Data,
@@ -273,12 +278,14 @@ class AsyncEtcd(Generic[T]):
             if (await self._commit([is_same], put, guard, timeout_s)).succeeded:
                 return self._codec.decode(put.request_put.value)
 
+    @notes_user_of_guard
     async def delete(
         self, key: Data, *, guard: AsyncHold | AsyncLock | None = None, timeout_s: Timeout = DEFAULT
     ) -> bool:
         """Delete a key, and return whether it existed."""
         return bool(await self._delete(self._codec.encode(key), b"", guard, timeout_s))
 
+    @notes_user_of_guard
     async def delete_prefix(
         self,
         prefix: Data,
@@ -294,6 +301,7 @@ class AsyncEtcd(Generic[T]):
         """Builders for the arguments of `transaction`."""
         return self._transactions
 
+    @notes_user_of_guard
     async def transaction(
         self,
         compare: Sequence[Compare] = (),
@@ -426,7 +434,13 @@ class AsyncEtcd(Generic[T]):
             raise ValueError(f"limit must be a positive integer, not {limit!r}")
         start, end = prefix_range(self._codec.encode(prefix))
         if after is not None:
-            start = max(start, self._codec.encode(after) + b"\0")
+            following = self._codec.encode(after) + b"\0"
+            if end != b"\0" and following >= end:  # RBAC would deny this empty range
+                read = await self.client.kv.get(
+                    start, revision=revision, count_only=True, timeout_s=timeout_s
+                )
+                return [], revision if revision > 0 else read.header.revision
+            start = max(start, following)
         kvs, header = await read_range(
             self.client,
             start,
@@ -461,4 +475,4 @@ class AsyncEtcd(Generic[T]):
     ) -> TxnResponse:
         if guard is None:
             return await self.client.kv.commit(request, timeout_s=timeout_s)
-        return await claim_of(guard).commit(self.client.kv, request, timeout_s)
+        return await hold_of(guard)._commit(self.client.kv, request, timeout_s)

@@ -7,7 +7,6 @@ an acquisition at any stage, even if its put is still in flight.
 from __future__ import annotations
 
 import asyncio
-from contextlib import suppress
 from typing import Any, Self
 from weakref import WeakSet
 
@@ -15,14 +14,23 @@ from kvorum.client import op_put
 from kvorum.client.background import PerLoop
 from kvorum.client.calls.call import DEFAULT, Timeout
 from kvorum.client.calls.retry import Deadline, checked_timeout
-from kvorum.client.concurrency.callers import Caller, Competitors, current_caller, notes_caller
+from kvorum.client.concurrency.callers import (
+    Caller,
+    Competitors,
+    current_caller,
+    current_user,
+    note_user,
+    notes_caller,
+    notes_user,
+)
 from kvorum.client.concurrency.claims import Claim
 from kvorum.client.errors import ConnectDeadlineError, DeadlineExceededError, LockLostError
-from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError, UnavailableError
+from kvorum.client.kv import KV
+from kvorum.errors import KvorumError, LeaseNotFoundError, SessionExpiredError
 from kvorum.facade.lease import AsyncLease, checked_ttl
-from kvorum.facade.resource import Context, wait_at_most
+from kvorum.facade.resource import Context, log, wait_at_most
 from kvorum.facade.values import Data
-from kvorum.proto.rpc_pb2 import TxnRequest
+from kvorum.proto.rpc_pb2 import TxnRequest, TxnResponse
 
 
 class LockTimeoutError(KvorumError, TimeoutError):
@@ -37,7 +45,7 @@ class AsyncHold:
 
     def __init__(self, context: Context[Any], claim: Claim, turn: asyncio.Lock) -> None:
         self._context, self._claim, self._turn = context, claim, turn
-        self._is_released = False
+        self._is_released = self._is_loss_logged = False
 
     async def __aenter__(self) -> Self:
         if self._claim.is_releasing:
@@ -54,7 +62,8 @@ class AsyncHold:
     @property
     def is_held(self) -> bool:
         """Whether the lock is still held, as far as this client knows. Sends no request."""
-        return self._claim.is_intact and not self._claim.is_releasing
+        note_user()
+        return self._report_held()
 
     @property
     def token(self) -> int:
@@ -83,20 +92,43 @@ class AsyncHold:
         if self._claim.take_loss():
             raise LockLostError
 
+    @notes_user
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Wait until the hold is lost or released. Return False if `timeout_s` passes first."""
-        await wait_at_most(self._claim.wait_lost, timeout_s)
-        return not self.is_held
+        return await self._wait_lost(timeout_s)
 
+    @notes_user
     async def proclaim(self, value: Data) -> None:
         """Publish a new value as the leader, without another election.
 
         Raises:
             LockLostError: The hold is lost or released.
         """
+        await self._proclaim(value)
+
+    # The lock's shortcuts call these. They have noted their user, and may run in another task.
+
+    def _report_held(self) -> bool:
+        if not self._claim.is_intact:
+            current_user().add_loss(self._claim)
+            return False
+        return not self._claim.is_releasing
+
+    async def _wait_lost(self, timeout_s: float | None) -> bool:
+        await wait_at_most(self._claim.wait_lost, timeout_s)
+        return not self._report_held()
+
+    async def _proclaim(self, value: Data) -> None:
         put = op_put(self._claim.key, self._context.codec.encode(value))
         put.request_put.ignore_lease = True
-        await self._claim.commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)
+        await self._commit(self._context.client.kv, TxnRequest(success=[put]), DEFAULT)
+
+    async def _commit(self, kv: KV, request: TxnRequest, timeout_s: Timeout) -> TxnResponse:
+        try:
+            return await self._claim.commit(kv, request, timeout_s)
+        except LockLostError:
+            current_user().add_loss(self._claim)
+            raise
 
     def _abandon(self) -> None:
         """Release the hold in the background."""
@@ -108,14 +140,11 @@ class AsyncHold:
 class AsyncLock:
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
-    `acquire()` returns a hold, which stands for that one acquisition. For convenience, `release`,
-    `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
-    thread or task has acquired it.
+    `acquire()` returns a hold, which stands for that one acquisition. `release`, `token`,
+    `is_held`, `wait_lost` and `guard=lock` are shortcuts for the lock's current hold.
 
-    But a caller that has itself called `acquire()` cannot use the hold of another that is still
-    running: `release`, `token` and `guard=lock` raise. So a release after a timeout, or a second
-    one, cannot end another's critical section. `is_held` is False for a caller whose `acquire()`
-    has failed, or whose hold was released inside its `with` block.
+    If several threads or tasks use the object, pass the hold instead. The shortcuts act for
+    whoever holds the lock, but may refuse a caller that has itself called `acquire()`.
     """
 
     def __init__(
@@ -149,6 +178,7 @@ class AsyncLock:
         await self._acquire(is_block=True)
         return self
 
+    @notes_user
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
         self._in_block.discard(current_caller())
         hold = self._held(RuntimeError)
@@ -162,7 +192,8 @@ class AsyncLock:
     async def acquire(self, *, timeout_s: Timeout = DEFAULT) -> AsyncHold:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
-        `timeout_s` replaces that of the lock. The caller's own hold is released once it is lost.
+        `timeout_s` replaces that of the lock. The caller's own lost hold is released first, if
+        `wait_lost()`, `is_held` or a `LockLostError` has told the caller of the loss.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.
@@ -174,14 +205,18 @@ class AsyncLock:
     @property
     def is_held(self) -> bool:
         """Whether the lock is held as far as this client knows. Sends no request."""
-        claim = self._current()
-        return claim is not None and claim.is_intact and self._competitors.may_see(claim)
+        note_user()
+        if (hold := self._last) is None:
+            return False
+        return hold._report_held() and self._competitors.may_use(hold._claim, only_looks=True)
 
     @property
     def token(self) -> int:
         """The fencing token of the current hold."""
+        note_user()
         return self._held().token
 
+    @notes_user
     async def release(self) -> None:
         """Release the current hold.
 
@@ -191,19 +226,19 @@ class AsyncLock:
         """
         await self._held(RuntimeError).release()
 
+    @notes_user
     async def wait_lost(self, timeout_s: float | None = None) -> bool:
         """Like `wait_lost` of the current hold. Raises `LockLostError` if there is none."""
-        return await self._held(only_looks=True).wait_lost(timeout_s)
+        return await self._held(only_looks=True)._wait_lost(timeout_s)
 
     async def _acquire(self, timeout_s: Timeout = DEFAULT, *, is_block: bool = False) -> AsyncHold:
         with self._competitors.attempt(self._current):
             timeout_s = self._timeout_s if timeout_s is DEFAULT else checked_timeout(timeout_s)
             deadline, turn = Deadline(timeout_s), self._turns.get()
             async with self._context.until_closed():
-                await self._release_own_once_lost(turn, deadline)
                 try:
                     async with asyncio.timeout(deadline.left_s()):
-                        await turn.acquire()
+                        await self._take_turn(turn)
                 except TimeoutError:
                     raise self._timeout_error(timeout_s) from None
                 try:
@@ -213,22 +248,46 @@ class AsyncLock:
                     if isinstance(error, (SessionExpiredError, LeaseNotFoundError)):
                         raise LockLostError from error
                     raise
+        claim.caller.add_claim(claim)
         claim.losers.update(self._in_block)
         if is_block:
             self._in_block.add(claim.caller)
         self._last = AsyncHold(self._context, claim, turn)
         return self._last
 
-    async def _release_own_once_lost(self, turn: asyncio.Lock, deadline: Deadline) -> None:
-        """Free the turn that the caller itself has, which it cannot do while it waits for it."""
-        hold = self._last
-        if hold is None or hold._turn is not turn or hold._claim.caller is not current_caller():
-            return
-        if hold.is_held and not await hold.wait_lost(deadline.left_s()):
-            with suppress(UnavailableError):  # the wait may have been too short for a response
-                await hold._claim.confirm(timeout_s=DEFAULT)
-        if not hold.is_held:
-            hold._abandon()
+    async def _take_turn(self, turn: asyncio.Lock) -> None:
+        """Wait for the release of the current hold, unless it is the caller's and known as lost.
+
+        A caller that does not know of the loss cannot have stopped its workers. Their `guard=lock`
+        would pass under the next hold.
+        """
+        hold, monitor = self._last, None
+        if hold is not None and hold._turn is turn and not hold._claim.is_releasing:
+            is_own = current_caller().has_acquired(hold._claim)
+            if is_own and current_user().knows_loss(hold._claim):
+                hold._abandon()
+            elif not hold._claim.is_intact:
+                self._log_loss(hold)
+            elif is_own:
+                monitor = self._context.client.claims.spawn(self._log_once_lost(hold))
+        try:
+            await turn.acquire()
+        finally:
+            if monitor is not None:
+                monitor.cancel()
+
+    async def _log_once_lost(self, hold: AsyncHold) -> None:
+        await hold._claim.wait_lost()
+        self._log_loss(hold)
+
+    def _log_loss(self, hold: AsyncHold) -> None:
+        if not (hold._is_loss_logged or hold._claim.is_releasing or self._context.is_closed):
+            hold._is_loss_logged = True
+            log.warning(
+                "the lock %r was lost; acquire() waits until that hold is released, "
+                "because another thread or task may still be using it",
+                self._name,
+            )
 
     async def _queue(self, deadline: Deadline, timeout_s: float | None) -> Claim:
         client = self._context.client
@@ -276,10 +335,14 @@ class AsyncLock:
     ) -> AsyncHold:
         """Return the current hold, or raise `kind` if the caller has none to use."""
         hold = self._last
-        permits = self._competitors.may_see if only_looks else self._competitors.may_use
-        if hold is not None and not hold._claim.is_releasing and permits(hold._claim):
-            return hold
-        raise kind("the lock was not acquired, is released, or is held by another thread or task")
+        if hold is None or hold._claim.is_releasing:
+            raise kind("the lock was not acquired, or is released")
+        if not self._competitors.may_use(hold._claim, only_looks=only_looks):
+            raise kind(
+                "the lock is held by another thread or task: to act for it, pass the hold that "
+                "acquire() returned, and use hold.release() or guard=hold"
+            )
+        return hold
 
     def _abandon(self) -> None:
         """Release, in the background, a lock whose caller was interrupted as it got it."""
@@ -297,17 +360,18 @@ class AsyncElection(AsyncLock):
         """Wait until this candidate is the leader. The same as `acquire`."""
         return await self._acquire(timeout_s)
 
+    @notes_user
     async def proclaim(self, value: Data) -> None:
         """Publish a new value with the current hold, or raise `LockLostError`."""
-        await self._held().proclaim(value)
+        await self._held()._proclaim(value)
 
 
-def claim_of(guard: AsyncHold | AsyncLock) -> Claim:
-    """Return the claim whose key guards a write."""
+def hold_of(guard: AsyncHold | AsyncLock) -> AsyncHold:
+    """Return the hold whose key guards a write."""
     if isinstance(guard, AsyncHold):
-        return guard._claim
+        return guard
     if not isinstance(guard, AsyncLock):
         raise TypeError(f"guard must be a hold or a lock, not {type(guard).__name__}")
     if guard._last is None:
         raise RuntimeError("the lock given as guard was not acquired")
-    return guard._held()._claim
+    return guard._held()

@@ -25,6 +25,7 @@ from functools import partial
 from typing import Any, Final
 
 from kvorum.client.calls.process import leave_inherited_wait, process_key
+from kvorum.client.concurrency.callers import is_blocking_call
 from kvorum.facade.resource import R, check_callback, log
 
 CLEANUP_S_MAX: Final = 2.0
@@ -251,6 +252,7 @@ def run(work: Callable[[], Awaitable[R]], undo: Callable[[], object] | None = No
 
     async def main() -> None:
         _inbox.set(inbox)
+        is_blocking_call.set(True)
         try:
             results.append(await work())
         except BaseException as error:

@@ -106,20 +106,18 @@ class Hold(BlockingHold):
 class Lock(BlockingLock):
     """A distributed lock. It is not reentrant, and threads or tasks may share the object.
 
-    `acquire()` returns a hold, which stands for that one acquisition. For convenience, `release`,
-    `token`, `is_held`, `wait_lost` and `guard=lock` act on the lock's current hold, whichever
-    thread or task has acquired it.
+    `acquire()` returns a hold, which stands for that one acquisition. `release`, `token`,
+    `is_held`, `wait_lost` and `guard=lock` are shortcuts for the lock's current hold.
 
-    But a caller that has itself called `acquire()` cannot use the hold of another that is still
-    running: `release`, `token` and `guard=lock` raise. So a release after a timeout, or a second
-    one, cannot end another's critical section. `is_held` is False for a caller whose `acquire()`
-    has failed, or whose hold was released inside its `with` block.
+    If several threads or tasks use the object, pass the hold instead. The shortcuts act for
+    whoever holds the lock, but may refuse a caller that has itself called `acquire()`.
     """
 
     def acquire(self, *, timeout_s: Timeout = DEFAULT) -> Hold:
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
-        `timeout_s` replaces that of the lock. The caller's own hold is released once it is lost.
+        `timeout_s` replaces that of the lock. The caller's own lost hold is released first, if
+        `wait_lost()`, `is_held` or a `LockLostError` has told the caller of the loss.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.

@@ -11,6 +11,7 @@ from kvorum import AsyncEtcd, CompactedError, Etcd, Event
 from kvorum.client import pages
 from kvorum.errors import NoLeaderError
 from kvorum.facade.loop import run
+from tests.interop.test_client_auth import member_with_users
 from tests.seeds import seeds
 from tests.waiting import async_wait_until, wait_until
 
@@ -41,6 +42,17 @@ def test_prefix_is_read_in_every_form(etcd: Etcd, monkeypatch: pytest.MonkeyPatc
     compact(etcd)
     with pytest.raises(CompactedError):
         etcd.get_keys("p/", revision=then)
+
+
+async def test_page_beyond_the_prefix_needs_no_further_permission() -> None:
+    async with (
+        member_with_users("kvorum") as (server, _),
+        AsyncEtcd(server.target, user="ann", password="pw", timeout_s=30) as etcd,
+    ):
+        revision = await etcd.put("a", "")
+        for after in ("a", "b", "z"):
+            page = await etcd.get_entries("a", after=after)
+            assert (page, page.revision) == ([], revision)
 
 
 def test_event_has_the_previous_value_on_request(etcd: Etcd) -> None:

@@ -13,7 +13,7 @@ import pytest
 from kvorum import AsyncEtcd, AsyncHold, Etcd, LockLostError, LockTimeoutError
 from kvorum.client import ClientClosedError
 from kvorum.errors import NotElectionLeaderError
-from tests.waiting import async_wait_until, wait_until
+from tests.waiting import async_wait_until, in_time, wait_until
 
 
 def outcome(call: Callable[[], Any]) -> type | None:
@@ -24,18 +24,57 @@ def outcome(call: Callable[[], Any]) -> type | None:
     return None
 
 
-def test_caller_waits_for_its_own_hold_only_until_that_is_lost(etcd: Etcd) -> None:
-    lock = etcd.lock("job", timeout_s=0)
+def test_caller_waits_for_a_hold_that_it_does_not_know_as_lost(etcd: Etcd, caplog) -> None:
+    lock, reason = etcd.lock("job", timeout_s=0), "waits until that hold is released"
     with ThreadPoolExecutor(1) as holder:
         first = holder.submit(lock.acquire).result()
         second = holder.submit(lock.acquire, timeout_s=60)
         assert not lock.wait_lost(0.05)
-        assert not second.done()
+        assert reason not in caplog.text
         etcd.delete_prefix("job/")
+        wait_until(lambda: reason in caplog.text)
+        assert not first.is_held
+        assert outcome(lock.acquire) is LockTimeoutError  # it knows, but is not the acquirer
+        assert (second.done(), caplog.text.count(reason)) == (False, 1)
+        assert [outcome(first.release), outcome(first.release)] == [LockLostError, None]
         assert second.result(30).is_held
-    assert [outcome(first.release), outcome(first.release)] == [LockLostError, None]
-    etcd.delete_prefix("job/")
-    assert outcome(lock.acquire) is LockTimeoutError  # the second hold still has the turn
+        with pytest.raises(RuntimeError, match="pass the hold"):
+            lock.release()
+
+
+async def test_holders_second_attempt_times_out_during_an_outage(client, monkeypatch) -> None:
+    async with client.lock("job") as lock:
+        with monkeypatch.context() as outage:
+            outage.setattr(type(client.client.kv), "get", lambda *_, **__: asyncio.Future())
+            with pytest.raises(LockTimeoutError):
+                await in_time(lock.acquire(timeout_s=0), 10)
+
+
+async def test_inherited_failure_ends_when_its_caller_acquires(client: AsyncEtcd) -> None:
+    async def work() -> None:
+        async with client.lock("other"):
+            await turns.wait()
+            await turns.wait()
+            await client.put("a", "done", guard=lock)
+
+    lock, turns = client.lock("job", timeout_s=0), asyncio.Barrier(2)
+    async with client.lock("job"):
+        with pytest.raises(LockTimeoutError):
+            await lock.acquire()
+    worker = asyncio.create_task(work())
+    await turns.wait()
+    async with lock:
+        await asyncio.gather(turns.wait(), worker)
+    assert await client.get("a") == "done"
+
+
+def test_job_that_lost_to_an_earlier_job_of_its_thread_has_no_hold(etcd: Etcd) -> None:
+    lock = etcd.lock("job", timeout_s=0)
+    with ThreadPoolExecutor(1) as pool:
+        pool.submit(lock.acquire).result()
+        rival = pool.submit(lambda: (outcome(lock.acquire), lock.is_held, outcome(lock.release)))
+        assert rival.result() == (LockTimeoutError, False, RuntimeError)
+        pool.submit(lock.release).result()
 
 
 def test_finished_thread_hands_over_except_to_a_caller_that_lost_to_it(etcd: Etcd) -> None:

@@ -226,7 +226,7 @@ class Claim:
         self.caller = current_caller()
         """The task or thread that called `acquire`; `task` ran the coroutine."""
         self.losers: WeakSet[Caller] = WeakSet()
-        """The callers that have lost to this claim: see `callers`."""
+        """The callers whose attempt failed during this claim. They can never use it."""
         self.created = 0
         """The key's create revision, or 0 if unknown."""
         self.header = ResponseHeader()

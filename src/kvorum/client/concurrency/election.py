@@ -73,6 +73,7 @@ class Election:
     def _current(self) -> Claim | None:
         return self._claims.current.get(self.key)
 
+    @notes_caller
     async def proclaim(self, value: bytes) -> None:
         """Announce a new value without another election.
 
