@@ -111,6 +111,7 @@ class PrefixCache(Mapping[bytes, KeyValue]):
             timeout_s = self._client.transport.options.timeout_s
         self._contents()
         revision, lists_count = self.revision, self._source.lists_count
+        history = self._source.history
         try:
             async with asyncio.timeout(timeout_s):
                 summary = await self._source.read_summary()
@@ -121,6 +122,8 @@ class PrefixCache(Mapping[bytes, KeyValue]):
                     is_comparable = current >= revision or self._source.lists_count > lists_count
                     return is_comparable and self.revision > current
 
+                if history.is_other_cluster(summary.header):
+                    await self._wait(lambda: self._source.lists_count > lists_count)
                 await self._wait(lambda: has_passed() or self._source.matches(summary))
         except TimeoutError:
             raise DeadlineExceededError from None

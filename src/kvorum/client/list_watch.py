@@ -4,38 +4,34 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Generic, Protocol, TypeVar
+from typing import TYPE_CHECKING, Generic, TypeVar
 
-from kvorum.client.background import result_of
+from kvorum.client.background import result_of, stop
 from kvorum.client.calls.call import Timeout
 from kvorum.client.calls.classify import is_transient
+from kvorum.client.history import KnownHistory
 from kvorum.client.pages import read_range
+from kvorum.client.resume_checks import ResumeChecks, Version
 from kvorum.client.watcher import Watcher
 from kvorum.errors import CompactedError, FutureRevisionError, WireError
 from kvorum.proto.kv_pb2 import Event, KeyValue
-from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, ResponseHeader, WatchResponse
+from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, WatchResponse
 
 if TYPE_CHECKING:
     from kvorum.client.client import Client
 
 
-class _Version(Protocol):
-    @property
-    def mod_revision(self) -> int: ...
-
-
-VersionT = TypeVar("VersionT", bound=_Version)
+VersionT = TypeVar("VersionT", bound=Version)
 
 Difference = list[tuple[bytes, VersionT | None, KeyValue | None]]
 """For each key that has changed, in key order: what was kept of it, and what the store has."""
 
 
 class ListWatch(Generic[VersionT]):
-    """The keys of a range. The owner calls `receive`, and passes each event to `apply`.
+    """The keys of a range. The owner calls `receive`, and at once passes each event to `apply`.
 
-    A watch alone misses a restore if the new history has already passed its revision. So a watcher
-    ends when it has had to reconnect, and the next one starts only if the store had our contents at
-    that revision. Otherwise the range is listed again.
+    The range is listed again after a compaction, and if the watcher or its `ResumeChecks` find that
+    the cluster was restored.
 
     Args:
         client: The client to read with.
@@ -59,7 +55,10 @@ class ListWatch(Generic[VersionT]):
         self._backoff = client.transport.backoff()
         self._recovery: asyncio.Task[None] | None = None
         """A task of its own, or each short `receive` would have to start over."""
+        self._checks: ResumeChecks | None = None
         self._is_stopped = False
+        self.history = KnownHistory()
+        """That of the last list, and of all watchers since."""
         self.watcher: Watcher | None = None
         self.contents: dict[bytes, VersionT] = {}
         self.revision = 0
@@ -72,10 +71,12 @@ class ListWatch(Generic[VersionT]):
         old, new = self.contents, {kv.key: self._keep(kv) for kv in kvs}
         changed = {kv.key: kv for kv in kvs if old.get(kv.key) != new[kv.key]}
         self.contents, self.revision = new, header.revision
+        self.history = KnownHistory()
+        self.history.add(header)
         self.lists_count += 1
         keys = sorted([*changed, *old.keys() - new.keys()])
         self._on_list([(key, old.get(key), changed.get(key)) for key in keys])
-        self._watch(header)
+        self._watch()
 
     async def receive(self) -> WatchResponse | None:
         """Return the next response, or None after a recovery or a stop. It may be cancelled."""
@@ -107,18 +108,18 @@ class ListWatch(Generic[VersionT]):
         return old
 
     def stop(self) -> asyncio.Task[None] | None:
-        """Stop watching. Return the task of a recovery, which the caller must stop."""
+        """Stop watching. Return the task of a recovery or a check, which the caller must stop."""
         self._is_stopped = True
         if self.watcher is not None:
             self.watcher.cancel()
-        return self._recovery
+        check = self._cancel_check()
+        return self._recovery or check
 
-    async def read_summary(self, revision: int = 0) -> RangeResponse:
+    async def read_summary(self) -> RangeResponse:
         """Read the number of keys, and the one that was modified last."""
         request = RangeRequest(
             key=self._keys[0],
             range_end=self._keys[1],
-            revision=revision,
             limit=1,
             sort_order=RangeRequest.DESCEND,
             sort_target=RangeRequest.MOD,
@@ -133,18 +134,29 @@ class ListWatch(Generic[VersionT]):
             for newest in summary.kvs
         )
 
+    def _cancel_check(self) -> asyncio.Task[None] | None:
+        task = None if self._checks is None else self._checks.task
+        if task is not None:
+            task.cancel()
+        return task
+
     async def _recover(self, failure: WireError | None) -> None:
+        await stop(self._cancel_check())
         may_resume = False
-        if self.watcher is not None and (failure is None or is_transient(failure)):
-            self.revision, may_resume = self.watcher.next_revision - 1, True
-            if self.watcher.first_response is not None:
+        if (ended := self.watcher) is not None:
+            ended.on_resumed = None  # the cycle would keep the old contents in memory
+            if failure is not None and is_transient(failure):
+                self.revision, may_resume = ended.next_revision - 1, True
+            if ended.first_response is not None and not ended.compact_revision:
                 self._backoff.reset()
         while True:
             if failure is not None:
                 self._backoff.report(f"the watch of {self._keys[0]!r}", failure)
                 await asyncio.sleep(self._backoff.next_delay_s())
             try:
-                if not (may_resume and await self._resume()):
+                if may_resume:
+                    self._watch(is_resumed=True)
+                else:
                     await self.load(None)
                 break
             except WireError as error:
@@ -153,18 +165,7 @@ class ListWatch(Generic[VersionT]):
                 failure = error
         self._recovery = None
 
-    async def _resume(self) -> bool:
-        # The read also fails if the very next revision was compacted. A member would accept a watch
-        # from there, but without the previous values, and an old one without the deletions.
-        try:
-            summary = await self.read_summary(self.revision)
-        except (CompactedError, FutureRevisionError):
-            return False
-        if is_same := self.matches(summary):
-            self._watch(summary.header)
-        return is_same
-
-    def _watch(self, read: ResponseHeader) -> None:
+    def _watch(self, *, is_resumed: bool = False) -> None:
         # Without `require_leader`, it would stay on a cut-off member behind a load balancer.
         self.watcher = watcher = self._client.watch(
             *self._keys,
@@ -172,10 +173,13 @@ class ListWatch(Generic[VersionT]):
             prev_kv=self._prev_kv,
             require_leader=True,
         )
-        watcher.history.add(read)
-        watcher.on_resumed = watcher.cancel
+        self._checks = ResumeChecks(self._client, watcher, self.contents, self._keep)
+        watcher.history, watcher.waits_for_leader = self.history, True
+        watcher.on_resumed = self._checks.add
         if self._is_stopped:  # during the read
             watcher.cancel()
+        elif is_resumed:
+            self._checks.add()
 
 
 def is_recoverable(error: WireError) -> bool:

@@ -162,6 +162,8 @@ class WatchStream:
                 if not self._may_resume(error):
                     self._fail_all(error)
                     return
+                if isinstance(error, NoLeaderError) and self.require_leader:
+                    self._fail_impatient(error)
                 if self._is_healthy:
                     backoff.reset()
                 self._is_healthy = False
@@ -188,7 +190,7 @@ class WatchStream:
 
     def _may_resume(self, error: WireError) -> bool:
         if isinstance(error, NoLeaderError) and self.require_leader:
-            return False
+            return any(one.waits_for_leader and not one.is_done for one in self._watchers())
         if self._transport.renews_token(error):
             self._renewals_count += 1
             return self._renewals_count <= self._transport.options.refused_attempts_max
@@ -203,8 +205,17 @@ class WatchStream:
         for watcher in watchers:
             self._create(watcher)
 
+    def _watchers(self) -> list[Watcher]:
+        return [*self._pending.values(), *self._running.values(), *self._paused]
+
+    def _fail_impatient(self, error: NoLeaderError) -> None:
+        for watcher in self._watchers():
+            if not watcher.waits_for_leader:
+                self._paused.discard(watcher)
+                watcher.fail(error)
+
     def _fail_all(self, error: WireError) -> None:
-        watchers = [*self._pending.values(), *self._running.values(), *self._paused]
+        watchers = self._watchers()
         self._pending.clear()
         self._running.clear()
         self._paused.clear()

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from itertools import takewhile
 from typing import TYPE_CHECKING, Self
 
 from kvorum.aliases import Alias
@@ -18,6 +19,7 @@ from kvorum.errors import (
     WireError,
     from_wire,
 )
+from kvorum.proto.kv_pb2 import Event
 from kvorum.proto.rpc_pb2 import ResponseHeader, WatchCreateRequest, WatchResponse
 
 if TYPE_CHECKING:
@@ -51,6 +53,7 @@ class Watcher:
         "_created",
         "_error",
         "_fragments",
+        "_last_deliverable",
         "_request",
         "_requests_count",
         "_responses",
@@ -65,6 +68,7 @@ class Watcher:
         "progress_requests_count",
         "stream",
         "take",
+        "waits_for_leader",
         "watch_id",
     )
 
@@ -78,7 +82,10 @@ class Watcher:
         self._arrived = LoopEvent()
         self._created = LoopEvent()
         self._error: WireError | None = None
+        self._last_deliverable: int | None = None
         self.closed = False
+        self.waits_for_leader = False
+        """Whether a watch that requires a leader looks for one, instead of failing."""
         self.next_revision = request.start_revision
         self.history = KnownHistory()
         self.on_resumed: Callable[[], None] | None = None
@@ -124,10 +131,10 @@ class Watcher:
         Raises:
             WireError: The watch failed or the member cancelled it.
         """
-        while not self._responses:
+        while not self._responses or self._is_withheld(self._responses[0]):
             if self.closed:
                 raise StopAsyncIteration
-            if self._error is not None:
+            if self._error is not None and not self._responses:
                 raise self._error
             self._arrived.clear()
             await self._arrived.wait()
@@ -165,6 +172,28 @@ class Watcher:
         """The oldest available revision if compaction cancelled the watch, otherwise 0."""
         return 0 if self.last_response is None else self.last_response.compact_revision
 
+    # Called by ResumeChecks
+
+    def _buffered_events(self) -> Iterator[Event]:
+        return (event for response in self._responses for event in response.events)
+
+    def _withhold_after(self, revision: int | None) -> None:
+        """Buffer the events after `revision` without delivering them. None delivers all."""
+        self._last_deliverable = revision
+        self._arrived.set()
+
+    def _reject_withheld(self, error: WireError) -> None:
+        """End the watch with `error` in place of the withheld events, and of any later error."""
+        self.stream.forget(self)
+        self._responses = deque(takewhile(lambda one: not self._is_withheld(one), self._responses))
+        self._size_bytes, self._error = 0, None
+        self.fail(error)
+
+    def _is_withheld(self, response: WatchResponse) -> bool:
+        if self._last_deliverable is None or not response.events:
+            return False
+        return response.events[0].kv.mod_revision > self._last_deliverable
+
     # Called by WatchStream
 
     @property
@@ -197,7 +226,7 @@ class Watcher:
 
     def on_created(self, response: WatchResponse) -> None:
         """Handle the "created" response."""
-        if self._requests_count > 1 and self.on_resumed is not None:
+        if self._requests_count > 1 and self.on_resumed is not None and not self.is_done:
             self.on_resumed()
         self.first_response = response
         if self.next_revision == 0:
@@ -259,7 +288,8 @@ class Watcher:
         return joined
 
     def _add(self, response: WatchResponse) -> None:
-        if self.take is not None and not self._responses and self.take(response):
+        is_next = not self._responses and self._last_deliverable is None
+        if self.take is not None and is_next and self.take(response):
             return
         if self._responses:  # `ByteSize` serializes the message, so a lone response is not measured
             self._size_bytes = self._size_bytes or self._responses[0].ByteSize()

@@ -255,7 +255,7 @@ async def test_cache_follows_a_restore(tmp_path: Path, writes_count: int) -> Non
 @pytest.mark.parametrize("revision", [2, 4], ids=["older than another key", "same revision"])
 async def test_lists_notice_a_restored_value(revision: int, is_created: bool) -> None:
     async def read(request: RangeRequest, _: object) -> RangeResponse:
-        shown = [max(kvs, key=lambda kv: kv.mod_revision)] if request.limit == 1 else kvs
+        shown = [kv for kv in kvs if request.range_end or kv.key == request.key]
         return RangeResponse(header=member._header(50), kvs=shown, count=2)
 
     kvs = [KeyValue(key=b"a", value=b"undone", mod_revision=4), KeyValue(key=b"b", mod_revision=3)]
