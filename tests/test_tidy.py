@@ -91,9 +91,24 @@ def functions(
             yield from functions(node, prefix)
 
 
+def code_lines(text: str, tree: ast.AST) -> int:
+    """Count without blank lines, comments and docstrings: an explanation never forces a split."""
+    lines = dict(enumerate(map(str.strip, text.split("\n")), 1))
+    for node in ast.walk(tree):
+        if isinstance(node, ast.Expr) and isinstance(getattr(node.value, "value", None), str):
+            lines |= dict.fromkeys(range(node.lineno, node.end_lineno + 1), "")
+    return sum(line[:1] not in {"", "#"} for line in lines.values())
+
+
+def test_only_code_counts_as_lines() -> None:
+    text = '"""A\nmodule."""\n\n# why\nA = """\ntext"""  # how\n"""What."""\n'
+    assert code_lines(text, ast.parse(text)) == 2
+
+
 def test_file_length_is_limited() -> None:
     def too_many(path: Path) -> int:
-        count = len(path.read_text(encoding="utf-8").splitlines())
+        text = path.read_text(encoding="utf-8")
+        count = code_lines(text, tree_of(path)) if text.count("\n") > FILE_LINES_MAX else 0
         return count if count > FILE_LINES_MAX else 0
 
     assert not violations(too_many), "too many lines: split the module"
