@@ -1,14 +1,38 @@
 """The backend database: buckets of rows, with batched commits.
 
-The owner, which is the event loop's thread, calls everything here. One committer thread
-(`committer`) writes the sealed batches.
+Two threads share a `Backend`. The *owner*, which is the event loop's thread, calls every method but
+`_write`. The *committer* (`committer`) runs `_write`, so that no fsync blocks the event loop.
 
-A read checks the open batch, then the sealed one, then the file. Dropping a committed batch and
-advancing the read transaction are one step on the owner's thread (`_settle`), so no row is ever
-missed.
+**The steps of a batch.** At most one is open, and one sealed.
 
-Only `maybe_commit_nowait` and `commit` seal a batch, never `put`: an entry's changes and its
-consistent index must share a transaction, and only the owner knows where an entry ends.
+    1. open       owner      `put` and `delete` change `_pending`
+    2. sealed     owner      `_seal` calls `before_commit`, makes the batch `_sealed`, opens the
+                             next one, and submits it
+    3. written    committer  `_write` waits for the WAL (`commit_after`), and commits one LMDB
+                             transaction
+    4. settled    owner      `_settle` advances the read transaction, and drops the batch
+
+Nothing wakes the owner after step 3: it polls in `maybe_commit_nowait`. If the map is full, step 4
+grows it and submits the batch again. The last round of a defragmentation pauses step 2 (`hold`).
+
+**Invariants.**
+
+    I1  A read checks the open batch, then the sealed one, then the read transaction. Step 4 changes
+        the last two in one call, so no row is ever missed.
+    I2  Only `maybe_commit_nowait` and `commit` seal a batch, never `put`: an entry's changes and
+        its consistent index must share a transaction, and only the owner knows where an entry ends.
+    I3  The rows of a sealed batch never change, so both threads read them without a lock.
+    I4  The map is resized, and the file replaced or closed, only while the committer is idle.
+    I5  After a failed commit nothing more is written, and `put` and `get` raise.
+
+**Who owns a field.** There is no lock: `Committer.submit` hands over, and `finished` hands back.
+
+    `_environment`, `_wait`,   the owner sets them while the committer is idle, and the committer
+    `_flushes`                 only reads them
+    `metrics`                  the committer writes it, and the owner reads it at any time
+    `_refusal`, `_rows`        the owner's, but the committer sets both when a commit fails; `_rows`
+                               then raises on any use, so that `put` needs no check
+    all others                 the owner's alone
 """
 
 from __future__ import annotations
@@ -82,9 +106,11 @@ class Backend:
         # Called on the owner's thread just before a batch is sealed. What it puts is in the same
         # transaction.
         self.before_commit: Callable[[Backend], None] | None = None
+        self.metrics = CommitMetrics()
+        # The file's size after its last online defragmentation; 0 if that is unknown.
+        self.defragmented_bytes = 0
         # Batches sealed, and batches committed. Batch N (`sealed_count` is N - 1 in its
         # `before_commit`) is committed once `settled_count` reaches N.
-        self.metrics = CommitMetrics()
         self.sealed_count = 0
         self.settled_count = 0
         self._sealed = EMPTY
@@ -498,6 +524,7 @@ class Backend:
         self._lock.release()
         self._lock = lock
         self._environment = self._open_environment(used)
+        self.defragmented_bytes = 0
         if len(self._pending):
             # Release those who wait for this batch: its replacement is committed.
             self.sealed_count += 1
@@ -553,6 +580,7 @@ class Backend:
         self._environment, lock = rewrite.take()
         self._lock.release()
         self._lock = lock
+        self.defragmented_bytes = self.size()
         old.end_reading()
         rewrite.replaced = old
         self.forget_rewrite(rewrite)

@@ -48,6 +48,7 @@ from kvorum.storage.batch import Batch, Rows
 from kvorum.storage.buckets import KEY, TABLES, Bucket
 from kvorum.storage.layouts import SPLIT, GetTail
 from kvorum.storage.lmdb_open import fit_map, open_lmdb, translate_error
+from kvorum.storage.packing import DamagedNeighborError
 from kvorum.storage.tables import TABLES_COUNT, Tables
 
 MIB: Final = 1 << 20
@@ -310,13 +311,21 @@ class Environment:
             lmdb.MapFullError: the map must grow first; nothing was written.
             lmdb.Error: the write failed; nothing was written.
         """
+        try:
+            self._write(batch, packs=True)
+        except DamagedNeighborError:
+            self._write(batch, packs=False)
+
+    def _write(self, batch: Batch, *, packs: bool) -> None:
         with self._env.begin(write=True) as txn:
             for bucket, rows in zip(TABLES, batch.rows, strict=True):
                 if rows:
-                    self._write_rows(txn, bucket, rows)
+                    self._write_rows(txn, bucket, rows, packs=packs)
             self.commit_started_s = monotonic()
 
-    def _write_rows(self, txn: lmdb.Transaction[bytes], bucket: Bucket, rows: Rows) -> None:
+    def _write_rows(
+        self, txn: lmdb.Transaction[bytes], bucket: Bucket, rows: Rows, *, packs: bool
+    ) -> None:
         keys = sorted(rows)
         if bucket is not KEY:
             for key in keys:
@@ -326,7 +335,7 @@ class Environment:
         with txn.cursor(self._tables.buckets[bucket.index]) as cursor:
             old_count = bisect_right(keys, cursor.key()) if cursor.last() else 0
         if old_count:
-            self._tables.change(txn, bucket, keys[:old_count], rows)
+            self._tables.change(txn, bucket, keys[:old_count], rows, packs=packs)
         added = [(key, value) for key in keys[old_count:] if (value := rows[key]) is not None]
         self._tables.append(txn, bucket, added)
 

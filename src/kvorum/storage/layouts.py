@@ -98,10 +98,19 @@ def tail_table_of(key: bytes) -> int | None:
 class Splitter:
     """Splits and joins the values of one file. In layout 1 it leaves them all whole."""
 
-    __slots__ = ("_last_bytes", "_page_bytes", "_path", "_tail_bytes", "head_bytes_min")
+    __slots__ = (
+        "_last_bytes",
+        "_page_bytes",
+        "_path",
+        "_tail_bytes",
+        "head_bytes_min",
+        "inline_bytes",
+    )
 
     def __init__(self, path: Path, layout: int, page_bytes: int) -> None:
         inline_bytes = (page_bytes - HEAD_BYTES) // 2 - _POINTER_BYTES - NODE_BYTES
+        self.inline_bytes = inline_bytes
+        """The largest key and value that LMDB keeps in a leaf page."""
         self._path = path
         self._page_bytes = page_bytes
         self._tail_bytes = inline_bytes - _TAIL_KEY_BYTES

@@ -25,7 +25,7 @@ _SPARE_SHARE: Final = 8
 The heap and a defragmentation's copy need the rest.
 """
 _HEAP_RESERVE_BYTES: Final = 64 << 20
-_DAMAGE: Final = (
+DAMAGE: Final = (
     lmdb.CorruptedError,
     lmdb.CursorFullError,
     lmdb.IncompatibleError,
@@ -81,7 +81,7 @@ def fit_map(path: Path, needed_bytes: int, wanted_bytes: int, mapped_bytes: int 
 
 def translate_error(path: Path, error: lmdb.Error) -> CorruptionError | OSError:
     """Translate an LMDB error. Only corruption advises replacing the member."""
-    if isinstance(error, _DAMAGE):
+    if isinstance(error, DAMAGE):
         return CorruptionError(
             path,
             None,

@@ -128,6 +128,7 @@ class Rewrite:
             self._copy.grow()
             self.write(chunk)
         self._copy.refresh()  # so that freed pages can be reused
+        self._copy.note_committed(chunk)
 
     def flush(self) -> None:
         """Fsync the copy."""

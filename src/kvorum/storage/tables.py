@@ -21,6 +21,7 @@ from kvorum.storage.layouts import (
     table_name,
     tail_key,
 )
+from kvorum.storage.packing import delete_and_pack
 
 LONG_KEYS_TABLE: Final = b"kvorum.longKeys"
 TABLES_COUNT: Final = len(TABLES) + 1 + len(TAIL_TABLES)
@@ -81,41 +82,35 @@ class Tables:
         bucket: Bucket,
         keys: list[bytes],
         values: dict[bytes, bytes | None],
+        *,
+        packs: bool,
     ) -> None:
-        """Put rows anywhere in the bucket, and delete those whose value is None."""
+        """Put rows anywhere in the bucket, and delete those whose value is None.
+
+        With `packs`, deletes in the bucket `key` leave their pages well filled; see `packing`.
+        """
         table = self.buckets[bucket.index]
-        if bucket is KEY:
-            self._delete_tails(txn, keys)
+        deletes = [(table, [key for key in keys if values[key] is None])]
+        if bucket is KEY:  # a replaced value loses its tails too
+            rows = [key for key in keys if can_split(key)]
+            for number, tails in enumerate(self.tails):
+                deletes.append((tails, [tail_key(row, number) for row in rows]))
+        for one, deleted in deletes:
+            done: set[bytes] = set()
+            if packs and bucket is KEY:
+                done = delete_and_pack(txn, one, deleted, self.splitter.inline_bytes)
+            # A damaged key can hide rows from a walk. A head that stayed could bring back its key.
+            if one is table or not packs:
+                for key in deleted:
+                    if key not in done:
+                        txn.delete(key, db=one)
         for key in keys:
             value = values[key]
-            if value is None:
-                txn.delete(key, db=table)
-                continue
-            parts = self.splitter.split(key, value) if bucket is KEY else [value]
-            txn.put(key, parts[0], db=table)
-            for number, tail in enumerate(parts[1:]):
-                txn.put(tail_key(key, number), tail, db=self.tails[number])
-
-    def _delete_tails(self, txn: lmdb.Transaction[bytes], rows: list[bytes]) -> None:
-        """Delete the tails of sorted rows.
-
-        Each call of LMDB waits for the GIL afterwards. The cursor shows which row is the next to
-        have a tail, so those before it cost none.
-        """
-        for number, table in enumerate(self.tails):
-            with txn.cursor(table) as cursor:
-                found = b""
-                for row in rows:
-                    if not can_split(row):
-                        continue
-                    key = tail_key(row, number)
-                    if key > found:
-                        if not cursor.set_range(key):
-                            break
-                        found = cursor.key()
-                    if key == found:
-                        cursor.delete()
-                        found = cursor.key()
+            if value is not None:
+                parts = self.splitter.split(key, value) if bucket is KEY else [value]
+                txn.put(key, parts[0], db=table)
+                for number, tail in enumerate(parts[1:]):
+                    txn.put(tail_key(key, number), tail, db=self.tails[number])
 
 
 def _append(txn: lmdb.Transaction[bytes], table: Any, rows: Sequence[Row]) -> None:

@@ -106,6 +106,17 @@ def test_defrag_copy_includes_concurrent_changes(backend: Backend, tmp_path: Pat
     assert sorted(path.name for path in tmp_path.iterdir()) == ["db", "db-lock"]
 
 
+def test_long_keys_that_come_and_go_meanwhile_are_listed(backend: Backend, tmp_path: Path) -> None:
+    rewrite = copied(backend, tmp_path / "db.tmp.1")
+    backend.put(AUTH_USERS, LONG + b"2", b"added")
+    backend.delete(AUTH_USERS, LONG)
+    backend.commit()
+    hold(backend, rewrite)
+    bring_over(backend, rewrite)
+    install(backend, rewrite)
+    assert backend.range(AUTH_USERS, b"", None) == [(LONG + b"2", b"added")]
+
+
 def test_new_file_has_no_free_pages(backend: Backend, tmp_path: Path) -> None:
     for number in range(2, 3000):
         if number % 3:
