@@ -89,6 +89,8 @@ SHRUNK = {
     "rpc.services.lease.RUNNING_MAX": (1,),
     "rpc.services.snapshot.UNSENT_BYTES_MAX": (0,),
     "server.concurrency.watch_reader.BUFFERED_MAX": (1,),
+    "server.apply.compaction_pace.EARNED_STEPS_MAX": (2,),
+    "server.apply.compaction_pace.PUTS_PER_STEP": (1,),
     "server.maintenance.defrag.FEW_ROWS": (0,),
     "server.maintenance.defrag.ROUNDS_MAX": (1,),
     "server.maintenance.index_saver.CHANGES_MIN": (10,),

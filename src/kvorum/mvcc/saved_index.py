@@ -65,14 +65,6 @@ class UnfitIndexError(KvorumError):
     """The saved index is unusable, for the reason in the message."""
 
 
-def settle_compaction(store: Store) -> bool:
-    """Delete a batch of the rows that only the backend still has. Returns False if there is none.
-
-    No compaction would find them again through an index that was saved without them.
-    """
-    return bool(store.compactions) and store.compactions[0].delete_dropped()
-
-
 class Saving:
     """Serializes a store's index as of now, in steps. The store may change between them.
 
@@ -83,7 +75,8 @@ class Saving:
     """
 
     def __init__(self, store: Store, mark: bytes) -> None:
-        while settle_compaction(store):
+        # No compaction would find these rows again through an index that was saved without them.
+        while store.compactions and store.compactions[0].delete_dropped():
             pass
         self._store = store
         self._index = store.index

@@ -37,6 +37,7 @@ from kvorum.proto.capabilities import LEASE_PERMISSIONS, Capability
 from kvorum.proto.versions import Version
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.apply.applier import Applier, AuthorizedApply
+from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S, CompactionPace
 from kvorum.server.apply.header import Headers
 from kvorum.server.apply.quota import Quota
 from kvorum.server.apply.v2guard import V2Guard
@@ -58,8 +59,6 @@ REFUSES_NEGATIVE_START_SINCE: Final = Version(3, 5)
 """Since 3.5.24 a watch with a negative start revision is not created."""
 TOKEN_INDEX_BEFORE_SINCE: Final = Version(3, 5)
 """Since 3.5.3 a simple token ends with the index of the entry before its own."""
-COMPACTION_POLL_S: Final = 0.01
-"""How often a compaction checks whether the read or the commit that it waits for has ended."""
 
 
 class State:
@@ -95,8 +94,6 @@ class State:
         self._log = log
         self._loop = asyncio.get_running_loop()
         self._watch_scheduled = self._compaction_scheduled = False
-        self._compacted_batch = 0
-        """The backend's `sealed_count` at the last compaction step."""
         self._is_caught_up = False
         rules = rules_of(options.version)
         self.member_id = opened.member_id
@@ -134,6 +131,9 @@ class State:
             ),
             on_compacted=self._compacted,
             stored=index,
+        )
+        self.compaction_pace = CompactionPace(
+            self.store, options.compaction_batch_limit, options.compaction_sleep_interval_s
         )
         self.hub = WatchHub(
             self.store,
@@ -281,23 +281,7 @@ class State:
 
     def _compact_step(self) -> None:
         self._compaction_scheduled = False
-        store, options = self.store, self._options
-        removed, started_s = store.counters.rows_compacted, monotonic_s()
-        # While the committer is behind, backpressure would block the event loop. Steady writes can
-        # keep it behind, so each batch still gets one step.
-        batch = self.backend.sealed_count
-        has_run = False
-        if not self.backend.is_behind or batch != self._compacted_batch:
-            self._compacted_batch = batch
-            has_run = store.step_compaction(options.compaction_batch_limit)
-        has_deleted = store.counters.rows_compacted > removed
-        if has_deleted:
-            self.backend.expedite()  # the fewer pages a commit copies, the less the file grows
-        self.backend.maybe_commit_nowait()
-        pause_s = 0.0 if has_run else COMPACTION_POLL_S
-        if has_deleted:  # the interval is between batches of deletes
-            pause_s = options.compaction_sleep_interval_s - (monotonic_s() - started_s)
-        self.schedule_compaction_step(pause_s)
+        self.schedule_compaction_step(self.compaction_pace.take_turn())
 
     def _compacted(self, compaction: Compaction) -> None:
         """Log a finished compaction as the emulated version does."""

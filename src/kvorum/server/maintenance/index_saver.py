@@ -29,7 +29,7 @@ from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import discard, fsync_directory
 from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
-from kvorum.mvcc.saved_index import MARK_BYTES, Saving, settle_compaction
+from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.shutdown import run_to_completion
@@ -103,6 +103,11 @@ class IndexSaver:
     def _is_worth_it(self) -> bool:
         return self._store.backend.count(KEY) >= ROWS_MIN
 
+    def _is_deleting(self) -> bool:
+        """Return whether a save would have to delete a compaction's rows, in one large commit."""
+        compactions = self._store.compactions
+        return bool(compactions) and compactions[0].has_dropped
+
     def stop(self) -> None:
         if self._task is not None:
             self._task.cancel()
@@ -118,14 +123,14 @@ class IndexSaver:
             store.backend.commit()
         except CommitFailedError:
             return  # closing the backend raises it again
+        if self._is_deleting():
+            return  # rebuilding the index costs no quota
         behind = self._changes() >= ROWS_MIN
         if (behind or store.compact_revision > store.saved_revision) and self._is_worth_it():
             await self._save(is_last=True)
 
     async def _run(self) -> None:
-        store = self._store
-        # A save would delete these rows itself, without the compaction's pauses and small commits.
-        while store.compactions and store.compactions[0].has_dropped:  # noqa: ASYNC110
+        while self._is_deleting():  # noqa: ASYNC110
             await asyncio.sleep(COMMIT_POLL_S)
         started_s, self._waited_s = monotonic_s(), 0.0
         try:
@@ -146,8 +151,6 @@ class IndexSaver:
     async def _save(self, *, is_last: bool = False) -> None:
         """Write and install the file. With `is_last`, commit here: the timer has stopped."""
         store, started_s = self._store, monotonic_s()
-        while settle_compaction(store):
-            await self._next_turn()
         mark = secrets.token_bytes(MARK_BYTES)
         store.backend.put(MARKS, mark, b"")
         batch = store.backend.expedite()

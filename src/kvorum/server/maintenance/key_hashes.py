@@ -8,7 +8,7 @@ from typing import NamedTuple
 from kvorum.clock import monotonic_s
 from kvorum.mvcc.hashing import HashKV
 from kvorum.mvcc.store import Store
-from kvorum.server.apply.state import COMPACTION_POLL_S
+from kvorum.server.apply.compaction_pace import COMPACTION_POLL_S
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.scheduling.time_budget import Background, next_turn
 
@@ -58,10 +58,10 @@ class KeyHashes:
                 compaction.revision == revision and compaction.is_hashing
                 for compaction in store.compactions
             ):
-                if store.step_compaction():
+                if store.compactions[0].is_hashing and store.step_compaction():
                     store.backend.maybe_commit_nowait()
                     await next_turn(Background.HASH)
-                else:  # an earlier compaction waits for a pin
+                else:  # an earlier compaction deletes at its own pace
                     await asyncio.sleep(COMPACTION_POLL_S)
             cached = store.compaction_hashes.at(revision)
             if cached is not None:

@@ -14,7 +14,7 @@ from kvorum.mvcc.saved_index import NAME
 from kvorum.proto.rpc_pb2 import CompactionRequest, TxnRequest
 from kvorum.server.maintenance import index_saver
 from kvorum.server.server import EtcdServer
-from kvorum.storage.buckets import MARKS
+from kvorum.storage.buckets import KEY, MARKS
 from tests.unit.mvcc.stores import put_op
 from tests.unit.server.members import Clock, ask, crashed_copy, put, put_many, rows, running
 from tests.waiting import async_wait_until
@@ -121,7 +121,7 @@ async def test_compaction_beyond_saved_index_triggers_save(server: EtcdServer) -
     await async_wait_until(lambda: store.saved_revision == store.revision)
 
 
-async def test_only_the_save_at_stop_hurries_a_compaction(tmp_path: Path) -> None:
+async def test_no_save_hurries_a_compaction(tmp_path: Path) -> None:
     async with running(tmp_path, compaction_batch_limit=7, compaction_sleep_interval_s=999) as one:
         store = one.state.store
         for _ in range(2):
@@ -130,9 +130,10 @@ async def test_only_the_save_at_stop_hurries_a_compaction(tmp_path: Path) -> Non
         store.compact(store.revision).step(7)
         one.maintenance.index_saver.round()
         await put(one, b"later", b"")
-        assert store.counters.rows_compacted <= 14
+    assert store.counters.rows_compacted <= 14
     async with running(tmp_path) as server:
-        assert server.state.store.saved_revision == store.revision
+        await async_wait_until(lambda: not server.state.store.compactions)
+        assert len(server.state.backend.range(KEY, b"", None)) == 121
         assert is_equal_to_its_rows(server)
 
 

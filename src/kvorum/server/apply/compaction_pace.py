@@ -1,0 +1,81 @@
+"""How fast a compaction runs: in small commits, but faster than the writes.
+
+LMDB copies each page that a commit changes, and the file grows by those copies. So a commit gets
+one step of deletes.
+
+That alone would lose against steady writes: a slow disk has few commits, and a saturated event loop
+gives long work few turns. So puts earn further steps, as allocations do in an incremental garbage
+collector. These add no more to a commit or to a turn than is in proportion to its puts.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from kvorum.clock import monotonic_s
+from kvorum.mvcc.store import Store
+
+PUTS_PER_STEP: Final = 250
+"""A step has 1,000 rows, and a superseded row is in three: the hash, the sweep and its delete."""
+BYTES_PER_PUT: Final = 1024
+"""These count as one more put, because the steps of the hash are also limited in bytes."""
+EARNED_STEPS_MAX: Final = 20
+"""Bounds the length of a turn."""
+COMPACTION_POLL_S: Final = 0.01
+"""How often a compaction checks whether the read or the commit that it waits for has ended."""
+
+
+class CompactionPace:
+    """Runs the steps of a store's compactions.
+
+    Args:
+        store: the MVCC store.
+        rows_max: the deletes of a step; `--compaction-batch-limit`.
+        interval_s: the least mean time per step of deletes; `--compaction-sleep-interval`.
+    """
+
+    def __init__(self, store: Store, rows_max: int, interval_s: float) -> None:
+        self._store = store
+        self._rows_max = rows_max
+        self._interval_s = interval_s
+        self._batch = -1
+        """The backend's `sealed_count` at the last step that deleted."""
+        self._spent_puts = 0
+        """The puts that have earned their steps."""
+        self._turn_s: float | None = None
+        """When the last turn began; None between compactions."""
+
+    @property
+    def awaits_commit(self) -> bool:
+        return self._batch == self._store.backend.sealed_count
+
+    def take_turn(self) -> float:
+        """Run the steps that are due. Returns the pause before the next turn."""
+        store, started_s = self._store, monotonic_s()
+        backend, counters = store.backend, store.counters
+        backend.maybe_commit_nowait()
+        has_run = has_deleted = False
+        for _ in range(self._earned_steps(started_s) or int(not self.awaits_commit)):
+            if self.awaits_commit and backend.is_behind:
+                break  # backpressure would block the event loop
+            removed = counters.rows_compacted
+            has_run = store.step_compaction(self._rows_max)
+            if counters.rows_compacted > removed:
+                self._batch, has_deleted = backend.sealed_count, True
+                backend.expedite()
+        backend.maybe_commit_nowait()
+        self._turn_s = started_s if store.compactions else None
+        if has_deleted:
+            return self._interval_s - (monotonic_s() - started_s)
+        return 0.0 if has_run else COMPACTION_POLL_S
+
+    def _earned_steps(self, now_s: float) -> int:
+        """Return the steps for the puts since the last turn. Unused ones are not saved up."""
+        counters = self._store.counters
+        puts = counters.puts + counters.put_bytes // BYTES_PER_PUT
+        earned = (puts - self._spent_puts) // PUTS_PER_STEP
+        self._spent_puts += earned * PUTS_PER_STEP
+        if self._turn_s is None:
+            return 0
+        intervals = max(1, int((now_s - self._turn_s) / self._interval_s))
+        return min(earned, intervals, EARNED_STEPS_MAX)

@@ -1,0 +1,67 @@
+"""A compaction's commits are small, unless it has to outrun the writes."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from itertools import count
+from threading import Event
+
+import pytest
+
+from kvorum.server.apply import compaction_pace
+from kvorum.server.apply.compaction_pace import CompactionPace
+from kvorum.storage.buckets import META
+from tests.unit.mvcc.watch.hubs import Member, member
+
+TURN_S = 0.125
+
+
+@pytest.fixture
+def m(monkeypatch: pytest.MonkeyPatch) -> Iterator[Member]:
+    """With a saturated event loop, whose turns are far apart."""
+    monkeypatch.setattr(compaction_pace, "monotonic_s", count(step=TURN_S).__next__)
+    with member() as made:
+        yield made
+
+
+def overwrite(m: Member, puts: int, size: int = 0) -> None:
+    for _ in range(puts // 100):
+        m.txn([(b"%d" % number, bytes(size)) for number in range(100)])
+
+
+def test_deletes_wait_for_a_slow_commit(m: Member) -> None:
+    store, pace, disk = m.store, CompactionPace(m.store, 50, 0.01), Event()
+    overwrite(m, 1_000)
+    store.backend.commit()
+    store.backend.before_commit = lambda backend: backend.commit_after(disk.wait)
+    store.backend.put(META, b"in", b"flight")
+    store.backend.expedite()
+    store.compact(store.revision)
+    try:
+        for _ in range(30):
+            pace.take_turn()
+    finally:
+        disk.set()
+    assert store.counters.rows_compacted == 50
+
+
+@pytest.mark.parametrize(("puts", "size"), [(2_000, 0), (200, 8_000)])
+def test_compaction_ends_before_the_next_is_due(m: Member, puts: int, size: int) -> None:
+    store, pace, turns = m.store, CompactionPace(m.store, 1_000, 0.01), 12
+    overwrite(m, turns * puts, size)
+    store.compact(store.revision)
+    for _ in range(turns):
+        store.backend.commit()
+        overwrite(m, puts, size)
+        pace.take_turn()
+    assert store.counters.rows_compacted == turns * puts - 100
+
+
+def test_flags_limit_the_rate_whatever_is_written(m: Member) -> None:
+    store, pace = m.store, CompactionPace(m.store, 10, 2 * TURN_S)
+    overwrite(m, 500)
+    store.compact(store.revision)
+    for _ in range(5):
+        overwrite(m, 1_000)
+        pace.take_turn()
+    assert 0 < store.counters.rows_compacted <= 5 * 10
