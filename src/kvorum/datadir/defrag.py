@@ -55,8 +55,9 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
         before = path.stat().st_size
         try:
             with member.open_database() as source:
-                _check(source)
                 if isinstance(source, LmdbFile):
+                    _check_pages(source)
+                    _check_disk_space(source, source.size_in_use_bytes())
                     copy_database(
                         source, temporary, progress=progress, takes_place=True, layout=source.layout
                     )
@@ -114,10 +115,9 @@ def defragment_at_start(backend: Backend, threshold_bytes: int, log: Logger) -> 
     )
 
 
-def _check(source: DatabaseFile) -> None:
-    """Fail if the database is corrupt or the disk cannot hold a copy."""
-    # bbolt needs no separate check: the layout pass reads every page before anything is written.
-    problems = source.check() if source.kind == "lmdb" else []
+def _check_pages(source: LmdbFile) -> None:
+    # bbolt needs no such check: the layout pass reads every page before anything is written.
+    problems = source.check()
     if problems:
         raise CorruptionError(
             source.path,
@@ -125,12 +125,15 @@ def _check(source: DatabaseFile) -> None:
             "; ".join(problems),
             "restore the member from a snapshot, or remove it and add it again",
         )
+
+
+def _check_disk_space(source: DatabaseFile, copy_bytes: int) -> None:
     found = os.statvfs(source.path.parent)
     free = found.f_bavail * found.f_frsize
-    if free < source.size_bytes:
+    if free < copy_bytes:
         raise ConfigError(
             f"not enough disk space next to {source.path}: defragmenting needs up to "
-            f"{source.size_bytes // _MIB} MiB and {free // _MIB} MiB are free; free some space "
+            f"{copy_bytes // _MIB} MiB and {free // _MIB} MiB are free; free some space "
             "first"
         )
 
@@ -138,6 +141,7 @@ def _check(source: DatabaseFile) -> None:
 def _rewrite(source: DatabaseFile, path: Path, progress: Progress | None) -> None:
     """Write the rows of `source` into a new bbolt file."""
     layout = BoltLayout([(name, _rows_of(source, name)) for name in source.bucket_names()])
+    _check_disk_space(source, layout.size_bytes)
     done = 0
     fd = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, _MODE)
     with open(fd, "wb") as file:

@@ -39,6 +39,8 @@ from kvorum.wal.segments import SEGMENT_BYTES
 
 DISK_SPACE_FACTOR: Final = 1.25
 """The size of the LMDB file relative to its source, since pages are filled differently."""
+ROW_SPACE_FACTOR: Final = 2
+"""And relative to its rows, if each leaves half a page empty."""
 SPARE_BYTES: Final = 16 << 20
 _MIB: Final = 1 << 20
 
@@ -147,7 +149,18 @@ def _check_integrity(source: DatabaseFile, options: RestoreOptions) -> None:
 
 def check_disk_space(source: DatabaseFile, staging: Staging) -> None:
     """Check for enough disk space first, rather than fill a disk that others use."""
-    wanted = {staging.data_place(): int(source.size_bytes * DISK_SPACE_FACTOR) + SPARE_BYTES}
+    size = source.size_bytes * DISK_SPACE_FACTOR
+    try:
+        _check_fits(source, staging, size)
+    except ConfigError:
+        # Stock's snapshots include their free pages. Only reading all rows tells how many.
+        rows = (row for name in source.bucket_names() for some in source.rows(name) for row in some)
+        row_bytes = sum(len(key) + len(value) for key, value in rows)
+        _check_fits(source, staging, min(size, row_bytes * ROW_SPACE_FACTOR))
+
+
+def _check_fits(source: DatabaseFile, staging: Staging, database_bytes: float) -> None:
+    wanted = {staging.data_place(): int(database_bytes) + SPARE_BYTES}
     log_place = staging.wal_place()
     # The first WAL segment, and the preallocated next one.
     wanted[log_place] = wanted.get(log_place, 0) + 2 * SEGMENT_BYTES

@@ -4,14 +4,20 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Sequence
+from itertools import chain
 from pathlib import Path
 from typing import Any
 
+import lmdb
 import pytest
 
 from kvorum.client import Client, ClientOptions
 from kvorum.embed import Member
 from kvorum.errors import NoSpaceError
+from kvorum.storage.buckets import BUCKETS, KEY, REVISION_BYTES
+from kvorum.storage.bulk import BulkWriter
+from kvorum.storage.layouts import HEADS_TABLE
+from kvorum.storage.lmdb_file import LmdbFile
 from tests.unit.embed.clusters import cluster_of_three, member_of, new_url
 from tests.unit.server.fakes import Events, recording_log
 from tests.waiting import async_wait_until
@@ -90,7 +96,64 @@ async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path: Path) 
         assert "kvorum keys top" in told["remediation"]
         with pytest.raises(NoSpaceError):
             await client.kv.put(b"k", b"")
-        assert not any(member.server.counters.defrag_s.counts)
+        for _ in range(3):
+            await member.server.maintenance.nospace_recovery._try()
+        assert sum(member.server.counters.defrag_s.counts) == 1
+
+
+async def leave_thin_pages(directory: Path, peers: dict[str, str]) -> None:
+    """Fill the quota with pages that are a quarter full, as compactions up to 0.5.0 did."""
+    async with member_of(directory, "m1", peers) as member, Client(member.client_urls) as client:
+        for number in range(QUOTA // 4_096):
+            await client.kv.put(b"k%d" % number, bytes(1_050))
+        path = member.server.state.backend.path
+    thin = path.with_name("thin")
+    with LmdbFile.open(path) as source, BulkWriter(thin) as writer:
+        for bucket in BUCKETS:
+            for key, value in chain.from_iterable(source.rows(bucket.name)):
+                fillers = [key + b"1", key + b"2"] if bucket is KEY else []
+                writer.add(bucket, [(one, value) for one in (key, *fillers)])
+        writer.finish()
+    with lmdb.open(str(thin), subdir=False, max_dbs=1, lock=False) as file:
+        table = file.open_db(HEADS_TABLE)
+        with file.begin(table, write=True) as txn:
+            for key in list(txn.cursor().iternext(values=False)):
+                if len(key) > REVISION_BYTES:
+                    txn.delete(key)
+        path.unlink()
+        file.copy(str(path), compact=True)
+
+
+async def test_nospace_recovery_packs_thin_pages(tmp_path: Path) -> None:
+    peers = {"m1": new_url()}
+    await leave_thin_pages(tmp_path, peers)
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    async with (
+        member_of(tmp_path, "m1", peers, **options) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        events = log_of(member)
+        assert member.server.state.backend.size_in_use() > QUOTA
+        await fill(client, keys=1)
+        await async_wait_until(lambda: events.messages)
+        assert events.messages == [ROOM]
+
+
+async def test_matching_rule_copies_a_file_at_first_and_after_growth(tmp_path: Path) -> None:
+    peers = {"m1": new_url()}
+    await leave_thin_pages(tmp_path, peers)
+    async with (
+        member_of(tmp_path, "m1", peers, kvorum_defrag_rule="dbSize > 0") as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        order, backend = defragmented([member]), member.server.state.backend
+        for count in (1, 2):
+            assert backend.size_in_use() > 0.9 * backend.size()
+            for _ in range(2):
+                await member.server.maintenance.defrag_rounds.round()
+            assert len(order) == count
+            await client.kv.put(b"large", bytes(1_000_000))
+            backend.commit()
 
 
 async def waste(client: Client, members: Sequence[Member]) -> None:

@@ -17,6 +17,7 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import Executor
 from functools import partial
+from pathlib import Path
 from time import monotonic
 from typing import Final
 
@@ -26,6 +27,7 @@ from kvorum.errors import Code, StatusError, WireError
 from kvorum.golang.text import format_size
 from kvorum.logs.logger import Logger
 from kvorum.server.interfaces.coroutines import shared_result
+from kvorum.server.maintenance.defrag_space import DiskSpace
 from kvorum.server.metrics.counters import MemberCounters
 from kvorum.server.workers.pool import COMMIT_POLL_S, DatabaseWorkers
 from kvorum.storage import Backend, CommitFailedError
@@ -37,6 +39,7 @@ FEW_ROWS: Final = 10_000
 ROUNDS_MAX: Final = 20
 HOLDS_MAX: Final = 20
 """Attempts at the final round. One fails if the in-memory batch fills up before it ends."""
+SPACE_POLL_S: Final = 0.02
 WORKER: Final = "kvorum.server.workers.defrag"
 
 
@@ -48,11 +51,18 @@ class Defragmenter:
         workers: runs the copying process, and guards the file's name while others open it.
         counters: the member's metrics.
         log: the logger.
+        wal_dir: gets a reserve of disk space, if it shares the database's file system.
     """
 
     def __init__(
-        self, backend: Backend, workers: DatabaseWorkers, counters: MemberCounters, log: Logger
+        self,
+        backend: Backend,
+        workers: DatabaseWorkers,
+        counters: MemberCounters,
+        log: Logger,
+        wal_dir: Path | None = None,
     ) -> None:
+        self._wal_dir = wal_dir
         self._backend = backend
         self._workers = workers
         self._counters = counters
@@ -61,6 +71,7 @@ class Defragmenter:
         self._next: asyncio.Task[None] | None = None
         self._thread: Executor
         """Of the running one. The loop's pool may raise, and yet install the copy later."""
+        self._space: DiskSpace
         self._count = 0
         self._pause_s = 0.0
         self.listeners: list[Callable[[], None]] = []
@@ -151,10 +162,11 @@ class Defragmenter:
         backend = self._backend
         self._count += 1
         rewrite = backend.begin_rewrite(backend.path.with_name(f"db.tmp.{self._count}"))
+        self._space = DiskSpace(backend.path, rewrite.path, self._wal_dir)
         try:
             rewrite.remove()
             try:
-                await self._workers.run(WORKER, str(rewrite.path))
+                await self._run_worker(rewrite)
             except WireError:
                 if rewrite.cancelled:  # a leader's snapshot replaced the worker's source
                     raise RewriteCancelledError from None
@@ -172,6 +184,22 @@ class Defragmenter:
             backend.forget_rewrite(rewrite)
             await self._in_thread(rewrite.close)
 
+    async def _run_worker(self, rewrite: Rewrite) -> None:
+        """Have the copy made. The live file reuses no page meanwhile, so each write takes space."""
+        await self._check_space()
+        worker = asyncio.ensure_future(self._workers.run(WORKER, str(rewrite.path)))
+        try:
+            while not worker.done():
+                await asyncio.wait((worker,), timeout=SPACE_POLL_S)
+                await self._check_space()
+        finally:
+            worker.cancel()
+            await asyncio.gather(worker, return_exceptions=True)
+        worker.result()
+
+    async def _check_space(self) -> None:
+        await self._in_thread(partial(self._space.check, self._backend.size_in_use()))
+
     async def _round(self, rewrite: Rewrite) -> int:
         """Replay the pending changes onto the copy. Returns the number of rows."""
         count = 0
@@ -179,6 +207,7 @@ class Defragmenter:
             if rewrite.cancelled:
                 raise RewriteCancelledError
             count += len(chunk)
+            await self._check_space()
             await self._in_thread(partial(rewrite.write, chunk))
         return count
 

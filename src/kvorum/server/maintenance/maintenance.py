@@ -89,7 +89,7 @@ class Maintenance:
         )
         self.exports_on_shutdown = False
         """Set by a migration to stock etcd."""
-        self.defragmenter = Defragmenter(state.backend, workers, counters, log)
+        self.defragmenter = Defragmenter(state.backend, workers, counters, log, options.wal_path)
         self.index_saver = IndexSaver(
             state.store,
             options.snap_path / saved_index.NAME,

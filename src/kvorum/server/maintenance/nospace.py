@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -34,7 +34,10 @@ LOG_REPEAT_INTERVAL_S: Final = 3600.0
 RETRY_S: Final = 60.0
 """The delay after a defragmentation that freed too little."""
 DATA_MAX: Final = 0.85
-"""With more of the quota in use, defragmentation would not get well below 90 %."""
+"""With more of the quota in use, a member is defragmented only once per alarm.
+
+The size in use counts whole pages, so only that attempt shows how much of them is empty.
+"""
 
 _FILLED: Final = (
     "delete unneeded keys (`kvorum keys top` shows what uses the space), or raise "
@@ -74,10 +77,14 @@ class NospaceRecovery:
         self._task: asyncio.Task[None] | None = None
         self._tried_s = -math.inf
         """When the last defragmentation finished."""
+        self._defragmented: set[int] = set()
+        """The IDs of the members that were defragmented for this alarm."""
         self._last_logged = ""
         self._logged_s = -math.inf
 
     def poll(self) -> None:
+        if not self._alarms.no_space:
+            self._defragmented.clear()
         if not (self._alarms.no_space and self._is_leader()):
             self._last_logged = ""
         elif self._task is None or self._task.done():
@@ -115,27 +122,39 @@ class NospaceRecovery:
         compacted = {state.compacted for state in states.values()}
         if len(compacted) > 1 or 0 in compacted:
             return  # a compaction is still running
-        for member, state in full.items():
-            part = state.in_use / state.quota
-            if part >= DATA_MAX:
-                self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
+        parts = {member: state.in_use / state.quota for member, state in full.items()}
+        filled = [member for member, part in parts.items() if part >= DATA_MAX]
+        for member in filled:
+            if member.id in self._defragmented:
+                reason = f"the data of {member.name} uses {parts[member]:.0%} of its quota"
+                self._log_once(reason, _FILLED)
                 return
-        if monotonic_s() < self._tried_s + RETRY_S:
+        if filled:
+            await self._defragment(filled)
+        elif monotonic_s() < self._tried_s + RETRY_S:
             self._log_once("defragmentation freed no space; see the members' logs", _BY_HAND)
-            return
-        for member in full:
+        elif await self._defragment(full):
+            self._tried_s = monotonic_s()
+
+    async def _defragment(self, members: Iterable[Member]) -> bool:
+        """Defragment in turn. Returns False after losing the leadership."""
+        for member in members:
             if not self._is_leader():
-                return  # the next leader continues
-            if not await self._databases.defragment(member, DefragReason.FULL):
+                return False
+            if await self._databases.defragment(member, DefragReason.FULL):
+                self._defragmented.add(member.id)
+            else:
                 self._log_once(
                     f"{member.name} runs without --kvorum-nospace-auto-recovery", _BY_HAND
                 )
-        self._tried_s = monotonic_s()
+                break
+        return True
 
     async def _disarm_all(self) -> None:
         for member_id, _ in self._alarms.active(NOSPACE):
             await self._disarm(member_id)
         self._tried_s = -math.inf
+        self._defragmented.clear()
         self._log.info("disarmed the NOSPACE alarm: enough space was freed")
 
     def _log_once(self, reason: str, remediation: str) -> None:

@@ -28,10 +28,11 @@ POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
 FREE_BYTES_MIN: Final = 100 << 20
 FREE_PART_MIN: Final = 0.1
-"""A scheduled defragmentation is skipped if free space is below both limits.
+GROWTH_MIN: Final = 0.1
+"""A scheduled defragmentation is skipped if free space and growth are below all three limits.
 
 Otherwise a rule that always matches (`dbQuotaUsage > 0.7` with that much data) would copy it in
-vain.
+vain. Growth counts from the last defragmentation, because partly empty pages are not free.
 """
 
 
@@ -67,7 +68,8 @@ class OwnDatabase:
             return False
         sizes = self.state().sizes
         free = sizes.size - sizes.in_use
-        if free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
+        has_grown = sizes.size >= (1 + GROWTH_MIN) * self._store.backend.defragmented_bytes
+        if not has_grown and free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
             return False
         return self._options.defrag_rule.holds(sizes)
 

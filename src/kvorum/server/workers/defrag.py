@@ -6,7 +6,6 @@ left for the member to replay. See `workers.pool` and `kvorum.storage.online_def
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -20,7 +19,6 @@ from kvorum.storage.lmdb_file import LmdbFile
 
 FEW_ROWS: Final = 10_000
 PASSES_MAX: Final = 10
-_MIB: Final = 1 << 20
 
 
 def main(arguments: list[str]) -> int:
@@ -34,23 +32,12 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
         with LmdbFile.open(used, live=True) as source:
             writer = stack.enter_context(BulkWriter(copy, layout=source.layout))
             signal_ready()
-            _check_disk_space(source)
             newest = _copy_all(source, writer, check)
         for _ in range(PASSES_MAX):
             count, newest = _copy_added(used, newest, writer, check)
             if count <= FEW_ROWS:
                 break
         writer.finish()
-
-
-def _check_disk_space(source: LmdbFile) -> None:
-    stats = os.statvfs(source.path.parent)
-    free = stats.f_bavail * stats.f_frsize
-    if free < source.size_bytes:
-        raise OSError(
-            f"not enough disk space for {source.path}: defragmentation needs up to"
-            f" {source.size_bytes // _MIB} MiB and {free // _MIB} MiB are free"
-        )
 
 
 def _copy_all(source: LmdbFile, writer: BulkWriter, check: Callable[[], None]) -> bytes:

@@ -1,0 +1,91 @@
+"""Copies of a database on a small disk: they need room for the pages in use, and never fill it."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from kvorum.client import Client
+from kvorum.datadir.defrag import defrag
+from kvorum.errors import ConfigError, WireError
+from tests.programs import run_python
+from tests.robustness.test_cluster_disk_full import MIB, small_disk
+from tests.servers import start_server
+from tests.waiting import async_wait_until
+
+VALUE = bytes(MIB)
+RESERVE_MIB = 77
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    with small_disk(tmp_path / "disk", 600 * MIB) as mounted:
+        yield mounted
+
+
+def leave_free(disk: Path, free_mib: int) -> None:
+    with (disk / "other").open("wb") as file:
+        os.posix_fallocate(file.fileno(), 0, shutil.disk_usage(disk).free - free_mib * MIB)
+
+
+async def write_history(client: Client) -> None:
+    """Leave 5 MiB in use, in a file of 40."""
+    for number in range(40):
+        revision = (await client.kv.put(b"%d" % (number % 5), VALUE)).header.revision
+    await client.kv.compact(1, physical=True)  # commits the writes
+    await client.kv.compact(revision, physical=True)
+
+
+async def test_online_copy_needs_the_pages_in_use_and_the_reserve(disk: Path) -> None:
+    with start_server(data_dir=disk / "data") as server:
+        async with Client([server.target]) as client:
+            await write_history(client)
+            leave_free(disk, RESERVE_MIB + 3)
+            with pytest.raises(WireError, match=f"needs up to 6 MiB, plus {RESERVE_MIB} MiB"):
+                await client.maintenance.defragment(server.target)
+            leave_free(disk, RESERVE_MIB + 7)
+            await client.maintenance.defragment(server.target)
+            assert (await client.maintenance.status(server.target)).dbSize < 6 * MIB
+
+
+async def test_copy_is_discarded_before_writes_fill_the_disk(disk: Path, tmp_path: Path) -> None:
+    with start_server(data_dir=disk / "data", extra_flags=[f"--wal-dir={tmp_path}/wal"]) as server:
+        async with Client([server.target]) as client:
+            await write_history(client)
+            leave_free(disk, 30)
+            call = asyncio.ensure_future(client.maintenance.defragment(server.target))
+            children = Path(f"/proc/{server.pid}/task/{server.pid}/children")
+            await async_wait_until(children.read_text, interval_s=0.001)
+            os.kill(int(children.read_text()), signal.SIGSTOP)  # as slow as a large copy
+            while not call.done():
+                await client.kv.put(b"meanwhile", VALUE)
+            with pytest.raises(WireError, match="not enough disk space"):
+                await call
+            assert not children.read_text()
+            assert not list(disk.rglob("db.tmp*"))
+            revision = (await client.kv.put(b"afterwards")).header.revision
+            await client.kv.compact(revision, physical=True)
+            await client.maintenance.defragment(server.target)
+
+
+@pytest.mark.parametrize("kind", ["kvorum", "stock"])
+async def test_offline_copies_need_no_room_for_free_pages(disk: Path, kind: str) -> None:
+    with start_server(kind, data_dir=disk / "data") as server:
+        async with Client([server.target]) as client:
+            await write_history(client)
+        server.stop()
+    leave_free(disk, 155)  # a new WAL and the spare room take 138
+    restore = "restore", disk / "data/member/snap/db", "--skip-hash-check", f"--data-dir={disk}/new"
+    done = run_python("-m", "kvorum.cli.etcdutl", "snapshot", *restore)
+    assert done.returncode == 0, done.stderr
+    leave_free(disk, 4)
+    with pytest.raises(ConfigError, match="needs up to 5 MiB"):
+        defrag(disk / "data")
+    leave_free(disk, 6)
+    assert defrag(disk / "data").after_bytes < 6 * MIB
