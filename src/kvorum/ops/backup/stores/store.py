@@ -79,9 +79,8 @@ def open_store(url: str, *, may_be_down: bool = False) -> Store:
     if not parted or protocol == "file":
         directory = Path(url.removeprefix("file://"))
         if not (may_be_down or directory.is_dir()):
-            raise ConfigError(
-                f"no such directory: {directory}; create it, or mount its file system"
-            )
+            shown = StoreUrl(str(directory))
+            raise ConfigError(f"no such directory: {shown}; create it, or mount its file system")
         return DirectoryStore(directory)
     if protocol == "sftp":
         return SftpStore(url)

@@ -1,4 +1,4 @@
-"""The URL of a backup store, which is printed without its password."""
+"""The URL of a backup store, which is printed without its secrets."""
 
 from __future__ import annotations
 
@@ -9,30 +9,43 @@ from urllib.parse import quote, unquote
 MASK: Final = "***"
 _PASSWORD: Final = re.compile(r"://[^:/\[]*:(?!\d+/)(.+)@", re.DOTALL)
 """It extends to the last `@`, because users do not escape `/` and `@`. A port is no password."""
+_MAYBE_PASSWORD: Final = re.compile(r"(?:://[^:/\[@]*:|^[^:/]*:(?!:|//))(.+)@", re.DOTALL)
+"""One that begins like a port and a path, or whose URL has no scheme or a mistyped one."""
+_QUERY: Final = re.compile(r"^[^/].*?\?(.+)", re.DOTALL)
+"""It may hold a signature, under any name."""
 
 
 class StoreUrl(str):
-    """A URL whose text has `MASK` for the password, so that no message can leak it."""
+    """A URL whose text has `MASK` for whatever may be secret, so that no message can leak it."""
 
-    __slots__ = ("password", "unmasked")
+    __slots__ = ("_secrets", "password", "unmasked")
+    _secrets: list[str]
     password: str
+    """Only one that has no other reading."""
     unmasked: str
 
     def __new__(cls, url: str) -> Self:
+        patterns = _PASSWORD, _MAYBE_PASSWORD, _QUERY
+        spans = sorted(found.span(1) for pattern in patterns if (found := pattern.search(url)))
+        text, at = "", 0
+        for start, end in spans:  # they may overlap
+            if start > at:
+                text += url[at:start] + MASK
+            at = max(at, end)
+        self = super().__new__(cls, text + url[at:])
+        self._secrets = [url[start:end] for start, end in spans]
         found = _PASSWORD.search(url)
-        text = f"{url[: found.start(1)]}{MASK}{url[found.end(1) :]}" if found else url
-        self = super().__new__(cls, text)
         self.password, self.unmasked = found[1] if found else "", url
         return self
 
     def mask(self, message: str) -> str:
-        """Remove the password from a library's message.
+        """Remove the secrets from a library's message.
 
-        A library may have escaped or unescaped it, or taken a part of it for a host, port or path.
+        A library may have escaped or unescaped one, or taken a part of it for a host, port or path.
         So each of its words is masked.
         """
-        plain = unquote(self.password)
-        words = {self.password, plain, quote(plain, safe="", errors="replace")} - {""}
+        plain = [unquote(secret) for secret in self._secrets]
+        words = {*self._secrets, *plain, *(quote(one, safe="", errors="replace") for one in plain)}
         words |= {part for word in words for part in re.findall(r"\w+", word)}
         if not words:
             return message

@@ -71,6 +71,22 @@ def test_password_in_a_url_is_in_no_error(scheme, password):
     assert "sesame" not in str(caught.value)
 
 
+@for_each(
+    "url",
+    [
+        "sftp://127.0.0.1:{port}/sesame@127.0.0.1/dir",
+        "me:sesame@127.0.0.1:/dir",
+        "sftp:/me:sesame@127.0.0.1/dir",
+        "http://127.0.0.1:{port}/dir?sig=sesame",
+        "http://127.0.0.1:{port}/dir?a=sesame@b&sig=sesame%2B",
+    ],
+)
+def test_secret_in_an_undocumented_form_of_url_is_in_no_error(url):
+    with pytest.raises((ConfigError, StoreError)) as caught:
+        open_store(url.format(port=free_port())).names()
+    assert "sesame" not in str(caught.value)
+
+
 def test_store_with_a_password_is_shown_masked_and_opened_unmasked(tmp_path):
     url = f"memory://me:sesame@host{tmp_path}"
     fsspec.filesystem("memory").pipe(f"{url}/file", b"")

@@ -20,7 +20,7 @@ from kvorum.durable import replace_file
 from kvorum.errors import ConfigError
 from kvorum.ops.backup.stores.url import StoreUrl
 from kvorum.ops.deploy.image_names import release_image_name
-from kvorum.ops.deploy.paths import flag_paths
+from kvorum.ops.deploy.paths import STORE_FLAGS, flag_paths
 from kvorum.ops.deploy.systemd import BIN, USER
 from kvorum.proto.versions import DEFAULT_SERVER_VERSION
 
@@ -73,11 +73,13 @@ def _flags_with_password(call: Context) -> list[str]:
     for word, following in pairwise([*call.passthrough_args, ""]):
         if word.startswith("-"):  # its value may start with a hyphen too
             given.append((word if "=" in word else f"{word}={following}").lstrip("-"))
-    return [
-        flag.partition("=")[0]
-        for flag in given
-        if _PASSWORD.search(flag) or StoreUrl(flag).password
-    ]
+    return [flag.partition("=")[0] for flag in given if _has_password(flag)]
+
+
+def _has_password(flag: str) -> bool:
+    name, _, value = flag.partition("=")
+    url = StoreUrl(value)
+    return bool(_PASSWORD.search(flag) or url.password or (name in STORE_FLAGS and url != value))
 
 
 def emit_file(call: Context, name: str, text: str, *, following: str, example_of: str = "") -> None:
