@@ -277,6 +277,8 @@ def _in_stock_form(flag: Flag, value: Any) -> Any:
     if flag.kind in _JOINED and type(value) is list and all(type(one) is str for one in value):
         if not value:  # joined, it would mean the default, such as every origin
             raise ConfigError("an empty list is ambiguous; list the items, or omit the key")
+        if flag.kind is not Kind.HOSTS:  # etcd trims each URL
+            value = [url.strip() for url in ",".join(value).split(",")]
         return ",".join(_split(",".join(value)))
     if not isinstance(value, str) or not value:  # an empty one is a template's missing variable
         return value

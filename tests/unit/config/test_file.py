@@ -76,6 +76,7 @@ def test_every_kind_of_value_is_read(tmp_path: Path) -> None:
         ('pre-vote: "False"', "false"),
         ("auto-compaction-retention: 5", '"5"'),
         ("log-outputs: stdout,stderr", '["stdout", "stderr"]'),
+        ("advertise-client-urls: ['unix://a:1, unix://b:1 ']", '"unix://a:1,unix://b:1"'),
         ("cors: [http://a:1, http://b:1]", '"http://a:1,http://b:1"'),
     ],
 )
