@@ -5,7 +5,6 @@ import re
 from kvorum.client import Client
 from tests.cluster import start_cluster
 from tests.runbook.background import background_runs, start_with_printed_flags
-from tests.runbook.ops_cli import kvorum
 from tests.servers import free_port
 
 
@@ -29,14 +28,8 @@ async def test_new_member_accepts_the_clusters_jwts_and_other_flags_are_named(tm
         run = begin("member", "add", "m2", *urls, *login)
         printed = run.command_of("m2")
         assert (jwt in printed, "--max-wals=7" in printed) == (True, False)
-        added = start_with_printed_flags(cluster, "stock3.6", printed)
+        start_with_printed_flags(cluster, "stock3.6", printed)
         run.wait_done()
         assert f"Its machine needs {key}." in run.text
         assert re.search(r"not copied.* --max-wals", run.text)
         assert "force-new-cluster" not in run.text
-
-        cluster.kill(added)
-        cluster.members[added].extra_flags.remove(jwt)
-        cluster.restart(added)
-        report = kvorum("doctor", "--sample-time=0", *login).stdout
-        assert "the same --auth-token" in report, report

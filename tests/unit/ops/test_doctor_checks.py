@@ -88,6 +88,15 @@ def test_failed_data_comparison_is_neither_healthy_nor_unhealthy() -> None:
     assert overall_verdict(run_checks(replace(judged, comparison=None))) == "healthy"
 
 
+@pytest.mark.parametrize("has_status", [False, True])
+def test_member_that_rejects_the_token_is_not_to_be_replaced(has_status: bool) -> None:
+    text = "etcdserver: invalid auth token"
+    changes = {"read_error": text} if has_status else {"status": None, "error": text}
+    findings = run_checks(evidence(member(1), member(2), replace(member(3), **changes)))
+    (finding,) = (one for one in findings if text in one.text)
+    assert finding.remediation == "Check that all members have the same --auth-token and keys."
+
+
 def test_unreadable_alarms_are_not_reported_as_none() -> None:
     healthy = evidence(member(1))
     stalled = replace(healthy, view=replace(healthy.view, alarms_error="timed out"))

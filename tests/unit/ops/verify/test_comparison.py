@@ -181,6 +181,7 @@ def damage_running(server):
 
 
 async def put_and_compact(client):
+    await client.kv.put(b"padding", bytes(5000))  # stock serves a tiny bucket from a copy
     await client.kv.put(b"balance", b"earlier")
     revision = (await client.kv.put(b"balance", b"correct-value")).header.revision
     await client.kv.compact(revision, physical=True)
@@ -195,7 +196,6 @@ async def test_hash_that_a_compaction_has_cached_is_no_proof(kind):
             view, before = await baseline_of(client)
             (member,) = view.members
             damage_running(server)
-            await client.leases.grant(600)  # until any write, stock serves the value from a buffer
             assert (await compare_keys(client, view, member, before, before)).is_diverged
             later = (await client.kv.put(b"other", b"")).header.revision
             assert (await compare_keys(client, view, member, before, before)).is_diverged
