@@ -22,10 +22,11 @@ pytestmark = pytest.mark.integration
 
 
 def _scripts(kind: str) -> list[object]:
-    paths = sorted((Path(_FOLDER) / kind).glob("*.txt")) if _FOLDER else []
-    if not paths:
-        reason = f"no Raft scenario scripts: {VARIABLE} does not name a directory with {kind}/*.txt"
+    if not _FOLDER:
+        reason = f"no Raft scenario scripts: {VARIABLE} is not set"
         return [pytest.param(None, id="none", marks=pytest.mark.skip(reason=reason))]
+    paths = sorted((Path(_FOLDER) / kind).glob("*.txt"))
+    assert paths, f"{VARIABLE} does not name a directory with {kind}/*.txt"
     return [pytest.param(path, id=path.stem) for path in paths]
 
 

@@ -1,5 +1,5 @@
 name: Set up
-description: Go and micromamba, in a Debian container. `.ci/packages` and make install the rest.
+description: Go, micromamba and etcd's Raft scenarios, in a Debian container. `.ci/packages` and make install the rest.
 runs:
   using: composite
   steps:
@@ -13,4 +13,18 @@ runs:
         init-shell: none
     # tests/compat reads the history, and the checkout belongs to another user than the container's.
     - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      shell: bash
+    - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+      with:
+        repository: etcd-io/raft
+        ref: cdfbeed3149e6dd1c7881853d8ed5993ffcd6be2
+        path: .stock/raft
+        persist-credentials: false
+    # With this variable, missing scripts fail the tests instead of skipping them.
+    - run: |
+        mkdir .stock/raft-scenarios && cd .stock/raft-scenarios
+        ln -s ../raft/testdata interaction
+        ln -s ../raft/quorum/testdata quorum
+        ln -s ../raft/confchange/testdata confchange
+        echo "KVORUM_RAFT_SCENARIOS=$PWD" >> "$GITHUB_ENV"
       shell: bash
