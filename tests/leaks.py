@@ -4,6 +4,8 @@ Python warns of that in a finalizer, which for a reference cycle can run in any 
 test's garbage is collected at its end, and what was open before its start is never held against it.
 What survives is frozen: scanning all modules and tests again would cost more than most tests do.
 `PYTHONTRACEMALLOC=20` adds where the socket or file was opened.
+
+A test also fails if code in its file drops a coroutine without awaiting it.
 """
 
 from __future__ import annotations
@@ -24,10 +26,12 @@ import pytest
 
 YOUNG_OBJECTS_MAX = 50_000
 _UNCLOSED = re.compile(r"unclosed (?:<\S+ fd=|file <\S+ name=)(?:(?P<fd>\d+)|.*?'(?P<path>.*?)')")
+_ORIGIN = re.compile(r'File "(.*)", line (\d+)')
 
 _accept_connection = BaseSelectorEventLoop._accept_connection2
 _exempt: set[str] = set()
 _leaks: list[str] = []
+_unawaited: list[tuple[str, str]] = []
 
 
 def _open_files() -> dict[str, str]:
@@ -57,6 +61,8 @@ def _on_unraisable(unraisable: Any) -> None:
             _leaks.append(unclosed.string)
             if origin := tracemalloc.get_object_traceback(unraisable.object):
                 _leaks.extend(origin.format())
+    elif "was never awaited" in str(unraisable.exc_value):
+        _unawaited.extend(_ORIGIN.findall(str(unraisable.exc_value))[-1:])
 
 
 def _accept_exempt(
@@ -91,6 +97,8 @@ def pytest_runtest_setup() -> None:
     _exempt.clear()
     _exempt.update(_open_files().values())
     _leaks.clear()
+    _unawaited.clear()
+    sys.set_coroutine_origin_tracking_depth(1)
 
 
 @pytest.hookimpl(wrapper=True)
@@ -101,5 +109,8 @@ def pytest_runtest_teardown(item: pytest.Function) -> Generator[None]:
     gc.collect(1)
     if not _is_all_closed():
         gc.collect()
+    for path, line in _unawaited:
+        if path == str(item.path):
+            _leaks.append(f"{path}:{line}: this coroutine was never awaited")
     if _leaks:
         pytest.fail("\n".join(_leaks), pytrace=False)

@@ -8,7 +8,7 @@ import pytest
 pytest_plugins = ["pytester"]
 
 TESTS = """
-import gc, socket, subprocess, pytest
+import asyncio, gc, socket, subprocess, pytest
 kept = []
 
 @pytest.fixture
@@ -24,15 +24,17 @@ def test_old_cycle():
     gc.collect()
 def test_keeps(): kept.extend([socket.socket(), open(__file__)])
 def test_drops_what_another_opened(): kept.clear()
+async def forgetful(): assert asyncio.sleep(0, False)
+def test_forgotten_await(): asyncio.run(forgetful())
 """
 
 
 @pytest.mark.slow
-def test_unclosed_socket_or_file_fails_only_the_test_that_opened_it(pytester, monkeypatch):
+def test_dropped_socket_file_or_coroutine_fails_only_its_own_test(pytester, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(__file__).parents[1]))
     pytester.makepyfile(TESTS)
     plugins = "--disable-plugin-autoload", "-ptests.leaks", "-ptests.costs"
     output = str(pytester.runpytest_subprocess(*plugins, "-Werror", "--costs=2").stdout)
     blamed = re.findall(r"ERROR at teardown of test_(\w+)", output)
-    assert blamed == ["file", "pipe", "fixture", "old_cycle"]
+    assert blamed == ["file", "pipe", "fixture", "old_cycle", "forgotten_await"]
     assert len(re.findall(r"\d\.\d\d +\d+\.\d\d  \S+::test_", output)) == 2
