@@ -6,6 +6,7 @@ docs/ pulls its target into the site, under repository/.
 
 from __future__ import annotations
 
+import html
 import posixpath
 import re
 import sys
@@ -29,6 +30,8 @@ LINK = re.compile(r"\]\((?!\w+:)([^)#\s]+)(#[^)]*)?\)")
 API_PAGE = DOCS / "api.md"
 GENERATED_PAGES = {API_PAGE, DOCS / "commands.md", DOCS / "metrics.md"}
 LOW_SEARCH_BOOST = 0.2
+CODE_BLOCK = re.compile(r'<div class="highlight">(.*?)</div>', re.DOTALL)
+COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)", re.MULTILINE)
 
 
 def generate_api() -> str:
@@ -129,3 +132,16 @@ def on_page_markdown(markdown: str, page: Page, **_: object) -> str:
 
     markdown = LINK.sub(relink, markdown)
     return f"{markdown}\n\n{generate_api()}" if source == API_PAGE else markdown
+
+
+def on_page_content(content: str, **_: object) -> str:
+    """Have the copy button of a shell session take its commands, without prompts and output."""
+
+    def with_commands(block: re.Match[str]) -> str:
+        text = html.unescape(re.sub(r"<[^>]*>", "", block[1]))
+        if not text.startswith("$ "):
+            return block[0]
+        commands = html.escape("\n".join(COMMAND.findall(text)))
+        return f'<div class="highlight" data-copy="{commands}">{block[1]}</div>'
+
+    return CODE_BLOCK.sub(with_commands, content)
