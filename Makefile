@@ -81,8 +81,10 @@ unexport PYTHONDONTWRITEBYTECODE
 .PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes emulators
 
+##@ Every day
+
 help:  ## list the targets
-	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
+	@awk -F ':.*## ' '/^##@ / { print gap substr($$0, 5); gap = "\n" } /^[a-z0-9-]+:.*## / { printf "  make %-17s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 up: $(VENV)/.run  ## start three members, data in .kvorum/ (other ports: make up PORTS=12379,22379,32379)
 	@exec $(BIN)/kvorum local-cluster --dir=$(DATA) $(if $(PORTS),--client-ports=$(PORTS))
@@ -91,6 +93,35 @@ check: lint test  ## lint and the fast tier
 
 test: $(VENV)/.dev $(BUILD)  ## the fast tier: needs nothing but Python (TESTS=PATH for any other tests)
 	$(PYTEST) -n $(JOBS) $(or $(TESTS),--tier=fast --hypothesis-profile=quick $(call MARKED,not slow))
+
+# What mypy infers for a mix of types can depend on the hash seed.
+lint: export PYTHONHASHSEED := $(SEED)
+lint: $(VENV)/.dev  ## style, types, import layers
+	$(BIN)/ruff check .
+	$(BIN)/ruff format --check .
+	$(BIN)/mypy
+	for platform in win32 darwin; do \
+		$(BIN)/mypy --platform $$platform --cache-dir .mypy_cache/$$platform $(PORTABLE) || exit 1; done
+	$(BIN)/lint-imports
+
+lint-workflows: .stock/actionlint/.done  ## check the GitHub workflows (needs micromamba)
+	.stock/actionlint/bin/actionlint
+
+format: $(VENV)/.dev  ## apply ruff's fixes and formatting
+	$(BIN)/ruff check --fix .
+	$(BIN)/ruff format .
+
+lock: $(VENV)/bin/python  ## update requirements.lock after a change of pyproject.toml (UPGRADE=1: all of it)
+	$(BIN)/python -m pip install --quiet uv
+	$(BIN)/python tools/lock.py update $(if $(UPGRADE),--upgrade)
+
+docs: $(VENV)/.docs  ## build the documentation site into build/site, checking links and anchors
+	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+
+clean:  ## remove environments, builds and caches, but not .kvorum (your data)
+	rm -rf $(VENV) build .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
+
+##@ More tests
 
 stress: $(VENV)/.dev $(BUILD)  ## repeat TESTS=PATH on successive seeds beside busy processes (ROUNDS=10, BUSY=two per core)
 	$(if $(TESTS),,$(error name the tests: make stress TESTS=PATH))
@@ -131,7 +162,28 @@ lowest: $(LOWEST)/.done  ## a smoke test with every dependency at its lowest dec
 		'tests/runbook/test_remote_stores.py::test_remote_store_behaves_as_the_backups_assume[sftp]'
 	$(LOWEST)/bin/python -m pytest -q $(LOWEST_TESTS)
 
-interop: $(VENV)/.interop  ## install third-party clients, which enables their tests
+simulate: $(VENV)/.dev  ## simulate clusters on random seeds (MINUTES=10; SEED=N replays one)
+	@$(BIN)/python -m tests.simulation $(if $(MINUTES),--minutes=$(MINUTES)) \
+		$(if $(filter-out file,$(origin SEED)),--seed=$(SEED))
+	@$(BIN)/python -m tests.simulation.mutations --check
+
+robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running members (minutes)
+	$(PYTEST) -n $(PROCESS_JOBS) tests/robustness
+
+soak: SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
+soak: $(EXTENDED_TOOLS) emulators $(BUILD)  ## long tests, and the randomized ones on a random seed (SEED=N repeats it)
+	@echo "To repeat this run: make soak SEED=$(SEED)"
+	$(PYTEST) -n $(JOBS) --tier=fast
+	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration --tier=extended
+	KVORUM_TEST_FORKS=0 $(SEEDED) --tier=soak
+	KVORUM_ADOPTION_KILLS=40 $(SEEDED) tests/robustness/test_adoption_kill.py
+	KVORUM_ROTATIONS=50 $(SEEDED) tests/robustness/test_certificates.py
+	$(MAKE) soak-aging
+
+soak-aging: $(VENV)/.dev $(BUILD)  ## age a cluster, and fail if its use of resources grows (ETCD=PATH for the archive's etcd)
+	$(BIN)/python -m tests.aging $(ETCD)
+
+##@ Build and release
 
 wheel: $(VENV)/.dev  ## build two wheels into dist/: pure Python, and compiled for this machine
 	$(BIN)/python -m hatchling build --target wheel
@@ -158,29 +210,7 @@ publish: .stock/helm/.done  ## push the images in dist/ and the chart to REGISTR
 	$(if $(REGISTRY),,$(error name the registry: make publish REGISTRY=HOST/PATH))
 	@PATH="$(CURDIR)/.stock/helm/bin:$$PATH" $(PYTHON) tools/publish.py $(PUBLISH_FLAGS) dist $(REGISTRY)
 
-# What mypy infers for a mix of types can depend on the hash seed.
-lint: export PYTHONHASHSEED := $(SEED)
-lint: $(VENV)/.dev  ## style, types, import layers
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	for platform in win32 darwin; do \
-		$(BIN)/mypy --platform $$platform --cache-dir .mypy_cache/$$platform $(PORTABLE) || exit 1; done
-	$(BIN)/lint-imports
-
-lint-workflows: .stock/actionlint/.done  ## check the GitHub workflows (needs micromamba)
-	.stock/actionlint/bin/actionlint
-
-format: $(VENV)/.dev  ## apply ruff's fixes and formatting
-	$(BIN)/ruff check --fix .
-	$(BIN)/ruff format .
-
-lock: $(VENV)/bin/python  ## update requirements.lock after a change of pyproject.toml (UPGRADE=1: all of it)
-	$(BIN)/python -m pip install --quiet uv
-	$(BIN)/python tools/lock.py update $(if $(UPGRADE),--upgrade)
-
-docs: $(VENV)/.docs  ## build the documentation site into build/site, checking links and anchors
-	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
+##@ Benchmarks
 
 bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (15 minutes; needs Go)
 	$(BIN)/python -m bench.production $(BENCH)
@@ -188,26 +218,9 @@ bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three 
 bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5 (half an hour; needs Go)
 	$(BIN)/python -m bench.run $(BENCH)
 
-simulate: $(VENV)/.dev  ## simulate clusters on random seeds (MINUTES=10; SEED=N replays one)
-	@$(BIN)/python -m tests.simulation $(if $(MINUTES),--minutes=$(MINUTES)) \
-		$(if $(filter-out file,$(origin SEED)),--seed=$(SEED))
-	@$(BIN)/python -m tests.simulation.mutations --check
+##@ Tools for the tests
 
-robustness: $(VENV)/.dev $(BUILD)  ## inject faults and bad input into running members (minutes)
-	$(PYTEST) -n $(PROCESS_JOBS) tests/robustness
-
-soak: SEED := $(shell od -An -N3 -tu4 /dev/urandom | tr -d ' ')
-soak: $(EXTENDED_TOOLS) emulators $(BUILD)  ## long tests, and the randomized ones on a random seed (SEED=N repeats it)
-	@echo "To repeat this run: make soak SEED=$(SEED)"
-	$(PYTEST) -n $(JOBS) --tier=fast
-	$(PYTEST) -n $(PROCESS_JOBS) --tier=integration --tier=extended
-	KVORUM_TEST_FORKS=0 $(SEEDED) --tier=soak
-	KVORUM_ADOPTION_KILLS=40 $(SEEDED) tests/robustness/test_adoption_kill.py
-	KVORUM_ROTATIONS=50 $(SEEDED) tests/robustness/test_certificates.py
-	$(MAKE) soak-aging
-
-soak-aging: $(VENV)/.dev $(BUILD)  ## age a cluster, and fail if its use of resources grows (ETCD=PATH for the archive's etcd)
-	$(BIN)/python -m tests.aging $(ETCD)
+interop: $(VENV)/.interop  ## install third-party clients, which enables their tests
 
 stock: $(STOCK)/.done  ## fetch stock etcd 3.5.1 into .stock: an old neighbor in mixed clusters
 
@@ -224,9 +237,6 @@ stock37: .stock/3.7/.done  ## the same for 3.7
 kubernetes: .stock/kubernetes/.done .stock/helm/.done  ## fetch a Kubernetes control plane, Helm and CoreDNS from conda-forge (needs micromamba)
 
 emulators: $(VENV)/.emulators .stock/azurite/.done  ## install emulators of Azure's and Google's object storage, and their clients (needs micromamba)
-
-clean:  ## remove environments, builds and caches, but not .kvorum (your data)
-	rm -rf $(VENV) build .stock .mypy_cache .ruff_cache .pytest_cache .hypothesis .import_linter_cache
 
 $(VENV)/bin/python: | $(if $(PY),.stock/python$(PY)/.done)
 	@test -n "$(PYTHON)" || { echo "Kvorum needs Python 3.11 or newer; none was found." >&2; exit 1; }

@@ -94,6 +94,7 @@ nav:
       - repository/CHANGELOG.md
   - Development:
       - repository/CONTRIBUTING.md
+      - internals/releasing.md
       - repository/SECURITY.md
       - Internals:
           - internals/architecture.md
