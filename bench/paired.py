@@ -16,10 +16,10 @@ from unittest import mock
 
 from tests.cluster import Cluster, start_cluster
 
-from bench.cluster import FLAGS
 from bench.loadgen import build, load
 from bench.scale import processor_s
 
+FLAGS = ("--quota-backend-bytes=8589934592", "--snapshot-count=100000")
 JOBS = ("put", "txn", "range")
 KEYS = 10_000
 REQUESTS = 10_000
