@@ -74,6 +74,7 @@ async def test_long_read_reports_its_progress(monkeypatch):
     assert lines == [f"  read {count} of 60 keys from {server.client_url}" for count in (20, 60)]
 
 
+@pytest.mark.extended
 async def test_top_and_defrag_of_100_000_small_keys_send_at_most_1200_requests():
     random = Random(0)
     kinds = ("events", "events", "pods", "pods", "leases", "secrets", "services/endpoints")
