@@ -64,9 +64,9 @@ async def test_write_just_before_an_unguarded_put_survives(clients, monkeypatch)
     await copy.kv.put(LONG_KEY, FULL_VALUE)
     put = type(live.kv).put
 
-    async def overtaken(kv, key, value):
+    async def overtaken(kv, key, value, **options):
         await put(kv, key, b"concurrent")
-        return await put(kv, key, value)
+        return await put(kv, key, value, **options)
 
     monkeypatch.setattr(type(live.kv), "put", overtaken)
     skips = [batch.skip async for batch in copy_back(live, copy, KEYS, 0, dry_run=False)]
