@@ -292,7 +292,9 @@ def test_upgrade_from_0_5_0_and_back_keeps_the_cluster(operator, release_0_5_0, 
         assert version in operator.run("kubectl exec etcd-0 -- kvorum --version")
         writes.assert_kept()
         assert voters(operator) == before
-    assert_no_forced_restart(operator)
+    assert not [pod.name for pod in operator.pods if pod.restarts]
+    # The chart of 0.5.0 gives its backup Pod less time than the service may need to stop.
+    assert not [pod.name for pod in operator.pods if pod.was_killed and "backup" not in pod.name]
 
 
 @pytest.mark.extended

@@ -12,6 +12,7 @@ import pytest
 import yaml
 
 from kvorum import __version__
+from kvorum.ops.backup.service.service import END_S_MAX, FINISH_S_MAX, LAST_FULL_S_MAX
 from kvorum.ops.deploy.image_names import release_image_name
 from kvorum.ops.deploy.monitoring import alerts_text, dashboard_text
 from kvorum.ops.pod.release import REPLICAS_MAX
@@ -123,6 +124,11 @@ def test_backup_pod_names_its_account_in_both_fields():
     for values, name in (("", "default"), (",backup.serviceAccount.annotations.a=b", "db-backup")):
         spec = pods_of(objects(f"--set={EVERYTHING}{values}"))["Deployment"]["spec"]
         assert spec["serviceAccountName"] == spec["serviceAccount"] == name
+
+
+def test_backup_pod_has_time_to_store_its_last_changes():
+    spec = pods_of(objects(f"--set={EVERYTHING}"))["Deployment"]["spec"]
+    assert spec["terminationGracePeriodSeconds"] > FINISH_S_MAX + LAST_FULL_S_MAX + END_S_MAX
 
 
 def test_only_the_password_s_key_is_mounted_and_only_where_root_logs_in():

@@ -49,6 +49,8 @@ spec:
       serviceAccountName: {{ $account }}
       serviceAccount: {{ $account }}
       automountServiceAccountToken: false
+      # The service stores its last changes at SIGTERM, which takes longer while members restart.
+      terminationGracePeriodSeconds: 120
       containers:
         - name: backup
           {{- include "kvorum.container" . | nindent 10 }}
