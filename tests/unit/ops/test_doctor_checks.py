@@ -190,5 +190,5 @@ def test_advice_to_replace_a_diverged_member_warns_of_a_lenient_majority(outlier
         view=replace(judged.view, alarms=(AlarmMember(memberID=3, alarm="CORRUPT"),)),
         comparison=Comparison(verdict=Verdict.diverged("a key differs"), outliers=outliers),
     )
-    warned = {each.check for each in run_checks(judged) if "Lenient members" in each.remediation}
+    warned = {each.check for each in run_checks(judged) if "Unpatched members" in each.remediation}
     assert warned == {Check.ALARMS, Check.HASH}

@@ -14,8 +14,8 @@ from kvorum.proto.rpc_pb2 import CORRUPT, NOSPACE
 
 OK, NOTE, UNKNOWN, WARNING, PROBLEM = Severity
 _LENIENT_CAUTION = (
-    ' With authentication, first read "Lenient members" in docs/security.md: the other members may'
-    " be the wrong ones."
+    ' With authentication, first read "Unpatched members" in docs/security.md: the other members'
+    " may be the wrong ones."
 )
 """Unconditional, because an upgraded member keeps its forbidden writes, and no sign of them."""
 
