@@ -451,7 +451,8 @@ class WatchStream:
             self.started_s = asyncio.get_running_loop().time()
         watcher.watch_id = response.watch_id
         self._running[response.watch_id] = watcher
-        watcher.history.add(response.header, has_leader=self._asks_for_leader)
+        if not watcher.is_done:  # it may have failed because this is another history
+            watcher.history.add(response.header, has_leader=self._asks_for_leader)
         watcher.on_created(response)
         if watcher.is_done:
             self._stop_running(watcher)

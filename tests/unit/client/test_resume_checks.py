@@ -33,11 +33,15 @@ class StoreMember(HistoryMember):
         self.reads: list[RangeRequest] = []
         self.may_check = asyncio.Event()
         self.may_check.set()
+        self.may_list = asyncio.Event()
+        self.may_list.set()
 
     async def _range(self, request: RangeRequest, _: object) -> RangeResponse:
         self.reads.append(request)
         if request.revision:
             await self.may_check.wait()
+        elif not (request.sort_target or request.count_only):
+            await self.may_list.wait()
         revision = request.revision or self.read_revision
         stored = {kv.key: kv for kv in self.puts if kv.mod_revision <= revision}
         kvs = [kv for key, kv in stored.items() if request.range_end or key == request.key]
@@ -143,7 +147,13 @@ async def test_sync_waits_for_the_list_of_another_cluster(member, etcd) -> None:
         member.puts[0].value, member.cluster_id = b"restored", 2
         with pytest.raises(TimeoutError):
             await cache.sync(timeout_s=0.1)
+        member.may_list.clear()
+        member.reads.clear()
         member.proxy.cut()
+        await async_wait_until(lambda: any(not read.sort_target for read in member.reads))
+        with pytest.raises(TimeoutError):  # also once the watch has noticed
+            await cache.sync(timeout_s=0.1)
+        member.may_list.set()
         await cache.sync()
         assert cache["a"] == "restored"
 
