@@ -192,3 +192,18 @@ def test_advice_to_replace_a_diverged_member_warns_of_a_lenient_majority(outlier
     )
     warned = {each.check for each in run_checks(judged) if "Unpatched members" in each.remediation}
     assert warned == {Check.ALARMS, Check.HASH}
+
+
+def test_command_lines_show_different_tokens_if_none_could_be_tried() -> None:
+    def judge(*flags: str, accepts_token=()) -> list[Severity]:
+        m1, m2 = (HttpProbe(command_line=("etcd", *flag.split())) for flag in flags)
+        judged = evidence(member(1), member(2), m1=m1, m2=m2)
+        findings = run_checks(replace(judged, accepts_token=dict(accepts_token)))
+        return [one.severity for one in findings if "--auth-token" in one.remediation]
+
+    jwt = "--name=m --auth-token=jwt,priv-key=a"
+    assert judge(jwt, "--name=m") == [Severity.WARNING]
+    assert judge(jwt, "--name=m", accepts_token={"m1": True, "m2": True}) == []
+    assert judge(jwt, "--name=m --auth-token=jwt,priv-key=b") == []
+    assert judge(jwt, "--config-file=etcd.yaml") == judge(jwt, "") == []
+    assert judge("--name=m --auth-token=simple", "--name=m") == []

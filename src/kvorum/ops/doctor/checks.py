@@ -15,6 +15,7 @@ from kvorum.ops.cluster_status import MemberView
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity, worst_first
 from kvorum.ops.doctor.health import HEALTH_CHECKS
+from kvorum.ops.doctor.tokens import check_tokens
 from kvorum.ops.http_probes import HttpProbe, days_until, quantile_s
 from kvorum.ops.output import pluralize
 from kvorum.ops.quota import reported_quota, sizes_of
@@ -147,6 +148,11 @@ def _upgrade(evidence: Evidence) -> Findings:
             text = f"before an upgrade to {target.short}: {result.member}: {result.problem}"
             value = f"not ready for {target.short}"
             yield Finding(NOTE, Check.UPGRADE, result.member, value, text, f"{result.remediation}.")
+
+
+def _tokens(evidence: Evidence) -> Findings:
+    lines = {member.label: probe.command_line for member, probe in _reachable(evidence) if probe}
+    return check_tokens(evidence.accepts_token, lines)
 
 
 def _space(evidence: Evidence) -> Findings:
@@ -360,6 +366,7 @@ def certificate_finding(
 
 CHECKS: tuple[Callable[[Evidence], Findings], ...] = (
     *HEALTH_CHECKS,
+    _tokens,
     _versions,
     _lenient_members,
     _builds,

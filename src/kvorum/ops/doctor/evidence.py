@@ -12,6 +12,7 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
 from kvorum.ops.keys.busy import Busiest, find_busiest
@@ -44,6 +45,8 @@ class Evidence:
     peer_certificates: dict[str, datetime | str] = field(default_factory=dict)
     """By https peer URL: when its certificate expires, or why that is unknown."""
     lenient: list[Lenient] = field(default_factory=list)
+    accepts_token: dict[str, bool] = field(default_factory=dict)
+    """By label; empty if the client has no token."""
 
 
 async def collect_evidence(
@@ -90,6 +93,7 @@ async def collect_evidence(
         busy_s=busy_s,
         peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
         lenient=await exposed(client, view, await find_lenient(client, view, probes)),
+        accepts_token=await probe_token(client, view) if view.leader_id else {},
     )
 
 

@@ -33,6 +33,7 @@ class Check(Enum):
     ENDPOINTS = "endpoints", "endpoints"
     FILES = "files", "file integrity"
     MEMBER = "members", "member status"
+    TOKENS = "members", "auth tokens"
     LEADER = "quorum", "leader"
     QUORUM = "quorum", "quorum"
     CLUSTER_SIZE = "quorum", "cluster size"

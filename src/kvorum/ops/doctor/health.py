@@ -7,6 +7,7 @@ from collections.abc import Callable
 from kvorum.ops.cluster_status import ClusterView
 from kvorum.ops.doctor.evidence import Evidence
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
+from kvorum.ops.doctor.tokens import TOKEN_FIX
 from kvorum.ops.members.plan import remove_command, replace_command
 from kvorum.ops.output import pluralize
 from kvorum.proto.alarms import alarm_name
@@ -39,9 +40,7 @@ def _endpoints(evidence: Evidence) -> Findings:
 
 
 def _token_fix(problem: str) -> str:
-    if "invalid auth token" not in problem:
-        return ""
-    return "Check that all members have the same --auth-token and keys."
+    return TOKEN_FIX if "invalid auth token" in problem else ""
 
 
 def _members(evidence: Evidence) -> Findings:
