@@ -27,6 +27,7 @@ from kvorum.ops.connection_errors import reason_of
 from kvorum.ops.errors import NotCheckedError, OperationError, RefusedError
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal, open_journal
+from kvorum.ops.member_reads import read_revision
 from kvorum.ops.polling import WaitTimeoutError, poll_until
 from kvorum.ops.verify.baseline import (
     HASH_S_MAX,
@@ -175,13 +176,14 @@ class RollingOperation:
             OperationError: it is unhealthy or fails the verification. The journal then stays.
         """
         journal, client = self.journal, self.invocation.client
-        before, witnesses = None, set[int]()
+        before, later, witnesses = None, None, set[int]()
         if self._is_verifying:
             with self._checking(f"before the step '{text}'"):
                 before = self._baseline or await self._take_baseline(view)
                 witnesses = {member.id for member in self._compared} - {touched}
                 if not witnesses:
                     before = await _retry(partial(with_keys, client, self._compared[0], before))
+                    later = await self._take_later_baseline(view, before)
         view = await self.wait(f"before the step '{text}', the cluster has not become healthy")
         if announce:
             await announce()
@@ -192,7 +194,7 @@ class RollingOperation:
             view = await self.wait(f"after the step '{text}', the cluster has not recovered")
             if before is not None:
                 with self._checking(f"after the step '{text}'"):
-                    verdict = await self._verify(view, before, witnesses)
+                    verdict = await self._verify(view, before, later, witnesses)
         if verdict.is_diverged:
             assert self._baseline is not None
             journal.entries = []
@@ -216,8 +218,24 @@ class RollingOperation:
             with self._checking("after the last step"):
                 await self._take_baseline(view)
 
+    async def _take_later_baseline(
+        self, view: ClusterView, before: ClusterBaseline
+    ) -> ClusterBaseline | None:
+        """Return a baseline whose hash can be computed again, if that of `before` no longer can.
+
+        The first write after a compaction has that effect; see `read_hash`.
+        """
+        if before.compact_revision < before.revision:
+            return None
+        read = partial(read_revision, self.invocation.client, self._compared[0].endpoint)
+        return await self._take_baseline(view) if await _retry(read) > before.revision else None
+
     async def _verify(
-        self, view: ClusterView, before: ClusterBaseline, witnesses: Set[int]
+        self,
+        view: ClusterView,
+        before: ClusterBaseline,
+        later: ClusterBaseline | None,
+        witnesses: Set[int],
     ) -> Verdict:
         """Take a new baseline, and return whether it continues `before`."""
         is_alone = len(self._compared) == 1
@@ -233,6 +251,8 @@ class RollingOperation:
             raise NotCheckedError("no member that it has left untouched is healthy")
         if now.revision == before.revision:
             self._baseline = replace(now, keys=before.keys)  # the next step need not read them
+        if later and not losses and (await self._compare_keys(view, later, now)).is_same:
+            return SAME
         return _with_losses(await self._compare_keys(view, before, now), losses)
 
     async def _has_other_hash(

@@ -4,6 +4,7 @@ import asyncio
 import mmap
 from contextlib import AsyncExitStack, ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from random import Random
 
 import pytest
@@ -13,7 +14,7 @@ from kvorum.client.calls.endpoint import MemberUrl
 from kvorum.errors import CompactedError
 from kvorum.ops.checks import Checks
 from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.errors import NotCheckedError
+from kvorum.ops.errors import NotCheckedError, OperationError
 from kvorum.ops.http_probes import probe_member
 from kvorum.ops.invocation import Invocation
 from kvorum.ops.journal import Journal
@@ -244,3 +245,28 @@ async def test_step_that_leaves_an_only_member_alone_checks_its_hash_and_reads_n
             await rolling.step(view, "put", lambda: client.kv.put(b"other", b""))
             with pytest.raises(NotCheckedError, match="hash has changed"):
                 await rolling.step(view, "wait", lambda: asyncio.to_thread(damage_running, server))
+
+
+@pytest.mark.parametrize("is_damaged", [False, True])
+async def test_first_write_after_a_compaction_costs_no_second_read(monkeypatch, is_damaged):
+    reads, read = [], key_digest.read
+
+    async def read_beside_a_write(*args):
+        reads.append(await client.kv.put(b"other", b""))
+        async for kv in read(*args):
+            yield kv
+
+    monkeypatch.setattr(key_digest, "read", read_beside_a_write)
+    with start_member("stock3.6") as server:
+        async with Client([server.client_url]) as client:
+            await put_and_compact(client)
+            invocation = Invocation(client, None, Checks(pytest.fail, set()))
+            rolling = RollingOperation(invocation, Journal(None), 60, lambda _: [])
+            await rolling.begin(view := await fetch_cluster_status(client))
+            step = partial(rolling.step, view, "defragment", touched=view.members[0].id)
+            if is_damaged:
+                with pytest.raises(OperationError, match="data is lost: the key 'balance'"):
+                    await step(lambda: asyncio.to_thread(damage_running, server))
+            else:
+                await step(client.maintenance.defragment)
+                assert len(reads) == 1
