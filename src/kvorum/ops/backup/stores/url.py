@@ -9,7 +9,7 @@ from urllib.parse import quote, unquote
 MASK: Final = "***"
 _PASSWORD: Final = re.compile(r"://[^:/\[]*:(?!\d+/)(.+)@", re.DOTALL)
 """It extends to the last `@`, because users do not escape `/` and `@`. A port is no password."""
-_MAYBE_PASSWORD: Final = re.compile(r"(?:://[^:/\[@]*:|^[^:/]*:(?!:|//))(.+)@", re.DOTALL)
+_MAYBE_PASSWORD: Final = re.compile(r"(?:://[^:/\[@]*:|^(?!/)[^:]*:(?!:|//))(.+)@", re.DOTALL)
 """One that begins like a port and a path, or whose URL has no scheme or a mistyped one."""
 _QUERY: Final = re.compile(r"^[^/].*?\?(.+)", re.DOTALL)
 """It may hold a signature, under any name."""

@@ -77,6 +77,7 @@ def test_password_in_a_url_is_in_no_error(scheme, password):
         "sftp://127.0.0.1:{port}/sesame@127.0.0.1/dir",
         "me:sesame@127.0.0.1:/dir",
         "sftp:/me:sesame@127.0.0.1/dir",
+        "sftp//me:sesame@127.0.0.1/dir",
         "http://127.0.0.1:{port}/dir?sig=sesame",
         "http://127.0.0.1:{port}/dir?a=sesame@b&sig=sesame%2B",
     ],
