@@ -145,6 +145,7 @@ class Pod:
         self.address = f"10.244.{self._number // 250}.{self._number % 250 + 1}"
         self._deleted, self._kill_at_s = threading.Event(), float("inf")
         self.restarts, self.was_killed = 0, False
+        self.grace_s = self._spec["terminationGracePeriodSeconds"]
         self.thread = kubelet.in_thread(self._live)
 
     @property

@@ -294,7 +294,8 @@ def test_upgrade_from_0_5_0_and_back_keeps_the_cluster(operator, release_0_5_0, 
         assert voters(operator) == before
     assert not [pod.name for pod in operator.pods if pod.restarts]
     # The chart of 0.5.0 gives its backup Pod less time than the service may need to stop.
-    assert not [pod.name for pod in operator.pods if pod.was_killed and "backup" not in pod.name]
+    killed = [pod for pod in operator.pods if pod.was_killed]
+    assert not [pod.log for pod in killed if "backup" not in pod.name or pod.grace_s > 30]
 
 
 @pytest.mark.extended
