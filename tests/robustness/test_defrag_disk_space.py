@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import shutil
-import signal
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -14,13 +13,15 @@ import pytest
 from kvorum.client import Client
 from kvorum.datadir.defrag import defrag
 from kvorum.errors import ConfigError, WireError
+from kvorum.wal.segments import SEGMENT_BYTES
 from tests.programs import run_python
 from tests.robustness.test_cluster_disk_full import MIB, small_disk
 from tests.servers import start_server
+from tests.unit.server.members import put, running
 from tests.waiting import async_wait_until
 
 VALUE = bytes(MIB)
-RESERVE_MIB = 77
+RESERVE_MIB = 16 + 5
 
 
 @pytest.fixture
@@ -54,24 +55,32 @@ async def test_online_copy_needs_the_pages_in_use_and_the_reserve(disk: Path) ->
             assert (await client.maintenance.status(server.target)).dbSize < 6 * MIB
 
 
-async def test_copy_is_discarded_before_writes_fill_the_disk(disk: Path, tmp_path: Path) -> None:
-    with start_server(data_dir=disk / "data", extra_flags=[f"--wal-dir={tmp_path}/wal"]) as server:
-        async with Client([server.target]) as client:
-            await write_history(client)
-            leave_free(disk, 30)
-            call = asyncio.ensure_future(client.maintenance.defragment(server.target))
-            children = Path(f"/proc/{server.pid}/task/{server.pid}/children")
-            await async_wait_until(children.read_text, interval_s=0.001)
-            os.kill(int(children.read_text()), signal.SIGSTOP)  # as slow as a large copy
-            while not call.done():
-                await client.kv.put(b"meanwhile", VALUE)
-            with pytest.raises(WireError, match="not enough disk space"):
-                await call
-            assert not children.read_text()
-            assert not list(disk.rglob("db.tmp*"))
-            revision = (await client.kv.put(b"afterwards")).header.revision
-            await client.kv.compact(revision, physical=True)
-            await client.maintenance.defragment(server.target)
+SLOW_WORKER = """
+import sys
+from kvorum.server.workers import defrag
+
+defrag._copy_all = lambda *_: sys.stdin.read()  # with the live file's pages pinned
+defrag.main(sys.argv[1:])
+"""
+
+
+async def test_copy_is_discarded_before_writes_fill_the_disk(disk, tmp_path, monkeypatch) -> None:
+    (tmp_path / "slow_worker.py").write_text(SLOW_WORKER)
+    monkeypatch.syspath_prepend(tmp_path)
+    monkeypatch.setattr("kvorum.server.maintenance.defrag.WORKER", "slow_worker")
+    async with running(disk / "data") as server:
+        await async_wait_until(lambda: shutil.disk_usage(disk).used > 2 * SEGMENT_BYTES)
+        leave_free(disk, 60)
+        call = asyncio.ensure_future(server.maintenance.defragmenter.defragment())
+        await async_wait_until(lambda: list(disk.rglob("db.tmp*")))
+        while not call.done():
+            await put(server, b"meanwhile", VALUE[: MIB // 8])
+            server.state.backend.commit()
+        with pytest.raises(WireError, match="not enough disk space"):
+            await call
+        assert not list(disk.rglob("db.tmp*"))
+        assert server.state.backend.open_readers() == 1
+        await put(server, b"afterwards", VALUE)
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock"])

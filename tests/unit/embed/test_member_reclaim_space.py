@@ -14,6 +14,7 @@ import pytest
 from kvorum.client import Client, ClientOptions
 from kvorum.embed import Member
 from kvorum.errors import NoSpaceError
+from kvorum.server.maintenance import defrag_space, nospace
 from kvorum.storage.buckets import BUCKETS, KEY, REVISION_BYTES
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.layouts import HEADS_TABLE
@@ -82,7 +83,7 @@ async def test_nospace_recovery_frees_space_and_disarms_alarm(tmp_path: Path) ->
         assert all(one.server.state.backend.size() < 0.9 * QUOTA for one in members)
 
 
-async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path: Path) -> None:
+async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path, monkeypatch) -> None:
     options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
     async with (
         member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
@@ -96,6 +97,7 @@ async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path: Path) 
         assert "kvorum keys top" in told["remediation"]
         with pytest.raises(NoSpaceError):
             await client.kv.put(b"k", b"")
+        monkeypatch.setattr(nospace, "RETRY_S", 0)
         for _ in range(3):
             await member.server.maintenance.nospace_recovery._try()
         assert sum(member.server.counters.defrag_s.counts) == 1
@@ -124,7 +126,9 @@ async def leave_thin_pages(directory: Path, peers: dict[str, str]) -> None:
         file.copy(str(path), compact=True)
 
 
-async def test_nospace_recovery_packs_thin_pages(tmp_path: Path) -> None:
+async def test_nospace_recovery_packs_thin_pages_also_after_a_failure(
+    tmp_path, monkeypatch
+) -> None:
     peers = {"m1": new_url()}
     await leave_thin_pages(tmp_path, peers)
     options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
@@ -134,9 +138,12 @@ async def test_nospace_recovery_packs_thin_pages(tmp_path: Path) -> None:
     ):
         events = log_of(member)
         assert member.server.state.backend.size_in_use() > QUOTA
-        await fill(client, keys=1)
-        await async_wait_until(lambda: events.messages)
-        assert events.messages == [ROOM]
+        with monkeypatch.context() as full_disk:
+            full_disk.setattr(defrag_space, "RESERVE_BYTES", 1 << 60)
+            await fill(client, keys=1)
+            await async_wait_until(lambda: FULL in events.messages)
+        monkeypatch.setattr(nospace, "RETRY_S", 0)
+        await async_wait_until(lambda: ROOM in events.messages)
 
 
 async def test_matching_rule_copies_a_file_at_first_and_after_growth(tmp_path: Path) -> None:

@@ -32,7 +32,8 @@ class DiskSpace:
         self._copy_bytes = unwritten = max(self._copy_bytes, in_use_bytes)
         directory, reserve = self._database.parent, RESERVE_BYTES
         if self._wal_dir is not None and self._wal_dir.stat().st_dev == directory.stat().st_dev:
-            reserve += SEGMENT_BYTES
+            # Its next segment is preallocated, and a small copy ends before that is full.
+            reserve += min(SEGMENT_BYTES, self._copy_bytes)
         free = shutil.disk_usage(directory).free  # first, or a burst could be counted twice
         with suppress(FileNotFoundError):
             unwritten = max(0, unwritten - self._copy.stat().st_size)

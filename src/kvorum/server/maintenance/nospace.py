@@ -15,7 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Awaitable, Callable, Iterable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -27,17 +27,12 @@ from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.rules.defrag import USAGE_DISARMED
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.maintenance.remote_defrag import Databases
+from kvorum.server.maintenance.remote_defrag import DATA_MAX, Databases
 
 POLL_INTERVAL_S: Final = 5.0
 LOG_REPEAT_INTERVAL_S: Final = 3600.0
 RETRY_S: Final = 60.0
 """The delay after a defragmentation that freed too little."""
-DATA_MAX: Final = 0.85
-"""With more of the quota in use, a member is defragmented only once per alarm.
-
-The size in use counts whole pages, so only that attempt shows how much of them is empty.
-"""
 
 _FILLED: Final = (
     "delete unneeded keys (`kvorum keys top` shows what uses the space), or raise "
@@ -77,16 +72,15 @@ class NospaceRecovery:
         self._task: asyncio.Task[None] | None = None
         self._tried_s = -math.inf
         """When the last defragmentation finished."""
-        self._defragmented: set[int] = set()
-        """The IDs of the members that were defragmented for this alarm."""
+        self._asked_s: dict[int, float] = {}
+        """By member ID, when one above `DATA_MAX` was last asked to defragment for this alarm."""
         self._last_logged = ""
         self._logged_s = -math.inf
 
     def poll(self) -> None:
-        if not self._alarms.no_space:
-            self._defragmented.clear()
         if not (self._alarms.no_space and self._is_leader()):
             self._last_logged = ""
+            self._asked_s.clear()
         elif self._task is None or self._task.done():
             self._task = asyncio.ensure_future(self._try())
 
@@ -122,39 +116,36 @@ class NospaceRecovery:
         compacted = {state.compacted for state in states.values()}
         if len(compacted) > 1 or 0 in compacted:
             return  # a compaction is still running
-        parts = {member: state.in_use / state.quota for member, state in full.items()}
-        filled = [member for member, part in parts.items() if part >= DATA_MAX]
-        for member in filled:
-            if member.id in self._defragmented:
-                reason = f"the data of {member.name} uses {parts[member]:.0%} of its quota"
-                self._log_once(reason, _FILLED)
+        for member, state in full.items():
+            part = state.in_use / state.quota
+            if part >= DATA_MAX:
+                await self._try_filled(member, part)
                 return
-        if filled:
-            await self._defragment(filled)
-        elif monotonic_s() < self._tried_s + RETRY_S:
+        if monotonic_s() < self._tried_s + RETRY_S:
             self._log_once("defragmentation freed no space; see the members' logs", _BY_HAND)
-        elif await self._defragment(full):
-            self._tried_s = monotonic_s()
-
-    async def _defragment(self, members: Iterable[Member]) -> bool:
-        """Defragment in turn. Returns False after losing the leadership."""
-        for member in members:
+            return
+        for member in full:
             if not self._is_leader():
-                return False
-            if await self._databases.defragment(member, DefragReason.FULL):
-                self._defragmented.add(member.id)
-            else:
+                return  # the next leader continues
+            if not await self._databases.defragment(member, DefragReason.FULL):
                 self._log_once(
                     f"{member.name} runs without --kvorum-nospace-auto-recovery", _BY_HAND
                 )
-                break
-        return True
+        self._tried_s = monotonic_s()
+
+    async def _try_filled(self, member: Member, part: float) -> None:
+        """Ask again and again: only the member knows whether its attempt has succeeded."""
+        if monotonic_s() < self._asked_s.get(member.id, -math.inf) + RETRY_S:
+            self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
+        elif self._is_leader():
+            await self._databases.defragment(member, DefragReason.FULL)
+            self._asked_s[member.id] = monotonic_s()
 
     async def _disarm_all(self) -> None:
         for member_id, _ in self._alarms.active(NOSPACE):
             await self._disarm(member_id)
         self._tried_s = -math.inf
-        self._defragmented.clear()
+        self._asked_s.clear()
         self._log.info("disarmed the NOSPACE alarm: enough space was freed")
 
     def _log_once(self, reason: str, remediation: str) -> None:

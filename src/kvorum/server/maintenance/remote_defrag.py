@@ -26,6 +26,11 @@ from kvorum.server.options import ServerOptions
 
 POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
+DATA_MAX: Final = 0.85
+"""With more of the quota in use, a member is defragmented only once per NOSPACE alarm.
+
+The size in use counts whole pages, so only that attempt shows how much of them is empty.
+"""
 FREE_BYTES_MIN: Final = 100 << 20
 FREE_PART_MIN: Final = 0.1
 GROWTH_MIN: Final = 0.1
@@ -44,6 +49,8 @@ class OwnDatabase:
         self._store = store
         self._defragmenter = defragmenter
         self._task: asyncio.Task[None] | None = None
+        self._defragmented_puts = -1
+        """The store's count of puts at the last success. It stands still during an alarm."""
 
     def state(self) -> DatabaseState:
         store = self._store
@@ -62,11 +69,13 @@ class OwnDatabase:
         return self.state()
 
     def _wants(self, reason: DefragReason) -> bool:
+        sizes = self.state().sizes
         if reason is DefragReason.FULL:
-            return self._options.kvorum_nospace_auto_recovery
+            has_tried = self._defragmented_puts == self._store.counters.puts
+            is_futile = has_tried and sizes.in_use / sizes.quota >= DATA_MAX
+            return self._options.kvorum_nospace_auto_recovery and not is_futile
         if self._options.defrag_schedule is None:
             return False
-        sizes = self.state().sizes
         free = sizes.size - sizes.in_use
         has_grown = sizes.size >= (1 + GROWTH_MIN) * self._store.backend.defragmented_bytes
         if not has_grown and free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
@@ -74,8 +83,10 @@ class OwnDatabase:
         return self._options.defrag_rule.holds(sizes)
 
     async def _defragment(self) -> None:
+        puts = self._store.counters.puts
         try:
             await self._defragmenter.defragment()
+            self._defragmented_puts = puts
         except WireError:
             pass  # already logged, and the database is unchanged
         finally:
