@@ -3,7 +3,8 @@
 import pytest
 
 from kvorum.client import Client, ClientOptions, op_put, prefix_range
-from kvorum.ops.keys.copy_back import Skip, copy_back
+from kvorum.ops.keys.batches import Skip
+from kvorum.ops.keys.copy_back import copy_back
 from kvorum.proto.auth_pb2 import Permission
 from tests.cluster import start_member
 from tests.runbook.ops_cli import FAILED, kvorum

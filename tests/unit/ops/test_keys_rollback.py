@@ -11,7 +11,8 @@ import pytest
 from kvorum.client import Client, op_put, prefix_range
 from kvorum.errors import ConfigError
 from kvorum.ops.errors import OperationError, RefusedError
-from kvorum.ops.keys.copy_back import Skip, copy_back
+from kvorum.ops.keys.batches import Skip
+from kvorum.ops.keys.copy_back import copy_back
 from kvorum.ops.keys.reader import _has_reliable_progress
 from kvorum.ops.keys.rollback import (
     CHANGES_BYTES_MAX,

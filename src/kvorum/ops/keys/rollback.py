@@ -37,7 +37,11 @@ CHANGES_BYTES_MAX = 1_400_000
 DELETED_MAX = 100_000
 """The most deleted keys that an undelete considers."""
 
-_NARROWER = "use several longer prefixes in turn, or restore a backup"
+SEE_HISTORY = "`kvorum keys history KEY` shows a key's versions"
+_NARROWER = (
+    "use several longer prefixes in turn, or restore a backup. To undo one deletion of any size, "
+    "pass --revision and --in-batches to `kvorum keys undelete`"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +92,7 @@ async def plan_rollback(
                 await _as_of(client, change, now, from_revision) if from_revision else change
             )
     except CompactedError:
-        raise await _compacted_error(client, keys, f"revision {to_revision}") from None
+        raise await compacted_error(client, keys, f"revision {to_revision}") from None
     except FutureRevisionError:
         future = max(to_revision, from_revision)
         raise ConfigError(f"there is no revision {future} yet; the current one is {now}") from None
@@ -133,7 +137,7 @@ async def plan_undelete(client: Client, keys: Range, *, without_lease: bool = Fa
             await builder.add(Difference(key, None, previous[0]))
     _, end = keys
     if not deleted and not end and not count:
-        raise await _compacted_error(client, keys, "this key")
+        raise await compacted_error(client, keys, "this key")
     plan = builder.plan(keys, now, count)
     if plan.skipped and not end:
         raise _expired_error(plan.skipped[0])
@@ -165,15 +169,14 @@ async def plan_undelete_revision(
             elif current[0].value != change.after.value:
                 newer.append(f"{quote(change.key)} was written again, and keeps its newer value")
     except CompactedError:
-        raise await _compacted_error(client, keys, f"revision {revision - 1}") from None
+        raise await compacted_error(client, keys, f"revision {revision - 1}") from None
     plan = builder.plan(keys, now, count)
-    see_history = "`kvorum keys history KEY` shows a key's versions"
     if not deleted:
-        raise RefusedError(f"revision {revision} deleted no such key", see_history)
+        raise RefusedError(f"revision {revision} deleted no such key", SEE_HISTORY)
     if not plan.changes and plan.skipped:
         raise _expired_error(plan.skipped[0])
     if not plan.changes and newer:
-        raise RefusedError(f"no key is missing: {newer[0]}", see_history)
+        raise RefusedError(f"no key is missing: {newer[0]}", SEE_HISTORY)
     return replace(plan, notes=tuple(newer))
 
 
@@ -304,7 +307,7 @@ def _too_large_error(reason: str) -> RefusedError:
     return RefusedError(f"it does not fit into one transaction: {reason}", _NARROWER)
 
 
-async def _compacted_error(client: Client, keys: Range, what: str) -> RefusedError:
+async def compacted_error(client: Client, keys: Range, what: str) -> RefusedError:
     oldest = await oldest_revision(client, keys)
     return RefusedError(
         f"no history of {what}: the oldest uncompacted revision is {oldest}",

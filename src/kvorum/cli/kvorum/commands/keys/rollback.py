@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 
+from kvorum.cli.kvorum.commands.keys.batched_undelete import run_batched_undelete
 from kvorum.cli.kvorum.commands.keys.from_copy import roll_back_from_copy
 from kvorum.cli.kvorum.commands.keys.inspect import format_difference
 from kvorum.cli.kvorum.commands.keys.key_format import (
@@ -121,10 +122,14 @@ before its deletion began, with its namespace, and without deleted owners.
 
 After a compaction, --prefix cannot tell whether other keys were deleted before it. If it finds none
 to restore, it therefore exits with 4.
+
+With --revision, --in-batches restores any number of keys, in several transactions. If some remain
+missing, it says which and exits with 1. It can be repeated.
 """,
 )
 @flag("prefix", BOOL, False, "restore all deleted keys that start with KEY")
 @flag("revision", INT64, 0, "restore only what this revision deleted, with the values it had then")
+@flag("in-batches", BOOL, False, "with --revision: restore any number of keys, but not atomically")
 @without_lease_flag
 @kubernetes_flag
 @show_secrets_flag
@@ -139,10 +144,18 @@ async def _undelete(operation: Operation) -> None:
     revision, is_prefix = call.get_int("revision"), call.get_bool("prefix")
     if "revision" in call.flag_set.changed and revision <= FIRST_REVISION:
         raise ConfigError(f"--revision must be at least {FIRST_REVISION + 1}")
+    in_batches = call.get_bool("in-batches")
+    if in_batches and not revision:
+        raise ConfigError("--in-batches needs --revision")
+    if in_batches and call.get_bool("kubernetes"):
+        raise ConfigError("--kubernetes cannot be combined with --in-batches")
     is_everything = revision and is_prefix and list(call.args) == [""]
     key = b"" if is_everything else single_argument(call, "`kvorum keys undelete KEY`")
     keys = prefix_range(key) if is_prefix else (key, b"")
     await _require_one_cluster(operation)
+    if in_batches:
+        await run_batched_undelete(operation, keys, revision)
+        return
     client, without_lease = operation.client, call.get_bool("without-lease")
     if revision:
         plan = await plan_undelete_revision(client, keys, revision, without_lease=without_lease)

@@ -1,0 +1,125 @@
+"""Puts of any number of keys, in transactions that guard each key against concurrent writes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncGenerator, Sequence
+from dataclasses import dataclass
+from enum import Enum
+from typing import Final
+
+from kvorum.client import Client, compare_mod
+from kvorum.errors import LeaseNotFoundError, PermissionDeniedError, WireError
+from kvorum.ops.keys.reader import Difference
+from kvorum.ops.keys.rollback import OPS_MAX, guard_of, is_too_large, operation_of
+from kvorum.proto.kv_pb2 import KeyValue
+
+BATCH_BYTES_MAX: Final = 400_000
+"""Below what gRPC accepts with any --max-request-bytes, so that the error is etcd's own."""
+
+
+class Skip(Enum):
+    """Why a key that differs is not written."""
+
+    LEASE = "it has a lease"
+    EXPIRED = "its lease has expired; see --without-lease"
+    NEWER = "it was written again, and keeps its newer value"
+    CONFLICT = "it was written during the command"
+    TOO_LARGE = "it exceeds the cluster's --max-request-bytes"
+    DENIED = "this user may not write it"
+
+
+@dataclass(frozen=True, slots=True)
+class Batch:
+    """Changes that one transaction has made, that a dry run would make, or that are skipped."""
+
+    changes: Sequence[Difference]
+    revision: int = 0
+    skip: Skip | None = None
+
+
+def guarded_size(kv: KeyValue) -> int:
+    """Return the bytes that a key adds to a transaction. Its guard repeats its name."""
+    return 2 * len(kv.key) + len(kv.value)
+
+
+async def group_changes(
+    planned: AsyncGenerator[tuple[Difference, Skip | None], None],
+) -> AsyncGenerator[Batch, None]:
+    """Yield batches that fit etcd's default limits, and each skipped change by itself."""
+    changes: list[Difference] = []
+    size_bytes = 0
+    async for change, skip in planned:
+        if skip:
+            yield Batch([change], skip=skip)
+            continue
+        assert change.after is not None
+        more_bytes = guarded_size(change.after)
+        if changes and (len(changes) == OPS_MAX or size_bytes + more_bytes > BATCH_BYTES_MAX):
+            yield Batch(changes)
+            changes, size_bytes = [], 0
+        changes.append(change)
+        size_bytes += more_bytes
+    if changes:
+        yield Batch(changes)
+
+
+async def apply_batch(
+    client: Client, batch: Batch, *, dry_run: bool
+) -> AsyncGenerator[Batch, None]:
+    """Yield the parts of a batch as they are written or skipped."""
+    if batch.skip or dry_run:
+        yield batch
+    else:
+        async for part in _apply(client, batch.changes):
+            yield part
+
+
+async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerator[Batch, None]:
+    """Halve a batch that fails, until it fits the member's limits or is the key at fault."""
+    txn = client.kv.txn().when(*map(guard_of, changes)).then(*map(operation_of, changes))
+    try:
+        response = await txn.commit()
+    except WireError as error:
+        skip = _skip_for(error)
+    else:
+        if response.succeeded:
+            yield Batch(changes, response.header.revision)
+            return
+        skip = Skip.CONFLICT
+    if middle := len(changes) // 2:
+        for half in (changes[:middle], changes[middle:]):
+            async for batch in _apply(client, half):
+                yield batch
+    elif skip is Skip.TOO_LARGE:
+        yield await _put_unguarded(client, changes[0])
+    else:
+        yield Batch(changes, skip=skip)
+
+
+def _skip_for(error: WireError) -> Skip:
+    """Return why a key is rejected. Raise an error that any key would get, such as NOSPACE."""
+    if is_too_large(error):
+        return Skip.TOO_LARGE
+    if isinstance(error, PermissionDeniedError):
+        return Skip.DENIED
+    if isinstance(error, LeaseNotFoundError):
+        return Skip.EXPIRED
+    raise error
+
+
+async def _put_unguarded(client: Client, change: Difference) -> Batch:
+    """Write a value that leaves no room for a guard. A write that slips in is put back."""
+    assert change.after is not None
+    value, lease = change.after.value, change.after.lease
+    if next(iter((await client.kv.get(change.key)).kvs), None) != change.before:
+        return Batch([change], skip=Skip.CONFLICT)
+    try:
+        revision = (await client.kv.put(change.key, value, lease=lease)).header.revision
+    except WireError as error:
+        return Batch([change], skip=_skip_for(error))
+    replaced = next(iter((await client.kv.get(change.key, revision=revision - 1)).kvs), None)
+    if replaced == change.before:
+        return Batch([change], revision)
+    undo = operation_of(Difference(change.key, change.after, replaced))
+    await client.kv.txn().when(compare_mod(change.key, "=", revision)).then(undo).commit()
+    return Batch([change], skip=Skip.CONFLICT)
