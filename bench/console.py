@@ -9,6 +9,8 @@ end, each scan reads all keys once at full speed.
 
 Before that, a new console shows a table of each kind, while the writer runs. It has yet to learn
 where keys are dense. What that costs, once, shows as the slowest put meanwhile.
+
+Last, a new console searches the names of 100,000 keys on an idle member, 20 ms away.
 """
 
 from __future__ import annotations
@@ -17,18 +19,20 @@ import argparse
 import asyncio
 import json
 import os
+import re
 import statistics
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
+from contextlib import ExitStack, closing
 from functools import partial
 from itertools import chain, cycle, islice
 from random import Random
 from typing import Any
 
 from tests.console.running import Console, start_console
-from tests.servers import start_server
+from tests.console.tunnel import Tunnel
+from tests.servers import Server, start_server
 from tests.stock import require_stock_36
 
 from kvorum.client import Client, op_put
@@ -39,6 +43,7 @@ ROUND_S = 20
 PREFIXES_COUNT, SUBPREFIXES_COUNT = 20, 50
 SIBLINGS, SIBLINGS_SHARE = "/sessions/", 10
 TABLE_S_MAX, RATIO_MAX = 1.0, 1.2
+TUNNEL_KEYS, ROUND_TRIP_S, REQUESTS_MAX = 100_000, 0.02, 1_900
 TXN_KEYS = 125
 VALUE = b"v" * 128
 NAMES = [bytes(Random(seed).choices(range(97, 123), k=8)) for seed in range(SUBPREFIXES_COUNT)]
@@ -204,6 +209,36 @@ async def measure(
     }
 
 
+def requests_of(server: Server) -> int:
+    counts = re.findall(
+        r"^grpc_server_started_total\S* (\S+)$", server.request("/metrics").text, re.M
+    )
+    return round(sum(map(float, counts)))
+
+
+def measure_tunnel(kind: str) -> dict[str, str]:
+    async def prepare(target: str) -> None:
+        async with Client([target]) as client:
+            await fill(client, TUNNEL_KEYS)
+
+    with (
+        start_server(kind) as server,
+        closing(Tunnel(server.client_port, ROUND_TRIP_S)) as tunnel,
+        start_console(f"--endpoints={tunnel.target}") as console,
+    ):
+        asyncio.run(prepare(server.target))
+        before, begun_s = requests_of(server), time.monotonic()
+        assert console.call("search", text="no such key", fast=True)["scanned"] == TUNNEL_KEYS
+        took_s, requests = time.monotonic() - begun_s, requests_of(server) - before
+        tables_s: list[float] = []
+        browse(tables_s, console, count=7)
+    return {
+        f"at 20 ms: a search of {TUNNEL_KEYS:,} names": f"{took_s:.0f} s",
+        "its requests": f"{requests:,}" if requests <= REQUESTS_MAX else f"**{requests:,}**",
+        "at 20 ms: the slowest table after it": f"{max(tables_s):.1f} s",
+    }
+
+
 def marked(figure: float, most: float, unit: str = "") -> str:
     """Bold if it misses its target."""
     text = f"{figure:.2f}{unit}"
@@ -215,19 +250,23 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=4)
     parser.add_argument("--no-scans", action="store_true", help="omit search and Space")
+    parser.add_argument("--only-tunnel", action="store_true", help="measure only at 20 ms")
     given = parser.parse_args()
     if given.keys < 10_000:
         parser.error("--keys must be at least 10000")
     scans = [] if given.no_scans else list(SCANS)
     columns = []
     for kind in (str(require_stock_36().etcd), "kvorum"):
-        with (
-            start_server(kind, extra_flags=[QUOTA]) as server,
-            start_console(f"--endpoints={server.target}") as console,
-        ):
-            columns.append(
-                asyncio.run(measure(server.target, console, given.keys, given.rounds, scans))
-            )
+        column = {}
+        if not given.only_tunnel:
+            with (
+                start_server(kind, extra_flags=[QUOTA]) as server,
+                start_console(f"--endpoints={server.target}") as console,
+            ):
+                column = asyncio.run(
+                    measure(server.target, console, given.keys, given.rounds, scans)
+                )
+        columns.append(column | measure_tunnel(kind))
     print("| | Stock 3.6 | Kvorum |\n| --- | ---: | ---: |")
     for name in columns[0]:
         print(f"| {name} | {' | '.join(column[name] for column in columns)} |")

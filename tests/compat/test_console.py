@@ -77,6 +77,7 @@ def requests(revision: int) -> Iterator[Request]:
         yield name, {"key": POD, "value": '{"kind": "Pod"}'}
     yield "undo", {"prefix": "/a/", "revision": revision}
     yield "quorum", {}
+    yield "identity", {}
     yield "access", {"key": POD}
 
 

@@ -1,4 +1,4 @@
-"""One stock and one Kvorum member for all tests here, both with TLS and RBAC."""
+"""One member of each kind for all tests here, with TLS and RBAC."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.console.running import Console, start_console
 from tests.interop.params import extended
 from tests.runbook.ops_cli import kvorum
 from tests.servers import start_server
-from tests.stock import require_stock_36
+from tests.stock import require_stock
 
 MARKUP = "<b>bold</b><script>alert(1)</script>"
 SECRET_KEY, PASSWORD = "/registry/secrets/shop/db", "aHVudGVyMg=="
@@ -80,11 +80,20 @@ def _back_up_with_gap(etcd: Etcd[bytes], flags: list[str]) -> int:
     return revisions[0]
 
 
-@pytest.fixture(scope="package", params=[extended("stock"), "kvorum"])
+def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
+    if "site" in metafunc.fixturenames:
+        kinds = [extended("stock"), "kvorum"]
+        if "tab" not in metafunc.fixturenames:
+            kinds.append(extended("stock3.5.1"))
+        metafunc.parametrize("site", kinds, indirect=True)
+
+
+@pytest.fixture(scope="package")
 def site(
     request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory
 ) -> Iterator[Site]:
-    kind = str(require_stock_36().etcd) if request.param == "stock" else "kvorum"
+    version = {"stock": "3.6", "stock3.5.1": "3.5.1"}.get(request.param)
+    kind = str(require_stock(version).etcd) if version else "kvorum"
     certificates, store = (
         Certificates(tmp_path_factory.mktemp("pki")),
         tmp_path_factory.mktemp("store"),

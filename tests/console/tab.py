@@ -56,6 +56,15 @@ class Tab:
     def lists(self, selector: str, texts: list[str]) -> None:
         expect(self.page.locator(selector)).to_have_text(texts)
 
+    def set_hidden(self, is_hidden: bool) -> None:
+        self.page.evaluate(
+            """(value) => {
+                Object.defineProperty(document, "hidden", {value, configurable: true});
+                document.dispatchEvent(new Event("visibilitychange"));
+            }""",
+            is_hidden,
+        )
+
     def fits_a_phone(self, *selectors: str) -> None:
         """At 390 pixels nothing scrolls sideways, and these elements are within the screen."""
         wide = self.page.viewport_size

@@ -325,5 +325,9 @@ def test_user_with_a_password_gets_the_permissions_of_etcd(site: Site) -> None:
         assert alice.post("put", key="/team/b/new").error == (403, "denied")
         revision = alice.call("put", key="/team/a/jobs/new/1")["revision"]
         alice.call("delete", prefix="/team/a/jobs/new/", revision=revision)
+        if site.etcd.call(lambda client: client.maintenance.status()).version == "3.5.1":
+            # There, only a watch on all keys tells where a deleted key's history ends.
+            assert alice.post("history", key="/team/a/jobs/new/1").error == (403, "denied")
+            return
         versions = alice.call("history", key="/team/a/jobs/new/1")["versions"]
         assert [one["version"] for one in versions] == [0, 1]

@@ -17,12 +17,10 @@ from kvorum.console import lexer, syntax
 from kvorum.console.api.table import ROWS_MAX
 from kvorum.console.previews import changes, excerpt, find, kubectl_edit
 from kvorum.console.syntax import UNCHECKED
-from kvorum.console.undo import split
 from kvorum.console.values import Value, editable_text
 from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.kubernetes import ENCRYPTED
 from kvorum.ops.keys.names import format_key, parse_key
-from kvorum.ops.keys.rollback import CHANGES_BYTES_MAX, CHANGES_MAX
 from kvorum.proto.kv_pb2 import KeyValue
 from tests.console.conftest import Site
 from tests.console.running import Console, start_console
@@ -122,7 +120,7 @@ def test_undo_restores_more_than_one_rollback_can_and_nothing_else(site: Site) -
     for key, value in values.items():
         site.etcd.put(key, value)
     commands = delete_and_undo(site.root, prefix=format_key(prefix))
-    assert len(commands) == 3
+    assert len(commands) == 1
     site.etcd.put(prefix + b"a later key", "")
     for key in (prefix, prefix + b"a"):
         site.etcd.put(key, "of a later deletion")
@@ -147,23 +145,15 @@ def test_undo_names_the_user_without_the_password_and_takes_a_key_with_nul(site:
     site.etcd.delete("/team/a/nul\0key")
 
 
-def test_split_covers_each_key_once_with_parts_that_fit() -> None:
-    for seed in seeds(12):
-        random = Random(seed)
-        count, size = random.choice([(9_000, 10), (300, 100_000), (20, 1_500_000), (5, 10)])
-        keys = {
-            b"/" + bytes(random.choices(b"ab/\xff", k=random.randrange(12))) for _ in range(count)
-        }
-        entries = [(key, random.randrange(size)) for key in sorted(keys)]
-        covered = []
-        for path, is_prefix in split(b"/", entries):
-            part = [
-                one for one in entries if (one[0].startswith if is_prefix else one[0].__eq__)(path)
-            ]
-            assert 0 < len(part) <= CHANGES_MAX
-            assert len(part) == 1 or sum(size for _, size in part) <= CHANGES_BYTES_MAX
-            covered += part
-        assert covered == entries
+def test_undo_has_batches_only_above_what_one_transaction_guards(site: Site) -> None:
+    for count in (128, 129):
+        values = {b"/undone/%d" % number: b"v" for number in range(count)}
+        put_all(site, values)
+        [command] = delete_and_undo(site.root, prefix="/undone/")
+        assert ("--in-batches" in command) == (count == 129)
+    run_commands(command)
+    assert site.etcd.get_prefix("/undone/") == values
+    site.etcd.delete_prefix("/undone/")
 
 
 def test_a_value_is_editable_text_if_a_text_area_can_return_it() -> None:
@@ -278,3 +268,4 @@ def test_kubectl_edit_is_offered_only_for_what_an_api_server_stores() -> None:
     assert command(b"/registry/a.io/bs/shop/c") == "kubectl edit bs.a.io c --namespace=shop"
     assert command(b"/registry/minions/a", name="--server=b") == "kubectl edit RESOURCE NAME"
     assert command(b"/manifests/a", name="a") == ""
+    assert command(b"/registry/masterleases/10.0.0.1") == command(b"/registry/ranges/a") == ""

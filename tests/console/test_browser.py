@@ -81,7 +81,7 @@ def test_cluster_shows_members_charts_and_findings(
 
 
 def test_space_leads_from_the_file_to_the_keys_with_one_scan(
-    site: Site, tab: Tab, audit: Callable[[], None]
+    site: Site, kind: str, tab: Tab, audit: Callable[[], None]
 ) -> None:
     largest = f"/space/{MARKUP}"
     site.etcd.put(largest, "replaced")
@@ -92,7 +92,8 @@ def test_space_leads_from_the_file_to_the_keys_with_one_scan(
     tab.sees(".progress", "Measured less than a minute ago")
     tab.sees(".largest a", largest)
     tab.sees(".explained", re.compile(r"Keys and values\d.*History and overhead\d.*Free pages\d"))
-    tab.sees(".note:visible", "delays writes")
+    warning = tab.page.locator(".note:visible", has_text="delays writes")
+    expect(warning).to_have_count(int(kind == "stock"))
     tab.click("Measure history")
     tab.sees(".explained", re.compile(r"History\d.*Overhead\d"))
     tab.sees("tr", re.compile(rf"^/space/15 kB{len(largest) + len('replaced')} B"))

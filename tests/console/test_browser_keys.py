@@ -7,6 +7,8 @@ import re
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from kvorum import Etcd
 from tests.cluster import start_cluster
 from tests.console.conftest import MARKUP, PASSWORD, SECRET, SECRET_KEY, Site, put_many
@@ -173,7 +175,7 @@ def test_markup_and_binary_keys_stay_text(site: Site, tab: Tab) -> None:
 
 
 def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
-    site: Site, tab: Tab
+    site: Site, tab: Tab, request: pytest.FixtureRequest
 ) -> None:
     def write(replicas: int, manager: str) -> None:
         entry = {"manager": manager, "time": f"2026-01-0{replicas}T10:00:00Z"}
@@ -193,7 +195,8 @@ def test_open_value_follows_its_key_and_its_history_says_who_changed_what(
     tab.lists(".live", ["live"])
     site.etcd.delete(key)
     tab.sees(".pane", "This key has been deleted.")
-    tab.sees(".empty", "delays writes")
+    is_stock = request.node.callspec.params["site"] == "stock"
+    expect(tab.page.locator(".empty", has_text="delays writes")).to_have_count(int(is_stock))
     tab.click("Look for earlier versions", "link")
     changes = ["spec.replicas: 1 → 22026-01-02 10:00:00 UTC by kubectl"]
     changes.append("apps/v1 Deployment2026-01-01 10:00:00 UTC by helm")
@@ -306,6 +309,7 @@ def test_prefix_is_a_table_and_its_deletion_is_typed_and_undone(
     tab.sees(
         "dialog dl", re.compile(f"{re.escape(prefix)}Cluster{put.header.cluster_id:x} at http")
     )
+    tab.sees("dialog .note", re.compile("next compaction.*lease has expired"))
     tab.type("Type the prefix", prefix[:-1])
     expect(tab.page.get_by_role("button", name="Delete 124 keys")).to_be_disabled()
     tab.type("Type the prefix", prefix)
@@ -366,15 +370,6 @@ def test_search_can_be_cancelled_and_leases_count_down(site: Site, tab: Tab) -> 
 
 
 def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(tab: Tab) -> None:
-    def set_hidden(is_hidden: bool) -> None:
-        tab.page.evaluate(
-            """(value) => {
-                Object.defineProperty(document, "hidden", {value, configurable: true});
-                document.dispatchEvent(new Event("visibilitychange"));
-            }""",
-            is_hidden,
-        )
-
     def put_and_compact(value: str) -> None:
         etcd.put("/a/key", "skipped")
         put = etcd.call(lambda client: client.kv.put(b"/a/key", value.encode()))
@@ -393,9 +388,9 @@ def test_value_follows_through_outages_and_either_survivor_serves_stale_reads(ta
             put_and_compact("compacted")
             tab.sees(".value", "compacted")
             with tab.page.expect_event("requestfailed", lambda one: one.url.endswith("/follow")):
-                set_hidden(True)
+                tab.set_hidden(True)
             put_and_compact(f"round {killed}")
-            set_hidden(False)
+            tab.set_hidden(False)
             tab.sees(".value", f"round {killed}")
             cluster.wait_equal_hashes()
             cluster.kill(killed)
@@ -436,3 +431,13 @@ def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore
     tab.sees(".note", "undelete --kubernetes")
     tab.lists(".versions button", [])
     site.etcd.delete(key)
+
+
+def test_diff_marks_a_change_late_in_a_long_line(site: Site, tab: Tab) -> None:
+    for word in ("старый", MARKUP):
+        site.etcd.put("/marked", f"{'😀 ' * 2000}{word} end")
+    tab.open(site.root, "keys", key="/marked", tab="history")
+    tab.lists(".diff mark", ["старый", MARKUP])
+    tab.sees(".change", MARKUP)
+    has_no_markup(tab)
+    site.etcd.delete("/marked")

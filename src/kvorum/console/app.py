@@ -9,8 +9,9 @@ from __future__ import annotations
 import asyncio
 import json
 from collections.abc import Callable
-from contextlib import aclosing
-from dataclasses import dataclass
+from contextlib import aclosing, suppress
+from copy import copy
+from dataclasses import dataclass, replace
 from pathlib import Path
 
 from starlette.applications import Starlette
@@ -22,8 +23,9 @@ from starlette.types import Receive, Scope, Send
 from kvorum.client import ConnectDeadlineError, DeadlineExceededError
 from kvorum.console.api import access, backups, cluster, edit, key, keys, space, table, usage
 from kvorum.console.api.call import Call, Console, Document, Documents
+from kvorum.console.cluster_id import CheckedKV, OtherClusterError, shown_cluster
 from kvorum.console.guard import error_response
-from kvorum.console.stale import with_serializable_reads
+from kvorum.console.stale import SerializableKV
 from kvorum.errors import (
     AuthFailedError,
     CompactedError,
@@ -36,8 +38,10 @@ from kvorum.errors import (
     UserNotFoundError,
     WireError,
 )
+from kvorum.ops.cluster_status import fetch_cluster_status
 from kvorum.ops.connection_errors import is_denied, reason_of
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.keys.browse import Browser
 
 STATIC = Path(__file__).with_name("static")
 REQUEST_BYTES_MAX = 32 * 1024 * 1024
@@ -61,7 +65,8 @@ WRITES: dict[str, Handler] = {**edit.WRITES}
 
 def create_app(console: Console, stopping: asyncio.Event) -> Starlette:
     """Return the application. Its requests end when `stopping` is set."""
-    stale = with_serializable_reads(console)
+    console = _with_kv(console, CheckedKV)
+    stale = replace(_with_kv(console, SerializableKV), allow_writes=False)
     routes = [
         Route(
             f"/api/{name}",
@@ -74,6 +79,13 @@ def create_app(console: Console, stopping: asyncio.Event) -> Starlette:
     ]
     page = Mount("/", StaticFiles(directory=STATIC, html=True))
     return Starlette(routes=[*routes, page], max_body_size=REQUEST_BYTES_MAX)
+
+
+def _with_kv(console: Console, kv: type[CheckedKV]) -> Console:
+    """Return the same console, on the same connections, which accesses keys through `kv`."""
+    client = copy(console.client)
+    client.kv = kv(client.transport)
+    return replace(console, client=client, browser=Browser(client))
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +126,9 @@ class _Endpoint:
             call = Call(self.console, arguments := _parse(body))
             if self.stale and call.flag("stale"):
                 call = Call(self.stale, arguments)
+            shown_cluster.set(call.text("cluster"))
+            if self.is_write and shown_cluster.get() and len(call.client.endpoints) > 1:
+                await _require_one_cluster(call)
             async with aclosing(self.handler(call)) as documents:
                 async for document in documents:
                     await response.write(document)
@@ -124,6 +139,13 @@ class _Endpoint:
             if self.is_write and getattr(error, "maybe_done", False):
                 message += "; the write may have been applied"
             await response.fail(status, kind, message)
+
+
+async def _require_one_cluster(call: Call) -> None:
+    """Check all endpoints: the write may take another one than the check of the ID before it."""
+    with suppress(RefusedError):  # gRPC proxies hide the members
+        if foreign := (await fetch_cluster_status(call.client)).foreign_endpoints:
+            raise OtherClusterError("; ".join(foreign))
 
 
 def _parse(body: bytes) -> object:
@@ -154,6 +176,8 @@ class _Lines:
 
 def _classify(error: KvorumError) -> tuple[int, str, str]:
     """Return the HTTP status, the kind by which the page chooses a title, and the message."""
+    if isinstance(error, OtherClusterError):
+        return 409, "cluster", str(error)
     if isinstance(error, RefusedError):
         return 409, "refused", str(error)
     if not isinstance(error, WireError):

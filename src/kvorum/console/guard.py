@@ -28,6 +28,7 @@ HEADERS = [
     ("Cross-Origin-Opener-Policy", "same-origin"),
     ("Cross-Origin-Resource-Policy", "same-origin"),
     ("Referrer-Policy", "same-origin"),
+    ("X-Accel-Buffering", "no"),  # or nginx holds back live updates
     ("X-Content-Type-Options", "nosniff"),
 ]
 _HOST = re.compile(r"(\[[0-9a-f:.]+\]|[\w.-]+)(:\d+)?", re.ASCII)
@@ -54,7 +55,11 @@ class Guard:
         host = headers.get("host", "").lower()
         match = _HOST.fullmatch(host)
         if match is None or not self.identity.matches_host(match[1]):
-            return error_response(421, "host", "the console is not served under this host name")
+            text = (
+                "the console is not served under this host name. In place of a reverse proxy, use "
+                "a TCP tunnel such as `ssh -L`, or pass --listen-cert for this name"
+            )
+            return error_response(421, "host", text)
         origin = f"{scope['scheme']}://{host}"
         if headers.get("origin", origin) != origin:
             return error_response(403, "origin", "requests from other sites are not allowed")

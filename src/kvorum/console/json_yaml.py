@@ -13,6 +13,8 @@ _PLAIN = re.compile(
     r"(?!(?i:[yn]|yes|no|on|off|true|false|null)\Z)[A-Za-z_/][\w./@-]*( [\w./@-]+)*"
 )
 """The strings that no version of YAML takes for anything else."""
+_SPACES_AND_JOINERS = re.compile("[\xa0\u200c\u200d\u202f\u3000]")
+"""Not printable to Python, but ordinary in French, Persian, Hindi or Japanese."""
 _NAME_CHARS_MAX = 1000
 """YAML allows 1,024 characters before the colon."""
 
@@ -73,8 +75,12 @@ def _is_block(value: Any) -> bool:
         and "\n" in value
         and not value[0].isspace()
         and not value.endswith("\n\n")
-        and value.replace("\n", "").isprintable()
+        and _is_readable(value.replace("\n", ""))
     )
+
+
+def _is_readable(text: str) -> bool:
+    return _SPACES_AND_JOINERS.sub("", text).isprintable()
 
 
 def _scalar(value: Any) -> str:
@@ -83,6 +89,6 @@ def _scalar(value: Any) -> str:
     if isinstance(value, _Literal) or _PLAIN.fullmatch(value):
         return value
     quoted = json.dumps(value, ensure_ascii=False)
-    if quoted.isprintable():
+    if _is_readable(quoted):
         return quoted
-    return "".join(char if char.isprintable() else f"\\U{ord(char):08x}" for char in quoted)
+    return "".join(char if _is_readable(char) else f"\\U{ord(char):08x}" for char in quoted)

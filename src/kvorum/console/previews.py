@@ -5,11 +5,14 @@ from __future__ import annotations
 import json
 import re
 import shlex
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
 
-from kvorum.console.values import is_hidden
+from kvorum.console.alignment import count_equal
+from kvorum.console.values import editable_text, is_hidden
 from kvorum.golang.quote import quote
 from kvorum.ops.keys.kubernetes import (
     ENCRYPTED,
@@ -27,6 +30,9 @@ PREVIEW_CHARS = 120
 PARSED_BYTES_MAX = 128 * 1024
 """A list has many values, and Kubernetes' protobuf is decoded in Python."""
 CHANGES_MAX = 3
+LEAF_CHARS = 40
+_INTERNAL = (b"masterleases/", b"peerserverleases/", b"ranges/")
+"""The API server's own records, which it serves as no resource."""
 _ROOTS = (b"/registry/", b"/kubernetes.io/")
 _WORD = re.compile(r"[A-Za-z0-9][\w.:@-]{0,252}", re.ASCII)
 _CONTINUATION = bytes(range(0x80, 0xC0))
@@ -39,14 +45,14 @@ def preview(kv: KeyValue) -> str:
     if kv.value.startswith(ENCRYPTED):
         return "(encrypted)"
     if found := _object_of(kv):
-        return _clip(f"{found.get('apiVersion', '')} {found['kind']}".strip())
+        return clip(f"{found.get('apiVersion', '')} {found['kind']}".strip())
     if kv.value.startswith(MAGIC):
         return "(Kubernetes object)"
     head = _head(kv.value, 4 * PREVIEW_CHARS)
     text = as_text(head.replace(b"\r", b""))
     if text is None:
-        return _clip(_escaped(head))
-    return _clip(" ".join(text.split()) + "…" * (len(head) < len(kv.value)))
+        return clip(_escaped(head))
+    return clip(" ".join(text.split()) + "…" * (len(head) < len(kv.value)))
 
 
 def _object_of(kv: KeyValue) -> dict[str, Any] | None:
@@ -54,7 +60,7 @@ def _object_of(kv: KeyValue) -> dict[str, Any] | None:
     return parse_object(kv.value) if is_likely and len(kv.value) <= PARSED_BYTES_MAX else None
 
 
-def _clip(text: str, most: int = PREVIEW_CHARS) -> str:
+def clip(text: str, most: int = PREVIEW_CHARS) -> str:
     return text if len(text) <= most else f"{text[:most]}…"
 
 
@@ -69,6 +75,16 @@ def _head(data: bytes, size: int) -> bytes:
 
 
 # History.
+
+
+@dataclass(frozen=True, slots=True)
+class _Number:
+    """A number of JSON, as it was written."""
+
+    text: str
+
+    def __repr__(self) -> str:
+        return self.text
 
 
 def changes(before: KeyValue | None, after: KeyValue) -> list[str]:
@@ -86,9 +102,10 @@ def changes(before: KeyValue | None, after: KeyValue) -> list[str]:
     old, new = map(_fields, pair)
     if old is None or new is None:
         return [] if is_masked else _changed_line(before.value, after.value)
-    paths = [path for path in new | old if old.get(path, _ABSENT) != new.get(path, _ABSENT)]
+    pairs = {path: (old.get(path, _ABSENT), new.get(path, _ABSENT)) for path in new | old}
+    paths = [path for path, (a, b) in pairs.items() if a != b or type(a) is not type(b)]
     lines = [
-        _clip(f"{path}: {_change(old.get(path, _ABSENT), new.get(path, _ABSENT))}")
+        f"{_around(path, len(path), PREVIEW_CHARS)}: {_change(*pairs[path])}"
         for path in paths[:CHANGES_MAX]
     ]
     return lines + [f"and {len(paths) - CHANGES_MAX} more"] * (len(paths) > CHANGES_MAX)
@@ -101,7 +118,10 @@ def _fields(kv: KeyValue) -> dict[str, Any] | None:
             document = decode(kv.value)
             document["metadata"].pop("managedFields", None)
             return dict(flatten(document))
-        if not is_hidden(kv) and isinstance(document := json.loads(kv.value), dict | list):
+        document = json.loads(
+            kv.value, parse_int=_Number, parse_float=_Number, parse_constant=_Number
+        )
+        if not is_hidden(kv) and isinstance(document, dict | list):
             return dict(flatten(document))
     return None
 
@@ -109,34 +129,60 @@ def _fields(kv: KeyValue) -> dict[str, Any] | None:
 def _change(old: object, new: object) -> str:
     if isinstance(old, Hidden) and isinstance(new, Hidden):
         return "changed (hidden)"
-    return f"{_shown(old)} → {_shown(new)}"
+    texts = _shown(old), _shown(new)
+    return " → ".join(_around(text, count_equal(*texts), LEAF_CHARS) for text in texts)
+
+
+def _around(text: str, at: int, most: int) -> str:
+    """Cut a text to `most` characters, around the position `at`."""
+    start = max(0, min(at - most // 2, len(text) - most))
+    return "…" * (start > 0) + clip(text[start:], most)
 
 
 def _shown(leaf: object) -> str:
     if leaf is _ABSENT:
         return "(none)"
     is_json = isinstance(leaf, str | bool | None)
-    return _clip(json.dumps(leaf, ensure_ascii=False) if is_json else repr(leaf), 40)
+    return json.dumps(leaf, ensure_ascii=False) if is_json else repr(leaf)
 
 
 def _changed_line(before: bytes, after: bytes) -> list[str]:
-    if b"\n" not in after.strip() or as_text(after.replace(b"\r", b"")) is None:
+    is_previewed = b"\n" not in after.strip() and len(after) <= PREVIEW_CHARS
+    if is_previewed or editable_text(after.replace(b"\r", b"")) is None:
         return []
     lines = enumerate(zip_longest(before.split(b"\n"), after.split(b"\n")), 1)
-    number, line = next((number, new) for number, (old, new) in lines if old != new)
-    return [_clip(f"line {number}: {'(removed)' if line is None else _escaped(line.strip())}")]
+    number, (old, new) = next((number, pair) for number, pair in lines if pair[0] != pair[1])
+    if new is None:
+        return [f"line {number}: (removed)"]
+    texts = _escaped((old or b"").strip()), _escaped(new.strip())
+    return [f"line {number}: {_around(texts[1], count_equal(*texts), PREVIEW_CHARS)}"]
 
 
-def writer(before: KeyValue | None, after: KeyValue) -> dict[str, str] | None:
-    """Return the newest of the `managedFields` that this version of an object added or renewed."""
-    added = _managers(after) - (_managers(before) if before else set())
-    return dict(zip(("time", "manager"), max(added), strict=True)) if added else None
+def writers(versions: Sequence[KeyValue]) -> Iterator[dict[str, str] | None]:
+    """Yield who wrote each of a key's consecutive versions, oldest first, if that is known.
+
+    The evidence is one new entry of `managedFields`. A write may add none, and a rollback or an
+    undelete brings old ones back.
+    """
+    seen: set[tuple[str, str]] = set()
+    has_previous = False
+    for kv in versions:
+        found = _object_of(kv)
+        added = _managers(found) - seen if found else set()
+        seen |= added
+        writer = None
+        if len(added) == 1 and (has_previous or kv.version == 1):
+            [(time, manager)] = added
+            if time == max(seen)[0]:
+                writer = {"time": time, "manager": manager}
+        yield writer
+        has_previous = found is not None
 
 
-def _managers(kv: KeyValue) -> set[tuple[str, str]]:
-    entries = found["metadata"].get("managedFields") if (found := _object_of(kv)) else None
+def _managers(document: dict[str, Any]) -> set[tuple[str, str]]:
+    entries = document["metadata"].get("managedFields")
     return {
-        (_clip(entry["time"], 40), _clip(str(entry.get("manager", "")), 40))
+        (clip(entry["time"], 40), clip(str(entry.get("manager", "")), 40))
         for entry in (entries if isinstance(entries, list) else [])
         if isinstance(entry, dict) and isinstance(entry.get("time"), str)
     }
@@ -169,7 +215,7 @@ def excerpt(data: bytes, match: slice, before: int, after: int) -> list[str]:
     tail = _head(data[match.stop :], after)
     return [
         "…" * (start > 0) + _escaped(data[start : match.start]),
-        _clip(_escaped(_head(data[match], 4 * PREVIEW_CHARS))),
+        clip(_escaped(_head(data[match], 4 * PREVIEW_CHARS))),
         _escaped(tail) + "…" * (match.stop + len(tail) < len(data)),
     ]
 
@@ -177,12 +223,19 @@ def excerpt(data: bytes, match: slice, before: int, after: int) -> list[str]:
 # Kubernetes.
 
 
-def kubectl_edit(kv: KeyValue) -> str:
-    """Return the command that edits an object which an API server stores; otherwise nothing."""
+def is_object(kv: KeyValue) -> bool:
+    """Return whether an API server has stored this value."""
+    if kv.value.startswith((MAGIC, ENCRYPTED)):
+        return True
     found = parse_object(kv.value)
-    is_stored = found and (kv.key.startswith(_ROOTS) or "uid" in found["metadata"])
-    if not (is_stored or kv.value.startswith((MAGIC, ENCRYPTED))):
+    return found is not None and (kv.key.startswith(_ROOTS) or "uid" in found["metadata"])
+
+
+def kubectl_edit(kv: KeyValue) -> str:
+    """Return the command that edits an object which an API server serves; otherwise nothing."""
+    if not is_object(kv) or object_prefix(kv.key, 1) in _INTERNAL:
         return ""
+    found = parse_object(kv.value)
     resource, *path = object_prefix(kv.key, 0).decode(errors="replace").split("/")
     namespace, name = ["", "", *path][-2:]
     if found and "name" in found["metadata"]:

@@ -1,14 +1,10 @@
-"""A value as text, JSON, YAML, a hex dump or a Kubernetes object, and the diff of two such."""
+"""A value as text, JSON, YAML, a hex dump or a Kubernetes object."""
 
 from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterator
-from difflib import SequenceMatcher
 from functools import cached_property
-from itertools import takewhile, zip_longest
-from operator import eq
 from typing import Any
 
 from kvorum.console.json_yaml import json_as_yaml
@@ -18,19 +14,11 @@ from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.proto.kv_pb2 import KeyValue
 
 FORMATS = ("kubernetes", "json", "yaml", "text", "hex")
-CONTEXT_LINES = 3
 INDENTS_MAX = 40
-COMPARED_LINES_MAX = 2_000
-"""Between the first and the last difference. Matching takes quadratic time."""
 _PRINTABLE = bytes(byte if 32 <= byte < 127 else ord(".") for byte in range(256))
 _SECRETS_PREFIXES = (b"/registry/secrets/", b"/kubernetes.io/secrets/")
 _CONTROL = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f-\x9f]")
 _JSON_TOKEN = re.compile(r'"(?:[^"\\]+|\\.)*+"|\[\s*\]|\{\s*\}|[][{},:]|[^][{},:"\s]+')
-
-Line = tuple[int, str]
-"""A line number and the text."""
-Row = tuple[bool, Line | None, Line | None]
-"""Whether it changed, the old line and the new one. A row without lines stands for omitted ones."""
 
 
 def is_hidden(kv: KeyValue) -> bool:
@@ -103,7 +91,8 @@ class Value:
         if self.is_hidden and not is_secret(self.data):
             return "(hidden)"  # in a format whose fields cannot be masked
         if form == "kubernetes":
-            return as_yaml(to_serializable(decode(self.data), secrets=self._reveal))
+            document = to_serializable(decode(self.data), secrets=self._reveal)
+            return as_yaml(document, allow_unicode=True)
         if form == "json":
             return indented(self.data.decode())
         if form == "yaml":
@@ -114,42 +103,3 @@ class Value:
         return "\n".join(
             f"{at:08x}  {row.hex(' '):47}  {row.translate(_PRINTABLE).decode()}" for at, row in rows
         )
-
-
-def side_by_side(before: str, after: str) -> Iterator[Row]:
-    """Yield the rows of a line diff: the changes, with some unchanged lines around each."""
-    old, new = (text.split("\n") if text else [] for text in (before, after))
-    blocks = _blocks(old, new)
-    if not any(is_changed for is_changed, _, _ in blocks):
-        return
-    for is_changed, left, right in blocks:
-        rows: list[Row] = [
-            (is_changed, _line(old, one), _line(new, other))
-            for one, other in zip_longest(left, right)
-        ]
-        if not is_changed and len(rows) > 2 * CONTEXT_LINES + 1:
-            rows[CONTEXT_LINES:-CONTEXT_LINES] = [(False, None, None)]
-        yield from rows
-
-
-def _blocks(old: list[str], new: list[str]) -> list[tuple[bool, range, range]]:
-    """Partition both texts into blocks: whether it changed, and its line indexes in each."""
-    head = _count_equal(old, new)
-    tail = _count_equal(old[head:][::-1], new[head:][::-1])
-    left, right = range(head, len(old) - tail), range(head, len(new) - tail)
-    middle = [(True, left, right)]
-    if max(len(left), len(right)) <= COMPARED_LINES_MAX:
-        matcher = SequenceMatcher(None, old[head : left.stop], new[head : right.stop])
-        middle = [
-            (tag != "equal", left[a:b], right[c:d]) for tag, a, b, c, d in matcher.get_opcodes()
-        ]
-    ends = range(left.stop, len(old)), range(right.stop, len(new))
-    return [(False, range(head), range(head)), *middle, (False, *ends)]
-
-
-def _count_equal(old: list[str], new: list[str]) -> int:
-    return sum(takewhile(bool, map(eq, old, new)))
-
-
-def _line(lines: list[str], index: int | None) -> Line | None:
-    return None if index is None else (index + 1, lines[index])

@@ -13,8 +13,7 @@ from typing import Any
 
 import pytest
 
-from kvorum.client.txn import Txn
-from kvorum.console.values import side_by_side
+from kvorum.console.diffs import side_by_side
 from kvorum.ops.doctor.activity import REQUESTS, WAL_FSYNC, Activity
 from kvorum.ops.http_probes import HttpProbe
 from kvorum.ops.keys import browse, pager, reader, throttle
@@ -24,7 +23,7 @@ from kvorum.ops.keys.pager import Range, is_in_range
 from kvorum.ops.keys.reader import read
 from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, prefix_range
-from kvorum.proto.rpc_pb2 import RangeResponse, TxnRequest, TxnResponse
+from kvorum.proto.rpc_pb2 import RangeResponse
 from tests.seeds import SEED, seeds
 
 ALPHABET = b"\x00/0a\xff"
@@ -34,7 +33,7 @@ class Keyspace:
     """A client of sorted keys, which records how many stock etcd would walk over in each range."""
 
     def __init__(self, keys: Iterable[bytes]) -> None:
-        self.keys, self.requests = sorted(set(keys)), 0
+        self.keys, self.round_trips = sorted(set(keys)), 0.0
         self.walks: list[int] = []
         self.granted = [prefix_range(b"")]
         self.revision: Callable[[], int] = lambda: 2
@@ -47,19 +46,11 @@ class Keyspace:
     async def get(
         self, key: bytes, end: bytes, *, limit: int, serializable: bool = False, **_: object
     ) -> RangeResponse:
-        self.requests += 1
+        # The ranges of a survey share their round trips.
+        self.round_trips += 1 / browse.SURVEY_OPS if limit == 1 else 1
         if serializable and self.lags():
             return RangeResponse(header={"revision": 1})
         return self._range(key, end, limit)
-
-    def txn(self) -> Txn:
-        async def commit(request: TxnRequest, **_: object) -> TxnResponse:
-            self.requests += 1
-            gets = [one.request_range for one in request.success]
-            pages = [self._range(one.key, one.range_end, one.limit) for one in gets]
-            return TxnResponse(responses=[{"response_range": page} for page in pages])
-
-        return Txn(commit)  # type: ignore[arg-type]
 
     def _range(self, key: bytes, end: bytes, limit: int) -> RangeResponse:
         assert intersect(self.granted, (key, end)) == [(key, end)]
@@ -180,17 +171,17 @@ async def test_large_walks_stop_once_key_shape_is_known(
     async def read_all() -> None:
         assert sum([1 async for _ in read(space.client, everything[0])]) == total
 
-    for work, walks, requests in (
+    for work, walks, round_trips in (
         (open_two_levels, 3, 300),
         (open_two_levels, 0, 100),
         (search, 3, 2000),
         (search, 0, 500),
         (read_all, 4, 2000),
     ):
-        space.walks, space.requests = [], 0
+        space.walks, space.round_trips = [], 0
         await work()
         assert sum(walk for walk in space.walks if walk > most) <= walks * total, work
-        assert space.requests < requests, work
+        assert space.round_trips < round_trips, work
 
 
 async def test_scans_are_serialized_and_pause_in_proportion_to_work(
@@ -200,9 +191,9 @@ async def test_scans_are_serialized_and_pause_in_proportion_to_work(
     sleep, browser = asyncio.sleep, Browser(space.client)
 
     async def pause(seconds: float) -> None:
-        requests = space.requests
+        requests = space.round_trips
         await sleep(0)
-        assert space.requests == requests
+        assert space.round_trips == requests
         pauses.append(seconds)
 
     async def scan() -> None:
@@ -216,6 +207,55 @@ async def test_scans_are_serialized_and_pause_in_proportion_to_work(
     space.walks = []
     await asyncio.gather(scan(), scan())
     assert 2 < sum(pauses) / browse.monotonic() <= 3  # type: ignore[attr-defined]
+
+
+@pytest.mark.slow
+async def test_search_of_nested_keys_wastes_few_requests(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(pager, "LARGE_PAGE_KEYS", 200)
+    names = [bytes(Random(seed).choices(range(97, 123), k=8)) for seed in range(50)]
+    space = Keyspace(b"/%b/%b/%07d" % one for one in product(names[:20], names, range(100)))
+    browser, everything, get = Browser(space.client), [prefix_range(b"")], space.get
+
+    async def slow_get(*keys: bytes, **options: Any) -> RangeResponse:
+        await asyncio.sleep(0)
+        return await get(*keys, **options)
+
+    space.get = slow_get  # type: ignore[assignment,method-assign]
+    counting = asyncio.create_task(browser.count(everything))
+    assert sum([1 async for _ in browser.scan(everything)]) == await counting == 100_000
+    assert len(space.walks) <= 1900
+
+
+async def test_round_trip_is_not_taken_for_work(monkeypatch: pytest.MonkeyPatch) -> None:
+    space, pauses = Keyspace(b"%d" % n for n in range(2000)), []
+
+    async def pause(seconds: float) -> None:
+        pauses.append(seconds)
+
+    monkeypatch.setattr(browse, "KVORUM_PAUSE", 3)
+    monkeypatch.setattr(browse, "monotonic", lambda: space.round_trips / 32)
+    monkeypatch.setattr(asyncio, "sleep", pause)
+    assert [kv.key async for kv in Browser(space.client).scan([prefix_range(b"")])] == space.keys
+    assert set(pauses) == {0}
+
+
+async def test_concurrent_listings_share_the_bound_on_loaded_values() -> None:
+    space, loaded = Keyspace(b"%d" % n for n in range(200)), [0]
+    browser, get = Browser(space.client), space.get
+
+    async def slow_get(key: bytes, end: bytes = b"", limit: int = 1, **_: bool) -> Any:
+        loaded.append(loaded[-1] + limit)
+        await asyncio.sleep(0)
+        loaded.append(loaded[-1] - limit)
+        return await get(key, end or key + b"\0", limit=limit)
+
+    async def show_table() -> None:
+        names = [child.path async for child in browser.children(b"", [prefix_range(b"")])]
+        assert [kv.key for kv in await browser.fetch(names[:10])] == space.keys[:10]
+
+    space.get = slow_get  # type: ignore[assignment,method-assign]
+    await asyncio.gather(*(show_table() for _ in range(10)))
+    assert max(loaded) == browse.LISTINGS_MAX * browse.PROBE_KEYS
 
 
 @pytest.mark.slow

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import re
 from collections.abc import AsyncGenerator, Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -110,6 +111,8 @@ class Call:
 
 
 def _checked_number(name: str, value: object, least: int) -> int:
+    if isinstance(value, str) and re.fullmatch(r"[0-9]{1,19}", value):
+        value = int(value)  # JavaScript would round a number above 2**53
     if type(value) is not int or not least <= value < REVISION_MAX:
         raise ConfigError(f"{name} must be an integer, at least {least}")
     return value

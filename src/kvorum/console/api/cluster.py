@@ -5,10 +5,12 @@ from __future__ import annotations
 import asyncio
 import math
 import re
+from contextlib import suppress
 from dataclasses import asdict, replace
 
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
+from kvorum.console.cluster_id import require_shown
 from kvorum.errors import PermissionDeniedError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.doctor.checks import check_own_certificates, member_sizes, run_checks
@@ -16,6 +18,7 @@ from kvorum.ops.doctor.evidence import collect_evidence
 from kvorum.ops.doctor.findings import overall_verdict, worst_first
 from kvorum.ops.http_probes import HttpProbe, probe_member
 from kvorum.ops.implementation import KVORUM, NAMES, STOCK, implementation_of
+from kvorum.ops.keys.reader import may_be_stock
 from kvorum.ops.quota import reported_quota
 from kvorum.proto.alarms import alarm_name
 
@@ -30,6 +33,18 @@ async def session(call: Call) -> Documents:
         "user": console.user,
         "allow_writes": console.allow_writes,
         "has_store": console.store is not None,
+    }
+
+
+async def identity(call: Call) -> Documents:
+    """Report the ID that a page passes as `cluster` from then on. It needs no quorum."""
+    cluster_id = (await call.client.cluster.member_list(linearizable=False)).header.cluster_id
+    if not cluster_id:  # a gRPC proxy lists itself
+        with suppress(PermissionDeniedError):
+            cluster_id = (await call.client.maintenance.status()).header.cluster_id
+    yield {
+        "id": f"{cluster_id:x}" if cluster_id else "",
+        "may_be_stock": await may_be_stock(call.client),
     }
 
 
@@ -48,6 +63,7 @@ async def status(call: Call) -> Documents:
         "voters": len(view.voters),
         "alarms": None if view.alarms_error else sorted({*_alarms(view)}),
         "problems": view.find_problems(),
+        "not_checked": [view.problem_of(member) for member in view.out_of_reach],
     }
     if is_brief:
         yield health
@@ -86,6 +102,7 @@ async def _member(
     }
     if (status := member.status) is None or probe is None:
         state = "unreachable" if member.name else "unstarted"
+        state = "not checked" if member in view.out_of_reach else state
         return document | {"role": "unreachable", "state": state, "error": member.error}
     role = "leader" if member.id == view.leader_id else "follower"
     role = "learner" if member.is_learner else role
@@ -129,7 +146,8 @@ async def doctor(call: Call) -> Documents:
 
 
 def _checked(view: ClusterView) -> ClusterView:
-    """Raise PermissionDeniedError for a denied status, which would look like an outage."""
+    """Raise for another cluster, and for a denied status, which would look like an outage."""
+    require_shown(view.id)
     if any(member.error.endswith("permission denied") for member in view.members):
         raise PermissionDeniedError
     return view
@@ -146,4 +164,4 @@ def _addressed(call: Call, advice: str) -> str:
     return _CLUSTER_COMMAND.sub(with_flags, advice)
 
 
-READS = {"session": session, "status": status, "doctor": doctor}
+READS = {"session": session, "identity": identity, "status": status, "doctor": doctor}

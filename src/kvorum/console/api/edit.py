@@ -6,13 +6,14 @@ import asyncio
 import json
 
 from kvorum.console.api.call import Call, Documents
-from kvorum.console.api.key import CHUNK_CHARS, clip, compare, fetch
-from kvorum.console.previews import kubectl_edit
+from kvorum.console.api.key import CHUNK_CHARS, fetch
+from kvorum.console.diffs import compare
+from kvorum.console.previews import clip, is_object, kubectl_edit
 from kvorum.console.syntax import syntax_warning
-from kvorum.console.undo import KEYS_MAX, Part, undo_commands
 from kvorum.console.values import Value, indented
-from kvorum.errors import ConfigError
+from kvorum.errors import ConfigError, NoSpaceError
 from kvorum.ops.errors import RefusedError
+from kvorum.ops.keys.batched_undelete import needs_batches
 from kvorum.ops.keys.edit import (
     delete_unless_changed,
     digest_of,
@@ -26,6 +27,8 @@ from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import prefix_range
 
 PREVIEW_KEYS_MAX = 10
+PREVIEW_KEY_CHARS_MAX = 2_000
+ARGUMENT_BYTES_MAX = 10_000
 
 
 def _draft(call: Call) -> bytes:
@@ -70,6 +73,7 @@ async def conflict(call: Call) -> Documents:
             "mod_revision": current.mod_revision if current else 0,
             "digest": digest_of(current),
             "kubectl": kubectl_edit(current) if current else "",
+            "is_object": current is not None and is_object(current),
         }
     )
 
@@ -87,7 +91,8 @@ async def restore(call: Call) -> Documents:
     yield {"revision": await restore_unless_changed(call.client, key, revision, *seen)}
 
 
-def _deleted(call: Call) -> Part:
+def _deleted(call: Call) -> tuple[bytes, bool]:
+    """Return the path, and whether it is a prefix."""
     is_prefix = not call.text("key")
     return call.key("prefix" if is_prefix else "key", required=True), is_prefix
 
@@ -103,9 +108,9 @@ async def delete_preview(call: Call) -> Documents:
     yield {
         "name": format_key(_deleted(call)[0]),
         "cluster": f"{page.header.cluster_id:x}",
-        "keys": [clip(format_key(kv.key)) for kv in page.kvs],
+        "keys": [clip(format_key(kv.key), PREVIEW_KEY_CHARS_MAX) for kv in page.kvs],
         "count": page.count,
-        "can_undo": page.count <= KEYS_MAX,
+        "can_undo": True,
         "revision": page.header.revision,
     }
 
@@ -115,14 +120,29 @@ async def delete(call: Call) -> Documents:
     # Deleting nothing makes no revision, and the undo would name that of another write.
     if call.flag("must_exist") and not (await call.client.kv.get(*keys, count_only=True)).count:
         raise RefusedError("someone else has deleted this meanwhile", "")
-    yield {"revision": await delete_unless_changed(call.client, keys, revision)}
+    try:
+        deleted_revision = await delete_unless_changed(call.client, keys, revision)
+    except NoSpaceError:
+        reason = "the database is full, and this etcd then rejects a guarded deletion"
+        raise RefusedError(reason, "use `etcdctl del`") from None
+    yield {"revision": deleted_revision}
 
 
 async def undo(call: Call) -> Documents:
-    """Return the commands that undo the deletion in `revision`."""
-    revision = call.number("revision", FIRST_REVISION + 1)
-    count, commands = await undo_commands(call.console, _deleted(call), revision)
-    yield {"count": count, "commands": commands}
+    """Return the command that undoes the deletion in `revision`, if that removed any key."""
+    revision, keys = call.number("revision", FIRST_REVISION + 1), _deleted_range(call)
+    count = (await call.client.kv.get(*keys, revision=revision - 1, count_only=True)).count
+    path, is_prefix = _deleted(call)
+    # An argument has a limited size, and no NUL. A shorter prefix undoes the same revision.
+    stem = path.partition(b"\0")[0][:ARGUMENT_BYTES_MAX]
+    flags = ["--prefix"] if is_prefix or stem != path else []
+    flags.append(f"--revision={revision}")
+    if await needs_batches(call.client, keys, revision):
+        flags.append("--in-batches")
+    argument = stem.decode(errors="surrogateescape")
+    words = [*flags, "--", argument] if stem.startswith(b"-") else [argument, *flags]
+    command = call.console.command_line("keys", "undelete", *words)
+    yield {"count": count, "commands": [command] if count else []}
 
 
 READS = {

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from itertools import pairwise
 
 from kvorum.console import syntax
-from kvorum.console.api.call import RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.console.api.call import Call, Document, Documents
 from kvorum.console.api.keys import describe_lease, summarize
-from kvorum.console.previews import changes, kubectl_edit, writer
-from kvorum.console.values import FORMATS, Row, Value, editable_text, side_by_side
+from kvorum.console.diffs import compare
+from kvorum.console.previews import changes, is_object, kubectl_edit, writers
+from kvorum.console.values import FORMATS, Value, editable_text
 from kvorum.errors import CompactedError, KeyNotFoundError
 from kvorum.ops.keys.browse import prefix_below
 from kvorum.ops.keys.edit import digest_of
@@ -25,8 +25,6 @@ FOLLOW_CHECK_S = 3.0
 FOLLOW_PAUSE_S = 0.25
 VERSIONS_MAX = 50
 PARENTS_MAX = 20
-DIFF_ROWS_MAX = 2_000
-DIFF_LINE_CHARS_MAX = 2_000
 
 
 async def fetch(call: Call, revision: int = 0) -> KeyValue | None:
@@ -66,6 +64,7 @@ async def _rendered(call: Call) -> tuple[KeyValue, str, Document]:
             "encoding": "hex" if source is None else "text",
             "is_hidden": stored.is_hidden,
             "kubectl": kubectl_edit(kv),
+            "is_object": is_object(kv),
             "revision": revision or response.header.revision,
             "size": len(kv.value),
             "version": kv.version,
@@ -149,12 +148,11 @@ def _versions(kvs: tuple[KeyValue, ...]) -> list[Document]:
         {
             **summarize(kv),
             "changes": changes(before, kv),
-            "writer": writer(before, kv),
+            "writer": writer,
             "digest": digest_of(kv),
-            "is_object": bool(kubectl_edit(kv)),
+            "is_object": is_object(kv),
         }
-        for before, kv in pairwise([None, *kvs])
-        if kv is not None
+        for before, kv, writer in zip([None, *kvs], kvs, writers(kvs), strict=False)
     ][::-1]
 
 
@@ -163,35 +161,6 @@ async def diff(call: Call) -> Documents:
     kvs = [await fetch(call, call.number(name, 1)) for name in ("before", "after")]
     values = [Value(kv, reveal=call.flag("reveal")) if kv else None for kv in kvs]
     yield await asyncio.to_thread(compare, values)
-
-
-def compare(values: list[Value | None]) -> Document:
-    """Return the diff of two values, of which one may be absent."""
-    present = [one for one in values if one]
-    shared = [
-        form for one in present for form in one.formats if all(form in v.formats for v in present)
-    ]
-    before, after = (one.render((shared or one.formats)[0]) if one else "" for one in values)
-    rows: list[Row] = []
-    size, is_truncated = 0, False
-    for is_changed, *lines in side_by_side(before, after):
-        if is_truncated := len(rows) == DIFF_ROWS_MAX or size > RESPONSE_BYTES:
-            break
-        left, right = (line and (line[0], clip(line[1])) for line in lines)
-        rows.append((is_changed, left, right))
-        size += json_size(rows[-1])
-    is_hidden = any(one.is_hidden for one in present)
-    is_equal = len({one and one.data for one in values}) == 1
-    return {
-        "rows": rows,
-        "is_truncated": is_truncated,
-        "is_hidden": is_hidden,
-        "is_equal": is_equal,
-    }
-
-
-def clip(text: str) -> str:
-    return text if len(text) <= DIFF_LINE_CHARS_MAX else f"{text[:DIFF_LINE_CHARS_MAX]}…"
 
 
 READS = {

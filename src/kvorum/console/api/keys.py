@@ -6,19 +6,25 @@ import asyncio
 from contextlib import AsyncExitStack, aclosing, suppress
 from time import monotonic
 
+from kvorum.clock import since_boot_s
 from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.console.cluster_id import require_shown
 from kvorum.console.previews import excerpt, find, preview
 from kvorum.console.values import is_hidden
-from kvorum.errors import ConfigError, PermissionDeniedError
+from kvorum.errors import CompactedError, ConfigError, PermissionDeniedError
 from kvorum.golang.quote import quote
 from kvorum.ops.keys.kubernetes_schema import MAGIC
 from kvorum.ops.keys.names import format_key, parse_key
+from kvorum.ops.keys.pager import Range
+from kvorum.ops.keys.replay_cost import is_replay_costly
 from kvorum.proto.kv_pb2 import Event, KeyValue
 
 CHILDREN_MAX = 100
 MATCHES_MAX = 200
 EVENTS_MAX = 100
 """Of one watch response; older events are only counted."""
+SUSPENDED_S = 10.0
+"""A wait of a second that takes this long means that the computer has slept."""
 LEASES_MAX = 50
 LEASE_KEYS_MAX = 3
 PREVIEW_BYTES = 80
@@ -100,14 +106,18 @@ async def tail(call: Call) -> Documents:
     """Report the changes under `prefix`.
 
     The response ends at its size limit. The next request passes the last `resume` as `after`: the
-    last reported revision of each readable range.
+    last reported revision of each readable range. With `may_skip`, it then omits the changes so
+    far if they are compacted, or if replaying them would burden a member.
     """
     ranges, after = await call.ranges(), call.numbers("after")
     if not ranges:
         raise ConfigError("start is after the prefix")
-    if len(after) != len(ranges):
-        after = [(await call.client.kv.get(ranges[0][0], count_only=True)).header.revision]
-        after *= len(ranges)
+    now = (await call.client.kv.get(ranges[0][0], count_only=True)).header.revision
+    has_gap = bool(after) and len(after) != len(ranges)  # the permissions have changed
+    if after and call.flag("may_skip"):
+        has_gap |= max(after) > now or not await _can_replay(call, ranges[0], min(after))
+    if has_gap or not after:
+        after = [now] * len(ranges)
     async with AsyncExitStack() as stack:
         watchers = [
             await stack.enter_async_context(
@@ -119,18 +129,33 @@ async def tail(call: Call) -> Documents:
             await watcher.wait_created()
         reads = {asyncio.ensure_future(anext(one)): index for index, one in enumerate(watchers)}
         stack.callback(lambda: [read.cancel() or read.exception() for read in reads])
-        yield {"events": [], "omitted": 0, "resume": after}
+        yield {"events": [], "omitted": 0, "resume": after, "revision": now, "has_gap": has_gap}
         size = 0
         while size < RESPONSE_BYTES:
-            done, _ = await asyncio.wait(reads, return_when=asyncio.FIRST_COMPLETED)
+            begun_s = since_boot_s()
+            done, _ = await asyncio.wait(reads, timeout=1, return_when=asyncio.FIRST_COMPLETED)
+            if since_boot_s() - begun_s > SUSPENDED_S:  # the watches would replay all since then
+                yield {"events": [], "omitted": 0, "resume": after, "was_suspended": True}
+                return
+            if not done:
+                continue
             read = done.pop()
             index = reads.pop(read)
             if events := read.result().events:
+                require_shown(read.result().header.cluster_id)
                 after[index] = events[-1].kv.mod_revision
                 document = await asyncio.to_thread(_events, list(events))
                 size += json_size(document)
                 yield {**document, "resume": after}
             reads[asyncio.ensure_future(anext(watchers[index]))] = index
+
+
+async def _can_replay(call: Call, keys: Range, since: int) -> bool:
+    try:
+        await call.client.kv.get(keys[0], revision=since, count_only=True)
+    except CompactedError:
+        return False
+    return not await is_replay_costly(call.client, keys, since)
 
 
 def _events(events: list[Event]) -> Document:
@@ -168,7 +193,9 @@ def summarize(kv: KeyValue) -> Document:
 async def leases(call: Call) -> Documents:
     """List a page of the leases, from the position `offset` on."""
     offset = call.number("offset")
-    listed = (await call.client.leases.list()).leases
+    response = await call.client.leases.list()
+    require_shown(response.header.cluster_id)
+    listed = response.leases
     page = listed[offset : offset + LEASES_MAX]
     rows = await asyncio.gather(*(describe_lease(call, one.ID, keys=True) for one in page))
     yield {"leases": rows, "total": len(listed), "page_size": LEASES_MAX}

@@ -9,6 +9,7 @@ from dataclasses import asdict
 
 from kvorum.clock import since_boot_s
 from kvorum.console.api.call import RESPONSE_BYTES, Call, Document, Documents, json_size
+from kvorum.console.cluster_id import is_shown
 from kvorum.errors import UnavailableError
 from kvorum.ops.keys.browse import intersect, prefix_below, readable_ranges
 from kvorum.ops.keys.kubernetes import object_prefix
@@ -65,8 +66,10 @@ async def space(call: Call) -> Documents:
 
 
 async def _reusable(call: Call, prefix: bytes) -> Measurement | None:
-    """Return a kept measurement of `prefix`, unless the user's permissions there have changed."""
+    """Return a kept measurement of `prefix`, unless the cluster or the permissions have changed."""
     if (found := call.console.measurements.find(prefix)) is None:
+        return None
+    if found.status and not is_shown(found.status.header.cluster_id):
         return None
     keys = prefix_range(prefix)
     with suppress(UnavailableError):  # without a quorum, no permission changes either

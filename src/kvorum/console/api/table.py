@@ -7,21 +7,19 @@ from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing, suppress
 from time import monotonic
 
-from kvorum.client import op_get
 from kvorum.console.api.call import PROGRESS_S, RESPONSE_BYTES, Call, Document, Documents, json_size
 from kvorum.console.api.keys import describe_lease, needle_of, summarize
 from kvorum.console.previews import find
-from kvorum.errors import PermissionDeniedError, TooManyOpsError
+from kvorum.errors import PermissionDeniedError
 from kvorum.ops.keys.browse import Child, intersect, prefix_below
 from kvorum.ops.keys.names import format_key, parse_key
 from kvorum.ops.keys.throttle import KEYS_PER_S, WINDOW_COST_KEYS
-from kvorum.proto.kv_pb2 import KeyValue
 from kvorum.proto.ranges import EVERYTHING_AFTER, from_key_range, prefix_range
 
 ROWS_MAX = 50
 REPEATS_MAX = 50
 BATCH_ROWS = 10
-"""The values of this many are read in one transaction."""
+"""The values of this many are read at once."""
 VALUES_BYTES_MAX = 8_000_000
 """etcd tells the size of a value only by sending it, so large values make a page shorter."""
 
@@ -87,7 +85,9 @@ async def _pause(call: Call) -> None:
 
 
 async def _rows(call: Call, prefix: bytes, children: Sequence[Child]) -> list[Document]:
-    kvs = await _values(call, [child.path for child in children if not child.is_prefix])
+    kvs = await call.console.browser.fetch(
+        [child.path for child in children if not child.is_prefix]
+    )
     ids = {kv.lease for kv in kvs} - {0}
     described = await asyncio.gather(*(describe_lease(call, lease) for lease in ids))
     leases = dict(zip(ids, described, strict=True))
@@ -104,16 +104,6 @@ async def _rows(call: Call, prefix: bytes, children: Sequence[Child]) -> list[Do
         for child in children
         if child.is_prefix or child.path in found  # or it was deleted since it was listed
     ]
-
-
-async def _values(call: Call, keys: Sequence[bytes]) -> list[KeyValue]:
-    if not keys:
-        return []
-    try:
-        done = await call.client.kv.txn().then(*map(op_get, keys)).commit()
-    except TooManyOpsError:
-        return [kv for key in keys for kv in (await call.client.kv.get(key)).kvs]
-    return [kv for response in done.responses for kv in response.response_range.kvs]
 
 
 async def counts(call: Call) -> Documents:

@@ -1,5 +1,11 @@
 // Requests to the console's server. A response is a JSON document per line.
 
+import { drawHeader } from "./header.js";
+import { page } from "./page.js";
+
+/** These work while the cluster is down. */
+const WITHOUT_CLUSTER = ["session", "identity", "backups", "restore-command"];
+
 export class ApiError extends Error {
   constructor({ kind, message }) {
     super(message);
@@ -7,15 +13,24 @@ export class ApiError extends Error {
   }
 }
 
-/** What the console was started with; main.js fills it before any view is shown. */
-export const session = {};
+export const TIMED_OUT = new ApiError({ kind: "stopped", message: "the request has timed out" });
+export const isOutage = (error) => ["unavailable", "unreachable"].includes(error.kind);
+
+/** A revision above 2^53 stays a string of digits, which the server accepts too. */
+const exactly = (_, value, context) =>
+  typeof value === "number" && value > Number.MAX_SAFE_INTEGER ? (context?.source ?? value) : value;
 
 export async function* stream(name, args, signal) {
+  if (!page.cluster && !WITHOUT_CLUSTER.includes(name)) {
+    const identity = await call("identity", {}, signal);
+    page.cluster ??= identity;
+    drawHeader();
+  }
   try {
     const response = await fetch(`api/${name}`, {
       method: "POST",
-      headers: { Authorization: `Bearer ${localStorage.getItem("token")}` },
-      body: JSON.stringify(args),
+      headers: { Authorization: `Bearer ${page.token}` },
+      body: JSON.stringify({ ...args, cluster: page.cluster?.id }),
       signal,
     });
     if (!response.headers.get("content-type")?.endsWith("json")) {
@@ -23,11 +38,12 @@ export async function* stream(name, args, signal) {
     }
     for await (const line of lines(response.body)) {
       signal?.throwIfAborted();
-      const result = JSON.parse(line);
+      const result = JSON.parse(line, exactly);
       if (result.error) throw new ApiError(result.error);
       yield result;
     }
   } catch (error) {
+    if (error.name === "TimeoutError") throw TIMED_OUT;
     if (!(error instanceof TypeError)) throw error;
     throw new ApiError({ kind: "stopped", message: "the connection failed" });
   }
@@ -36,7 +52,7 @@ export async function* stream(name, args, signal) {
 async function* lines(body) {
   const reader = body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
-  for (let chunk; !(chunk = await reader.read()).done;) {
+  for (let chunk = await reader.read(); !chunk.done; chunk = await reader.read()) {
     const parts = (rest + chunk.value).split("\n");
     rest = parts.pop();
     yield* parts;

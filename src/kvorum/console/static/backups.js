@@ -1,6 +1,8 @@
 // The Backups view: whether the cluster is protected, what can be restored, and with which command.
 
-import { call, session, stream } from "./api.js";
+import { call, stream, TIMED_OUT } from "./api.js";
+import { page } from "./page.js";
+import { poll } from "./poll.js";
 import {
   ago,
   badge,
@@ -18,7 +20,6 @@ import {
   plural,
   prose,
   size,
-  sleep,
   stackedTable,
   textInput,
   unknown,
@@ -30,7 +31,8 @@ const LATE_MS = 60_000;
 const CURRENT_S_MAX = 60;
 const TICK_PX = 140;
 const TERMS = {
-  Revision: "The version of the key-value store, which each write increments. A restore goes back to one revision.",
+  Revision:
+    "The version of the key-value store, which each write increments. A restore goes back to one revision.",
   "Full backup": "A snapshot. It has every revision since the compaction before it.",
   Segment: "The writes that followed a full backup, as recorded by `kvorum backup`.",
   Gap: "Revisions that were compacted before a backup saw them, or whose files are missing.",
@@ -43,13 +45,13 @@ const spans = (list) =>
 const verdictCard = (tone, title, ...body) =>
   h(`section.card.verdict.${tone}`, h("h2", title), body);
 
-export async function backups(main, _, signal) {
+export function backups(main, _, signal) {
   const [top, list] = [
     h("div.stack", h("p.loading", { role: "status" }, "Loading…")),
     h("div.stack"),
   ];
   fill(main, h("h1.unseen", "Backups"), top);
-  if (!session.has_store) {
+  if (!page.session.has_store) {
     const advice = "Start the console with `--store` to see what a backup store can restore.";
     return fill(top, verdictCard("neutral", "Protection is unknown", h("p", prose(advice))));
   }
@@ -72,7 +74,7 @@ export async function backups(main, _, signal) {
     if (shown.length !== list.children.length || shown.some((one, at) => one !== list.children[at]))
       fill(list, shown);
     list.hidden = !shown.length;
-    shown.forEach((one, at) => one.update(lineages[at], report, !at));
+    for (const [at, one] of shown.entries()) one.update(lineages[at], report, !at);
   };
   const withdraw = (error) => {
     patch(top, verdictCard("warning", "Protection is unknown", failure(error)));
@@ -81,17 +83,13 @@ export async function backups(main, _, signal) {
     drawn = null;
   };
   addEventListener("resize", () => drawn && draw(drawn), { signal });
-  for (; !signal.aborted; await sleep(REFRESH_MS)) {
-    while (document.hidden && !signal.aborted) await sleep(500);
-    const late = drawn && setTimeout(withdraw, LATE_MS, new Error("The store is not responding."));
-    try {
-      for await (const report of stream("backups", { coverage: true, recent: true }, signal))
-        if (report.coverage || !drawn) draw(dated(report));
-    } catch (error) {
-      if (!signal.aborted) withdraw(error);
-    }
-    clearTimeout(late);
-  }
+  const refresh = async (running) => {
+    for await (const report of stream("backups", { coverage: true, recent: true }, running))
+      if (report.coverage || !drawn) draw(dated(report));
+  };
+  const onError = (error) =>
+    withdraw(error === TIMED_OUT ? new Error("The store is not responding.") : error);
+  poll(signal, refresh, { pauseMs: REFRESH_MS, lateMs: LATE_MS, onError });
 }
 
 /** Give each lineage an `age()` in seconds, which grows while the report is shown. */
@@ -111,7 +109,7 @@ function verdict({ store, backups, lineages, unusable, coverage }) {
   const candidates = lineages.filter((one) => !cluster_id || one.cluster_id === cluster_id);
   // A broken backup has no lineage. If it is the latest, it may be the one of this history.
   const broken = unusable.at(-1);
-  const isOlder = (name) => parseInt(name) <= parseInt(broken.name);
+  const isOlder = (name) => parseInt(name, 10) <= parseInt(broken.name, 10);
   const latest = backups.findLast((one) => candidates.some(({ id }) => id === one.lineage));
   if (broken && (reason || !candidates.length) && (!latest || isOlder(latest.name)))
     return unprotected(
@@ -228,7 +226,7 @@ function lineageCard(id, signal) {
         title: spans([[from, to]]),
         style: { left: `${place(from - 1)}%`, right: `${100 - place(to)}%` },
       });
-    const missing = now > newest && [newest + 1, now];
+    const missing = BigInt(now) > BigInt(newest) && [String(BigInt(newest) + 1n), now];
     patch(badges, relation(lineage, coverage), badge(`cluster ${cluster_id}`));
     patch(
       bar,

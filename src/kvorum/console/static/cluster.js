@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { lineChart } from "./charts.js";
-import { followHealth } from "./health.js";
+import { followHealth, ownProblems } from "./health.js";
 import {
   ago,
   badge,
@@ -36,6 +36,9 @@ const TONES = {
   warning: "warning",
   problem: "problem",
 };
+const NOT_CHECKED =
+  "The cluster has a quorum. Some members cannot be checked from here, as through a tunnel. " +
+  "To check them, pass a URL of each in `--endpoints`.";
 const toned = (word) => badge(word, TONES[word]);
 const known = (value, format = String) => (value == null ? unknown() : format(value));
 
@@ -65,13 +68,15 @@ export function cluster(main, _, signal) {
 
 function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, members = [] }) {
   const reached = members.filter((member) => member.version).length;
+  const unchecked = members.filter((member) => member.state === "not checked").length;
+  const serving = unchecked
+    ? `${healthy} healthy, ${unchecked} not checked`
+    : `${healthy} of ${voters} healthy`;
   return h(
     "div.card.summary",
     facts({
       "Voting members": known(voters, () =>
-        has_quorum
-          ? `${healthy} of ${voters} healthy`
-          : `${reached} of ${members.length} reachable`,
+        has_quorum ? serving : `${reached} of ${members.length} reachable`,
       ),
       // Without a quorum, the members that we cannot reach may know more.
       Leader: leader ?? known(id, () => (reached < members.length ? "none reachable" : "none")),
@@ -83,7 +88,8 @@ function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, me
 }
 
 function overview(status) {
-  const { has_quorum, problems, members, samples } = status;
+  const { has_quorum, not_checked, members, samples } = status;
+  const problems = ownProblems(status);
   const quota = Math.min(...members.map((member) => member.reported_quota || Infinity));
   const hasQuota = quota < Infinity;
   return [
@@ -92,6 +98,11 @@ function overview(status) {
       { hidden: !problems.length },
       problems.length && h("strong", has_quorum ? "The cluster needs attention" : "No quorum"),
       problems.map((text) => h("p", text)),
+    ),
+    h(
+      "div.notice",
+      { hidden: !not_checked.length },
+      not_checked.length && h("span", prose(NOT_CHECKED)),
     ),
     summary(status),
     card(

@@ -1,6 +1,7 @@
 // The dialogs that write. Each sends the revision and digest that it showed, for the server to check.
 
-import { call, session, stream } from "./api.js";
+import { call, stream } from "./api.js";
+import { endpoints } from "./page.js";
 import { diff } from "./parts.js";
 import { joined } from "./reads.js";
 import {
@@ -172,7 +173,10 @@ function editor(shown, problem) {
   choice.addEventListener("change", () => {
     const other = choice.value === "hex" ? toHex(withEndings(area.value)) : toText(area.value);
     fill(hint, other === null && NOT_TEXT);
-    if (other === null) return void (choice.value = "hex");
+    if (other === null) {
+      choice.value = "hex";
+      return;
+    }
     const wasUnchanged = area.value === unchanged;
     [area.value, isCrlf] = [other, other.includes("\r")];
     if (wasUnchanged) unchanged = area.value;
@@ -204,8 +208,8 @@ function editor(shown, problem) {
       : expected
         ? "Someone has changed this key."
         : "This key exists already.";
-    const advice = found.kubectl
-      ? ["It is a Kubernetes object; use ", h("code", found.kubectl)]
+    const advice = found.is_object
+      ? ["It is a Kubernetes object", found.kubectl ? ["; use ", h("code", found.kubectl)] : "."]
       : "Nothing was written. Edit your text further, or save it as it is.";
     const theirs = found.mod_revision ? `Revision ${found.mod_revision}` : "Deleted";
     const revealed = () => {
@@ -218,7 +222,7 @@ function editor(shown, problem) {
       diff(found, [theirs, "Your text"], revealed),
     );
     problem.scrollIntoView({ block: "nearest" });
-    if (found.kubectl) return;
+    if (found.is_object) return;
     [expected, digest] = [found.mod_revision, found.digest];
     fill(terms, expected ? KEEPS_LEASE : NO_LEASE);
     action.textContent = label = expected ? `Overwrite revision ${expected}` : "Create it again";
@@ -269,7 +273,8 @@ export const createKey = (key) =>
 export const editKey = ({ key, reveal }) =>
   dialog("Edit key", async (problem) => {
     const found = await joined(stream("whole", { key, reveal, format: "source" }));
-    if (found.is_hidden || found.kubectl) throw new Error("the key now holds a Kubernetes object");
+    if (found.is_hidden || found.is_object)
+      throw new Error("the key now holds a Kubernetes object");
     return editor({ ...found, key, reveal }, problem);
   });
 
@@ -289,7 +294,7 @@ export const restoreKey = (key, revision, seen) =>
 /** Delete {key} or {prefix}, after a preview. */
 export const deleteKeys = (range) =>
   dialog(range.key ? "Delete key" : "Delete prefix", async (problem, again) => {
-    const { name, cluster, keys, count, can_undo, revision } = await call("delete-preview", range);
+    const { name, cluster, keys, count, revision } = await call("delete-preview", range);
     const mustType = count > UNTYPED_KEYS_MAX;
     const disabled = !count || mustType;
     const action = h("button.primary.danger", { disabled }, `Delete ${plural(count, "key")}`);
@@ -314,7 +319,7 @@ export const deleteKeys = (range) =>
           h("dt", range.key ? "Key" : "Prefix"),
           h("dd.mono", h("strong", name)),
           h("dt", "Cluster"),
-          h("dd.mono", `${cluster} at ${session.endpoints.join(", ")}`),
+          h("dd.mono", `${cluster} at ${endpoints()}`),
         ),
         !range.key &&
           h(
@@ -326,10 +331,9 @@ export const deleteKeys = (range) =>
           ? note("There is nothing to delete.")
           : note(
               "If a key is written after this preview, nothing is deleted. ",
-              can_undo
-                ? "The deletion can be undone until the next compaction."
-                : h("strong", "These are too many keys for an undo command. Take a backup first."),
-              name.startsWith("/registry") && " Kubernetes compacts every five minutes.",
+              "One command undoes the deletion, until the next compaction. ",
+              name.startsWith("/registry") && "Kubernetes compacts every five minutes. ",
+              "A key whose lease has expired by then can come back only without it.",
             ),
         mustType && field("Type the prefix to confirm", typed),
       ],
@@ -345,9 +349,7 @@ const UNDO_LIMITS =
 /** Say how to undo the deletion of {key} or {prefix} in a revision. */
 export function undoNotice(range, revision, signal) {
   const element = h("div.undo", { role: "status" }, `Deleted in revision ${revision}. Reading…`);
-  const draw = ({ count, commands }) => {
-    const text = commands.join("\n");
-    const what = commands.length > 1 ? `these ${commands.length} commands` : "this";
+  const draw = ({ count, commands: [text] }) => {
     fill(
       element,
       h(
@@ -355,7 +357,7 @@ export function undoNotice(range, revision, signal) {
         h(
           "span",
           h("strong", `Deleted ${plural(count, "key")} in revision ${revision}.`),
-          count && ` To undo it, run ${what} before the next compaction.`,
+          count && " To undo it, run this before the next compaction.",
         ),
         count && copyButton(text, "Copy command"),
       ),
@@ -363,7 +365,7 @@ export function undoNotice(range, revision, signal) {
       count && h("small", prose(UNDO_LIMITS)),
     );
   };
-  call("undo", { ...range, revision: Number(revision) }, signal).then(draw, (error) =>
+  call("undo", { ...range, revision }, signal).then(draw, (error) =>
     fill(
       element,
       h("strong", `Deleted in revision ${revision}. No command to undo it was found.`),

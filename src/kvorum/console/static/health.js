@@ -1,59 +1,60 @@
 // The cluster's health: one poll, which the header and the Cluster view share.
 
-import { ApiError, call, session } from "./api.js";
+import { call } from "./api.js";
+import { endpoints, page } from "./page.js";
+import { poll } from "./poll.js";
 import { clock, h, patch, plural } from "./ui.js";
 
 const BRIEF_MS = 5000;
 const DETAILED_MS = 2000;
 /** Longer than the server's timeouts for members that hang. */
 const LATE_MS = 15_000;
-const GIVE_UP_MS = 45_000;
-const LATE = new ApiError({ kind: "stopped", message: "the request has timed out" });
+const GIVE_UP_MS = 60_000;
 const OUTAGES = {
   stopped: ["Console offline", "The console is not responding."],
   token: ["Token outdated", "The console has restarted: open the URL that it printed."],
   credentials: ["Login failed", "The login fails: restart the console with other credentials."],
   unreachable: ["Cluster unreachable", "No member is reachable."],
-  unavailable: ["Cluster unreachable", "No member responds."],
+  unavailable: ["No quorum, or slow", "A member is reachable, but the request or its login fails."],
+  cluster: ["Another cluster", "The endpoint now leads to another cluster: reload to show that."],
 };
 
-let [timer, running, follower, answered] = [0, null, null, Date.now()];
+const { health } = page;
 
 /** Pass each detailed result to `listener`: `{status}`, `{error}`, or `{}` while there is none. */
 export function followHealth(listener, signal) {
-  follower = listener;
-  signal.addEventListener("abort", () => (follower = null));
+  health.follower = listener;
+  signal.addEventListener("abort", () => {
+    health.follower = null;
+    pollHealth();
+  });
   pollHealth();
 }
 
-export async function pollHealth() {
-  const after = (ms, action) => {
-    clearTimeout(timer);
-    timer = setTimeout(action, ms);
+export function pollHealth() {
+  health.polling.abort();
+  health.polling = new AbortController();
+  const brief = !health.follower;
+  const check = async (running) => {
+    const limited = AbortSignal.any([running, AbortSignal.timeout(GIVE_UP_MS)]);
+    const status = await call("status", { brief }, limited);
+    health.answeredMs = Date.now();
+    publish({ status });
   };
-  clearTimeout(timer);
-  running?.abort();
-  if (document.hidden) return;
-  const { signal } = (running = new AbortController());
-  after(LATE_MS, () => {
-    publish({ error: LATE });
-    after(GIVE_UP_MS, pollHealth);
+  poll(health.polling.signal, check, {
+    pauseMs: brief ? BRIEF_MS : DETAILED_MS,
+    lateMs: LATE_MS,
+    onError: (error) => publish({ error }),
   });
-  const result = await call("status", { brief: !follower }, signal).then(
-    (status) => ({ status }),
-    (error) => ({ error }),
-  );
-  if (signal.aborted) return;
-  if (result.status) answered = Date.now();
-  after(follower ? DETAILED_MS : BRIEF_MS, pollHealth);
-  publish(result);
 }
 
 document.addEventListener("visibilitychange", () => {
-  if (!session.endpoints) return;
-  if (Date.now() - answered > LATE_MS) publish({});
-  pollHealth();
+  if (page.session && Date.now() - health.answeredMs > LATE_MS) publish({});
 });
+
+/** The problems of the cluster itself, without the members that only we cannot reach. */
+export const ownProblems = ({ problems, not_checked }) =>
+  problems.filter((text) => !not_checked.includes(text));
 
 function publish({ status, error }) {
   const [label, outage] = OUTAGES[error?.kind] ?? [];
@@ -63,10 +64,9 @@ function publish({ status, error }) {
   const details = status ? [`Cluster ${status.id}`, ...status.problems] : [error?.message];
   Object.assign(patch(document.querySelector("#health"), text), {
     className: `badge ${tone}`,
-    title: [...details, `Endpoints: ${session.endpoints?.join(", ")}`].filter(Boolean).join("\n"),
+    title: [...details, `Endpoints: ${endpoints()}`].filter(Boolean).join("\n"),
     hidden: false,
   });
-  if (status) patch(document.querySelector("#cluster-id"), `cluster ${status.id}`);
   patch(
     document.querySelector("#outdated"),
     outage &&
@@ -74,15 +74,20 @@ function publish({ status, error }) {
         "p",
         { role: "alert" },
         h("strong", outage),
-        ` This page may be outdated: the last contact was at ${clock(answered)}.`,
+        ` This page may be outdated: the last contact was at ${clock(health.answeredMs)}.`,
       ),
   );
-  if (!status || status.members) follower?.({ status, error });
+  if (!status || status.members) health.follower?.({ status, error });
 }
 
-function summarize({ has_quorum, healthy, voters, alarms, problems }) {
+function summarize(status) {
+  const { has_quorum, healthy, voters, alarms, not_checked } = status;
+  const problems = ownProblems(status);
   if (!has_quorum) return ["No quorum", "problem"];
   if (alarms?.length) return [`Alarm: ${alarms.join(", ")}`, "problem"];
-  if (healthy < voters) return [`${healthy} of ${voters} healthy`, "warning"];
-  return problems.length ? [plural(problems.length, "problem"), "warning"] : ["Healthy", "ok"];
+  if (healthy < voters && !not_checked.length)
+    return [`${healthy} of ${voters} healthy`, "warning"];
+  if (problems.length) return [plural(problems.length, "problem"), "warning"];
+  if (not_checked.length) return [`Quorum; ${not_checked.length} not checked`, "neutral"];
+  return ["Healthy", "ok"];
 }

@@ -1,7 +1,7 @@
 // The pane of one key, and its history with a diff.
 
 import { restoreKey, undoNotice } from "./edit.js";
-import { diff, heading } from "./parts.js";
+import { diff, heading, replayWarning } from "./parts.js";
 import { follow, mayWrite, read } from "./reads.js";
 import {
   badge,
@@ -39,7 +39,7 @@ export function keyPane(params, signal) {
 
 async function history({ key, until = 0 }, signal) {
   const [found, isWritable] = await Promise.all([
-    read("history", { key, until: Number(until) }, signal),
+    read("history", { key, until }, signal),
     mayWrite({ key }, signal),
   ]);
   const { versions, omitted, mod_revision, digest } = found;
@@ -59,7 +59,8 @@ async function history({ key, until = 0 }, signal) {
   const changes = h("div");
   const chosen = { before: versions[1]?.revision, after: versions[0].revision };
   // The oldest value may have been written before the compaction, and is only readable at it.
-  const readable = (revision) => Math.max(revision, found.oldest_revision);
+  const readable = (revision) =>
+    BigInt(revision) < BigInt(found.oldest_revision) ? found.oldest_revision : revision;
   const compare = (reveal) =>
     load(changes, async () => {
       const args = { key, before: readable(chosen.before), after: readable(chosen.after), reveal };
@@ -130,10 +131,7 @@ async function history({ key, until = 0 }, signal) {
       ),
     !omitted &&
       found.unread_until > 0 &&
-      note(
-        h("a", { href: earlier }, "Look for a deleted key of this name"),
-        ". For that, stock etcd loads its whole history, and delays writes.",
-      ),
+      note(h("a", { href: earlier }, "Look for a deleted key of this name"), ".", replayWarning()),
     omitted ? note(h("a", { href: older }, `${number(omitted)} older`)) : compacted,
     changes,
   ];

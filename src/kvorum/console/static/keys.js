@@ -1,23 +1,22 @@
 // The Keys view: the tree, beside the pane of a key, a prefix or the leases.
 
 import { createKey } from "./edit.js";
+import { canWrite } from "./header.js";
 import { keyPane } from "./key.js";
+import { page } from "./page.js";
 import { split } from "./parts.js";
 import { leasesPane, prefixPane } from "./prefix.js";
-import { banner, canWrite, read, readConsistently } from "./reads.js";
+import { banner, read, readConsistently } from "./reads.js";
 import { forgetTable } from "./table.js";
 import { button, empty, failure, fill, go, h, href, loaded } from "./ui.js";
 
 const tree = h("nav.tree", { "aria-label": "Keys", onkeydown, onfocusin: placeTabStop });
 const pane = h("section.card.pane");
 const [actions, links] = [h("div.bar"), h("nav.links", { "aria-label": "Lists" })];
-const opened = new Set();
-let params = {};
-/** For each prefix above the chosen key or prefix, its child on the way there. */
-let trail = new Map();
+const state = page.tree;
 
-export function keys(main, given, signal) {
-  params = given;
+export function keys(main, params, signal) {
+  state.params = params;
   if (!tree.isConnected) {
     readConsistently();
     fill(main, banner, h("section.card.side", actions, links, tree), pane);
@@ -43,12 +42,16 @@ export function keys(main, given, signal) {
 addEventListener("keys-written", reloadSide);
 addEventListener("keys-reads-changed", () => {
   reloadSide();
-  if (params.tab !== "live") go(); // which reconnects by itself, and keeps its rows
+  if (state.params.tab !== "live") go(); // which reconnects by itself, and keeps its rows
 });
 new MutationObserver(placeTabStop).observe(tree, { childList: true, subtree: true });
 
 const create = button("New key", () =>
-  createKey(params.key ? (split(params.key).parents.at(-1)?.[0] ?? "") : (params.prefix ?? "")),
+  createKey(
+    state.params.key
+      ? (split(state.params.key).parents.at(-1)?.[0] ?? "")
+      : (state.params.prefix ?? ""),
+  ),
 );
 const refresh = button("Refresh", () => {
   reloadSide();
@@ -64,11 +67,11 @@ function reloadSide() {
 
 /** Open the tree down to the chosen key or prefix. */
 function reveal() {
-  const key = params.key ?? params.prefix;
+  const key = state.params.key ?? state.params.prefix;
   const parents = split(key ?? "").parents.map(([path]) => path);
-  for (const parent of parents) if (parent !== params.prefix) opened.add(parent);
+  for (const parent of parents) if (parent !== state.params.prefix) state.opened.add(parent);
   const paths = key ? [...new Set(["", ...parents, key])] : [];
-  trail = new Map(paths.slice(1).map((path, index) => [paths[index], path]));
+  state.trail = new Map(paths.slice(1).map((path, index) => [paths[index], path]));
   for (const node of tree.querySelectorAll("a, ul")) node.update();
   placeTabStop();
 }
@@ -82,10 +85,10 @@ function level(prefix) {
     list.append(...children.map(item));
     if (next) list.append(pageButton("Show more", next));
   };
-  const restart = (page, start) => {
-    list.isPartial = Boolean(start || page.next);
+  const restart = (listing, start) => {
+    list.isPartial = Boolean(start || listing.next);
     fill(list, start && pageButton("Show from the first", ""));
-    append(page);
+    append(listing);
   };
   const pageButton = (text, start) => {
     const row = h(
@@ -94,11 +97,11 @@ function level(prefix) {
     );
     const turn = async () => {
       try {
-        const page = await readFrom(start);
+        const listing = await readFrom(start);
         if (!row.parentNode) return;
         row.remove();
-        (start ? append : restart)(page);
-        find(page.children[0]?.path)?.firstChild.focus();
+        (start ? append : restart)(listing);
+        find(listing.children[0]?.path)?.firstChild.focus();
       } catch (error) {
         fill(
           row,
@@ -109,10 +112,11 @@ function level(prefix) {
     return row;
   };
   list.update = async () => {
-    const wanted = trail.get(prefix);
+    const wanted = state.trail.get(prefix);
     if (!wanted || !list.isPartial || find(wanted)) return;
-    const page = await readFrom(wanted).catch(() => null);
-    if (wanted === trail.get(prefix) && page?.children[0]?.path === wanted) restart(page, wanted);
+    const listing = await readFrom(wanted).catch(() => null);
+    if (wanted === state.trail.get(prefix) && listing?.children[0]?.path === wanted)
+      restart(listing, wanted);
   };
   return loaded(async () => {
     restart(await readFrom(""));
@@ -126,18 +130,18 @@ function item({ path, name, is_prefix }) {
   const link = h(`a.mono.${kind}`, { href: href("keys", { [kind]: path }), title: path }, name);
   const row = Object.assign(h("li", link), { path });
   link.update = () => {
-    const isChosen = params[kind] === path;
+    const isChosen = state.params[kind] === path;
     if (isChosen && !link.ariaCurrent)
       requestAnimationFrame(() => link.scrollIntoView({ block: "nearest" }));
     link.ariaCurrent = isChosen ? "true" : null;
     if (!is_prefix) return;
-    link.ariaExpanded = opened.has(path);
-    if (!opened.has(path)) link.nextSibling?.remove();
+    link.ariaExpanded = state.opened.has(path);
+    if (!state.opened.has(path)) link.nextSibling?.remove();
     else if (!link.nextSibling) row.append(level(path));
   };
   if (is_prefix) {
     link.toggle = () => {
-      if (!opened.delete(path)) opened.add(path);
+      if (!state.opened.delete(path)) state.opened.add(path);
       link.update();
     };
     link.addEventListener("click", link.toggle);

@@ -1,5 +1,6 @@
 // Elements that the panes and dialogs of the Keys view share.
 
+import { page } from "./page.js";
 import { button, countdown, empty, h, href, note } from "./ui.js";
 
 const PARENTS_MAX = 20;
@@ -38,18 +39,32 @@ export const secretNote = (reveal) =>
     reveal && button("Reveal", reveal),
   );
 
-/** Two columns; on a narrow screen, one. */
-export function diff({ rows, is_truncated, is_hidden, is_equal }, titles, reveal) {
-  const side = (line, tone) => [
-    h(line ? "td.line" : "td.line.none", line && `${line[0]}`),
-    h(!line ? "td.none" : tone ? `td.${tone}` : "td", line?.[1]),
+export const replayWarning = () =>
+  page.cluster.may_be_stock && " For that, stock etcd loads its whole history, and delays writes.";
+
+/** `spans` are [start, end], in code points. */
+function withMarks(text, spans) {
+  const chars = [...text];
+  const part = (start, end) => chars.slice(start, end).join("");
+  const marked = ([start, end], index) => [
+    h("mark", part(start, end)),
+    part(end, spans[index + 1]?.[0]),
   ];
-  const row = ([isChanged, left, right]) =>
+  return [part(0, spans[0]?.[0]), spans.map(marked)];
+}
+
+/** Two columns; on a narrow screen, one. */
+export function diff({ rows, marks, is_truncated, is_hidden, is_equal }, titles, reveal) {
+  const side = (line, tone, spans) => [
+    h(line ? "td.line" : "td.line.none", line && `${line[0]}`),
+    h(!line ? "td.none" : tone ? `td.${tone}` : "td", line && withMarks(line[1], spans)),
+  ];
+  const row = ([isChanged, left, right], index) =>
     left || right
       ? h(
           isChanged ? "tr" : "tr.same",
-          side(left, isChanged && "removed"),
-          side(right, isChanged && "added"),
+          side(left, isChanged && "removed", marks[index][0]),
+          side(right, isChanged && "added", marks[index][1]),
         )
       : h("tr", h("td.skipped", { colspan: 4 }, "unchanged lines"));
   const head = h(
@@ -66,7 +81,7 @@ export function diff({ rows, is_truncated, is_hidden, is_equal }, titles, reveal
           h("tbody.mono", rows.map(row)),
         )
       : empty(is_hidden && !is_equal ? "Only hidden data differs." : "No visible difference."),
-    is_truncated && note("The rest of the diff is too long to show."),
+    is_truncated && note("The diff is incomplete: some changes are too long to show."),
   ];
 }
 
@@ -75,7 +90,8 @@ export function lines(text, tokens = []) {
   const all = document.createDocumentFragment();
   let [line, at] = [null, 0];
   for (const [kind, length] of [...tokens, ["", text.length]]) {
-    for (const [part] of text.slice(at, (at += length)).matchAll(/[^\n]*\n|[^\n]+/g)) {
+    at += length;
+    for (const [part] of text.slice(at - length, at).matchAll(/[^\n]*\n|[^\n]+/g)) {
       line ??= all.appendChild(h("span.row"));
       line.append(kind ? h(`span.token-${kind}`, part) : part);
       if (part.endsWith("\n")) line = null;

@@ -1,11 +1,13 @@
-// The pane of a prefix, with its table, search and the live tail; and the pane of the leases.
+// The pane of a prefix, with its table and search; and the pane of the leases.
 
 import { deleteKeys, undoNotice } from "./edit.js";
+import { canWrite } from "./header.js";
+import { live } from "./live.js";
 import { heading, partialNote, remaining } from "./parts.js";
-import { RECONNECT_MS, access, canWrite, isOutage, read, reading } from "./reads.js";
+import { poll } from "./poll.js";
+import { access, read, reading } from "./reads.js";
 import { prefixTable } from "./table.js";
 import {
-  badge,
   button,
   checkbox,
   duration,
@@ -18,19 +20,15 @@ import {
   h,
   href,
   keyLink,
-  loaded,
   note,
   number,
   plural,
   scan,
-  size,
-  sleep,
   table,
   tabs,
   textInput,
 } from "./ui.js";
 
-const EVENTS_MAX = 200;
 const LEASES_POLL_MS = 5000;
 
 export function prefixPane(params, signal) {
@@ -57,7 +55,7 @@ export function prefixPane(params, signal) {
     partial,
     deleted && undoNotice({ prefix }, deleted, signal),
     tabs("Prefix", links, current),
-    { table: prefixTable, search, live: tail }[current](params, signal),
+    { table: prefixTable, search, live }[current](params, signal),
   ];
 }
 
@@ -104,78 +102,17 @@ function search({ prefix = "", text, values, ignore_case, fast }, signal) {
   return [fields, status, list];
 }
 
-function tail({ prefix = "" }, signal) {
-  const events = table(["Time", ">Revision", "Change", "Key", ">Size", "Value"], []);
-  events.classList.add("events", "cards");
-  const status = h("span", { role: "status" }, "Connecting…");
-  const problem = h("div");
-  let [count, isPaused, pending] = [0, false, []];
-  const draw = () => {
-    status.textContent = count
-      ? `${plural(count, "change")}; the newest come first.`
-      : "Waiting for changes…";
-    if (isPaused) return;
-    events.body.prepend(
-      ...pending
-        .splice(0)
-        .reverse()
-        .map(({ time, revision, version, key, size: bytes, summary }) =>
-          events.row([
-            time,
-            `${revision}`,
-            version ? badge("put", "ok") : badge("delete", "problem"),
-            keyLink(key, version ? { revision } : {}),
-            version && size(bytes),
-            h("span.mono.preview", summary),
-          ]),
-        ),
-    );
-    while (events.body.children.length > EVENTS_MAX) events.body.lastChild.remove();
-  };
-  const follow = async () => {
-    let frame;
-    for (let after = []; !signal.aborted;) {
-      try {
-        for await (const batch of reading("tail", { prefix, after }, signal)) {
-          const time = new Date().toLocaleTimeString("en-GB");
-          const added = batch.events.map((event) => ({ time, ...event }));
-          pending = [...pending, ...added].slice(-EVENTS_MAX);
-          count += added.length + batch.omitted;
-          after = batch.resume;
-          fill(problem);
-          cancelAnimationFrame(frame);
-          frame = requestAnimationFrame(draw);
-        }
-      } catch (error) {
-        const isPassing = isOutage(error);
-        cancelAnimationFrame(frame);
-        draw();
-        status.textContent = isPassing ? "Reconnecting…" : "Stopped.";
-        fill(problem, failure(error, !isPassing && (() => go())));
-        if (!isPassing) return;
-        await sleep(RECONNECT_MS);
-      }
-    }
-  };
-  follow();
-  const pause = button("Pause", () => {
-    isPaused = !isPaused;
-    pause.textContent = isPaused ? "Resume" : "Pause";
-    draw();
-  });
-  return [problem, h("div.bar", status, pause), events];
-}
-
 export function leasesPane(params, signal) {
   const offset = Number(params.offset ?? 0);
-  const readPage = async () => leases(await read("leases", { offset }, signal), offset);
-  const body = loaded(readPage);
-  (async () => {
-    for (await sleep(LEASES_POLL_MS); !signal.aborted; await sleep(LEASES_POLL_MS)) {
-      if (!document.hidden && !body.contains(document.activeElement))
-        fill(body, await readPage().catch(failure));
-    }
-  })();
+  const body = h("div", h("p.loading", { role: "status" }, "Loading…"));
+  const refresh = async (running) => {
+    if (!body.contains(document.activeElement))
+      fill(body, leases(await read("leases", { offset }, running), offset));
+  };
+  poll(signal, refresh, {
+    pauseMs: LEASES_POLL_MS,
+    onError: (error) => fill(body, failure(error)),
+  });
   return [h("div.bar", h("h2", "Leases")), body];
 }
 

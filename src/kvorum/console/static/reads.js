@@ -1,22 +1,19 @@
 // The reads of the Keys view. Without a quorum it offers serializable ones, until one is back.
 
-import { call, session, stream } from "./api.js";
-import { badge, button, fill, h, sleep } from "./ui.js";
-
-export const RECONNECT_MS = 1000;
+import { call, isOutage, stream } from "./api.js";
+import { canWrite, drawHeader } from "./header.js";
+import { page } from "./page.js";
+import { poll } from "./poll.js";
+import { button, fill, h } from "./ui.js";
 
 /** The offer, or the mark on all that is shown. */
 export const banner = h("div.stale", { role: "status" });
-let [stale, isProbing] = [false, false];
-
-export const isStale = () => stale;
-export const canWrite = () => session.allow_writes && !stale;
-export const isOutage = (error) => ["unavailable", "unreachable"].includes(error.kind);
+const { reads } = page;
 
 /** What the user may do with `{key}` or `{prefix}`. In doubt the server decides each request. */
 export async function access(target, signal) {
   const everything = { can_read: true, can_write: true };
-  if (!session.user || stale) return everything;
+  if (!page.session.user || reads.isStale) return everything;
   return call("access", target, signal).catch(() => everything);
 }
 
@@ -25,7 +22,7 @@ export const mayWrite = async (target, signal) =>
 
 export async function* reading(name, args, signal) {
   try {
-    yield* stream(name, { ...args, stale }, signal);
+    yield* stream(name, { ...args, stale: reads.isStale }, signal);
   } catch (error) {
     if (isOutage(error)) offer();
     throw error;
@@ -45,17 +42,11 @@ export async function joined(chunks) {
   return { ...last, text };
 }
 
-/** Say in the header as whom the page acts, and whether it can write now. */
-export const drawSession = () =>
-  fill(
-    document.querySelector("#session"),
-    session.user && badge(session.user),
-    canWrite() ? badge("writes allowed", "warning") : badge("read-only"),
-  );
-
 export function readConsistently() {
-  stale = false;
-  drawSession();
+  reads.probing?.abort();
+  reads.probing = null;
+  reads.isStale = false;
+  drawHeader();
   fill(banner);
 }
 
@@ -69,8 +60,8 @@ function offer() {
       "Consistent reads are failing.",
       "A member that still runs can show its own copy of the keys.",
       button("Show possibly stale data", () => {
-        stale = true;
-        drawSession();
+        reads.isStale = true;
+        drawHeader();
         show(
           "Possibly stale.",
           "This is a member's own copy, read without a quorum. It may lack recent writes.",
@@ -78,43 +69,29 @@ function offer() {
         reload();
       }),
     );
-  if (!isProbing) probe();
+  if (!reads.probing) probe();
 }
 
-async function probe() {
-  isProbing = true;
-  let failures = 0;
-  const hasQuorum = () => call("quorum").then(Boolean, () => false);
-  while (banner.isConnected && !(await hasQuorum())) {
-    failures += 1;
-    await sleep(RECONNECT_MS);
-  }
-  // If only one slow read has failed, a reload would repeat it forever.
-  const mustReload = stale || failures > 0;
-  isProbing = false;
-  readConsistently();
-  if (mustReload && banner.isConnected) reload();
+function probe() {
+  reads.probing = new AbortController();
+  let hasFailed = false;
+  const check = async (running) => {
+    if (banner.isConnected) await call("quorum", {}, running);
+    // If only one slow read has failed, a reload would repeat it forever.
+    const mustReload = reads.isStale || hasFailed;
+    readConsistently();
+    if (mustReload && banner.isConnected) reload();
+  };
+  const onError = () => {
+    hasFailed = true;
+  };
+  poll(reads.probing.signal, check, { onError });
 }
 
-/**
- * Pass each state of a key to `onState`, and each interruption to `onError`, until `signal`.
- * A hidden page does not follow: all pages of a site share six connections.
- */
-export async function follow(key, signal, onState, onError) {
-  while (!signal.aborted) {
-    const turned = new AbortController();
-    const running = AbortSignal.any([signal, turned.signal]);
-    document.addEventListener("visibilitychange", () => turned.abort(), { signal: running });
-    try {
-      if (document.hidden) await new Promise((resume) => (running.onabort = resume));
-      else for await (const state of reading("follow", { key }, running)) await onState(state);
-    } catch (error) {
-      if (running.aborted) continue;
-      onError(error);
-      if (!isOutage(error) && error.kind !== "stopped") return;
-      await sleep(RECONNECT_MS);
-    } finally {
-      turned.abort();
-    }
-  }
+/** Pass each state of a key to `onState`, and each interruption to `onError`, until `signal`. */
+export function follow(key, signal, onState, onError) {
+  const listen = async (running) => {
+    for await (const state of reading("follow", { key }, running)) await onState(state);
+  };
+  poll(signal, listen, { onError });
 }

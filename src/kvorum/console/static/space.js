@@ -2,6 +2,7 @@
 
 import { stream } from "./api.js";
 import { tile, totalWeight } from "./charts.js";
+import { page } from "./page.js";
 import { partialNote } from "./parts.js";
 import {
   ago,
@@ -24,8 +25,7 @@ import {
 } from "./ui.js";
 
 const HUES_COUNT = 8;
-/** How the scan goes on. It outlives a view, since following a link continues the scan. */
-const pace = { paused: false, fast: false };
+const { pace } = page;
 
 export function space(main, params, signal) {
   const { prefix = "", by = "prefix" } = params;
@@ -58,7 +58,7 @@ export function space(main, params, signal) {
       again: !isScanning,
     };
     for (const [name, one] of Object.entries(actions)) one.hidden = !shown[name];
-    warning.hidden = !shown.history;
+    warning.hidden = !(shown.history && page.cluster.may_be_stock);
     bar.hidden = !isScanning;
     if (total === null || has_keys) bar.removeAttribute("value");
     else Object.assign(bar, { max: total || 1, value: scanned });
@@ -74,7 +74,8 @@ export function space(main, params, signal) {
   };
   async function measure(change, more) {
     running?.abort();
-    const stop = AbortSignal.any([signal, (running = new AbortController()).signal]);
+    running = new AbortController();
+    const stop = AbortSignal.any([signal, running.signal]);
     const args = {
       prefix,
       by,

@@ -1,5 +1,6 @@
 // The table of a prefix: a page of its children, with a filter and a jump to a key.
 
+import { page } from "./page.js";
 import { remaining } from "./parts.js";
 import { read, reading } from "./reads.js";
 import {
@@ -20,19 +21,19 @@ import {
 
 const TYPING_MS = 200;
 
-/** What paging within one prefix need not read again: counts, and the start of the page before. */
-let known = {};
-export const forgetTable = () => (known = {});
+export function forgetTable() {
+  page.table = {};
+}
 
 export function prefixTable({ prefix = "", start = "", filter = "", fast }, signal) {
-  if (known.prefix !== prefix) known = { prefix, counts: new Map(), previous: new Map() };
-  const [total, problem, page] = [h("p.total", { role: "status" }), h("div"), h("div")];
+  if (page.table.prefix !== prefix) page.table = { prefix, counts: new Map(), previous: new Map() };
+  const [total, problem, body] = [h("p.total", { role: "status" }), h("div"), h("div")];
   let [drawing, timer] = [];
   const draw = () => {
     drawing?.abort();
     drawing = new AbortController();
     const args = { prefix, start, filter, fast: Boolean(fast) };
-    fill(page, rows(args, total, AbortSignal.any([signal, drawing.signal])));
+    fill(body, rows(args, total, AbortSignal.any([signal, drawing.signal])));
   };
   const applyFilter = () => {
     clearTimeout(timer);
@@ -63,7 +64,7 @@ export function prefixTable({ prefix = "", start = "", filter = "", fast }, sign
     ),
     problem,
     total,
-    page,
+    body,
   ];
 }
 
@@ -72,7 +73,7 @@ const place = ({ prefix, filter, start }) =>
 
 function rows(args, total, signal) {
   const { prefix, start, filter } = args;
-  const { counts, previous } = known;
+  const { counts, previous } = page.table;
   const list = table(["Name", "Value", ">Size", ">Revision", "Lease"], []);
   list.classList.add("children", "cards");
   list.hidden = true;

@@ -29,20 +29,23 @@ export function patch(element, ...children) {
   const fresh = [...fill(h("div"), children).childNodes];
   const old = [...element.childNodes];
   for (const node of old.slice(fresh.length)) node.remove();
-  fresh.forEach((node, index) => {
-    const kept = old[index];
-    if (!kept) return element.append(node);
-    if (kept.isEqualNode(node)) return;
-    if (kept.nodeName !== node.nodeName || !node.attributes) return kept.replaceWith(node);
-    for (const name of kept.getAttributeNames())
-      if (!node.hasAttribute(name)) kept.removeAttribute(name);
-    for (const { name, value } of node.attributes) {
-      if (name === "style") kept.style.cssText = value;
-      else kept.setAttribute(name, value);
-    }
-    patch(kept, [...node.childNodes]);
-  });
+  for (const [index, node] of fresh.entries()) {
+    if (old[index]) patchNode(old[index], node);
+    else element.append(node);
+  }
   return element;
+}
+
+function patchNode(kept, node) {
+  if (kept.isEqualNode(node)) return;
+  if (kept.nodeName !== node.nodeName || !node.attributes) return kept.replaceWith(node);
+  for (const name of kept.getAttributeNames())
+    if (!node.hasAttribute(name)) kept.removeAttribute(name);
+  for (const { name, value } of node.attributes) {
+    if (name === "style") kept.style.cssText = value;
+    else kept.setAttribute(name, value);
+  }
+  patch(kept, [...node.childNodes]);
 }
 
 export const href = (view, params) => `#${view}?${new URLSearchParams(params)}`;
@@ -123,8 +126,11 @@ export const facts = (pairs) =>
 export const prose = (text) =>
   text.split("`").map((part, index) => (index % 2 ? h("code", part) : part));
 
+/** Format a number, or the digits of one that is too large for JavaScript. */
 export const number = (value) =>
-  value.toLocaleString("en", { maximumFractionDigits: value < 10 ? 1 : 0 });
+  (typeof value === "string" ? BigInt(value) : value).toLocaleString("en", {
+    maximumFractionDigits: value < 10 ? 1 : 0,
+  });
 export const plural = (count, one, many = `${one}s`) =>
   `${number(count)} ${count === 1 ? one : many}`;
 
@@ -198,7 +204,15 @@ const ERRORS = {
   missing: ["No such key", "Its history may have earlier versions."],
   unavailable: [
     "No quorum",
-    "The cluster has no leader, or is too slow. The Cluster view shows its members.",
+    "The cluster has no leader, or is too slow. Logging in needs a quorum too.",
+  ],
+  cluster: [
+    "This is another cluster",
+    "Nothing was written. Reload the page to show that cluster.",
+  ],
+  origin: [
+    "The console refuses this address",
+    "In place of a reverse proxy, use a TCP tunnel such as `ssh -L`, or pass `--listen-cert`.",
   ],
   unreachable: ["No member is reachable"],
   refused: ["Not done"],
@@ -219,7 +233,8 @@ export function failure(error, retry) {
 
 /** Fill `target` with a loading state, and then with the result of `work` or its error. */
 export async function load(target, work) {
-  const turn = (target.turn = Symbol());
+  const turn = Symbol();
+  target.turn = turn;
   fill(target, h("p.loading", { role: "status" }, "Loading…"));
   let content;
   try {

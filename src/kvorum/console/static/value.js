@@ -2,8 +2,9 @@
 
 import { call } from "./api.js";
 import { createKey, deleteKeys, editKey } from "./edit.js";
-import { lines, remaining, secretNote } from "./parts.js";
-import { follow, isStale, joined, mayWrite, read, reading } from "./reads.js";
+import { page } from "./page.js";
+import { lines, remaining, replayWarning, secretNote } from "./parts.js";
+import { follow, joined, mayWrite, read, reading } from "./reads.js";
 import {
   badge,
   button,
@@ -28,7 +29,7 @@ const TOKENS_WAIT_MS = 150;
 
 /** `status` gets a badge that says whether the value is live. */
 export function valuePane({ key, revision = 0 }, status, signal) {
-  const args = { key, revision: Number(revision) };
+  const args = { key, revision: Number(revision) === 0 ? 0 : revision };
   const [problem, summary, tools, notices] = [h("div"), h("div"), h("div.bar"), h("div")];
   const [content, code] = [h("div"), h("pre.value", { tabindex: 0 })];
   const [footer, lease] = [h("div"), h("span")];
@@ -85,8 +86,8 @@ export function valuePane({ key, revision = 0 }, status, signal) {
       }),
     );
     // A key that changes all the time must not replace a button while it is being pressed.
-    const { format, formats, is_hidden, kubectl } = found;
-    const wanted = JSON.stringify([format, formats, is_hidden, kubectl]);
+    const { format, formats, is_hidden, is_object, kubectl } = found;
+    const wanted = JSON.stringify([format, formats, is_hidden, is_object, kubectl]);
     if (toolsFor !== wanted) drawTools();
     toolsFor = wanted;
     if (!found.size) fill(content, empty("The value is empty."));
@@ -121,7 +122,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
             .then((source) => download(key, source))
             .catch(report),
         ),
-      isWritable && !found.is_hidden && !found.kubectl && button("Edit", () => editKey(args)),
+      isWritable && !found.is_hidden && !found.is_object && button("Edit", () => editKey(args)),
       isWritable && button("Delete", () => deleteKeys({ key }), "danger"),
     );
     fill(
@@ -167,7 +168,7 @@ export function valuePane({ key, revision = 0 }, status, signal) {
     if (wasLost || state.mod_revision !== shown) await show();
     else drawLease(state.lease);
     wasLost = false;
-    mark(isStale() ? "possibly stale" : found === undefined ? "not updating" : "live");
+    mark(page.reads.isStale ? "possibly stale" : found === undefined ? "not updating" : "live");
   };
   const onError = (error) => {
     wasLost = true;
@@ -200,7 +201,8 @@ const missing = ({ key, revision }, wasShown, isWritable) =>
       revision ? "The key did not exist then. " : "",
       !revision && (wasShown ? "This key has been deleted. " : "This key does not exist. "),
       h("a", { href: href("keys", { key, tab: "history" }) }, "Look for earlier versions"),
-      ". For that, stock etcd loads its whole history, and delays writes.",
+      ".",
+      replayWarning(),
     ),
     isWritable && button("Create it", () => createKey(key)),
   );

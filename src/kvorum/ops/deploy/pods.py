@@ -28,17 +28,23 @@ _NO_STRING_IN_GO = re.compile(
 Document = dict[str, object]
 
 
-def as_yaml(document: Document) -> str:
+def as_yaml(document: Document, *, allow_unicode: bool = False) -> str:
     """Return YAML that `kubectl apply` and the kubelet parse as intended."""
     import yaml  # noqa: PLC0415 - it takes longer to load than the rest
 
     class Dumper(yaml.SafeDumper):
         def represent_str(self, data: str) -> yaml.ScalarNode:
             style = "|" if "\n" in data else "'" if _NO_STRING_IN_GO.fullmatch(data) else None
+            if re.search("[\x85\u2028\u2029]", data):  # unescaped, YAML takes them for line breaks
+                style = '"'
             return self.represent_scalar("tag:yaml.org,2002:str", data, style)
 
     Dumper.add_representer(str, Dumper.represent_str)
-    return str(yaml.dump(document, Dumper=Dumper, sort_keys=False, width=1_000))
+    return str(
+        yaml.dump(
+            document, Dumper=Dumper, sort_keys=False, width=1_000, allow_unicode=allow_unicode
+        )
+    )
 
 
 @dataclass(frozen=True)

@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncGenerator, Iterable, Sequence
-from contextlib import suppress
+from collections.abc import AsyncGenerator, AsyncIterator, Iterable, Sequence
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from functools import partial
 from itertools import pairwise
+from math import inf
 from time import monotonic
 
-from kvorum.client import Client, op_get
-from kvorum.errors import FutureRevisionError, PermissionDeniedError, TooManyOpsError
+from kvorum.client import Client
+from kvorum.errors import FutureRevisionError, PermissionDeniedError
 from kvorum.ops.implementation import STOCK, implementation_of
-from kvorum.ops.keys.pager import Get, Pager, Range, Shape, end_order, is_in_range
+from kvorum.ops.keys.pager import Get, Pager, Range, Shape, Turn, end_order, is_in_range
 from kvorum.ops.keys.reader import may_grow_pages
 from kvorum.ops.keys.sizes import key_prefix
 from kvorum.ops.keys.throttle import WINDOW_COST_KEYS, Throttle
@@ -27,11 +28,13 @@ WINDOW_KEYS = 4_000
 """Stock etcd walks over this many in about a millisecond."""
 PROBE_KEYS = 32
 """The page size of a listing. All but the first may be under one prefix, and then are wasted."""
+LISTINGS_MAX = 2
+"""At once: a tree and a table. Stock etcd loads their pages' values, up to 100 MB in all."""
 STOCK_PAUSE, KVORUM_PAUSE = 3, 1
 """The pause after a page, as a multiple of the member's work on it."""
 PAUSE_S_MAX = 0.01
 SURVEY_BYTES = range(ord("0"), ord("z") + 2)
-SURVEY_OPS = 16
+SURVEY_OPS = PROBE_KEYS // 2
 SURVEY_PREFIX_BYTES_MAX = 1000
 REVISION_MAX = 2**63 - 1
 
@@ -97,19 +100,23 @@ class Browser:
     """Reads for a person, so that the cluster's other clients hardly notice.
 
     It remembers where keys are dense, but never the keys: every result is read from the cluster.
+    It sends no transaction. Before 3.5.7, stock etcd rejects even a read-only one under NOSPACE,
+    and may panic if one is cancelled.
     """
 
     def __init__(self, client: Client) -> None:
         self._client, self._shape = client, Shape(WINDOW_KEYS)
         self._scan_lock = asyncio.Lock()
-        self._round_trip_s = PAUSE_S_MAX
+        self._survey_lock = asyncio.Lock()
+        self._listings = asyncio.Semaphore(LISTINGS_MAX)
+        self._round_trip_s = inf
         self.throttle = Throttle()
 
     async def children(self, prefix: bytes, ranges: Sequence[Range]) -> AsyncGenerator[Child, None]:
         """Yield the children of a prefix within `ranges` in order, skipping the keys under each."""
         start, get = b"", self._getter(keys_only=True)
         for keys in ranges:
-            pager = await self._pager(get, keys)
+            pager = await self._pager(get, keys, lambda: self._listings)
             pager.skip_to(start)
             while page := await pager.next_page(PROBE_KEYS):
                 for kv in page.kvs:
@@ -120,21 +127,29 @@ class Browser:
                         yield child
                 pager.skip_to(start)
 
+    async def fetch(self, keys: Sequence[bytes]) -> list[KeyValue]:
+        """Return those of a few keys that exist, in one round trip."""
+        assert len(keys) <= PROBE_KEYS
+        async with self._listings:
+            responses = await asyncio.gather(*map(self._client.kv.get, keys))
+        return [kv for response in responses for kv in response.kvs]
+
     async def count(self, ranges: Sequence[Range], *, throttled: bool = False) -> int:
-        get: Get = partial(self._paced, await self._pause(), self._getter(keys_only=True))
-        get = self._throttled(get, WINDOW_COST_KEYS) if throttled else get
-        return sum([await (await self._pager(get, keys)).count(PROBE_KEYS) for keys in ranges])
+        get, turn = await self._paced(
+            keys_only=True, throttled=throttled, keys_min=WINDOW_COST_KEYS
+        )
+        return sum(
+            [await (await self._pager(get, keys, turn)).count(PROBE_KEYS) for keys in ranges]
+        )
 
     async def scan(
         self, ranges: Sequence[Range], *, keys_only: bool = False, throttled: bool = False
     ) -> AsyncGenerator[KeyValue, None]:
         """Yield the keys of `ranges` in order, each page at the then current revision."""
-        pause = await self._pause()
         may_grow = await may_grow_pages(self._client, keys_only=keys_only)
-        get: Get = partial(self._paced, pause, self._getter(keys_only=keys_only))
-        get = self._throttled(get) if throttled else get
+        get, turn = await self._paced(keys_only=keys_only, throttled=throttled)
         for keys in ranges:
-            async for page in (await self._pager(get, keys)).pages(may_grow=may_grow):
+            async for page in (await self._pager(get, keys, turn)).pages(may_grow=may_grow):
                 for kv in page.kvs:
                     yield kv
 
@@ -153,45 +168,46 @@ class Browser:
 
         return get
 
-    def _throttled(self, get: Get, keys_min: int = 0) -> Get:
-        delay_s = 0.0
-
-        async def throttled(key: bytes, end: bytes, limit: int) -> RangeResponse:
-            nonlocal delay_s
-            if delay_s:
-                await asyncio.sleep(delay_s)
-            page = await get(key, end, limit)
-            keys = max(len(page.kvs), keys_min) if page.kvs else 0
-            delay_s = self.throttle.delay_s(monotonic(), page.header.revision, keys)
-            return page
-
-        return throttled
-
-    async def _pause(self) -> int:
-        return STOCK_PAUSE if await implementation_of(self._client) == STOCK else KVORUM_PAUSE
-
     async def _paced(
-        self, pause: int, get: Get, key: bytes, end: bytes, limit: int
-    ) -> RangeResponse:
-        """All scans take turns, so several cost the cluster no more than one."""
-        async with self._scan_lock:
+        self, *, keys_only: bool, throttled: bool, keys_min: int = 0
+    ) -> tuple[Get, Turn]:
+        """Return how one scan reads. All take turns, so several cost no more than one."""
+        pause = STOCK_PAUSE if await implementation_of(self._client) == STOCK else KVORUM_PAUSE
+        read, delay_s = self._getter(keys_only=keys_only), 0.0
+
+        async def get(key: bytes, end: bytes, limit: int) -> RangeResponse:
+            nonlocal delay_s
             begun_s = monotonic()
-            page = await get(key, end, limit)
+            page = await read(key, end, limit)
             took_s = monotonic() - begun_s
             self._round_trip_s = min(self._round_trip_s, took_s)
             if page.kvs:
                 await asyncio.sleep(min(pause * (took_s - self._round_trip_s), PAUSE_S_MAX))
+            if throttled:
+                keys = max(len(page.kvs), keys_min) if page.kvs else 0
+                delay_s = self.throttle.delay_s(monotonic(), page.header.revision, keys)
             return page
 
-    async def _pager(self, get: Get, keys: Range) -> Pager:
-        if not self._shape.locate(keys[0])[0]:
-            await self._survey(keys)
-        return Pager(get, keys, self._shape)
+        @asynccontextmanager
+        async def turn() -> AsyncIterator[None]:
+            if delay_s:
+                await asyncio.sleep(delay_s)
+            async with self._scan_lock:
+                yield
+
+        return get, turn
+
+    async def _pager(self, get: Get, keys: Range, turn: Turn) -> Pager:
+        async with self._survey_lock:  # a scan and its count begin together
+            if not self._shape.locate(keys[0])[0]:
+                await self._survey(keys)
+        return Pager(get, keys, self._shape, turn)
 
     async def _survey(self, keys: Range) -> None:
         """Learn the shape of a prefix in slices, one for each digit or letter that may follow it.
 
-        Stock etcd takes the lock of its index anew for each range of a transaction.
+        Stock etcd takes the lock of its index anew for each, and loads one value more than its
+        limit.
         """
         if keys == (EVERYTHING_AFTER, EVERYTHING_AFTER):
             stems = [SEPARATOR, b""]
@@ -201,10 +217,10 @@ class Browser:
             return
         cuts = [stem + bytes([byte]) for stem in stems for byte in SURVEY_BYTES]
         slices = list(pairwise([keys[0], *cuts, keys[1]]))
-        with suppress(TooManyOpsError):
-            for at in range(0, len(slices), SURVEY_OPS):
-                some = slices[at : at + SURVEY_OPS]
-                gets = [op_get(*one, limit=PROBE_KEYS, keys_only=True) for one in some]
-                done = await self._client.kv.txn().then(*gets).commit()
-                for one, response in zip(some, done.responses, strict=True):
-                    self._shape.learn(*one, response.response_range)
+        first = partial(self._client.kv.get, limit=1, keys_only=True, serializable=True)
+        for at in range(0, len(slices), SURVEY_OPS):
+            some = slices[at : at + SURVEY_OPS]
+            async with self._listings:
+                pages = await asyncio.gather(*(first(*one) for one in some))
+            for one, page in zip(some, pages, strict=True):
+                self._shape.learn(*one, page)

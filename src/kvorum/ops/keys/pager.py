@@ -12,7 +12,9 @@ Source: server/storage/mvcc/index.go of 3.6, `Revisions`.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
+from collections import deque
 from collections.abc import AsyncGenerator, Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, nullcontext
 from math import ceil, log2
 from operator import attrgetter
 from typing import NamedTuple
@@ -29,15 +31,20 @@ SMALL_VALUE_BYTES = 16_000
 SLACK = 4
 """Keys are uneven, so windows aim at this many times fewer keys than they may hold."""
 SPANS_MAX = 20_000
+CROWDED_MAX = 200
 SPAN_KEY_BYTES_MAX = 1024
 EMPTY_WINDOWS = 48
 """Windows grow fourfold. After this many empty ones in a row, the factor is squared."""
+GAP_WINDOWS = 3
+"""After this many empty windows, they grow by a whole byte where a wrong guess costs little."""
 _TOO_MUCH = (Code.DEADLINE_EXCEEDED, Code.RESOURCE_EXHAUSTED)
 
 Range = tuple[bytes, bytes]
 """A key and its `range_end`; see `kvorum.proto.ranges`."""
 Get = Callable[..., Awaitable[RangeResponse]]
 """`KV.get`, with all options but `limit` bound."""
+Turn = Callable[[], AbstractAsyncContextManager[object]]
+"""Held during all requests for one page, so that other readers need not repeat its probes."""
 
 
 def is_in_range(key: bytes, keys: Range) -> bool:
@@ -67,6 +74,8 @@ class Shape:
     def __init__(self, window_keys: int) -> None:
         self.window_keys = window_keys
         self._spans: list[_Span] = []  # disjoint, in order
+        self._crowded: deque[_Span] = deque(maxlen=CROWDED_MAX)
+        """The latest windows that held more."""
 
     @property
     def is_empty(self) -> bool:
@@ -78,6 +87,26 @@ class Shape:
         if at and is_in_range(key, spans[at - 1][:2]):
             return True, spans[at - 1].end
         return False, spans[at].start if at < len(spans) else EVERYTHING_AFTER
+
+    def pop_remainder(self, key: bytes) -> _Span | None:
+        """Return a crowded window around `key` that has few keys left, after those in its spans."""
+        spans = self._spans
+        for window in self._crowded:
+            if is_in_range(key, window[:2]):
+                low, high = (bisect_left(spans, one, key=_START) for one in (window.start, key))
+                if window.keys - sum(span.keys for span in spans[low:high]) <= self.window_keys:
+                    self._crowded.remove(window)
+                    return window
+        return None
+
+    def is_bounded(self, key: bytes, scale: int) -> bool:
+        """Return whether a window lies within one that held at most `SLACK` times too many keys."""
+        return any(
+            window.keys <= SLACK * self.window_keys
+            and is_in_range(key, window[:2])
+            and end_order(_advance(key, scale)) < end_order(window.end)
+            for window in self._crowded
+        )
 
     def learn(self, start: bytes, end: bytes, page: RangeResponse) -> None:
         """Take note of the response to a range request."""
@@ -91,6 +120,8 @@ class Shape:
         del spans[low:high]
         new = _Span(start, end, page.count)
         if page.count > self.window_keys:
+            if max(len(start), len(end)) <= SPAN_KEY_BYTES_MAX:
+                self._crowded.append(new)
             new = _Span(start, page.kvs[-1].key + b"\0", len(page.kvs))
         if max(len(new.start), len(new.end)) > SPAN_KEY_BYTES_MAX:
             return
@@ -112,8 +143,8 @@ class Pager:
     fractions in base 256. With an empty `shape`, the first window is the whole range.
     """
 
-    def __init__(self, get: Get, keys: Range, shape: Shape) -> None:
-        self._get, self._shape = get, shape
+    def __init__(self, get: Get, keys: Range, shape: Shape, turn: Turn = nullcontext) -> None:
+        self._get, self._shape, self._turn = get, shape, turn
         self._keys = keys[0], keys[1] or keys[0] + b"\0"
         self._next: bytes | None = keys[0]
         self._after_window: bytes | None = None
@@ -131,11 +162,19 @@ class Pager:
 
     async def next_page(self, limit: int) -> RangeResponse | None:
         """Return the next page, which has at least one key; None after the last."""
+        if self._next is None or not is_in_range(self._next, self._keys):
+            return None
+        async with self._turn():
+            return await self._find_page(limit)
+
+    async def _find_page(self, limit: int) -> RangeResponse | None:
         empty = 0
         while (start := self._next) is not None and is_in_range(start, self._keys):
             is_known, end = self._shape.locate(start)
             end = min(end, self._keys[1], key=end_order)
-            if not is_known:
+            if not is_known and (window := self._shape.pop_remainder(start)):
+                end = min(end, window.end, key=end_order)
+            elif not is_known:
                 end = self._probed = min(end, _advance(start, self._scale), key=end_order)
             page = await self._get(start, end, limit=limit)
             self._shape.learn(start, end, page)
@@ -144,8 +183,13 @@ class Pager:
             if page.kvs:
                 self._rescale(page, is_probe=not is_known, is_new=end != self._probed)
                 return page
+            if is_known:
+                continue
+            shorter_scale = (self._scale - 1) // 8 * 8
+            if empty >= GAP_WINDOWS and self._shape.is_bounded(start, shorter_scale):
+                self._scale = shorter_scale
             # A window that only completed a shorter prefix is no reason for a wider one.
-            if not is_known and len(start) <= len(end):
+            elif len(start) <= len(end):
                 step = 2 << empty // EMPTY_WINDOWS
                 self._scale -= step if step > 2 else min(step, (self._scale - 1) % 8 + 1)
                 empty += 1

@@ -73,12 +73,17 @@ async def may_grow_pages(client: Client, *, keys_only: bool) -> bool:
         status = await client.maintenance.status()
         if (status.dbSizeInUse or status.dbSize) < SMALL_DATABASE_BYTES:
             return True
+    return not await may_be_stock(client)
+
+
+async def may_be_stock(client: Client) -> bool:
+    """Return whether one of the endpoints is stock etcd, or does not tell in time."""
     probes = (implementation_of(client, endpoint) for endpoint in client.endpoints)
     try:
         async with asyncio.timeout(PROBE_S_MAX):
-            return STOCK not in await asyncio.gather(*probes)
+            return STOCK in await asyncio.gather(*probes)
     except TimeoutError:
-        return False
+        return True
 
 
 async def read_versions(client: Client, key: bytes, until: int) -> AsyncGenerator[KeyValue, None]:

@@ -1,0 +1,54 @@
+"""Where two texts differ. `difflib` finds smaller differences, but takes quadratic time."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from itertools import groupby, product, takewhile
+from operator import eq, itemgetter
+
+ANCHOR_CHARS = (64, 8)
+ANCHOR_PLACES = (0.5, 0.25, 0.75, 0.05, 0.95)
+DEPTH_MAX = 10
+
+Run = tuple[bool, str, str]
+"""Whether a part has changed, and its old and new text."""
+
+
+def count_equal(old: Sequence[str], new: Sequence[str]) -> int:
+    """Return the length of the common beginning."""
+    return sum(takewhile(bool, map(eq, old, new)))
+
+
+def align(old: str, new: str) -> list[Run]:
+    """Partition two texts into runs, which are equal and changed in turn."""
+    parts = (run for run in _split(old, new, DEPTH_MAX) if run[1] or run[2])
+    runs = []
+    for is_changed, group in groupby(parts, itemgetter(0)):
+        _, olds, news = zip(*group, strict=True)
+        runs.append((is_changed, "".join(olds), "".join(news)))
+    return runs
+
+
+def _split(old: str, new: str, depth: int) -> Iterator[Run]:
+    """Take off the equal ends, and divide the rest at some text that both have."""
+    head = count_equal(old, new)
+    tail = count_equal(old[head:][::-1], new[head:][::-1])
+    left, right = old[head : len(old) - tail], new[head : len(new) - tail]
+    yield False, old[:head], new[:head]
+    if depth and (anchor := _find_anchor(left, right)):
+        yield from _split(left[: anchor[0]], right[: anchor[1]], depth - 1)
+        yield from _split(left[anchor[0] :], right[anchor[1] :], depth - 1)
+    else:
+        yield True, left, right
+    yield False, old[len(old) - tail :], new[len(new) - tail :]
+
+
+def _find_anchor(old: str, new: str) -> tuple[int, int] | None:
+    """Return where both have the same text. In a repetitive one, that is the nearest place."""
+    for size, place in product(ANCHOR_CHARS, ANCHOR_PLACES):
+        if size <= len(old):
+            at = int((len(old) - size) * place)
+            anchor = old[at : at + size]
+            if found := {new.find(anchor, at), new.rfind(anchor, 0, at + size)} - {-1}:
+                return at, min((abs(other - at), other) for other in found)[1]
+    return None

@@ -1,0 +1,48 @@
+"""Keeps a page's requests in the cluster that it shows.
+
+An endpoint may come to lead to another cluster, as a forwarded port does.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+
+from kvorum.client.calls.call import DEFAULT, Timeout
+from kvorum.client.kv import KV
+from kvorum.errors import KvorumError
+from kvorum.proto.rpc_pb2 import RangeRequest, RangeResponse, TxnRequest, TxnResponse
+
+shown_cluster: ContextVar[str] = ContextVar("shown_cluster", default="")
+"""The argument `cluster` of the current request: an ID in hex. Empty accepts any cluster."""
+
+
+class OtherClusterError(KvorumError):
+    """The cluster that has responded is not the one that the page shows."""
+
+
+def is_shown(cluster_id: int) -> bool:
+    return shown_cluster.get() in {"", f"{cluster_id:x}"}
+
+
+def require_shown(cluster_id: int) -> None:
+    if not is_shown(cluster_id):
+        raise OtherClusterError(
+            f"the endpoint now leads to cluster {cluster_id:x}, not to {shown_cluster.get()}"
+        )
+
+
+class CheckedKV(KV):
+    """Checks the ID in each read's response, and directly before each write."""
+
+    __slots__ = ()
+
+    async def range(self, request: RangeRequest, *, timeout_s: Timeout = DEFAULT) -> RangeResponse:
+        response = await super().range(request, timeout_s=timeout_s)
+        require_shown(response.header.cluster_id)
+        return response
+
+    async def commit(self, request: TxnRequest, *, timeout_s: Timeout = DEFAULT) -> TxnResponse:
+        if shown_cluster.get():
+            # No transaction can compare the ID. Whoever may compare a key may also read it.
+            await self.get(request.compare[0].key, count_only=True)
+        return await super().commit(request, timeout_s=timeout_s)

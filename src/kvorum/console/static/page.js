@@ -1,0 +1,23 @@
+// All state that outlives a view. It belongs to one console and one cluster, and only a reload
+// replaces those, so nothing of another can remain on the page.
+
+export const page = {
+  /** Tabs share the stored token, which may by now be that of another console. */
+  token: null,
+  /** What the console was started with. It is known before any view is shown. */
+  session: null,
+  /** The `id` that every request names, and `may_be_stock`. */
+  cluster: null,
+  /** Ends the work of the current view. */
+  view: new AbortController(),
+  health: { polling: new AbortController(), follower: null, answeredMs: Date.now() },
+  reads: { isStale: false, probing: null },
+  /** `trail` maps each prefix above the chosen key or prefix to its child on the way there. */
+  tree: { params: {}, opened: new Set(), trail: new Map() },
+  /** What paging within one prefix need not read again: counts, and the start of the page before. */
+  table: {},
+  /** How the Space view's scan goes on. Following a link continues it. */
+  pace: { paused: false, fast: false },
+};
+
+export const endpoints = () => page.session.endpoints.join(", ");

@@ -1,0 +1,96 @@
+"""What the console asks of a member: an old and full one, a busy one, and the wrong one."""
+
+from __future__ import annotations
+
+import json
+import sys
+from contextlib import closing, suppress
+
+import pytest
+
+from kvorum import Etcd
+from kvorum.errors import NoSpaceError
+from kvorum.ops.keys.replay_cost import BYTES_MAX
+from tests.cluster import start_member
+from tests.console.running import start_console
+from tests.console.tunnel import Tunnel
+
+SLEEPY = """
+from itertools import count
+from kvorum.cli.kvorum import main
+from kvorum.console.api import keys
+keys.since_boot_s = count(0, 3600).__next__
+raise SystemExit(main())
+"""
+"""A console whose computer sleeps for an hour during each wait."""
+TRANSACTIONS = (
+    'grpc_server_started_total{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_type="unary"}'
+)
+
+
+def test_every_read_works_on_a_full_old_member_without_a_transaction() -> None:
+    with (
+        start_member("stock3.5.1", "--quota-backend-bytes=200000") as member,
+        Etcd([member.target], timeout_s=60) as etcd,
+        start_console(f"--endpoints={member.target}", "--allow-writes") as console,
+    ):
+        with suppress(NoSpaceError):
+            while True:
+                etcd.put("/full/key", "v" * 50_000)
+        for name in ("children", "table", "search", "space", "usage", "counts", "leases", "doctor"):
+            console.call(name, prefix="/full/", depth=1, history=True)
+        for name in ("value", "history", "conflict", "identity"):
+            console.call(name, key="/full/key")
+        assert console.call("status")["alarms"] == ["NOSPACE"]
+        revision = console.call("delete-preview", prefix="/full/")["revision"]
+        assert member.metric(TRANSACTIONS) == 0
+        assert b"etcdctl del" in console.post("delete", prefix="/full/", revision=revision).body
+
+
+def test_request_that_names_a_cluster_reaches_no_other() -> None:
+    with (
+        start_member("stock3.6") as first,
+        start_member("stock3.6") as second,
+        closing(Tunnel(first.client_port)) as tunnel,
+        start_console(f"--endpoints={tunnel.target}", "--allow-writes") as console,
+    ):
+        shown = console.call("identity")["id"]
+        assert console.call("space", cluster=shown)["usage"]["keys"] == 0
+        tunnel.lead_to(second.client_port)
+        other = console.call("identity")["id"]
+        revision = console.call("put", key="/a", value="of a script")["revision"]
+        seen = {"key": "/a", "revision": revision, "mod_revision": revision, "cluster": shown}
+        for name in ("put", "restore", "delete", "value", "table", "tail", "leases", "status"):
+            assert console.post(name, **seen).error == (409, "cluster"), name
+        with start_console(f"--endpoints={first.target},{second.target}", "--allow-writes") as both:
+            for _ in range(4):
+                assert both.post("delete", **seen).error == (409, "cluster")
+        assert console.call("value", key="/a", cluster=other)["text"] == "of a script"
+        assert console.call("space", cluster=other, reuse=True)["usage"]["keys"] == 1
+
+
+@pytest.mark.extended
+def test_resumed_tail_spares_stock_a_long_replay() -> None:
+    with (
+        start_member("stock3.6") as member,
+        Etcd([member.target], timeout_s=60) as etcd,
+        start_console(f"--endpoints={member.target}") as console,
+    ):
+        for _ in range(60):
+            etcd.put("/busy", "v" * (BYTES_MAX // 20))
+        for may_skip, resume in ((True, [61]), (False, [1])):
+            body = json.dumps({"prefix": "/quiet/", "after": [1], "may_skip": may_skip})
+            with console.open("/api/tail", body.encode()) as response:
+                first = json.loads(response.readline())
+            assert (first["has_gap"], first["resume"]) == (may_skip, resume)
+
+
+@pytest.mark.extended
+def test_tail_ends_after_the_computer_has_slept() -> None:
+    with (
+        start_member("stock3.6") as member,
+        start_console(
+            f"--endpoints={member.target}", program=[sys.executable, "-c", SLEEPY]
+        ) as console,
+    ):
+        assert console.call("tail")["was_suspended"]
