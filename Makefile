@@ -78,7 +78,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: soak-aging stress test-node images publish
-.PHONY: simulate lowest interop wheel bundle release lint lint-workflows format docs lock bench bench-single clean
+.PHONY: simulate lowest interop wheel bundle release lint lint-js lint-workflows format docs lock bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes emulators
 
 ##@ Every day
@@ -103,6 +103,9 @@ lint: $(VENV)/.dev  ## style, types, import layers
 	for platform in win32 darwin; do \
 		$(BIN)/mypy --platform $$platform --cache-dir .mypy_cache/$$platform $(PORTABLE) || exit 1; done
 	$(BIN)/lint-imports
+
+lint-js: .stock/biome/.done  ## check the console's JavaScript (needs micromamba; FIX=1 applies the fixes)
+	.stock/biome/bin/biome check --error-on-warnings $(if $(FIX),--write)
 
 lint-workflows: .stock/actionlint/.done  ## check the GitHub workflows (needs micromamba)
 	.stock/actionlint/bin/actionlint
@@ -380,6 +383,10 @@ $(TOOLCHAIN)/.done: requirements.lock
 
 .stock/actionlint/.done:
 	$(CONDA) actionlint
+	@touch $@
+
+.stock/biome/.done:
+	$(CONDA) biome=2.4.10
 	@touch $@
 
 .stock/python%/.done:
