@@ -40,7 +40,7 @@ DELETED_MAX = 100_000
 SEE_HISTORY = "`kvorum keys history KEY` shows a key's versions"
 _NARROWER = (
     "use several longer prefixes in turn, or restore a backup. To undo one deletion of any size, "
-    "pass --revision and --in-batches to `kvorum keys undelete`"
+    "undelete it with --revision and --in-batches"
 )
 
 
