@@ -37,7 +37,7 @@ async def contents(client):
 
 async def test_accepted_keys_are_copied_and_rejected_ones_are_named(clients):
     live, copy = clients
-    accepted = {b"/large": bytes(2_200_000), LONG_KEY: FULL_VALUE, b"/z": b"last"}
+    accepted = {b"/large": bytes(2_200_000), b"/z": b"last"}
     rejected = {b"/denied": b"", b"/over-etcd": bytes(2_600_000), b"/over-grpc": bytes(4_000_000)}
     for key, value in (accepted | rejected).items():
         await copy.kv.put(key, value)
@@ -53,25 +53,18 @@ async def test_accepted_keys_are_copied_and_rejected_ones_are_named(clients):
     assert done.returncode == FAILED
     assert [line for line in done.stderr.splitlines() if line.startswith("skipped")] == [
         "skipped: /denied: this user may not write it",
-        "skipped: /over-etcd: it exceeds the cluster's --max-request-bytes",
-        "skipped: /over-grpc: it exceeds the cluster's --max-request-bytes",
+        "skipped: /over-etcd: its transaction exceeds the cluster's --max-request-bytes",
+        "skipped: /over-grpc: its transaction exceeds the cluster's --max-request-bytes",
     ], done.stderr
     async with Client(live.endpoints, user="app", password="secret") as app:
         assert await contents(app) == accepted
 
 
-async def test_write_just_before_an_unguarded_put_survives(clients, monkeypatch):
+async def test_value_without_room_for_a_guard_is_never_put_unguarded(clients):
     live, copy = clients
     await copy.kv.put(LONG_KEY, FULL_VALUE)
-    put = type(live.kv).put
-
-    async def overtaken(kv, key, value, **options):
-        await put(kv, key, b"concurrent")
-        return await put(kv, key, value, **options)
-
-    monkeypatch.setattr(type(live.kv), "put", overtaken)
     skips = [batch.skip async for batch in copy_back(live, copy, KEYS, 0, dry_run=False)]
-    assert (skips, await contents(live)) == ([Skip.CONFLICT], {LONG_KEY: b"concurrent"})
+    assert (skips, await contents(live)) == ([Skip.TOO_LARGE], {})
 
 
 @pytest.mark.parametrize("is_compacted", [False, True])

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from enum import Enum
 from typing import Final
 
-from kvorum.client import Client, compare_mod
+from kvorum.client import Client
 from kvorum.errors import LeaseNotFoundError, PermissionDeniedError, WireError
 from kvorum.ops.keys.reader import Difference
 from kvorum.ops.keys.rollback import OPS_MAX, guard_of, is_too_large, operation_of
@@ -24,7 +24,7 @@ class Skip(Enum):
     EXPIRED = "its lease has expired; see --without-lease"
     NEWER = "it was written again, and keeps its newer value"
     CONFLICT = "it was written during the command"
-    TOO_LARGE = "it exceeds the cluster's --max-request-bytes"
+    TOO_LARGE = "its transaction exceeds the cluster's --max-request-bytes"
     DENIED = "this user may not write it"
 
 
@@ -90,8 +90,6 @@ async def _apply(client: Client, changes: Sequence[Difference]) -> AsyncGenerato
         for half in (changes[:middle], changes[middle:]):
             async for batch in _apply(client, half):
                 yield batch
-    elif skip is Skip.TOO_LARGE:
-        yield await _put_unguarded(client, changes[0])
     else:
         yield Batch(changes, skip=skip)
 
@@ -105,21 +103,3 @@ def _skip_for(error: WireError) -> Skip:
     if isinstance(error, LeaseNotFoundError):
         return Skip.EXPIRED
     raise error
-
-
-async def _put_unguarded(client: Client, change: Difference) -> Batch:
-    """Write a value that leaves no room for a guard. A write that slips in is put back."""
-    assert change.after is not None
-    value, lease = change.after.value, change.after.lease
-    if next(iter((await client.kv.get(change.key)).kvs), None) != change.before:
-        return Batch([change], skip=Skip.CONFLICT)
-    try:
-        revision = (await client.kv.put(change.key, value, lease=lease)).header.revision
-    except WireError as error:
-        return Batch([change], skip=_skip_for(error))
-    replaced = next(iter((await client.kv.get(change.key, revision=revision - 1)).kvs), None)
-    if replaced == change.before:
-        return Batch([change], revision)
-    undo = operation_of(Difference(change.key, change.after, replaced))
-    await client.kv.txn().when(compare_mod(change.key, "=", revision)).then(undo).commit()
-    return Batch([change], skip=Skip.CONFLICT)
