@@ -51,8 +51,8 @@ async def write_and_compact(client: Client, keys: list[bytes], sizes: Sizes, rng
     count = max(1, min(TXN_PUTS_MAX, TXN_BYTES // sizes[1]))
     for at in range(0, len(keys), count):
         puts = [op_put(key, rng.randbytes(rng.randint(*sizes))) for key in keys[at : at + count]]
-        response = await client.kv.txn().then(*puts).commit()
-    await client.kv.compact(response.header.revision, physical=True)
+        response = await client.kv.txn().then(*puts).commit(timeout_s=None)
+    await client.kv.compact(response.header.revision, physical=True, timeout_s=None)
     return (await client.maintenance.status(client.endpoints[0])).dbSize / 1e6
 
 
@@ -79,7 +79,7 @@ async def write_changes(client: Client, changes: list[Change], rng: Random) -> i
             op_delete(key) if size is None else op_put(key, rng.randbytes(size))
             for key, size in batch.items()
         ]
-        response = await client.kv.txn().then(*operations).commit()
+        response = await client.kv.txn().then(*operations).commit(timeout_s=None)
     return response.header.revision
 
 
@@ -91,7 +91,7 @@ async def run_kubernetes(target: str, sizes: Sizes, _: argparse.Namespace) -> Fi
         previous = await write_changes(client, mix.load(), rng)
         for _ in range(PERIODS):
             revision = await write_changes(client, mix.period(), rng)
-            await client.kv.compact(previous, physical=True)
+            await client.kv.compact(previous, physical=True, timeout_s=None)
             previous = revision
         return {"rewritten": (await client.maintenance.status(target)).dbSize / 1e6}
 

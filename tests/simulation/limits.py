@@ -91,6 +91,8 @@ SHRUNK = {
     "server.concurrency.watch_reader.BUFFERED_MAX": (1,),
     "server.apply.compaction_pace.EARNED_STEPS_MAX": (2,),
     "server.apply.compaction_pace.PUTS_PER_STEP": (1,),
+    "server.apply.compaction_pace.STEP_ROWS_MIN": (10,),
+    "server.apply.compaction_pace.STEP_SHARE": (2,),
     "server.maintenance.defrag.FEW_ROWS": (0,),
     "server.maintenance.defrag.ROUNDS_MAX": (1,),
     "server.maintenance.index_saver.CHANGES_MIN": (10,),

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from kvorum.server.apply.compaction_pace import STEP_ROWS_MIN
 from kvorum.server.maintenance.lease_expiry import ROUND_S
 from tests.simulation.cluster import Simulation
 from tests.simulation.world.kernel import SPREAD
@@ -63,11 +64,11 @@ class LatencyBounds:
         return ROUND_S * (1 + self._settings.drift) + self.read_s() + self.write_s()
 
     def compaction_s(self, member: Machine, rows: int) -> float:
-        """A write, a pause for each batch of deletes, and two commits of the database."""
+        """A write, a pause and a commit for each batch of deletes, and two more commits."""
         options = self._settings.options
-        batches = 2 + rows // options["compaction_batch_limit"]
+        batches = 2 + rows // min(STEP_ROWS_MIN, options["compaction_batch_limit"])
         pauses_s = batches * options["compaction_sleep_interval_s"]
-        fsyncs = 3 * (2 + self._fsyncs)  # a commit first waits for the member's own WAL
+        fsyncs = (1 + batches) * (2 + self._fsyncs)  # a commit first waits for the member's own WAL
         commits_s = 3 * options["backend_batch_interval_s"] + fsyncs * _fsync_s(member)
         return self.write_s() + 1.1 * (pauses_s + commits_s) + self._work_s(150 * rows)
 

@@ -14,7 +14,11 @@ from typing import Final
 
 from kvorum.clock import monotonic_s
 from kvorum.mvcc.store import Store
+from kvorum.storage.buckets import KEY
 
+STEP_SHARE: Final = 64
+STEP_ROWS_MIN: Final = 500
+"""A step deletes at most 1/64 of the rows, or this many: the copies weigh most in a small file."""
 PUTS_PER_STEP: Final = 250
 """A step has 1,000 rows, and a superseded row is in three: the hash, the sweep and its delete."""
 BYTES_PER_PUT: Final = 1024
@@ -30,7 +34,7 @@ class CompactionPace:
 
     Args:
         store: the MVCC store.
-        rows_max: the deletes of a step; `--compaction-batch-limit`.
+        rows_max: the most deletes of a step; `--compaction-batch-limit`.
         interval_s: the least mean time per step of deletes; `--compaction-sleep-interval`.
     """
 
@@ -54,12 +58,13 @@ class CompactionPace:
         store, started_s = self._store, monotonic_s()
         backend, counters = store.backend, store.counters
         backend.maybe_commit_nowait()
+        rows_max = min(self._rows_max, max(STEP_ROWS_MIN, backend.count(KEY) // STEP_SHARE))
         has_run = has_deleted = False
         for _ in range(self._earned_steps(started_s) or int(not self.awaits_commit)):
             if self.awaits_commit and backend.is_behind:
                 break  # backpressure would block the event loop
             removed = counters.rows_compacted
-            has_run = store.step_compaction(self._rows_max)
+            has_run = store.step_compaction(rows_max)
             if counters.rows_compacted > removed:
                 self._batch, has_deleted = backend.sealed_count, True
                 backend.expedite()

@@ -29,8 +29,9 @@ def overwrite(m: Member, puts: int, size: int = 0) -> None:
         m.txn([(b"%d" % number, bytes(size)) for number in range(100)])
 
 
-def test_deletes_wait_for_a_slow_commit(m: Member) -> None:
-    store, pace, disk = m.store, CompactionPace(m.store, 50, 0.01), Event()
+@pytest.mark.parametrize(("limit", "deleted"), [(50, 50), (1_000, 500)])
+def test_deletes_wait_for_a_slow_commit(m: Member, limit: int, deleted: int) -> None:
+    store, pace, disk = m.store, CompactionPace(m.store, limit, 0.01), Event()
     overwrite(m, 1_000)
     store.backend.commit()
     store.backend.before_commit = lambda backend: backend.commit_after(disk.wait)
@@ -42,7 +43,7 @@ def test_deletes_wait_for_a_slow_commit(m: Member) -> None:
             pace.take_turn()
     finally:
         disk.set()
-    assert store.counters.rows_compacted == 50
+    assert store.counters.rows_compacted == deleted
 
 
 @pytest.mark.parametrize(("puts", "size"), [(2_000, 0), (200, 8_000)])
