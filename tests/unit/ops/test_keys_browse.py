@@ -8,6 +8,7 @@ from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from itertools import count, pairwise, product
 from random import Random
+from statistics import mean
 from types import SimpleNamespace
 from typing import Any
 
@@ -132,8 +133,8 @@ async def check_against_model(space: Keyspace, browser: Browser, prefix: bytes) 
     assert [kv.key for one in ranges async for kv in read(space.client, one)] == keys
 
 
-def large_keyspace(shape: str) -> list[bytes]:
-    random = Random(SEED)
+def large_keyspace(shape: str, seed: int) -> list[bytes]:
+    random = Random(seed)
     names = [bytes(random.choices(range(97, 123), k=random.randint(3, 12))) for _ in range(20)]
     return {
         "nested": lambda: [b"/%b/%b/%04d" % one for one in product(names, names, range(25))],
@@ -148,13 +149,36 @@ def large_keyspace(shape: str) -> list[bytes]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("shape", ["nested", "flat", "binary", "skewed"])
+@pytest.mark.parametrize(
+    ("shape", "samples"), [("nested", 3), ("flat", 0), ("binary", 0), ("skewed", 12)]
+)
 async def test_large_walks_stop_once_key_shape_is_known(
-    shape: str, monkeypatch: pytest.MonkeyPatch
+    shape: str, samples: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(browse, "WINDOW_KEYS", most := 400)
-    monkeypatch.setattr(reader, "WINDOW_KEYS", most)
-    space, everything = Keyspace(large_keyspace(shape)), [prefix_range(b"")]
+    """A first visit costs more if small prefixes happen to sort just before a large one.
+
+    Each can fill the page of a window that also covers the large one, which is then walked again.
+    So the mean of fixed samples and one random keyspace has a tighter bound than each of them.
+    """
+    monkeypatch.setattr(browse, "WINDOW_KEYS", 400)
+    monkeypatch.setattr(reader, "WINDOW_KEYS", 400)
+    costs = [await measure_visits(large_keyspace(shape, seed)) for seed in (*range(samples), SEED)]
+    for visit, walks_mean, round_trips_max in (
+        ("open", 3, 300),
+        ("open again", 0, 100),
+        ("search", 3, 2000),
+        ("search again", 0, 500),
+        ("read", 4, 2000),
+    ):
+        walks, round_trips = zip(*(cost[visit] for cost in costs), strict=True)
+        assert mean(walks) <= walks_mean, visit
+        assert max(walks) <= 2 * walks_mean, visit
+        assert max(round_trips) < round_trips_max, visit
+
+
+async def measure_visits(keys: list[bytes]) -> dict[str, tuple[float, float]]:
+    """Return each visit's large walks, in multiples of all keys, and its round trips."""
+    space, everything = Keyspace(keys), [prefix_range(b"")]
     browser, total = Browser(space.client), len(space.keys)
 
     async def open_two_levels() -> None:
@@ -171,17 +195,19 @@ async def test_large_walks_stop_once_key_shape_is_known(
     async def read_all() -> None:
         assert sum([1 async for _ in read(space.client, everything[0])]) == total
 
-    for work, walks, round_trips in (
-        (open_two_levels, 3, 300),
-        (open_two_levels, 0, 100),
-        (search, 3, 2000),
-        (search, 0, 500),
-        (read_all, 4, 2000),
+    costs = {}
+    for visit, work in (
+        ("open", open_two_levels),
+        ("open again", open_two_levels),
+        ("search", search),
+        ("search again", search),
+        ("read", read_all),
     ):
         space.walks, space.round_trips = [], 0
         await work()
-        assert sum(walk for walk in space.walks if walk > most) <= walks * total, work
-        assert space.round_trips < round_trips, work
+        walked = sum(walk for walk in space.walks if walk > browse.WINDOW_KEYS)
+        costs[visit] = walked / total, space.round_trips
+    return costs
 
 
 async def test_scans_are_serialized_and_pause_in_proportion_to_work(
