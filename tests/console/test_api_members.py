@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import sys
 from contextlib import closing, suppress
+from pathlib import Path
 
 import pytest
 
@@ -47,12 +48,13 @@ def test_every_read_works_on_a_full_old_member_without_a_transaction() -> None:
         assert b"etcdctl del" in console.post("delete", prefix="/full/", revision=revision).body
 
 
-def test_request_that_names_a_cluster_reaches_no_other() -> None:
+def test_request_that_names_a_cluster_reaches_no_other(tmp_path: Path) -> None:
+    flags = "--allow-writes", f"--store={tmp_path}"
     with (
         start_member("stock3.6") as first,
         start_member("stock3.6") as second,
         closing(Tunnel(first.client_port)) as tunnel,
-        start_console(f"--endpoints={tunnel.target}", "--allow-writes") as console,
+        start_console(f"--endpoints={tunnel.target}", *flags) as console,
     ):
         shown = console.call("identity")["id"]
         assert console.call("space", cluster=shown)["usage"]["keys"] == 0
@@ -62,6 +64,8 @@ def test_request_that_names_a_cluster_reaches_no_other() -> None:
         seen = {"key": "/a", "revision": revision, "mod_revision": revision, "cluster": shown}
         for name in ("put", "restore", "delete", "value", "table", "tail", "leases", "status"):
             assert console.post(name, **seen).error == (409, "cluster"), name
+        assert console.post("backups", coverage=True, cluster=shown).error[1] == "cluster"
+        assert console.call("backups", coverage=True)["coverage"]["cluster_id"] == other
         with start_console(f"--endpoints={first.target},{second.target}", "--allow-writes") as both:
             for _ in range(4):
                 assert both.post("delete", **seen).error == (409, "cluster")

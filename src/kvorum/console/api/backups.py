@@ -10,6 +10,7 @@ from itertools import pairwise
 from kvorum.client import Client
 from kvorum.clock import unix_ms
 from kvorum.console.api.call import Call, Document, Documents
+from kvorum.console.cluster_id import require_shown
 from kvorum.errors import ConfigError, WireError
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.coverage import find_coverage, read_first_row
@@ -90,6 +91,7 @@ def _times(lineage: Lineage, count: int) -> list[tuple[int, str]]:
 
 async def _coverage(client: Client, lineages: list[Lineage]) -> Document:
     view = await fetch_cluster_status(client)
+    require_shown(view.id)
     cluster = {"cluster_id": f"{view.id:x}"}
     serving = [one for one in view.voters if one.status and one.status.leader]
     if view.alarms_error or not serving:
