@@ -49,6 +49,10 @@ def put(member: Server, value: str, key: str = "/app/key") -> None:
         etcd.put(key, value)
 
 
+def hide_client_url(*_: object) -> list[str]:
+    return [f"--advertise-client-urls=http://127.0.0.1:{free_port()}"]
+
+
 def begin_deletion(tab: Tab, console: Console) -> None:
     tab.open(console, "keys", prefix="/app/")
     tab.sees(".preview", "of staging")
@@ -95,10 +99,7 @@ def test_page_accepts_another_cluster_at_its_endpoint_only_by_a_reload(
 
 
 def test_members_behind_a_tunnel_are_not_checked_and_a_dead_one_is_red(tab: Tab) -> None:
-    def hide(*_: object) -> list[str]:
-        return [f"--advertise-client-urls=http://127.0.0.1:{free_port()}"]
-
-    with start_cluster(["stock3.6"] * 3, flags_of=hide) as cluster:
+    with start_cluster(["stock3.6"] * 3, flags_of=hide_client_url) as cluster:
         cluster.move_leader(0)
         with start_console(f"--endpoints={cluster.targets[0]}") as console:
             tab.open(console, "cluster")
@@ -111,6 +112,28 @@ def test_members_behind_a_tunnel_are_not_checked_and_a_dead_one_is_red(tab: Tab)
             tab.open(console, "cluster")
             tab.sees(".badge.problem", "unreachable")
             tab.sees(".alert", "The cluster needs attention")
+
+
+def test_learner_behind_a_tunnel_is_not_checked_unless_the_voters_are_reachable(tab: Tab) -> None:
+    flags = ["--strict-reconfig-check=false"]
+    with start_cluster(["stock3.6"] * 2, flags=flags, flags_of=hide_client_url) as cluster:
+        cluster.move_leader(0)
+        learner = cluster.add_server("stock3.6", flags=hide_client_url(), state="existing")
+        with Etcd(cluster.targets[:1], timeout_s=60) as etcd:
+            urls = [cluster.advertised[learner]]
+            etcd.call(lambda client: client.cluster.member_add(urls, learner=True))
+        cluster.start(learner)
+        cluster.wait_log(learner, "ready to serve client requests")
+        with start_console(f"--endpoints={cluster.targets[0]}") as console:
+            assert len(console.call("status")["not_checked"]) == 2
+            tab.open(console, "cluster")
+            tab.sees("#health.neutral", "Quorum; 2 not checked")
+            tab.sees(".summary", "1 healthy, 1 not checked")
+            expect(tab.page.locator(".alert:visible, .badge.problem")).to_have_count(0)
+        cluster.kill(learner)
+        with start_console(f"--endpoints={','.join(cluster.targets[:2])}") as console:
+            tab.open(console, "cluster")
+            tab.sees(".alert", "m3 is unreachable")
 
 
 def test_live_pauses_while_hidden_and_says_what_it_has_missed(tab: Tab, staging: Server) -> None:

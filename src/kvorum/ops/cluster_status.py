@@ -133,11 +133,11 @@ class ClusterView:
 
     @property
     def out_of_reach(self) -> tuple[MemberView, ...]:
-        """The unreachable voters, if the quorum works without enough reachable ones.
+        """The unreachable members, if the quorum works without enough reachable voters.
 
         Some of them must then be running, so this machine cannot tell which are down.
         """
-        silent = tuple(member for member in self.voters if member.name and member.status is None)
+        silent = tuple(member for member in self.members if member.name and member.status is None)
         reachable = sum(member.status is not None for member in self.voters)
         return silent if self.has_committed and reachable < self.quorum else ()
 

@@ -97,6 +97,7 @@ async def _member(
     document = {
         "id": f"{member.id:x}",
         "name": member.label,
+        "is_learner": member.is_learner,
         "url": member.endpoint or ", ".join(member.client_urls),
         "alarms": _alarms(view, member.id),
     }

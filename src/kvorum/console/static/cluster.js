@@ -68,7 +68,7 @@ export function cluster(main, _, signal) {
 
 function summary({ id, revision, has_quorum, healthy, voters, leader, alarms, members = [] }) {
   const reached = members.filter((member) => member.version).length;
-  const unchecked = members.filter((member) => member.state === "not checked").length;
+  const unchecked = members.filter((one) => one.state === "not checked" && !one.is_learner).length;
   const serving = unchecked
     ? `${healthy} healthy, ${unchecked} not checked`
     : `${healthy} of ${voters} healthy`;
