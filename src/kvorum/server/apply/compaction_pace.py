@@ -59,28 +59,28 @@ class CompactionPace:
         backend, counters = store.backend, store.counters
         backend.maybe_commit_nowait()
         rows_max = min(self._rows_max, max(STEP_ROWS_MIN, backend.count(KEY) // STEP_SHARE))
-        has_run = has_deleted = False
-        for _ in range(self._earned_steps(started_s) or int(not self.awaits_commit)):
-            if self.awaits_commit and backend.is_behind:
-                break  # backpressure would block the event loop
+        steps = self._earned_steps() + (not self.awaits_commit)
+        intervals = (started_s - (self._turn_s or started_s)) // self._interval_s
+        has_run, deletes = False, 0
+        for _ in range(steps):
+            # While the committer is behind, backpressure would block the event loop.
+            if deletes >= max(1, intervals) or (self.awaits_commit and backend.is_behind):
+                break
             removed = counters.rows_compacted
             has_run = store.step_compaction(rows_max)
             if counters.rows_compacted > removed:
-                self._batch, has_deleted = backend.sealed_count, True
+                self._batch, deletes = backend.sealed_count, deletes + 1
                 backend.expedite()
         backend.maybe_commit_nowait()
         self._turn_s = started_s if store.compactions else None
-        if has_deleted:
+        if deletes:
             return self._interval_s - (monotonic_s() - started_s)
         return 0.0 if has_run else COMPACTION_POLL_S
 
-    def _earned_steps(self, now_s: float) -> int:
+    def _earned_steps(self) -> int:
         """Return the steps for the puts since the last turn. Unused ones are not saved up."""
         counters = self._store.counters
         puts = counters.puts + counters.put_bytes // BYTES_PER_PUT
         earned = (puts - self._spent_puts) // PUTS_PER_STEP
         self._spent_puts += earned * PUTS_PER_STEP
-        if self._turn_s is None:
-            return 0
-        intervals = max(1, int((now_s - self._turn_s) / self._interval_s))
-        return min(earned, intervals, EARNED_STEPS_MAX)
+        return 0 if self._turn_s is None else min(earned, EARNED_STEPS_MAX)
