@@ -117,7 +117,7 @@ class Lock(BlockingLock):
         """Wait for the lock, also through elections. A failed or cancelled call leaves no key.
 
         `timeout_s` replaces that of the lock. The caller's own lost hold is released first, if
-        `wait_lost()`, `is_held` or a `LockLostError` has told the caller of the loss.
+        `wait_lost()`, `is_held` or the `LockLostError` of its own call has told it of the loss.
 
         Raises:
             LockTimeoutError: `timeout_s` has passed.

@@ -198,6 +198,8 @@ async def test_too_many_pings_doubles_the_interval_of_both_kinds_of_connection()
                 peer.transport.write(peer.h2.data_to_send())
                 peer.transport.close()
                 await peer.closed
+            # Until the loop has seen its GOAWAY, a call would dial the direct connection first.
+            await async_wait_until(lambda: pings.interval_s >= 20)
             await echo(etcd)
             await go_direct(etcd)
             assert pings.interval_s == interval_s
