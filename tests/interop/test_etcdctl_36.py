@@ -112,7 +112,10 @@ def test_snapshot_status_shows_version_and_live_keys(
     member: StockEtcd, stock: BinDir, tmp_path: Path
 ) -> None:
     path = str(tmp_path / "s.db")
-    saved = run("etcdctl", f"--endpoints={member.client_url}", "snapshot", "save", path)
+    save = "etcdctl", f"--endpoints={member.client_url}", "snapshot", "save"
+    # Stock sets its storage version in the background, after it has begun to serve.
+    wait_until(lambda: "Server version" in run(*save, f"{path}.stock", stock=stock).stdout)
+    saved = run(*save, path)
     assert saved.stdout == f"Snapshot saved at {path}\nServer version 3.6.0\n"
     for form in FORMS:
         status = ("snapshot", "status", path, "-w", form)
