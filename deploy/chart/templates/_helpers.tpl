@@ -141,7 +141,7 @@ securityContext:
 
 {{/* The file follows the Secret. The variable does not, but etcdctl and an image of 0.5.0 need it. */}}
 {{- define "kvorum.passwordEnv" -}}
-- {name: KVORUM_ROOT_PASSWORD_FILE, value: /run/kvorum/root/password}
+- {name: KVORUM_ROOT_PASSWORD_FILE, value: /run/kvorum/auth/password}
 - {name: ETCDCTL_USER, value: root}
 - name: ETCDCTL_PASSWORD
   valueFrom:
@@ -151,7 +151,7 @@ securityContext:
 {{- end }}
 
 {{- define "kvorum.passwordMount" -}}
-- {name: kvorum-root, mountPath: /run/kvorum/root, readOnly: true}
+- {name: kvorum-root, mountPath: /run/kvorum/auth, readOnly: true}
 {{- end }}
 
 {{- define "kvorum.passwordVolume" -}}

@@ -32,7 +32,7 @@ const CURRENT_S_MAX = 60;
 const TICK_PX = 140;
 const TERMS = {
   Revision:
-    "The version of the key-value store, which each write increments. A restore goes back to one revision.",
+    "The version of the key-value store, which each write increments. A point-in-time restore targets one revision.",
   "Full backup": "A snapshot. It has every revision since the compaction before it.",
   Segment: "The writes that followed a full backup, as recorded by `kvorum backup`.",
   Gap: "Revisions that were compacted before a backup saw them, or whose files are missing.",

@@ -140,7 +140,7 @@ class Migration(Rollout):
         )
 
     async def announce(self, target: Target, member: MemberView) -> None:
-        """Request the export. That cannot be taken back, so it waits until the last moment."""
+        """Request the export at shutdown. No RPC cancels it, so this runs last."""
         if target.implementation == KVORUM:
             return
         try:
