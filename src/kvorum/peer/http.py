@@ -18,6 +18,7 @@ from urllib.parse import SplitResult, unquote, urlsplit
 import h11
 
 from kvorum.dialing import dial_tcp, dial_unix, open_transport
+from kvorum.errors import drop_tracebacks
 from kvorum.peer.chunks import ChunkDecoder
 from kvorum.server.interfaces.peers import PeerError
 from kvorum.tls.dialer import open_stream
@@ -336,14 +337,15 @@ class PeerConnection:
 
     def _translate_error(self, error: BaseException) -> None:
         """Convert a connection failure to PeerHttpError, and leave other errors alone."""
-        if isinstance(error, TimeoutError):
-            raise PeerHttpError(f"{self.url}: i/o timeout") from error
         if isinstance(error, OSError | h11.ProtocolError | EOFError | ValueError):
+            drop_tracebacks(error)  # the reader keeps the error, whose frames refer to the reader
             raise PeerHttpError(f"{self.url}: {_reason(error)}") from error
 
 
 def _reason(error: Exception) -> str:
     """Word an error as Go does: operators search for `connection reset by peer`."""
+    if isinstance(error, TimeoutError):
+        return "i/o timeout"
     number = error.errno if isinstance(error, OSError) else None
     return os.strerror(number).lower() if number else str(error)  # the event loop's text may differ
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import socket
+import struct
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -435,3 +436,19 @@ async def test_failed_request_leaves_no_reference_cycle(end):
             await asyncio.sleep(0)
             assert not collect_cycles()
         assert len(crowd.received) == (2 if end == "reset" else 1)
+
+
+@pytest.mark.parametrize("is_stream", [False, True])
+async def test_reset_before_the_response_leaves_no_cycle(is_stream):
+    async def reset(_head, _reader, writer):
+        sock = writer.get_extra_info("socket")
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+        writer.transport.abort()
+
+    async with fake_peer(reset) as url:
+        connection = http.PeerConnection(url, dial_timeout_s=TIMEOUT_S, io_timeout_s=TIMEOUT_S)
+        with collector_off():
+            with pytest.raises(PeerHttpError, match="connection reset by peer"):
+                await (connection.open("/") if is_stream else connection.request("GET", "/"))
+            await asyncio.sleep(0)  # the loop holds the future that has woken this task
+            assert not collect_cycles()
