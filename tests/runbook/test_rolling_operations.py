@@ -9,6 +9,7 @@ import subprocess
 import sys
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 from urllib.request import urlopen
 
 import grpc
@@ -382,3 +383,24 @@ def test_grpc_proxy_is_refused_and_not_taken_for_a_broken_cluster():
             assert "(no prefix)" in kvorum("keys", "top", at).stdout
             done = kvorum("doctor", at)
     assert (done.returncode, "is a gRPC proxy" in done.stderr) == (REFUSED, True)
+
+
+async def test_leaving_member_that_another_run_has_removed_is_not_compared(monkeypatch):
+    monkeypatch.setattr("kvorum.ops.verify.comparison.ATTEMPTS", 1)
+    with start_cluster(["stock3.6"] * 3, flags=["--strict-reconfig-check=false"]) as cluster:
+        cluster.move_leader(0)
+        async with Client(cluster.endpoints[:1]) as client:
+            view = await fetch_cluster_status(client)
+            leaving = next(member.id for member in view.members if member.name == "m3")
+            invocation = Invocation(client, None, Checks(pytest.fail, set()))
+            operation = rolling.RollingOperation(
+                invocation, Journal(None), 60, lambda _: [], leaving={leaving}
+            )
+            step = partial(operation.step, view, "put", partial(client.kv.put, b"key"))
+
+            cluster.kill(2)
+            with pytest.raises(rolling.NotCheckedError, match="could not be compared"):
+                await step()
+
+            await client.cluster.member_remove(leaving)
+            assert len((await step()).voters) == 2

@@ -283,16 +283,25 @@ class RollingOperation:
             NotCheckedError: they cannot be read.
             OperationError: they differ.
         """
-        comparison = comparison or await self._compare(view)
-        if not (verdict := comparison.verdict).is_same:
-            raise (OperationError if verdict.is_diverged else NotCheckedError)(_describe(verdict))
-        members = self._members(view)
-        now = await _retry(
-            partial(take_baseline, self.invocation.client, view, members, comparison)
-        )
+        client, members = self.invocation.client, self._members(view)
+        try:
+            comparison = comparison or await self._compare(view)
+            _require_same(comparison.verdict)
+            now = await _retry(partial(take_baseline, client, view, members, comparison))
+        except NotCheckedError:
+            if later := await self._find_removal(members):
+                return await self._take_baseline(later)
+            raise
         self._compared = members
         self._baseline = replace(now, member_ids=now.member_ids - self.leaving)
         return self._baseline
+
+    async def _find_removal(self, members: Sequence[MemberView]) -> ClusterView | None:
+        """Return the cluster's status if another run of the command has removed one of them."""
+        leaving = [member.id for member in members if member.id in self.leaving]
+        if leaving and isinstance(view := await self.look(), ClusterView):
+            return None if all(map(view.member, leaving)) else view
+        return None
 
     @contextmanager
     def _checking(self, when: str) -> Iterator[None]:
@@ -413,6 +422,11 @@ async def _retry(read: Callable[[], Awaitable[T]]) -> T:
         except WireError as error:
             reason = reason_of(error)
     raise NotCheckedError(_describe(Verdict.unknown(reason)))
+
+
+def _require_same(verdict: Verdict) -> None:
+    if not verdict.is_same:
+        raise (OperationError if verdict.is_diverged else NotCheckedError)(_describe(verdict))
 
 
 def _with_losses(keys: Verdict, losses: Sequence[str]) -> Verdict:
