@@ -78,7 +78,7 @@ unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help up check test test-integration test-extended test-compiled test-all coverage robustness soak
 .PHONY: soak-aging stress test-node images publish
-.PHONY: simulate lowest interop wheel bundle release lint lint-js lint-workflows format docs lock bench bench-single clean
+.PHONY: simulate lowest interop wheel bundle release lint lint-js lint-workflows format docs lock figures bench bench-single clean
 .PHONY: stock stock32 stock33 stock35 stock36 stock37 kubernetes emulators
 
 ##@ Every day
@@ -215,10 +215,15 @@ publish: .stock/helm/.done  ## push the images in dist/ and the chart to REGISTR
 
 ##@ Benchmarks
 
-bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (15 minutes; needs Go)
+figures: $(VENV)/.interop .stock/3.6/.done .stock/3.7/.done $(ARCHIVE)  ## measure the README's figures, and rewrite the tables (PREVIOUS=PATH/etcd; RUNS= for others)
+	rm -rf build/archive && mkdir build/archive
+	tar -xzf $(ARCHIVE) -C build/archive --strip-components=1
+	$(BIN)/python -m bench.figures --archive=build/archive/etcd $(if $(PREVIOUS),--previous="$(PREVIOUS)") $(RUNS)
+
+bench: $(VENV)/.dev .stock/3.6/.done .stock/3.7/.done $(COMPILED_DIR)  ## three members under Kubernetes' load, beside stock (10 minutes; needs Go)
 	$(BIN)/python -m bench.production $(BENCH)
 
-bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5 (half an hour; needs Go)
+bench-single: $(VENV)/.interop .stock/3.5/.done $(BUILD)  ## one member under synthetic loads, beside stock 3.5 (an hour; needs Go)
 	$(BIN)/python -m bench.run $(BENCH)
 
 ##@ Tools for the tests

@@ -22,7 +22,8 @@ from tests.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.loadgen import LoadError, interactive, load
-from bench.production import Figures, compare, new_server
+from bench.production import compare, new_server
+from bench.results import Figures
 from kvorum.client import Client
 
 PROBE_INTERVAL_S = 0.01

@@ -21,7 +21,8 @@ from tests.waiting import wait_until
 
 from bench.arguments import between, run
 from bench.kubernetes_mix import Change, KubernetesMix
-from bench.production import Figures, compare, new_server
+from bench.production import compare, new_server
+from bench.results import Figures
 from kvorum.client import Client, op_delete, op_put
 
 SIZES = (
@@ -108,7 +109,7 @@ def measure(_: Path, command: str, __: Certificates, chosen: argparse.Namespace)
                 found = asyncio.run(workload(server.target, sizes, chosen))
             finally:
                 server.kill9()
-        figures |= {f"{name} B, {phase}, MB": size for phase, size in found.items()}
+        figures |= {f"{name} B: {phase}, MB": size for phase, size in found.items()}
     return figures
 
 

@@ -1,54 +1,63 @@
-"""Run time of etcdctl beside stock 3.6's, against one stock member.
+"""Run time of etcdctl, against one stock 3.6 member.
 
-    python -m bench.etcdctl [ROUNDS]
+    python -m bench.etcdctl [NAME[=COMMAND]...]
 
-The two programs alternate. It needs `make stock36`.
+The servers are those of `bench.production`. Each stands for the `etcdctl` beside its `etcd`.
 """
 
 from __future__ import annotations
 
+import argparse
 import compileall
 import os
-import statistics
+import shlex
 import subprocess
-import sys
 import time
-from pathlib import Path
 
 from tests.servers import start_server
-from tests.stock import require_stock_36
 
-import kvorum
+from bench.arguments import ROOT, commands_of, run
+from bench.loadgen import LoadError
+from bench.results import Figures
+from bench.rounds import add_round_flags, run_rounds
 
-LINES = ("get key", "put key value", "member list", "endpoint health", "del other")
-
-
-def run_ms(command: list[str]) -> tuple[float, float]:
-    """Return the wall time and the CPU time of a command."""
-    started_s = time.perf_counter()
-    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    _, process.returncode, usage = os.wait4(process.pid, 0)
-    if process.returncode:
-        raise SystemExit(f"{' '.join(command)} failed")
-    return (time.perf_counter() - started_s) * 1e3, (usage.ru_utime + usage.ru_stime) * 1e3
+LINES = {
+    "get": "get key",
+    "put": "put key value",
+    "member list": "member list",
+    "endpoint health": "endpoint health",
+    "del": "del other",
+}
 
 
-def main(rounds: int) -> None:
-    compileall.compile_dir(Path(kvorum.__file__).parent, quiet=1)  # as pip does
-    stock = require_stock_36()
-    programs = str(Path(sys.executable).with_name("etcdctl")), str(stock.etcdctl)
-    print("| ms, median | Kvorum | stock | ratio | Kvorum, CPU | stock, CPU | ratio |")
-    print("| --- |" + " ---: |" * 6)
-    with start_server(str(stock.etcd), extra_flags=["--unsafe-no-fsync"]) as server:
-        for line in LINES:
-            words = [f"--endpoints={server.target}", *line.split()]
-            runs = [[run_ms([program, *words]) for program in programs] for _ in range(rounds)]
-            cells = []
-            for clock in (0, 1):
-                own, other = (statistics.median(run[n][clock] for run in runs) for n in (0, 1))
-                cells.append(f"{own:.0f} | {other:.0f} | {own / other:.1f}")
-            print(f"| `{line}` | {' | '.join(cells)} |")
+def measure(etcd: str, target: str) -> Figures:
+    figures = {}
+    for name, line in LINES.items():
+        command = shlex.split(f"{etcd}ctl --endpoints={target} {line}")
+        started_s = time.perf_counter()
+        process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        _, process.returncode, usage = os.wait4(process.pid, 0)
+        if process.returncode:
+            raise LoadError(f"{shlex.join(command)} failed")
+        figures[f"{name}: time, ms"] = (time.perf_counter() - started_s) * 1e3
+        figures[f"{name}: CPU, ms"] = (usage.ru_utime + usage.ru_stime) * 1e3
+    return figures
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench.etcdctl", description=__doc__)
+    parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
+    add_round_flags(parser, 15)
+    chosen = parser.parse_args()
+    commands = commands_of(chosen.servers, parser)
+    commands_of([f"{name}={command}ctl" for name, command in commands.items()], parser)
+    (stock,) = commands_of(["stock 3.6"], parser).values()
+    compileall.compile_dir(ROOT / "src", quiet=1)  # as pip does
+    with start_server(stock, extra_flags=["--unsafe-no-fsync"]) as server:
+        run_rounds(
+            commands, chosen, lambda names: {n: measure(commands[n], server.target) for n in names}
+        )
 
 
 if __name__ == "__main__":
-    main(int(sys.argv[1]) if sys.argv[1:] else 31)
+    run(main)

@@ -3,18 +3,16 @@
 from __future__ import annotations
 
 import datetime
-import json
 import os
 import platform
+import shlex
 import ssl
 import subprocess
 import sysconfig
-import urllib.request
+import time
 from pathlib import Path
 
-from tests.servers import Server
-
-from kvorum.server.api.metrics import IS_COMPILED
+from bench.loadgen import LoadError
 
 
 def cpu_model() -> str:
@@ -28,14 +26,34 @@ def memory_gib() -> int:
     return round(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / (1 << 30))
 
 
+def busy_cores() -> float:
+    """Return how many cores are in use now. The load average would lag behind a build."""
+
+    def ticks() -> int:
+        user, nice, system = Path("/proc/stat").read_text().split()[1:4]
+        return int(user) + int(nice) + int(system)
+
+    before = ticks()
+    time.sleep(1)
+    return (ticks() - before) / os.sysconf("SC_CLK_TCK")
+
+
 def go_version() -> str:
     answer = subprocess.run(["go", "version"], capture_output=True, text=True, check=False)
     return answer.stdout.split()[2] if answer.returncode == 0 else "none"
 
 
-def server_version(server: Server) -> str:
-    with urllib.request.urlopen(f"{server.client_url}/version", timeout=5) as answer:
-        return str(json.load(answer)["etcdserver"])
+def release_of(command: str) -> str:
+    """Return what an `etcd` program says that it is, such as "Kvorum 0.6.0, compiled"."""
+    words = [*shlex.split(command), "--version"]
+    output = subprocess.run(words, capture_output=True, text=True, check=False).stdout
+    fields = dict(line.split(": ", 1) for line in output.splitlines() if ": " in line)
+    if not {"etcd Version", "Git SHA", "Go Version"} <= fields.keys():
+        raise LoadError(f"{command} is not etcd: --version prints {output[:80]!r}")
+    if not fields["Git SHA"].startswith("kvorum-"):
+        return f"Stock {fields['etcd Version']}"
+    build = "compiled" if "compiled" in fields["Go Version"] else "pure Python"
+    return f"Kvorum {fields['Git SHA'].removeprefix('kvorum-')}, {build}"
 
 
 def is_optimised() -> bool:
@@ -52,7 +70,6 @@ def machine_facts() -> dict[str, str]:
         "python": f"{platform.python_implementation()} {platform.python_version()}",
         "python built with PGO": "yes" if is_optimised() else "no",
         "openssl": ssl.OPENSSL_VERSION,
-        "build of Kvorum": "compiled" if IS_COMPILED else "pure Python",
         "go": go_version(),
-        "load before the run (1 min)": f"{os.getloadavg()[0]:.2f}",
+        "busy cores before the run": f"{busy_cores():.2f}",
     }

@@ -1,6 +1,6 @@
 """The first start of a member, until /health reports healthy: time, CPU time and idle memory.
 
-    python -m bench.first_start [--rounds 11] [--puts 700000] [NAME[=COMMAND]...]
+    python -m bench.first_start [--puts 700000] [NAME[=COMMAND]...]
 
 With `--puts`, also a restart after that many small puts and a clean stop. The servers are those of
 `bench.production`, and take turns.
@@ -16,9 +16,11 @@ from contextlib import ExitStack
 from tests.servers import Server, is_healthy
 from tests.waiting import wait_until
 
-from bench.arguments import ROUNDS, between, commands_of, run
+from bench.arguments import between, commands_of, run
 from bench.loadgen import build, load
-from bench.production import Figures, Members, new_server, table
+from bench.production import Members, new_server
+from bench.results import Figures
+from bench.rounds import add_round_flags, run_rounds
 
 IDLE_S = 2
 KEYS, VALUE_BYTES = 300_000, 16
@@ -65,7 +67,7 @@ def measure(command: str, filled: Server | None) -> Figures:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.first_start", description=__doc__)
     parser.add_argument("servers", nargs="*", default=["stock 3.6", "pure"])
-    parser.add_argument("--rounds", type=ROUNDS, default=11)
+    add_round_flags(parser, 9)
     parser.add_argument("--puts", type=between(0, 10_000_000), default=0, help=f"on {KEYS} keys")
     chosen = parser.parse_args()
     commands = commands_of(chosen.servers, parser)
@@ -74,11 +76,12 @@ def main() -> None:
             name: fill(new_member(command, stack), chosen.puts) if chosen.puts else None
             for name, command in commands.items()
         }
-        rounds = [
-            {name: measure(command, filled[name]) for name, command in commands.items()}
-            for _ in range(chosen.rounds + 1)
-        ]
-    print(table(rounds[1:], list(commands)))  # the first round fills the caches
+
+        def measure_round(names: list[str]) -> dict[str, Figures]:
+            return {name: measure(commands[name], filled[name]) for name in names}
+
+        measure_round(list(commands))  # fills the caches
+        run_rounds(commands, chosen, measure_round)
 
 
 if __name__ == "__main__":

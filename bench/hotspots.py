@@ -14,7 +14,6 @@ from tests.servers import start_server
 
 from bench.jobs import Job, Run, Sizes
 from bench.loadgen import LoadError
-from bench.results import KVORUM
 
 SAMPLES_PER_S = 200
 DURATION_S_MAX = 1200
@@ -26,7 +25,10 @@ def profile_job(batch: Sequence[Job], program: Path, sizes: Sizes, flags: Sequen
     py_spy = shutil.which("py-spy")
     if py_spy is None:
         raise LoadError("--profile needs py-spy on the PATH: pip install py-spy")
-    with start_server(KVORUM, extra_flags=flags) as server, tempfile.TemporaryDirectory() as folder:
+    with (
+        start_server("kvorum", extra_flags=flags) as server,
+        tempfile.TemporaryDirectory() as folder,
+    ):
         run = Run(program, server, sizes)
         for job in batch:
             folded = Path(folder) / job.name

@@ -18,6 +18,7 @@ from tests.servers import Server
 
 from bench import h2load
 from bench.loadgen import LoadError, load, start_ready_probe
+from bench.results import Figures
 from kvorum.client import Client
 from kvorum.proto.auth_pb2 import Permission
 from kvorum.proto.ranges import prefix_end
@@ -106,9 +107,6 @@ class Run:
 
     def load(self, job: str, **flags: object) -> dict[str, Any]:
         return load(self.program, job, self.server.target, **flags, **self.flags)
-
-
-Figures = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -1,7 +1,6 @@
 """Three members with mTLS under the load of three API servers: `python -m bench.production`.
 
-The servers alternate, each round on new directories. The table has the medians over the rounds, and
-the median and the range of the ratio to the first server within a round.
+The servers alternate, each round on new directories.
 """
 
 from __future__ import annotations
@@ -12,7 +11,6 @@ import operator
 import os
 import shlex
 import statistics
-import sys
 import tempfile
 import time
 import urllib.request
@@ -27,17 +25,15 @@ from tests.servers import Server, free_port, is_healthy
 from tests.slow_disk import SlowDisk
 from tests.waiting import wait_until
 
-from bench.arguments import DELAY_MS, ROUNDS, SERVERS, between, commands_of, new_file, run
-from bench.facts import machine_facts
+from bench.arguments import DELAY_MS, SERVERS, between, commands_of, run
 from bench.loadgen import LoadError, build, load, relay, start_beside
-from bench.results import number, ratio
+from bench.results import Figures
+from bench.rounds import add_round_flags, run_rounds
 from bench.secured import certificates
 
-RATES = {"500 requests/s": 500, "saturated": 0}
+RATES = {"100 requests/s": 100, "500 requests/s": 500, "saturated": 0}
 WORKERS = 96
 FAILOVER = "failover: longest call, ms"
-
-Figures = dict[str, float]
 
 
 @dataclass(frozen=True, slots=True)
@@ -136,6 +132,7 @@ def under_load(program: Path, members: Members, rate: int, seconds: float) -> Fi
         "CPU per request, µs": sum(spent.values()),
         "CPU of the busiest member, µs": max(by_member),
         "CPU of the busiest thread, µs": max(spent.values()),
+        "cores that the members take": sum(spent.values()) * report["per_second"] / 1e6,
         "cores that the load generator takes": (user_s + system_s) / elapsed_s,
         "resident memory, MiB": statistics.mean(s.memory_bytes() for s in members.servers) / 2**20,
     }
@@ -155,9 +152,9 @@ def failover(program: Path, members: Members) -> float:
     followers = [server for n, server in enumerate(members.servers) if n != leader]
     targets = ",".join(server.target for server in followers)
     with start_beside(
-        program, "kubernetes", targets, rate=500, seconds=4, **members.client_flags
+        program, "kubernetes", targets, rate=500, seconds=2, **members.client_flags
     ) as running:
-        time.sleep(2)
+        time.sleep(1)
         members.servers[leader].kill9()
         output, errors = running.communicate()
     if not output:
@@ -176,25 +173,6 @@ def measure(
         if chosen.failover:
             figures[FAILOVER] = failover(program, members)
     return figures
-
-
-def median_and_range(ratios: list[float]) -> str:
-    median = ratio(statistics.median(ratios))
-    return f"{median}, {ratio(min(ratios))} to {ratio(max(ratios))}" if len(ratios) > 1 else median
-
-
-def table(rounds: list[dict[str, Figures]], names: list[str]) -> str:
-    """Return Markdown: each server's median, and its ratio to the first that has one."""
-    lines = [["", *names], ["---", *["---:"] * len(names)]]
-    for figure in max(rounds[0].values(), key=len):
-        first, *_ = measured = [name for name in names if figure in rounds[0][name]]
-        cells = dict.fromkeys(names, "")
-        for name in measured:
-            value = number(statistics.median(one[name][figure] for one in rounds))
-            shares = [one[name][figure] / one[first][figure] for one in rounds]
-            cells[name] = value if name == first else f"{value} ({median_and_range(shares)})"
-        lines.append([figure, *cells.values()])
-    return "\n".join(f"| {' | '.join(cells)} |" for cells in lines)
 
 
 def add_disk_flag(parser: argparse.ArgumentParser, default_ms: float) -> None:
@@ -226,32 +204,23 @@ def compare(
 ) -> None:
     """Measure the chosen servers in alternating rounds, and print the table."""
     add_disk_flag(parser, fsync_ms)
-    parser.add_argument("--rounds", type=ROUNDS, default=5)
-    parser.add_argument("--json", type=new_file, help="write every round to this file")
+    add_round_flags(parser)
     chosen = parser.parse_args()
     commands = commands_of(chosen.servers, parser)
-    names, facts, rounds = list(commands), machine_facts(), []
-    del facts["build of Kvorum"]
-    options = {
-        name: value for name, value in vars(chosen).items() if isinstance(value, int | float)
-    }
     program = build()
     with certificates(with_rsa=True) as certs, tempfile.TemporaryDirectory() as folder:
-        commands = {name: on_disk(commands[name], chosen.fsync_ms, folder) for name in names}
-        for count in range(chosen.rounds):
-            print(f"round {count + 1}", file=sys.stderr, flush=True)
-            order = names[::-1] if count % 2 else names
-            rounds.append({n: measure_one(program, commands[n], certs, chosen) for n in order})
-    print(table(rounds, names))
-    if chosen.json:
-        result = {"facts": facts, "options": options, "rounds": rounds}
-        chosen.json.write_text(json.dumps(result, indent=1) + "\n")
+        slowed = {name: on_disk(commands[name], chosen.fsync_ms, folder) for name in commands}
+
+        def measure_round(names: list[str]) -> dict[str, Figures]:
+            return {name: measure_one(program, slowed[name], certs, chosen) for name in names}
+
+        run_rounds(commands, chosen, measure_round)
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.production", description=__doc__)
     parser.add_argument("servers", nargs="*", metavar="NAME[=COMMAND]", default=list(SERVERS))
-    parser.add_argument("--seconds", type=between(0.5, 600.0), default=8, help="of each load")
+    parser.add_argument("--seconds", type=between(0.5, 600.0), default=4, help="of each load")
     parser.add_argument("--failover", action=argparse.BooleanOptionalAction, default=True)
     add_network_flag(parser)
     compare(parser, measure, fsync_ms=2)

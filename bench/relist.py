@@ -24,7 +24,8 @@ from tests.waiting import wait_until
 
 from bench.arguments import SERVERS, between, run
 from bench.loadgen import load
-from bench.production import Figures, Members, compare, new_server
+from bench.production import Members, compare, new_server
+from bench.results import Figures
 
 STREAMS = "3 RangeStreams"
 PHASES: dict[str, dict[str, object]] = {

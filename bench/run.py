@@ -3,17 +3,18 @@
 from __future__ import annotations
 
 import argparse
+import itertools
+import shlex
 import shutil
-import subprocess
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
 from pathlib import Path
 
-from tests.servers import ServerError, server_command, start_server, under_test_is_stock
+from tests.servers import ServerError, server_command, start_server
 
 from bench import h2load
-from bench.facts import machine_facts, server_version
+from bench.arguments import run
 from bench.hotspots import profile_job
 from bench.jobs import (
     FULL,
@@ -28,12 +29,12 @@ from bench.jobs import (
     batches,
 )
 from bench.loadgen import LoadError, build
-from bench.report import plain_table, write
-from bench.results import KVORUM, STOCK, Results, number
+from bench.ratios import number
+from bench.results import Figures
+from bench.rounds import add_round_flags, run_rounds
 from bench.secured import Sides, secured
-from kvorum.server.api.metrics import IS_COMPILED
 
-RESULTS = Path(__file__).parent / "results"
+STOCK, KVORUM = "stock", "kvorum"
 READY_DEADLINE_S = 60.0
 
 # Both servers get the same. The quota holds the filled store of either; snapshots are as rare as in
@@ -42,52 +43,43 @@ FLAGS = ("--quota-backend-bytes=8589934592", "--snapshot-count=100000")
 
 
 def measure_batch(
-    batch: Sequence[Job],
-    side: str,
-    kind: str,
-    program: Path,
-    sizes: Sizes,
-    results: Results,
-    round_number: int,
-    sides: Sides,
-) -> str:
-    """Run the jobs of one batch on one fresh server of `kind`; returns its version."""
+    batch: Sequence[Job], kind: str, program: Path, sizes: Sizes, sides: Sides
+) -> Figures:
+    """Run the jobs of one batch on one fresh server of `kind`."""
+    found = {}
     with start_server(
         kind,
         client_schemes=sides.schemes,
         extra_flags=[*FLAGS, *sides.server_flags],
         deadline_s=READY_DEADLINE_S,
     ) as server:
-        version = server_version(server)
-        run = Run(program, server, sizes, dict(sides.client_flags))
+        target = Run(program, server, sizes, dict(sides.client_flags))
         for job in batch:
-            figures = job.measure(run)
-            results.add(job.name, round_number, side, figures)
+            figures = job.measure(target)
+            for one in job.figures:
+                found[f"{job.name}: {one.name}, {one.unit}"] = float(figures[one.name])
             shown = ", ".join(f"{name} {number(value)}" for name, value in figures.items())
-            print(f"round {round_number}  {job.name:<10} {side:<6}  {shown}", flush=True)
-    return version
+            print(f"{job.name:<10} {kind:<6}  {shown}", flush=True)
+    return found
 
 
-def measure(
-    names: list[str], rounds: int, program: Path, sizes: Sizes, sides: Sides, stock: str
-) -> tuple[Results, dict[str, str]]:
-    """All rounds of all jobs, A B A B. A side that fails is reported and the run goes on."""
-    results = Results()
-    versions: dict[str, str] = {}
-    for batch in batches(names):
-        for round_number in range(1, rounds + 1):
-            for side, kind in ((STOCK, stock), (KVORUM, KVORUM)):
-                try:
-                    version = measure_batch(
-                        batch, side, kind, program, sizes, results, round_number, sides
-                    )
-                    versions[side] = version
-                except (LoadError, ServerError) as error:
-                    what = "+".join(job.name for job in batch)
-                    failure = f"{what}, round {round_number}, {side}: {error}"
-                    results.failures.append(failure.splitlines()[0])
-                    print(f"FAILED  {failure}", file=sys.stderr, flush=True)
-    return results, versions
+def measure(chosen: argparse.Namespace, program: Path, sizes: Sizes, sides: Sides) -> bool:
+    """Run all rounds, also after a job has failed. Returns whether none has."""
+    kinds, failures = {STOCK: chosen.stock, KVORUM: KVORUM}, []
+
+    def measure_round(names: list[str]) -> dict[str, Figures]:
+        found: dict[str, Figures] = {name: {} for name in names}
+        for batch, name in itertools.product(batches(chosen.names), names):
+            try:
+                found[name] |= measure_batch(batch, kinds[name], program, sizes, sides)
+            except (LoadError, ServerError) as error:
+                failures.append(f"{'+'.join(job.name for job in batch)}, {name}: {error}")
+                print(f"FAILED  {failures[-1]}", file=sys.stderr, flush=True)
+        return found
+
+    commands = {name: shlex.join(server_command(kind)) for name, kind in kinds.items()}
+    run_rounds(commands, chosen, measure_round)
+    return not failures
 
 
 def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
@@ -99,10 +91,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
         formatter_class=argparse.RawDescriptionHelpFormatter,
     )
     parser.add_argument("--jobs", default="", help="comma list; default: all")
-    parser.add_argument("--rounds", type=int, help="rounds of stock, Kvorum; default 3, quick 1")
+    add_round_flags(parser)
     parser.add_argument("--quick", action="store_true", help="a fraction of the load")
-    parser.add_argument("--out", type=Path, default=RESULTS, help="folder of the result files")
-    parser.add_argument("--no-write", action="store_true", help="print the table, write no files")
     parser.add_argument(
         "--tls", action="store_true", help="both servers and all clients with certificates"
     )
@@ -131,10 +121,6 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     chosen.names = named or (list(SERVER_JOBS) if chosen.server else usual)
     if unknown := [n for n in chosen.names if n not in JOBS_BY_NAME]:
         parser.error(f"unknown job {', '.join(unknown)}; see --help")
-    if chosen.rounds is None:
-        chosen.rounds = 1 if chosen.quick else 3
-    if chosen.rounds < 1:
-        parser.error("--rounds must be at least 1")
     return chosen
 
 
@@ -156,31 +142,9 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except (LoadError, ServerError) as error:
         print(error, file=sys.stderr)
         return 2
-    facts = machine_facts()
-    if under_test_is_stock():  # or any other program
-        version = subprocess.check_output([*server_command(), "--version"], text=True)
-        facts["build of Kvorum"] = "; ".join(version.splitlines())
     with secured(with_rsa=chosen.rsa) if chosen.tls else nullcontext(Sides()) as sides:
-        results, versions = measure(
-            chosen.names, chosen.rounds, program, sizes, sides, chosen.stock
-        )
-    facts |= {f"{side} presents itself as": version for side, version in versions.items()}
-    facts |= {"rounds": str(chosen.rounds), "flags of both": " ".join(FLAGS)}
-    print("\n" + plain_table(results.rows()))
-    if not chosen.no_write:
-        stem = (
-            facts["date"][:10]
-            + "-tls" * chosen.tls
-            + "-rsa" * chosen.rsa
-            + "-server" * chosen.server
-            + "-compiled" * IS_COMPILED
-            + "-quick" * chosen.quick
-        )
-        path = chosen.out / f"{stem}.json"
-        write(path, results, facts, sizes)
-        print(f"wrote {path}")
-    return 1 if results.failures else 0
+        return 0 if measure(chosen, program, sizes, sides) else 1
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    run(lambda: sys.exit(main()))

@@ -27,7 +27,7 @@ from tests.servers import Server, start_server
 from bench import h2load
 from bench.chart import draw_growth
 from bench.loadgen import build, load, start_ready_probe
-from bench.results import number
+from bench.ratios import number
 from kvorum.client import Client
 from kvorum.lease import Lessor
 from kvorum.mvcc import saved_index

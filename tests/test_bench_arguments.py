@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import argparse
-import math
 import signal
 import subprocess
 import sys
@@ -11,7 +10,6 @@ import sys
 import pytest
 from bench import arguments, production
 from bench.crowd.__main__ import conditions, new_parser
-from bench.crowd.table import table
 
 
 @pytest.mark.parametrize(
@@ -54,19 +52,6 @@ def test_crowd_states_its_conditions(words, unlimited):
     text = "\n".join(conditions(new_parser().parse_args(["--agents=5000", *words])))
     assert "5,000 agents" in text
     assert (text.count("TTL"), text.count("CPU limit: none")) == (6, unlimited)
-
-
-def test_crowd_gives_no_figure_or_ratio_for_a_timeout():
-    stock = {"served": 10.0, "lost": 0, "turns": 20.0}
-    rounds = [
-        {"stock": stock, "mine": {"served": 5.0, "lost": 7, "turns": 40.0}},
-        {"stock": stock, "mine": {"served": math.inf, "turns": 80.0}},
-    ]
-    assert table(rounds, ["stock", "mine"], 65).splitlines()[2:] == [
-        "| served | 10.0 / 10.0 | 5.00 / over 65 s |",
-        "| lost | 0 / 0 | 7 / not measured |",
-        "| turns | 20.0 / 20.0 | 40.0 / 80.0 (3.00, 2.00 to 4.00) |",
-    ]
 
 
 def test_sigterm_runs_the_cleanup():

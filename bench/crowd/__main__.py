@@ -7,8 +7,6 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import json
-import math
 import resource
 import sys
 import time
@@ -18,13 +16,12 @@ from pathlib import Path
 from tests.certificates import Certificates
 from tests.servers import ServerError
 
-from bench.arguments import ROUNDS, between, commands_of, new_file, run
+from bench.arguments import between, commands_of, run
 from bench.crowd.rows import OVERLOAD_CORES, ROWS, Measured, RampUpError
-from bench.crowd.table import shown, table
 from bench.crowd.trial import new_trial
-from bench.facts import machine_facts
 from bench.loadgen import LoadError, build
-from bench.production import Figures
+from bench.results import Figures
+from bench.rounds import add_round_flags, run_rounds
 from bench.secured import certificates, issue_ecdsa_client
 
 SIZES = {
@@ -48,7 +45,7 @@ def new_parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("servers", nargs="*", metavar="NAME[=COMMAND]", default=["stock 3.6", "compiled"])
     add("--rows", type=row_names, default=list(ROWS), help=f"of {','.join(ROWS)}")
-    add("--rounds", type=ROUNDS, default=3)
+    add_round_flags(parser)
     for flag, (size, rows) in SIZES.items():
         add(flag, type=between(1, 20_000), default=size, help=f"in {rows} (default: {size})")
     add(
@@ -63,7 +60,6 @@ def new_parser() -> argparse.ArgumentParser:
         default=True,
         help="members' keys; else ECDSA",
     )
-    add("--json", type=new_file, help="write every round to this file")
     return parser
 
 
@@ -112,24 +108,13 @@ def measure_round(
                 for title, figures in results:
                     done.add((title, name))
                     found[name] |= {f"{title}: {key}": value for key, value in figures.items()}
-                    text = "; ".join(f"{k}: {shown(v, chosen.timeout)}" for k, v in figures.items())
+                    text = "; ".join(f"{k}: {v:.5g}" for k, v in figures.items())
                     took_s, began_s = time.monotonic() - began_s, time.monotonic()
                     print(f"{title}, {name} (took {took_s:.0f} s): {text}", flush=True)
         except (LoadError, ServerError, AssertionError, OSError) as error:
             failed.append(f"{row}, {name}")
             print(f"FAILED {failed[-1]}: {error}", file=sys.stderr, flush=True)
     return found, failed
-
-
-def write_json(
-    facts: dict[str, str], rounds: list[dict[str, Figures]], chosen: argparse.Namespace
-) -> None:
-    def finite(figures: Figures) -> dict[str, float | str]:
-        return {k: shown(v, chosen.timeout) if math.isinf(v) else v for k, v in figures.items()}
-
-    written = [{name: finite(figures) for name, figures in one.items()} for one in rounds]
-    result = {"facts": facts, "conditions": conditions(chosen), "rounds": written}
-    chosen.json.write_text(json.dumps(result, indent=1) + "\n")
 
 
 def main() -> None:
@@ -139,21 +124,17 @@ def main() -> None:
     # The members inherit this limit, and need a file for each client.
     _, files_max = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (files_max, files_max))
-    facts = machine_facts()
-    del facts["build of Kvorum"]
-    program, rounds, failures = build(), [], []
+    program, failures = build(), []
     print(*conditions(chosen), sep="\n")
     with certificates(with_rsa=chosen.rsa) as certs:
         issue_ecdsa_client(certs)
-        for count in range(chosen.rounds):
-            print(f"\nround {count + 1}", flush=True)
-            order = dict(reversed(commands.items())) if count % 2 else commands
-            found, failed = measure_round(program, order, certs, chosen)
-            rounds.append(found)
-            failures += failed
-            if chosen.json:
-                write_json(facts, rounds, chosen)
-    print(f"\n{table(rounds, list(commands), chosen.timeout)}")
+
+        def measure_in_order(names: list[str]) -> dict[str, Figures]:
+            found, failed = measure_round(program, {n: commands[n] for n in names}, certs, chosen)
+            failures.extend(failed)
+            return found
+
+        run_rounds(commands, chosen, measure_in_order)
     if failures:
         raise LoadError(f"failed: {'; '.join(failures)}")
 

@@ -15,7 +15,7 @@ from tests.waiting import wait_until
 
 from bench.crowd.clients import Crowd
 from bench.crowd.trial import Trial
-from bench.production import Figures
+from bench.results import Figures
 
 STARTS_PER_S = 100
 """At the default sizes, this spreads the renewals over their whole period of a third of the TTL."""

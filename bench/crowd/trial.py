@@ -16,7 +16,8 @@ from tests.waiting import wait_until
 from bench.crowd.clients import Crowd
 from bench.crowd.resources import Meter, accepted_connections, cpu_s, metered
 from bench.loadgen import interactive, load
-from bench.production import Figures, Members, three_members
+from bench.production import Members, three_members
+from bench.results import Figures
 
 
 @dataclass(slots=True)

@@ -16,7 +16,7 @@ import (
 const (
 	apiServers         = 3
 	objectsPerWorker   = 100
-	compactionInterval = 3 * time.Second
+	compactionInterval = 1500 * time.Millisecond
 	kubernetesTimeout  = 30 * time.Second
 )
 

@@ -1,0 +1,1 @@
+"""The figures of the README and of docs/internals/performance.md."""

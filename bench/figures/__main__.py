@@ -1,0 +1,113 @@
+"""Measure the published figures, and rewrite their tables and the README's chart.
+
+    python -m bench.figures --archive PATH/etcd --previous PATH/etcd [NAME...]
+
+Without --archive, nothing is measured: the pages are written from the existing result files.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+from bench.arguments import ROOT, SERVERS, commands_of, run
+from bench.chart import draw_ratios
+from bench.facts import busy_cores, release_of
+from bench.figures import tables
+from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, RUNS, STOCK, read
+from bench.loadgen import LoadError
+from kvorum import __version__
+
+BUSY_CORES_MAX = 0.3
+UNFINISHED = ROOT / "build" / "figures"
+"""The rounds of a run that has failed stay here."""
+
+
+def checked_programs(chosen: argparse.Namespace, parser: argparse.ArgumentParser) -> dict[str, str]:
+    """Return the values for the placeholders of `RUNS`."""
+    if unknown := [name for name in chosen.names if name not in RUNS]:
+        parser.error(f"{unknown[0]!r} is not one of {', '.join(RUNS)}")
+    paths = {ARCHIVE: chosen.archive, PURE: Path(sys.executable).with_name("etcd")}
+    if any(f"{{{PREVIOUS}}}" in RUNS[name] for name in chosen.names):
+        if chosen.previous is None:
+            parser.error("--previous is needed: bench/README.md says how to build that archive")
+        paths[PREVIOUS] = chosen.previous
+    programs = {name: shlex.quote(str(path.absolute())) for name, path in paths.items()}
+    commands_of([STOCK, *map("=".join, programs.items())], parser)
+    current = f"Kvorum {__version__}, compiled"
+    if (release := release_of(programs[ARCHIVE])) != current:
+        parser.error(f"--archive is {release}; expected {current}")
+    if PREVIOUS in programs:
+        release = release_of(programs[PREVIOUS])
+        if release == current or not release.endswith(", compiled"):
+            parser.error(f"--previous is {release}; expected the archive of an earlier release")
+    return programs | {"stock": SERVERS[STOCK]}
+
+
+def measure(name: str, programs: dict[str, str]) -> bool:
+    """Run a benchmark. Only if it succeeds is its result file replaced."""
+    module, *words = (word.format_map(programs) for word in shlex.split(RUNS[name]))
+    environment = os.environ | {"KVORUM_TEST_SERVER": programs[ARCHIVE]}
+    UNFINISHED.mkdir(parents=True, exist_ok=True)
+    path = UNFINISHED / f"{name}.json"
+    path.unlink(missing_ok=True)
+    command = [sys.executable, "-m", f"bench.{module}", f"--json={path}", *words]
+    # In its own group, it gets one signal for a Ctrl-C. A second would abort its cleanup.
+    with subprocess.Popen(command, cwd=ROOT, env=environment, process_group=0) as benchmark:
+        try:
+            if benchmark.wait():
+                return False
+        finally:
+            benchmark.terminate()
+    shutil.move(path, RESULTS / path.name)
+    return True
+
+
+def measure_all(names: list[str], programs: dict[str, str]) -> list[str]:
+    """Return the runs that have failed."""
+    if (busy := busy_cores()) > BUSY_CORES_MAX:
+        raise LoadError(f"the machine is not idle: {busy:.1f} cores are in use")
+    failed, summary = [], []
+    for name in names:
+        print(f"\n=== {name}", flush=True)
+        started_s = time.monotonic()
+        if measure(name, programs):
+            summary.append(f"{name}: {(time.monotonic() - started_s) / 60:.1f} min")
+            summary += [f"  {line}" for line in tables.regressions(read(name))]
+        else:
+            failed.append(name)
+    print("\n=== summary", *summary, sep="\n")
+    return failed
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(
+        prog="python -m bench.figures",
+        description=__doc__,
+        formatter_class=argparse.RawDescriptionHelpFormatter,
+    )
+    about = f"of {', '.join(RUNS)} (default: the README's, which are the first {len(README_RUNS)})"
+    parser.add_argument("names", nargs="*", metavar="NAME", help=about)
+    parser.add_argument("--archive", type=Path, help="the etcd of this version's archive")
+    parser.add_argument("--previous", type=Path, help="the etcd of the previous release's archive")
+    chosen, failed = parser.parse_args(), []
+    if chosen.archive:
+        chosen.names = chosen.names or list(README_RUNS)
+        failed = measure_all(chosen.names, checked_programs(chosen, parser))
+    elif chosen.names or chosen.previous:
+        parser.error("a measurement needs --archive")
+    for page in tables.PAGES:
+        page.write_text(tables.filled(page))
+    draw_ratios(tables.headline_ratios(), tables.headline_axis(), tables.headline(), tables.CHART)
+    if failed:
+        raise LoadError(f"failed, and left with their earlier results: {', '.join(failed)}")
+
+
+if __name__ == "__main__":
+    run(main)

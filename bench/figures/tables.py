@@ -1,0 +1,162 @@
+"""The tables that pages have between `<!-- figures: NAME -->` and `<!-- end -->`."""
+
+from __future__ import annotations
+
+import os
+import re
+import statistics
+from pathlib import Path
+
+from bench.arguments import ROOT
+from bench.figures.runs import ARCHIVE, PREVIOUS, PURE, README_RUNS, RESULTS, STOCK, read
+from bench.ratios import Ratio, number
+from bench.results import Result, markdown
+
+PAGES = [ROOT / "README.md", ROOT / "docs" / "internals" / "performance.md"]
+CHART = ROOT / "docs" / "images" / "performance.svg"
+BLOCK = re.compile(r"(<!-- figures: (\S+) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+HEADLINE = {
+    "throughput (higher is better), requests/s": ("production", "saturated: requests/s"),
+    "write p50 at 100 requests/s, ms": ("production", "100 requests/s: write p50, ms"),
+    "write p50 at 500 requests/s, ms": ("production", "500 requests/s: write p50, ms"),
+    "write p99 at 500 requests/s, ms": ("production", "500 requests/s: write p99, ms"),
+    "CPU per request at 500 requests/s, µs": ("production", "500 requests/s: CPU per request, µs"),
+    "memory at 500 requests/s, MiB": ("production", "500 requests/s: resident memory, MiB"),
+    "longest call when the leader is killed, ms": ("production", "failover: longest call, ms"),
+    "2,000 clients served after a restart, s": ("restart", "restart: all served, s"),
+    "etcdctl get, ms": ("etcdctl", "get: time, ms"),
+    "etcdctl del, ms": ("etcdctl", "del: time, ms"),
+}
+_VARIANT = r"saturated: requests/s|500.*: (requests/s|write p\d+,|CPU per)|100.*: write p50,"
+_CROWD = r"all served|turns/s|leases (lost|neither)|offered,|served /"
+ROWS = {
+    "production": (
+        r"saturated: (requests/s|longest)|CPU per|members take|memory|write p\d+,|failover"
+        r"|requests/s: (read p50|write p50 at)"
+    ),
+    "restart": f"{_CROWD}|CPU of the members|memory|elections|peer",
+    "etcdctl": "time",
+    "loopback": _VARIANT,
+    "slow-fsync": _VARIANT,
+    "slow-network": _VARIANT,
+    "crowd": _CROWD,
+    "large-crowd": f"{_CROWD}|CPU of the (members|load)|elections|peer",
+    "relist": "time|memory|renewal",
+    "single": r"put1: p50|^(?!put1:).*/s$|memory",
+    "rsa": "throughput",
+}
+"""By run: a pattern for the figures in its table. The other runs show all."""
+
+
+def headline_ratios() -> dict[str, dict[str, Ratio | None]]:
+    """Return the ratios to stock, by build and row."""
+    return {
+        read("production").title(build): {
+            label.rpartition(", ")[0]: read(name).ratio(build, STOCK, figure)
+            for label, (name, figure) in HEADLINE.items()
+        }
+        for build in (ARCHIVE, PURE)
+    }
+
+
+def headline_axis() -> str:
+    return f"ratio to {read('production').title(STOCK).lower()}, with its 95% confidence interval"
+
+
+def headline() -> str:
+    title = read("production").title
+    rows = [["", title(STOCK), *(f"{title(build)}: ratio" for build in (ARCHIVE, PURE))]]
+    for label, (name, figure) in HEADLINE.items():
+        result = read(name)
+        cells = [
+            str(result.ratio(build, STOCK, figure) or f"none: {result.summary(build, figure)}")
+            for build in (ARCHIVE, PURE)
+        ]
+        rows.append([label, result.summary(STOCK, figure), *cells])
+    return markdown(rows)
+
+
+def shown_figures(name: str) -> list[str]:
+    return [figure for figure in read(name).figures if re.search(ROWS.get(name, ""), figure)]
+
+
+def regressions(result: Result) -> list[str]:
+    """Describe each figure in which the archive is worse than the previous release's."""
+    found = []
+    for figure in result.figures if PREVIOUS in result.releases else ():
+        sign = -1 if figure.endswith("/s") else 1
+        if ratio := result.ratio(ARCHIVE, PREVIOUS, figure):
+            if not ratio.is_about_equal and sign * (ratio.median - 1) > 0:
+                found.append(f"worse than the previous release: {figure}: {ratio}")
+            continue
+        own, old = (result.values(server, figure) for server in (ARCHIVE, PREVIOUS))
+        pairs = zip(own, old, strict=True)
+        if None in own + old or any(sign * new > sign * before for new, before in pairs):
+            values = " against ".join(result.summary(one, figure) for one in (ARCHIVE, PREVIOUS))
+            found.append(f"possibly worse than the previous release: {figure}: {values}")
+    return found
+
+
+def previous_release() -> str:
+    """Return the headline rows, and every other shown figure whose ratio excludes 1."""
+    title = read("production").title
+    rows = [["", title(PREVIOUS), title(ARCHIVE), "ratio (95% CI)"]]
+    for name in README_RUNS:
+        result = read(name)
+        for figure in shown_figures(name):
+            ratio = result.ratio(ARCHIVE, PREVIOUS, figure)
+            if (name, figure) in HEADLINE.values() or (ratio and not ratio.is_about_equal):
+                values = [result.summary(server, figure) for server in (PREVIOUS, ARCHIVE)]
+                label = figure if name in {"production", "restart"} else f"{name} {figure}"
+                rows.append([label, *values, str(ratio or "")])
+    return markdown(rows)
+
+
+def cores() -> str:
+    result, counts = read("production"), (2, 3, 8)
+    rows = [["Requests/s, computed", "µs per request", *(f"{count} cores" for count in counts)]]
+    for server, busiest, limit in (
+        (ARCHIVE, "thread", "the event loop"),
+        (ARCHIVE, "member", "if its other threads always held the GIL"),
+        (PURE, "thread", "the event loop"),
+        (STOCK, "member", "if it scales perfectly"),
+    ):
+        figure = f"saturated: CPU of the busiest {busiest}, µs"
+        cost_us = statistics.median(result.values(server, figure))
+        rates = [round(1e6 * (count if server == STOCK else 1) / cost_us, -2) for count in counts]
+        rows.append([f"{result.title(server)}: {limit}", *map(number, (cost_us, *rates))])
+    return markdown(rows)
+
+
+def sizes() -> str:
+    """The writes are seeded, so a size needs no further rounds for its ratio."""
+    result = read("size")
+    rows = [["", result.title(STOCK), result.title(ARCHIVE), "ratio"]]
+    for figure in result.figures:
+        stock, own = (statistics.median(result.values(one, figure)) for one in (STOCK, ARCHIVE))
+        rows.append([figure, *map(number, (stock, own, own / stock))])
+    return markdown(rows)
+
+
+def of_run(name: str, page: Path) -> str:
+    result = read(name)
+    servers = [one for one in result.releases if one != PREVIOUS or name not in README_RUNS]
+    table = sizes() if name == "size" else result.table(shown_figures(name), servers)
+    rounds = f"Medians of {len(result.rounds)} rounds" if result.rounds[1:] else "One round"
+    link = os.path.relpath(RESULTS / f"{name}.json", page.parent)
+    previous = " PREVIOUS=PATH/etcd" if PREVIOUS in result.releases else ""
+    return f"{table}\n\n[{rounds}]({link}). To renew: `make figures RUNS={name}{previous}`"
+
+
+DERIVED = {"headline": headline, "previous": previous_release, "cores": cores}
+
+
+def filled(page: Path) -> str:
+    """Return the text of a page, with the tables of today's result files."""
+
+    def block(match: re.Match[str]) -> str:
+        start, name, end = match.groups()
+        return f"{start}\n{DERIVED[name]() if name in DERIVED else of_run(name, page)}\n\n{end}"
+
+    return BLOCK.sub(block, page.read_text())

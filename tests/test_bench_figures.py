@@ -1,0 +1,104 @@
+"""The published figures are those of the result files, and a stated ratio is one."""
+
+import html
+import math
+from random import Random
+
+import pytest
+from bench.figures import tables
+from bench.figures.runs import README_RUNS, RESULTS, RUNS, read
+from bench.ratios import ROUNDS_MIN, median_ratio
+from bench.results import Result
+
+REGENERATE = "run `python -m bench.figures`"
+
+
+def result_of(figure="time, s", **values):
+    rounds = [
+        {name: {} if own is None else {figure: own} for name, own in zip(values, one, strict=True)}
+        for one in zip(*values.values(), strict=True)
+    ]
+    return Result({name: name for name in values}, {}, {"timeout": 50}, rounds)
+
+
+@pytest.mark.parametrize("page", tables.PAGES, ids=lambda page: page.name)
+def test_tables_are_those_of_the_result_files(page):
+    assert page.read_text() == tables.filled(page), REGENERATE
+
+
+def test_chart_is_that_of_the_result_files():
+    assert tables.headline() in html.unescape(tables.CHART.read_text()), REGENERATE
+
+
+def test_each_run_has_one_result_file_and_one_table():
+    shown = [name for page in tables.PAGES for _, name, _ in tables.BLOCK.findall(page.read_text())]
+    assert sorted(shown) == sorted([*RUNS, *tables.DERIVED])
+    assert {path.stem for path in RESULTS.iterdir()} == {*RUNS}
+    assert all(map(tables.shown_figures, RUNS))
+
+
+def test_readme_figures_are_of_the_same_releases():
+    first, *others = (read(name).releases for name in README_RUNS)
+    assert others == [first] * len(others)
+
+
+@pytest.mark.parametrize(("count", "rank"), [(6, 1), (8, 1), (9, 2), (12, 3), (15, 4), (100, 40)])
+def test_interval_has_the_ranks_of_the_sign_test(count, rank):
+    ratio = median_ratio(range(count, 0, -1))
+    assert (ratio.low, ratio.high) == (rank, count + 1 - rank)
+
+
+def test_too_few_rounds_give_no_ratio():
+    assert not any(median_ratio([0.5] * count) for count in range(ROUNDS_MIN))
+
+
+@pytest.mark.parametrize("count", [6, 12])
+def test_noise_is_about_equal_in_95_percent_of_runs(count):
+    rng = Random(1)
+    runs = [
+        [rng.paretovariate(1) / rng.paretovariate(1) for _ in range(count)] for _ in range(2000)
+    ]
+    equal = sum(str(median_ratio(run)).startswith("about equal") for run in runs)
+    assert 0.95 <= equal / len(runs) < 0.99
+
+
+@pytest.mark.parametrize(
+    ("stock", "mine", "cells"),
+    [
+        (10.0, 8.0, "10.0 | 5.00 | 0.50 (0.50 to 0.80)"),
+        (10.0, 11.0, "10.0 | 5.00 | about equal (0.50 to 1.10)"),
+        (10.0, math.inf, f"10.0 | {'5.00 / ' * 5}over 50"),
+        (10.0, None, f"10.0 | {'5.00 / ' * 5}not measured"),
+        (math.inf, 40.0, f"{'10.0 / ' * 5}over 50 | 5.00 | below 0.80"),
+    ],
+)
+def test_one_odd_round_shows_in_the_table(stock, mine, cells, tmp_path):
+    result_of(stock=[10.0] * 5 + [stock], mine=[5.0] * 5 + [mine]).write(path := tmp_path / "json")
+    assert "Infinity" not in path.read_text()
+    assert Result.read(path).table().endswith(f"| time, s | {cells} |")
+
+
+def test_timeout_of_the_previous_release_hides_no_regression():
+    assert tables.regressions(result_of(archive=[40.0] * 6, previous=[math.inf] + [5.0] * 5))
+
+
+def test_no_median_hides_a_lost_lease():
+    table = result_of("lost", stock=[0, 0, 0], mine=[0, 7, 0]).table()
+    assert table.endswith("| lost | 0 | 0 / 7 / 0 |")
+
+
+@pytest.mark.parametrize(
+    ("figure", "archive", "previous", "is_reported"),
+    [
+        ("time, s", [2.0] * 6, 1.0, True),
+        ("time, s", [2.0] * 5 + [0.9], 1.0, False),
+        ("time, s", [0.5] * 5 + [math.inf], 1.0, True),
+        ("time, s", [2.0] * 6, math.inf, False),
+        ("requests/s", [2.0] * 6, 1.0, False),
+        ("requests/s", [0.5] * 6, 1.0, True),
+        ("leases lost", [0] * 5 + [1], 0, True),
+    ],
+)
+def test_figure_that_is_worse_than_before_is_reported(figure, archive, previous, is_reported):
+    result = result_of(figure, archive=archive, previous=[previous] * 6)
+    assert len(tables.regressions(result)) == is_reported
