@@ -34,7 +34,6 @@ SHRUNK = {
     "mvcc.checks.NESTED_INLINE_BYTES_MAX": (20,),
     "mvcc.checks.SINGLE_KEYS_MAX": (1,),
     "mvcc.compaction.STEP_ROWS": (3,),
-    "mvcc.compaction.SORTED_ROWS_MAX": (1, 20),
     "mvcc.compaction.STEP_SWEEPS": (1,),
     "mvcc.compaction_hash.STEP_ROWS": (3,),
     "mvcc.hashing.HASH_CHUNK_BYTES": (100,),

@@ -8,7 +8,8 @@ Reads and writes continue between steps. A key's rows are deleted oldest first, 
 valid after a crash at any point, and a restart simply begins again.
 
 LMDB copies each page that a commit changes, and the file grows by those copies. In key order nearly
-every delete would hit another page, so the rows are collected first and deleted in revision order.
+every delete would hit another page, so all rows are collected first and deleted in revision order.
+Each page is then copied and packed once.
 
 Source: docs/facts/disk.md, "Compaction".
 """
@@ -16,12 +17,12 @@ Source: docs/facts/disk.md, "Compaction".
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from heapq import heapify, heappop, heappush
 from time import monotonic, time_ns
 from typing import TYPE_CHECKING, Final
 
 from kvorum.mvcc import pins
 from kvorum.mvcc.revision import row_key
+from kvorum.mvcc.row_queue import RowQueue
 from kvorum.storage.buckets import FINISHED_COMPACT_REV, KEY, META
 
 if TYPE_CHECKING:
@@ -32,8 +33,6 @@ STEP_ROWS: Final = 1000
 """Rows deleted per step: 1 to 2 ms. Source: etcd --experimental-compaction-batch-limit."""
 STEP_SWEEPS: Final = 6
 """The most batches of the index that a step sweeps."""
-SORTED_ROWS_MAX: Final = 250_000
-"""The rows that are collected before any is deleted: 16 MB."""
 
 
 class Compaction:
@@ -48,7 +47,6 @@ class Compaction:
         "_blocked_s",
         "_dropped",
         "_hashing",
-        "_is_deleting",
         "_started_s",
         "_store",
         "_sweep",
@@ -76,10 +74,9 @@ class Compaction:
             known: rows to delete that the index has dropped already.
         """
         self._store = store
-        self._dropped = list(known)
-        """A heap of the rows that the index has dropped, and the backend still has."""
-        heapify(self._dropped)
-        self._is_deleting = False
+        self._dropped = RowQueue()
+        """The rows that the index has dropped, and the backend still has."""
+        self._dropped.add(known)
         keeps = store.rules.keep_tombstone_at_compact
         self._sweep = store.index.sweep(revision, keeps_tombstone=keeps)
         self._started_s = monotonic()
@@ -101,7 +98,7 @@ class Compaction:
     @property
     def has_dropped(self) -> bool:
         """Whether the backend still has rows that the index has dropped."""
-        return bool(self._dropped)
+        return not self._dropped.is_empty
 
     def step(self, rows_max: int | None = None) -> bool:
         """Delete a batch of rows. Returns False if there is nothing to do right now.
@@ -118,11 +115,11 @@ class Compaction:
         if not self._hash_more() or self._is_blocked():
             store.counters.compaction_pauses_ms.observe((monotonic() - step_s) * 1000)
             return self.is_hashing
-        is_last = self._drop_more(rows_max)
-        has_deleted = self._is_deleting and self.delete_dropped(rows_max)
+        is_swept = self._drop_more(rows_max)
+        has_deleted = is_swept and self.delete_dropped(rows_max)
         counters, now_s = store.counters, monotonic()
         counters.compaction_pauses_ms.observe((now_s - step_s) * 1000)
-        if has_deleted or not is_last:
+        if has_deleted or not is_swept:
             return True
         self.took_s = now_s - self._started_s
         counters.compaction_totals_ms.observe(self.took_s * 1000)
@@ -136,13 +133,12 @@ class Compaction:
 
     def delete_dropped(self, rows_max: int = STEP_ROWS) -> bool:
         """Delete rows that the index has dropped. Returns False if the two agree already."""
-        dropped, backend = self._dropped, self._store.backend
-        count = min(rows_max, len(dropped))
-        for _ in range(count):
-            backend.delete(KEY, heappop(dropped))
-        self.rows_removed += count
-        self._store.counters.rows_compacted += count
-        return count > 0
+        rows, backend = self._dropped.take(rows_max), self._store.backend
+        for row in rows:
+            backend.delete(KEY, row)
+        self.rows_removed += len(rows)
+        self._store.counters.rows_compacted += len(rows)
+        return bool(rows)
 
     def _is_blocked(self) -> bool:
         """Return whether to wait for pins. Revokes them once that has taken too long."""
@@ -163,24 +159,16 @@ class Compaction:
         return self._hashing is None
 
     def _drop_more(self, rows_max: int) -> bool:
-        """Drop about a batch of rows from the index, unless it is the turn of the deletes.
-
-        Returns whether the sweep has ended.
-        """
-        dropped = self._dropped
-        if self._is_deleting and dropped:
-            return False
-        enough = len(dropped) + max(rows_max, STEP_ROWS)
+        """Drop about a batch of rows from the index. Returns whether the sweep has ended."""
+        count = 0
         for _ in range(STEP_SWEEPS):
             rows = next(self._sweep, None)
             if rows is None:
-                self._is_deleting = True
                 return True
-            for row in rows:
-                heappush(dropped, row)
-            if len(dropped) >= enough:
+            self._dropped.add(rows)
+            count += len(rows)
+            if count >= max(rows_max, STEP_ROWS):
                 break
-        self._is_deleting = len(dropped) >= SORTED_ROWS_MAX
         return False
 
     def abandon(self) -> None:

@@ -336,6 +336,10 @@ class Backend:
         self._due_at = time.monotonic()
         return self.sealed_count + 1
 
+    def skip_packing(self) -> None:
+        """Make the open batch's deletes cheaper for the committer. They may leave thin pages."""
+        self._pending.packs = False
+
     def flush_batch(self) -> None:
         """Have the committer fully fsync the batch being sealed; see `commit`.
 

@@ -19,11 +19,13 @@ class Batch:
     `sorted_keys` relies on.
     """
 
-    __slots__ = ("_sorted_keys", "rows")
+    __slots__ = ("_sorted_keys", "packs", "rows")
 
     def __init__(self) -> None:
         self.rows: list[Rows] = [{} for _ in TABLES]
         self._sorted_keys: list[list[bytes]] = [[] for _ in TABLES]
+        self.packs = True
+        """Whether its deletes leave their pages well filled; see `packing`."""
 
     def __len__(self) -> int:
         """Return the number of changed rows."""

@@ -312,7 +312,7 @@ class Environment:
             lmdb.Error: the write failed; nothing was written.
         """
         try:
-            self._write(batch, packs=True)
+            self._write(batch, packs=batch.packs)
         except DamagedNeighborError:
             self._write(batch, packs=False)
 

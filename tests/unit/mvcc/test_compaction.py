@@ -12,6 +12,7 @@ from kvorum.mvcc.revision import is_tombstone, main_of
 from kvorum.mvcc.version_compat import V3_3, V3_6
 from kvorum.storage.buckets import (
     FINISHED_COMPACT_REV,
+    KEY,
     META,
     SCHEDULED_COMPACT_REV,
 )
@@ -19,6 +20,7 @@ from tests.rows import revision_key, tombstone_key
 from tests.seeds import seeds
 from tests.unit.mvcc.stores import Client, open_client
 from tests.unit.mvcc.test_index import check_invariants
+from tests.unit.mvcc.watch.hubs import member
 from tests.unit.server.members import Clock
 
 
@@ -101,6 +103,18 @@ def test_compaction_steps_interleave_with_writes(client: Client) -> None:
     assert compaction.done
     assert compaction.rows_removed == 90
     assert len(client.rows()) == 10 + steps
+
+
+@pytest.mark.slow
+def test_large_compaction_passes_over_the_file_once() -> None:
+    """A second pass would copy and pack every page again."""
+    with member() as m:
+        for _ in range(2_700):
+            m.txn([(b"%d" % number, b"") for number in range(100)])
+        compaction = m.store.compact(m.store.revision)
+        while not compaction.rows_removed:
+            compaction.step(1_000)
+        assert m.store.backend.range(KEY, b"", None, limit=1)[0][0] == revision_key(12, 0)
 
 
 def test_compactions_run_sequentially(client: Client) -> None:

@@ -68,6 +68,8 @@ def test_rows_match_a_model_also_during_a_defragmentation(path: Path, layout, se
                 backend.put(KEY, key, value)
             rows |= added
             backend.delete(KEY, revision_key(rng.randrange(2_100), 1))  # no such row
+            if turn % 7 == 2:
+                backend.skip_packing()
             delete_some(backend, rows, rng, rng.choice([0.01, 0.1, 0.1, 0.4, 0.9]))
             if turn == 8:
                 rewrite = copied(backend, path.with_name("copy"))

@@ -6,6 +6,10 @@ one step of deletes.
 That alone would lose against steady writes: a slow disk has few commits, and a saturated event loop
 gives long work few turns. So puts earn further steps, as allocations do in an incremental garbage
 collector. These add no more to a commit or to a turn than is in proportion to its puts.
+
+The committer can be the limit too, because packing a page takes many calls of LMDB, and each waits
+for the GIL. Thin pages waste less than a backlog of compactions, which has no bound. So for each
+earned step that a busy committer has prevented, a later one deletes without packing.
 """
 
 from __future__ import annotations
@@ -19,8 +23,11 @@ from kvorum.storage.buckets import KEY
 STEP_SHARE: Final = 64
 STEP_ROWS_MIN: Final = 500
 """A step deletes at most 1/64 of the rows, or this many: the copies weigh most in a small file."""
-PUTS_PER_STEP: Final = 250
-"""A step has 1,000 rows, and a superseded row is in three: the hash, the sweep and its delete."""
+PUTS_PER_STEP: Final = 125
+"""A step has 1,000 rows, and a superseded row is in three: the hash, the sweep and its delete.
+
+The rest is a margin, because saturating writes are slower during a compaction than before it.
+"""
 BYTES_PER_PUT: Final = 1024
 """These count as one more put, because the steps of the hash are also limited in bytes."""
 EARNED_STEPS_MAX: Final = 20
@@ -46,6 +53,8 @@ class CompactionPace:
         """The backend's `sealed_count` at the last step that deleted."""
         self._spent_puts = 0
         """The puts that have earned their steps."""
+        self._late_steps = 0
+        """The earned steps that the committer has prevented, less the steps without packing."""
         self._turn_s: float | None = None
         """When the last turn began; None between compactions."""
 
@@ -62,17 +71,25 @@ class CompactionPace:
         steps = self._earned_steps() + (not self.awaits_commit)
         intervals = (started_s - (self._turn_s or started_s)) // self._interval_s
         has_run, deletes = False, 0
-        for _ in range(steps):
+        for steps_left in range(steps, 0, -1):
+            if deletes >= max(1, intervals):
+                break
             # While the committer is behind, backpressure would block the event loop.
-            if deletes >= max(1, intervals) or (self.awaits_commit and backend.is_behind):
+            if self.awaits_commit and backend.is_behind:
+                self._late_steps += steps_left
                 break
             removed = counters.rows_compacted
             has_run = store.step_compaction(rows_max)
             if counters.rows_compacted > removed:
                 self._batch, deletes = backend.sealed_count, deletes + 1
                 backend.expedite()
+                if self._late_steps:
+                    self._late_steps -= 1
+                    backend.skip_packing()
         backend.maybe_commit_nowait()
-        self._turn_s = started_s if store.compactions else None
+        self._turn_s = started_s
+        if not store.compactions:
+            self._turn_s, self._late_steps = None, 0
         if deletes:
             return self._interval_s - (monotonic_s() - started_s)
         return 0.0 if has_run else COMPACTION_POLL_S
