@@ -25,6 +25,7 @@ from bench.loadgen import LoadError, interactive, load
 from bench.production import compare, new_server
 from bench.results import Figures
 from kvorum.client import Client
+from kvorum.errors import KvorumError
 
 PROBE_INTERVAL_S = 0.01
 QUOTA = f"--quota-backend-bytes={8 << 30}"
@@ -36,26 +37,28 @@ async def timed_put(client: Client) -> float:
     return monotonic() - started_s
 
 
-async def compact(client: Client, revision: int) -> tuple[float, list[float]]:
+async def compact(
+    client: Client, revision: int, tasks: asyncio.TaskGroup
+) -> tuple[float, list[float]]:
     """Return the seconds that a compaction took, and those of the puts that began meanwhile."""
     started_s, puts = monotonic(), []
-    compaction = asyncio.ensure_future(client.kv.compact(revision, physical=True, timeout_s=None))
+    compaction = tasks.create_task(client.kv.compact(revision, physical=True, timeout_s=None))
     while not compaction.done():
-        puts.append(asyncio.create_task(timed_put(client)))
+        puts.append(tasks.create_task(timed_put(client)))
         await asyncio.wait([compaction], timeout=PROBE_INTERVAL_S)
-    await compaction
-    return monotonic() - started_s, await asyncio.gather(*puts)
+    return monotonic() - started_s, [await put for put in puts]
 
 
 async def observe(target: str, periods: int, period_s: float) -> Figures:
-    async with Client([target]) as client:
+    async with Client([target]) as client, asyncio.TaskGroup() as tasks:
         started_s, compactions = monotonic(), []
         statuses = [await client.maintenance.status(target)]
         for number in range(1, periods + 1):
             await asyncio.sleep(started_s + number * period_s - monotonic())
-            compactions.append(asyncio.create_task(compact(client, statuses[-1].header.revision)))
+            revision = statuses[-1].header.revision
+            compactions.append(tasks.create_task(compact(client, revision, tasks)))
             statuses.append(await client.maintenance.status(target))
-        results = await asyncio.gather(*compactions)
+    results = [compaction.result() for compaction in compactions]
     latencies_s = [one for _, some in results for one in some]
     puts = statuses[-1].header.revision - statuses[0].header.revision
     return {
@@ -81,6 +84,10 @@ def measure(program: Path, command: str, _: Certificates, chosen: argparse.Names
                 figures = asyncio.run(observe(server.target, chosen.periods, chosen.period_s))
                 if writer.poll() is not None:
                     raise LoadError("the writes ended before the last compaction")
+        except ExceptionGroup as errors:
+            if not isinstance(first := errors.exceptions[0], KvorumError):
+                raise
+            raise LoadError(f"a request failed during the compactions: {first}") from errors
         finally:
             server.kill9()
     return figures

@@ -9,6 +9,7 @@ import shutil
 import sys
 from collections.abc import Sequence
 from contextlib import nullcontext
+from datetime import UTC, datetime
 from pathlib import Path
 
 from tests.servers import ServerError, server_command, start_server
@@ -92,6 +93,8 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     )
     parser.add_argument("--jobs", default="", help="comma list; default: all")
     add_round_flags(parser)
+    parser.add_argument("--out", type=Path, metavar="DIR", help="as --json DIR/DATE.json")
+    parser.add_argument("--no-write", action="store_true", help="overrides --out and --json")
     parser.add_argument("--quick", action="store_true", help="a fraction of the load")
     parser.add_argument(
         "--tls", action="store_true", help="both servers and all clients with certificates"
@@ -121,6 +124,17 @@ def parse(arguments: Sequence[str] | None) -> argparse.Namespace:
     chosen.names = named or (list(SERVER_JOBS) if chosen.server else usual)
     if unknown := [n for n in chosen.names if n not in JOBS_BY_NAME]:
         parser.error(f"unknown job {', '.join(unknown)}; see --help")
+    if chosen.no_write:
+        chosen.json = None
+    elif chosen.out and chosen.json:
+        parser.error("--out and --json exclude each other")
+    elif chosen.out:
+        try:
+            chosen.out.mkdir(parents=True, exist_ok=True)
+        except OSError as error:
+            parser.error(f"--out: {error}")
+        kinds = [kind for kind in ("tls", "rsa", "server", "quick") if getattr(chosen, kind)]
+        chosen.json = chosen.out / f"{'-'.join([str(datetime.now(UTC).date()), *kinds])}.json"
     return chosen
 
 

@@ -8,7 +8,7 @@ import subprocess
 import sys
 
 import pytest
-from bench import arguments, production
+from bench import arguments, production, run
 from bench.crowd.__main__ import conditions, new_parser
 
 
@@ -37,6 +37,11 @@ def test_missing_compiled_build_is_not_replaced_by_pure_python(tmp_path, monkeyp
     with pytest.raises(SystemExit):
         arguments.commands_of([f"compiled={command}"], argparse.ArgumentParser())
     assert "run `make build/compiled`" in capsys.readouterr().err
+
+
+def test_out_and_no_write_choose_the_result_file(tmp_path):
+    assert run.parse([f"--out={tmp_path}/new"]).json.parent.samefile(tmp_path / "new")
+    assert run.parse([f"--out={tmp_path}", "--no-write"]).json is None
 
 
 def test_crowd_refuses_an_unknown_row(capsys):
