@@ -9,7 +9,7 @@ collector. These add no more to a commit or to a turn than is in proportion to i
 
 The committer can be the limit too, because packing a page takes many calls of LMDB, and each waits
 for the GIL. Thin pages waste less than a backlog of compactions, which has no bound. So for each
-earned step that a busy committer has prevented, a later one deletes without packing.
+earned step that a busy committer has prevented, a later step's commit skips packing.
 """
 
 from __future__ import annotations
@@ -29,7 +29,10 @@ PUTS_PER_STEP: Final = 125
 The rest is a margin, because saturating writes are slower during a compaction than before it.
 """
 BYTES_PER_PUT: Final = 1024
-"""These count as one more put, because the steps of the hash are also limited in bytes."""
+"""These count as one more put, because the steps of the hash are also limited in bytes.
+
+They stop counting once the deletes begin, where they would only make commits larger.
+"""
 EARNED_STEPS_MAX: Final = 20
 """Bounds the length of a turn."""
 COMPACTION_POLL_S: Final = 0.01
@@ -53,6 +56,9 @@ class CompactionPace:
         """The backend's `sealed_count` at the last step that deleted."""
         self._spent_puts = 0
         """The puts that have earned their steps."""
+        self._seen_bytes = 0
+        self._counted_bytes = 0
+        """The part of those that has counted as puts."""
         self._late_steps = 0
         """The earned steps that the committer has prevented, less the steps without packing."""
         self._turn_s: float | None = None
@@ -96,8 +102,11 @@ class CompactionPace:
 
     def _earned_steps(self) -> int:
         """Return the steps for the puts since the last turn. Unused ones are not saved up."""
-        counters = self._store.counters
-        puts = counters.puts + counters.put_bytes // BYTES_PER_PUT
+        counters, compactions = self._store.counters, self._store.compactions
+        if compactions and not compactions[0].rows_removed:
+            self._counted_bytes += counters.put_bytes - self._seen_bytes
+        self._seen_bytes = counters.put_bytes
+        puts = counters.puts + self._counted_bytes // BYTES_PER_PUT
         earned = (puts - self._spent_puts) // PUTS_PER_STEP
         self._spent_puts += earned * PUTS_PER_STEP
         return 0 if self._turn_s is None else min(earned, EARNED_STEPS_MAX)

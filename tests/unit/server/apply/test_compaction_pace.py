@@ -21,7 +21,7 @@ TURN_S = 0.125
 @pytest.fixture
 def m(monkeypatch: pytest.MonkeyPatch) -> Iterator[Member]:
     """With a saturated event loop, whose turns are far apart."""
-    monkeypatch.setattr(compaction_pace, "monotonic_s", count(step=TURN_S).__next__)
+    monkeypatch.setattr(compaction_pace, "monotonic_s", count(1, TURN_S).__next__)
     with member() as made:
         yield made
 
@@ -58,6 +58,19 @@ def test_compaction_ends_before_the_next_is_due(m: Member, puts: int, size: int)
         overwrite(m, puts, size)
         pace.take_turn()
     assert store.counters.rows_compacted == turns * puts - 100
+
+
+@pytest.mark.parametrize("size", [0, 8_000])
+def test_deletes_of_a_commit_grow_with_its_puts_but_not_their_size(m: Member, size: int) -> None:
+    store, pace = m.store, CompactionPace(m.store, 10, 0.01)
+    overwrite(m, 1_000)
+    store.compact(store.revision)
+    while not store.counters.rows_compacted:
+        pace.take_turn()
+    overwrite(m, 200, size)
+    store.backend.commit()
+    pace.take_turn()
+    assert store.counters.rows_compacted == 10 + 2 * 10
 
 
 @pytest.mark.pure
