@@ -8,8 +8,14 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from heapq import heappop, heappush, heapreplace
+from io import BytesIO
+from struct import Struct
+from typing import Final
 
-from kvorum.mvcc.record import OLDER_BYTES, as_older, row_of
+from kvorum.mvcc.record import OLDER_BYTES, PUT_PADDING
+
+_ROW: Final = Struct(f"{OLDER_BYTES}s")
+"""Pads the row key of a put with a zero byte, as a record does."""
 
 
 class RowQueue:
@@ -19,27 +25,28 @@ class RowQueue:
 
     def __init__(self) -> None:
         self._runs: list[tuple[bytes, int, bytes]] = []
-        """A heap of each run's lowest remaining row, the position after that, and the run."""
+        """A heap of each run's lowest remaining row, the offset after that, and the run."""
 
     @property
     def is_empty(self) -> bool:
         return not self._runs
 
     def add(self, rows: Iterable[bytes]) -> None:
-        run = bytearray()
-        for row in sorted(rows):
-            run += as_older(row)
-        if run:
-            heappush(self._runs, (row_of(run, 0), 1, bytes(run)))
+        buffer = BytesIO()  # `join` would hold all padded rows at once
+        buffer.writelines(map(_ROW.pack, sorted(rows)))
+        if run := buffer.getvalue():
+            heappush(self._runs, (run[:OLDER_BYTES], OLDER_BYTES, run))
 
     def take(self, rows_max: int) -> list[bytes]:
         """Remove the lowest rows, and return them in order."""
         runs, rows = self._runs, list[bytes]()
-        while runs and len(rows) < rows_max:
-            row, position, run = runs[0]
-            rows.append(row)
-            if position * OLDER_BYTES < len(run):
-                heapreplace(runs, (row_of(run, position), position + 1, run))
+        for _ in range(rows_max):
+            if not runs:
+                break
+            row, offset, run = runs[0]
+            rows.append(row.removesuffix(PUT_PADDING))
+            if following := run[offset : offset + OLDER_BYTES]:
+                heapreplace(runs, (following, offset + OLDER_BYTES, run))
             else:
                 heappop(runs)
         return rows
