@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from bench.arguments import ROOT
+from bench.loadgen import LoadError
 from bench.results import Result
 
 RESULTS = ROOT / "bench" / "results"
@@ -29,7 +30,10 @@ RUNS = README_RUNS | {
         "database_size --rounds 1 --megabytes 60 --share 0.3 --sizes kubernetes:3000-8000,"
         f"kubernetes:4000-6000,100,1000,1950,2500,6060,10150,500-3000,4000-6000 {_TWO}"
     ),
-    "compaction": f"compaction --rounds 1 {_THREE}",
+    "compaction": f"compaction --rounds 3 {_THREE}",
+    "compaction-30s": (
+        "compaction --rounds 1 --period-s 30 --periods 4 previous={previous} archive={archive}"
+    ),
     "compaction-slow-fsync": (
         "compaction --rounds 1 --fsync-ms 50 previous={previous} archive={archive}"
     ),
@@ -45,4 +49,6 @@ RUNS = README_RUNS | {
 
 
 def read(name: str) -> Result:
-    return Result.read(RESULTS / f"{name}.json")
+    if not (path := RESULTS / f"{name}.json").exists():
+        raise LoadError(f"{path} is missing: run `make figures RUNS={name}`")
+    return Result.read(path)
