@@ -40,6 +40,8 @@ class DefragReason(StrEnum):
 
     SCHEDULE = "schedule"
     FULL = "full"
+    FILLED = "filled"
+    """As `FULL`, but only once per alarm. Members up to 0.5.0 refuse it, with the status 400."""
 
 
 @dataclass(frozen=True, slots=True)

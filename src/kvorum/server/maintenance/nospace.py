@@ -27,12 +27,17 @@ from kvorum.proto.rpc_pb2 import NOSPACE
 from kvorum.rules.defrag import USAGE_DISARMED
 from kvorum.server.apply.alarms import Alarms
 from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerError
-from kvorum.server.maintenance.remote_defrag import DATA_MAX, Databases
+from kvorum.server.maintenance.remote_defrag import Databases
 
 POLL_INTERVAL_S: Final = 5.0
 LOG_REPEAT_INTERVAL_S: Final = 3600.0
 RETRY_S: Final = 60.0
 """The delay after a defragmentation that freed too little."""
+DATA_MAX: Final = 0.85
+"""With more of the quota in use, a member is defragmented only once per NOSPACE alarm.
+
+The size in use counts whole pages, so only that attempt shows how much of them is empty.
+"""
 
 _FILLED: Final = (
     "delete unneeded keys (`kvorum keys top` shows what uses the space), or raise "
@@ -138,7 +143,7 @@ class NospaceRecovery:
         if monotonic_s() < self._asked_s.get(member.id, -math.inf) + RETRY_S:
             self._log_once(f"the data of {member.name} uses {part:.0%} of its quota", _FILLED)
         elif self._is_leader():
-            await self._databases.defragment(member, DefragReason.FULL)
+            await self._databases.defragment(member, DefragReason.FILLED)
             self._asked_s[member.id] = monotonic_s()
 
     async def _disarm_all(self) -> None:

@@ -26,11 +26,6 @@ from kvorum.server.options import ServerOptions
 
 POLL_S_MIN: Final = 0.05
 POLL_S_MAX: Final = 1.0
-DATA_MAX: Final = 0.85
-"""With more of the quota in use, a member is defragmented only once per NOSPACE alarm.
-
-The size in use counts whole pages, so only that attempt shows how much of them is empty.
-"""
 FREE_BYTES_MIN: Final = 100 << 20
 FREE_PART_MIN: Final = 0.1
 GROWTH_MIN: Final = 0.1
@@ -69,13 +64,13 @@ class OwnDatabase:
         return self.state()
 
     def _wants(self, reason: DefragReason) -> bool:
-        sizes = self.state().sizes
-        if reason is DefragReason.FULL:
+        if reason is not DefragReason.SCHEDULE:
             has_tried = self._defragmented_puts == self._store.counters.puts
-            is_futile = has_tried and sizes.in_use / sizes.quota >= DATA_MAX
+            is_futile = has_tried and reason is DefragReason.FILLED
             return self._options.kvorum_nospace_auto_recovery and not is_futile
         if self._options.defrag_schedule is None:
             return False
+        sizes = self.state().sizes
         free = sizes.size - sizes.in_use
         has_grown = sizes.size >= (1 + GROWTH_MIN) * self._store.backend.defragmented_bytes
         if not has_grown and free < min(FREE_BYTES_MIN, FREE_PART_MIN * sizes.size):
@@ -154,6 +149,6 @@ class Databases:
         try:
             return await self._queries.database(member.peer_urls, reason)
         except PeerRefusedError as error:
-            if error.status == 404:
+            if error.status == 404 or (error.status == 400 and reason is DefragReason.FILLED):
                 return None
             raise
