@@ -7,6 +7,7 @@ import os
 import shutil
 from collections.abc import Iterator
 from pathlib import Path
+from threading import Event
 
 import pytest
 
@@ -81,6 +82,25 @@ async def test_copy_is_discarded_before_writes_fill_the_disk(disk, tmp_path, mon
         assert not list(disk.rglob("db.tmp*"))
         assert server.state.backend.open_readers() == 1
         await put(server, b"afterwards", VALUE)
+
+
+@pytest.mark.parametrize("is_sealed", [False, True])
+async def test_reserve_includes_the_writes_that_await_their_commit(disk: Path, is_sealed) -> None:
+    async with running(disk / "data", backend_batch_interval_s=3600) as server:
+        await async_wait_until(lambda: shutil.disk_usage(disk).used > 2 * SEGMENT_BYTES)
+        backend, slow_disk = server.state.backend, Event()
+        for _ in range(30):
+            await put(server, b"burst", VALUE)
+        leave_free(disk, 40)
+        try:
+            if is_sealed:
+                backend.before_commit = lambda backend: backend.commit_after(slow_disk.wait)
+                backend.expedite()
+                backend.maybe_commit_nowait()
+            with pytest.raises(WireError, match="plus 46 MiB for writes"):
+                await server.maintenance.defragmenter.defragment()
+        finally:
+            slow_disk.set()
 
 
 @pytest.mark.parametrize("kind", ["kvorum", "stock"])

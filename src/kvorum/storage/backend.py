@@ -114,6 +114,7 @@ class Backend:
         self.sealed_count = 0
         self.settled_count = 0
         self._sealed = EMPTY
+        self._sealed_bytes = 0
         # Compiled code would index a `list` directly, bypassing `Refusal`
         self._rows: Sequence[Rows]
         self._start_batch()
@@ -409,7 +410,7 @@ class Backend:
             self.before_commit(self)
         if len(self._pending) == 0:
             return
-        self._sealed = self._pending
+        self._sealed, self._sealed_bytes = self._pending, self._bytes
         self.sealed_count += 1
         self._start_batch()
         self._committer.submit(self._sealed)
@@ -431,7 +432,7 @@ class Backend:
             self._environment.note_committed(self._sealed)
             if self._rewrite is not None:
                 self._rewrite.note(self._sealed)
-            self._sealed = EMPTY
+            self._sealed, self._sealed_bytes = EMPTY, 0
             self.settled_count += 1
         elif isinstance(error, lmdb.MapFullError):
             try:
@@ -501,6 +502,11 @@ class Backend:
     def size_in_use(self) -> int:
         """Return the size of the pages in use (etcd's dbSizeInUse). Costs about 15 µs."""
         return self._environment.size_in_use_bytes()
+
+    @property
+    def uncommitted_bytes(self) -> int:
+        """The size of the values in the open and the sealed batch."""
+        return self._bytes + self._sealed_bytes
 
     def open_readers(self) -> int:
         """Return the number of open read transactions. Costs about 10 µs."""

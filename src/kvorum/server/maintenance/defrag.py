@@ -198,7 +198,8 @@ class Defragmenter:
         worker.result()
 
     async def _check_space(self) -> None:
-        await self._in_thread(partial(self._space.check, self._backend.size_in_use()))
+        sizes = self._backend.size_in_use(), self._backend.uncommitted_bytes
+        await self._in_thread(partial(self._space.check, *sizes))
 
     async def _round(self, rewrite: Rewrite) -> int:
         """Replay the pending changes onto the copy. Returns the number of rows."""

@@ -11,7 +11,7 @@ from kvorum.wal.segments import SEGMENT_BYTES
 
 _MIB: Final = 1 << 20
 RESERVE_BYTES: Final = 16 * _MIB
-"""For the database's commits between two checks."""
+"""For the writes that arrive between two checks."""
 
 
 class DiskSpace:
@@ -26,11 +26,12 @@ class DiskSpace:
         self._wal_dir = wal_dir
         self._copy_bytes = 0
 
-    def check(self, in_use_bytes: int) -> None:
+    def check(self, in_use_bytes: int, uncommitted_bytes: int) -> None:
         """Raise OSError if the copy must be discarded. It may block."""
         # The copy keeps the pages of rows that a compaction deletes meanwhile.
         self._copy_bytes = unwritten = max(self._copy_bytes, in_use_bytes)
-        directory, reserve = self._database.parent, RESERVE_BYTES
+        # A batch can be larger than the reserve, and its commit does not wait for a check.
+        directory, reserve = self._database.parent, RESERVE_BYTES + uncommitted_bytes
         if self._wal_dir is not None and self._wal_dir.stat().st_dev == directory.stat().st_dev:
             # Its next segment is preallocated, and a small copy ends before that is full.
             reserve += min(SEGMENT_BYTES, self._copy_bytes)
