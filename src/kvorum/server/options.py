@@ -377,7 +377,7 @@ class StorageOptions(Options):
     kvorum_defrag_rule: str = option(
         "",
         "Condition under which a member is defragmented automatically, such as 'dbQuotaUsage > "
-        "0.7'. If empty and a schedule is set: every member.",
+        "0.7'. If empty, it always holds.",
         Section.KVORUM,
     )
     kvorum_nospace_auto_recovery: bool = option(

@@ -103,6 +103,23 @@ async def test_nospace_recovery_with_live_data_logs_remediation(tmp_path, monkey
         assert sum(member.server.counters.defrag_s.counts) == 1
 
 
+async def test_nospace_recovery_tries_again_once_deletions_make_room(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr(nospace, "DATA_MAX", 0)  # so that no deletion needs an exact size
+    options: dict[str, Any] = {"quota_backend_bytes": QUOTA, "kvorum_nospace_cure": True}
+    async with (
+        member_of(tmp_path, "m1", {"m1": new_url()}, **options) as member,
+        Client(member.client_urls, options=OPTIONS) as client,
+    ):
+        events = log_of(member)
+        await fill(client, keys=1000)
+        await async_wait_until(lambda: FULL in events.messages)
+        revision = (await client.kv.delete(b"k1", b"l")).header.revision
+        await client.kv.compact(revision, physical=True)
+        monkeypatch.setattr(nospace, "RETRY_S", 0)
+        await async_wait_until(lambda: ROOM in events.messages)
+        assert sum(member.server.counters.defrag_s.counts) == 2
+
+
 async def leave_thin_pages(directory: Path, peers: dict[str, str]) -> None:
     """Fill the quota with pages that are a quarter full, as compactions up to 0.5.0 did."""
     async with member_of(directory, "m1", peers) as member, Client(member.client_urls) as client:

@@ -41,7 +41,7 @@ class DefragReason(StrEnum):
     SCHEDULE = "schedule"
     FULL = "full"
     FILLED = "filled"
-    """As `FULL`, but only once per alarm. Members up to 0.5.0 refuse it, with the status 400."""
+    """As `FULL`, but declined if it was done in vain. Members up to 0.5.0 answer with 400."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from kvorum.cluster.member import Member
 from kvorum.cluster.members import Cluster
 from kvorum.errors import WireError
 from kvorum.mvcc.store import Store
+from kvorum.rules.defrag import USAGE_DISARMED
 from kvorum.server.interfaces.peers import (
     DatabaseState,
     DefragReason,
@@ -46,6 +47,8 @@ class OwnDatabase:
         self._task: asyncio.Task[None] | None = None
         self._defragmented_puts = -1
         """The store's count of puts at the last success. It stands still during an alarm."""
+        self._had_room = False
+        """`_has_room` after that success."""
 
     def state(self) -> DatabaseState:
         store = self._store
@@ -66,7 +69,8 @@ class OwnDatabase:
     def _wants(self, reason: DefragReason) -> bool:
         if reason is not DefragReason.SCHEDULE:
             has_tried = self._defragmented_puts == self._store.counters.puts
-            is_futile = has_tried and reason is DefragReason.FILLED
+            has_gained_room = self._has_room() and not self._had_room
+            is_futile = reason is DefragReason.FILLED and has_tried and not has_gained_room
             return self._options.kvorum_nospace_auto_recovery and not is_futile
         if self._options.defrag_schedule is None:
             return False
@@ -77,11 +81,16 @@ class OwnDatabase:
             return False
         return self._options.defrag_rule.holds(sizes)
 
+    def _has_room(self) -> bool:
+        """Return whether a file of only the pages in use would end the NOSPACE alarm."""
+        sizes = self.state().sizes
+        return sizes.in_use / sizes.quota < USAGE_DISARMED
+
     async def _defragment(self) -> None:
         puts = self._store.counters.puts
         try:
             await self._defragmenter.defragment()
-            self._defragmented_puts = puts
+            self._defragmented_puts, self._had_room = puts, self._has_room()
         except WireError:
             pass  # already logged, and the database is unchanged
         finally:
