@@ -90,20 +90,15 @@ class Tables:
         With `packs`, deletes in the bucket `key` leave their pages well filled; see `packing`.
         """
         table = self.buckets[bucket.index]
-        deletes = [(table, [key for key in keys if values[key] is None])]
+        deleted, done = [key for key in keys if values[key] is None], set[bytes]()
+        if packs and bucket is KEY:
+            done = delete_and_pack(txn, table, deleted, self.splitter.inline_bytes)
+        # A damaged key can hide rows from a walk. A head that stayed could bring back its key.
+        for key in deleted:
+            if key not in done:
+                txn.delete(key, db=table)
         if bucket is KEY:  # a replaced value loses its tails too
-            rows = [key for key in keys if can_split(key)]
-            for number, tails in enumerate(self.tails):
-                deletes.append((tails, [tail_key(row, number) for row in rows]))
-        for one, deleted in deletes:
-            done: set[bytes] = set()
-            if packs and bucket is KEY:
-                done = delete_and_pack(txn, one, deleted, self.splitter.inline_bytes)
-            # A damaged key can hide rows from a walk. A head that stayed could bring back its key.
-            if one is table or not packs:
-                for key in deleted:
-                    if key not in done:
-                        txn.delete(key, db=one)
+            self._delete_tails(txn, [key for key in keys if can_split(key)], packs=packs)
         for key in keys:
             value = values[key]
             if value is not None:
@@ -111,6 +106,33 @@ class Tables:
                 txn.put(key, parts[0], db=table)
                 for number, tail in enumerate(parts[1:]):
                     txn.put(tail_key(key, number), tail, db=self.tails[number])
+
+    def _delete_tails(
+        self, txn: lmdb.Transaction[bytes], rows: list[bytes], *, packs: bool
+    ) -> None:
+        for number, table in enumerate(self.tails):
+            keys = [tail_key(row, number) for row in rows]
+            if packs:
+                delete_and_pack(txn, table, keys, self.splitter.inline_bytes)
+            else:
+                _delete_existing(txn, table, keys)
+
+
+def _delete_existing(txn: lmdb.Transaction[bytes], table: Any, keys: list[bytes]) -> None:
+    """Delete those of the sorted `keys` that exist, which may be few.
+
+    Each call of LMDB waits for the GIL afterwards, and a key that the cursor has passed takes none.
+    """
+    with txn.cursor(table) as cursor:
+        reached = b""
+        for key in keys:
+            if key > reached:
+                if not cursor.set_range(key):
+                    break
+                reached = cursor.key()
+            if key == reached:
+                cursor.delete()
+                reached = cursor.key()
 
 
 def _append(txn: lmdb.Transaction[bytes], table: Any, rows: Sequence[Row]) -> None:

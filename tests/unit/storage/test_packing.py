@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import sys
 from contextlib import suppress
 from pathlib import Path
 from random import Random
@@ -11,6 +12,7 @@ import pytest
 
 from kvorum.errors import CorruptionError
 from kvorum.storage import Backend
+from kvorum.storage.batch import Batch
 from kvorum.storage.buckets import KEY
 from kvorum.storage.bulk import BulkWriter
 from kvorum.storage.layouts import LAYOUTS, SPLIT
@@ -82,6 +84,26 @@ def test_rows_match_a_model_also_during_a_defragmentation(path: Path, layout, se
             assert dict(backend.range(KEY, b"", None)) == rows
     with LmdbFile.open(path) as file:  # it also finds tails without a head
         assert {key: value for some in file.rows(KEY.name) for key, value in some} == rows
+
+
+@pytest.mark.pure
+def test_delete_without_packing_takes_one_call_for_a_row_without_tails(path: Path) -> None:
+    """Packing is skipped when the committer is late, and each call waits for the GIL."""
+    rows, calls = draw(Random(1), 1_000, [1_000] * 99 + [5_200]), []
+
+    def count(_frame, event, function) -> None:
+        if event == "c_call" and function.__name__ in {"delete", "set_range"}:
+            calls.append(function)
+
+    with Backend.open(create(path, rows), fsync=False) as backend:
+        batch = Batch()
+        batch.rows[KEY.index], batch.packs = dict.fromkeys(rows), False
+        sys.setprofile(count)
+        try:
+            backend._environment.write(batch)
+        finally:
+            sys.setprofile(None)
+    assert len(rows) < len(calls) < 1.1 * len(rows)
 
 
 def readable(backend: Backend, keys: Model) -> Model:
