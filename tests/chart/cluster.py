@@ -93,7 +93,10 @@ def start_kubernetes(directory: Path) -> Iterator[Kubelet]:
             f"--root-ca-file={plane.certificates.ca}",
         )
         access = f"--kubeconfig={plane.kubeconfig}"
-        plane.run("kube-scheduler", access, "--leader-elect=false", "--secure-port=0")
+        # The scheduler can miss that a claim was bound just as it rejected the claim's Pod. Only
+        # its sweep every 30 s retries that Pod, and by default not before five minutes have passed.
+        retry = "--pod-max-in-unschedulable-pods-duration=1s"
+        plane.run("kube-scheduler", access, "--leader-elect=false", "--secure-port=0", retry)
         plane.run(
             *("kube-proxy", access, "--hostname-override=a", f"--cluster-cidr={POD_NETWORK}"),
             *("--conntrack-max-per-core=0", "--oom-score-adj=0"),  # these are the whole machine's
