@@ -232,8 +232,14 @@ def _watchers(run: Run) -> Figures:
     return {
         "own-key p99": own["latency_ms"]["p99"],
         "one-prefix p99": one["latency_ms"]["p99"],
-        "memory": run.server.memory_bytes() / MIB,
+        # The watchers have disconnected by now, and the server may have freed their memory.
+        "peak memory": sum(map(_peak_resident_bytes, run.server.pids())) / MIB,
     }
+
+
+def _peak_resident_bytes(pid: int) -> int:
+    status = Path(f"/proc/{pid}/status").read_text()
+    return int(status.split("VmHWM:")[1].split()[0]) * 1024
 
 
 def _lease(run: Run) -> Figures:
@@ -453,7 +459,11 @@ JOBS: tuple[Job, ...] = (
         name="watchers",
         about="100,000 watchers on 1,000 streams: each of a key of its own, then all of one prefix",
         measure=_watchers,
-        figures=(_latency("own-key p99"), _latency("one-prefix p99"), _memory()),
+        figures=(
+            _latency("own-key p99"),
+            _latency("one-prefix p99"),
+            Figure(name="peak memory", unit="MiB"),
+        ),
     ),
     Job(
         name="lease",
