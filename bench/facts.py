@@ -57,7 +57,7 @@ def release_of(command: str) -> str:
 
 
 def is_optimised() -> bool:
-    """Whether this Python says that its build was guided by a profile. pyenv's is not."""
+    """Whether this Python says that it was built with PGO. Debian's was, but does not say so."""
     return "--enable-optimizations" in (sysconfig.get_config_var("CONFIG_ARGS") or "")
 
 
@@ -68,7 +68,7 @@ def machine_facts() -> dict[str, str]:
         "memory": f"{memory_gib()} GiB",
         "kernel": f"{platform.system()} {platform.release()}",
         "python": f"{platform.python_implementation()} {platform.python_version()}",
-        "python built with PGO": "yes" if is_optimised() else "no",
+        "python built with PGO": "yes" if is_optimised() else "unknown",
         "openssl": ssl.OPENSSL_VERSION,
         "go": go_version(),
         "busy cores before the run": f"{busy_cores():.2f}",
