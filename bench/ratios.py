@@ -31,7 +31,8 @@ class Ratio:
 
     def __str__(self) -> str:
         if not self.low:
-            return f"below {number(self.high)}"
+            hundredths = math.ceil(round(self.high * 100, 6))  # rounded down, it is no bound
+            return f"below {number(hundredths / 100)}"
         median = "about equal" if self.is_about_equal else number(self.median)
         return f"{median} ({number(self.low)} to {number(self.high)})"
 

@@ -70,6 +70,7 @@ def test_noise_is_about_equal_in_95_percent_of_runs(count):
         (10.0, math.inf, f"10.0 | {'5.00 / ' * 5}over 50"),
         (10.0, None, f"10.0 | {'5.00 / ' * 5}not measured"),
         (math.inf, 40.0, f"{'10.0 / ' * 5}over 50 | 5.00 | below 0.80"),
+        (math.inf, 40.1, f"{'10.0 / ' * 5}over 50 | 5.00 | below 0.81"),
     ],
 )
 def test_one_odd_round_shows_in_the_table(stock, mine, cells, tmp_path):
