@@ -233,6 +233,7 @@ def _watchers(run: Run) -> Figures:
         "own-key p99": own["latency_ms"]["p99"],
         "one-prefix p99": one["latency_ms"]["p99"],
         # The watchers have disconnected by now, and the server may have freed their memory.
+        "memory": run.server.memory_bytes() / MIB,
         "peak memory": sum(map(_peak_resident_bytes, run.server.pids())) / MIB,
     }
 
@@ -462,6 +463,7 @@ JOBS: tuple[Job, ...] = (
         figures=(
             _latency("own-key p99"),
             _latency("one-prefix p99"),
+            _memory(),
             Figure(name="peak memory", unit="MiB"),
         ),
     ),

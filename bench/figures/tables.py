@@ -45,6 +45,7 @@ ROWS = {
     "relist": "time|memory|renewal",
     "single": r"put1: p50|^(?!put1:).*/s$|memory",
     "rsa": "throughput",
+    "watchers": "p99|peak memory",
 }
 """By run: a pattern for the figures in its table. The other runs show all."""
 
