@@ -1,16 +1,21 @@
 """The way back to stock etcd, when a kill or a compaction comes in between."""
 
 import sys
+from contextlib import closing
 
 import pytest
 
 from kvorum.client import Client
 from kvorum.ops import quota
 from kvorum.ops.command_line import is_kvorum
+from kvorum.ops.upgrade.export import Export
+from kvorum.ops.upgrade.process_lookup import Directories
+from kvorum.proto.versions import parse_version
 from kvorum.storage.bbolt import is_bolt
-from tests.cluster import start_member
+from tests.cluster import Cluster, command_of, start_member
 from tests.programs import run_program
 from tests.robustness.bad_states import subject_of
+from tests.runbook.commands import output_of
 from tests.runbook.ops_cli import DONE, STATE, kvorum
 from tests.runbook.test_migrate_command import back_to, database_of, migrate
 
@@ -24,9 +29,9 @@ from kvorum.ops.upgrade.export import Export
 
 moment, export = sys.argv[1], Export.run
 
-def die(first, *_):
+def die(*args):
     if moment == "after the export":
-        export(first)
+        export(*args)
     os._exit({KILLED})
 
 if moment == "in the read":
@@ -61,6 +66,36 @@ def test_run_that_ends_before_the_restart_leaves_no_export_pending():
         die_on_the_way_back(subject.cluster, "in the read")
         subject.cluster.stop(0)
         assert not is_bolt(database_of(subject.cluster.members[0]))
+
+
+@pytest.mark.parametrize("stock", ["stock3.5", "stock3.6", "stock3.7"])
+def test_killed_member_is_exported_while_the_cluster_version_lags(stock, tmp_path):
+    version, unflushed = stock.removeprefix("stock"), "--backend-batch-interval=1h"
+    with closing(Cluster(tmp_path, [])) as cluster:
+        for kind in (f"kvorum{version}", stock, stock):
+            cluster.add_server(kind)
+        cluster.start(0, 1)  # the cluster version stays 3.0 until the third has started
+        cluster.wait_healthy(0, 1)
+        cluster.wait_version(0, "3.0")
+        member, own = cluster.members[0], f"--endpoints={cluster.targets[0]}"
+        cluster.stop(0)
+        member.extra_flags.append(unflushed)
+        cluster.restart(0)
+        output_of(f"--endpoints={cluster.targets[1]}", "auth", "status")  # an entry of 3.5
+        output_of(own, "put", "key", "value")
+        cluster.kill(0)
+
+        directories = Directories(member.data_dir, member.data_dir / "member" / "wal")
+        Export(directories, "").run(parse_version(version))
+
+        member.command = command_of(stock)[0]
+        for flag in (unflushed, f"--emulated-version={version}"):
+            member.extra_flags.remove(flag)
+        cluster.start(0, 2)
+        cluster.wait_healthy()
+        cluster.wait_version_everywhere(version)
+        cluster.wait_equal_hashes()
+        assert output_of(own, "get", "key").split() == ["key", "value"]
 
 
 @pytest.mark.parametrize("overtaken", ["read", "changes"])

@@ -11,6 +11,7 @@ import pytest
 from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.migration import check_export
 from kvorum.ops.upgrade.process_lookup import Directories, Process
+from kvorum.proto.versions import NEWEST_STOCK
 from kvorum.storage.bbolt import is_bolt
 from tests.network.namespace import why_not
 from tests.unit.server.members import put, rows, running
@@ -39,7 +40,7 @@ async def test_export_is_repeated_if_stock_deletes_its_temporary_file(
     with monkeypatch.context() as patch:
         for name in ("rename", "replace"):
             patch.setattr(os, name, beside_stock(getattr(os, name)))
-        export.run()
+        export.run(NEWEST_STOCK)
     assert (is_bolt(snap / "db"), export.is_due()) == (True, False)
     async with running(tmp_path) as server:
         assert rows(server) == expected

@@ -20,6 +20,7 @@ from kvorum.errors import ConfigError, KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.process_lookup import Directories, is_alive
+from kvorum.proto.versions import Version
 from kvorum.storage.bbolt import is_bolt
 from kvorum.storage.dirlock import FileLock
 
@@ -61,13 +62,23 @@ class Export:
             raise self._failure(error) from None
         return not is_bolt(self._database)
 
-    def run(self) -> None:
-        """Export the directories. Raises OperationError."""
+    def run(self, version: Version) -> None:
+        """Export the directories for stock etcd `version`. Raises OperationError.
+
+        The stored cluster version is no substitute. It is 3.0 in a new cluster, and lags for some
+        seconds after an upgrade, while the WAL of a killed member can end with newer entries.
+        """
         data_dir, wal_dir = self.directories.data_dir, self.directories.wal_dir
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
                 if self.is_due():
-                    migrate(data_dir, log=NO_LOG, format="stock", wal_dir=wal_dir)
+                    migrate(
+                        data_dir,
+                        log=NO_LOG,
+                        target_version=version,
+                        format="stock",
+                        wal_dir=wal_dir,
+                    )
                 return
             except (KvorumError, OSError) as error:
                 if attempt == ATTEMPTS_MAX or not _is_caused_by_a_start(error):

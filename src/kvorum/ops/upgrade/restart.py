@@ -15,6 +15,7 @@ import json
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
+from functools import partial
 from typing import Final, NoReturn, TypeVar
 
 from kvorum.client.background import race
@@ -273,7 +274,7 @@ class MemberRestart:
             self._report(
                 f"  it has stopped without an export; exporting {export.directories.data_dir}"
             )
-            await _in_thread(export.run)
+            await _in_thread(partial(export.run, target.version))
             if swap.is_pod:  # the kubelet starts it again, after a back-off
                 ignore_attempts(swap.record["pod"])
                 extra_s = BACK_OFF_S_MAX
