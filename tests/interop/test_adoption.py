@@ -118,6 +118,18 @@ def test_adoption_with_emulated_version_keeps_cluster_version(version: str, emul
         assert state_of(server) == ours
 
 
+@pytest.mark.parametrize("version", [extended("3.4"), extended("3.5"), "3.6"])
+def test_export_of_an_only_member_starts_on_an_older_stock(version: str) -> None:
+    with start_server("kvorum", extra_flags=["--emulated-version=3.7"]) as server:
+        write(server, "kvorum", 20)
+        ours = state_of(server)
+        server.terminate()
+        give_back(server, version)
+        run_as(server, f"stock{version}")
+        assert state_of(server).keys == ours.keys
+        write(server, "stock", 20)
+
+
 def test_adoption_by_older_member_leaves_directory_unchanged() -> None:
     with start_server("stock3.5", extra_flags=STOCK_FLAGS) as server:
         write(server, "stock", 20)

@@ -36,7 +36,7 @@ from kvorum.cluster.members import Cluster
 from kvorum.cluster.store import MembershipStore
 from kvorum.cluster.versions import LOWERED_FIRST_SINCE
 from kvorum.datadir.bolt_file import replace_database, write_temp_bolt
-from kvorum.datadir.import_etcd import remove_temp_files
+from kvorum.datadir.import_etcd import remove_temp_files, storage_version
 from kvorum.datadir.stock_membership import MemoryBuckets
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.stored_state import (
@@ -53,7 +53,7 @@ from kvorum.logs.logger import Logger
 from kvorum.mvcc import saved_index
 from kvorum.proto.etcdserver_pb2 import Metadata
 from kvorum.proto.raftpb import HardState, Snapshot, SnapshotMetadata
-from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version
+from kvorum.proto.versions import NEWEST_STOCK, OLDEST_STOCK, Version, parse_version
 from kvorum.storage.buckets import (
     CLUSTER,
     CLUSTER_VERSION,
@@ -254,6 +254,9 @@ def _meta_rows(opened: OpenedParts, target: Version) -> list[Row]:
     rows = _rows(opened.source, META)
     if target < V3_6:
         rows.pop(STORAGE_VERSION, None)
+    elif parse_version(storage_version(opened.source.get)) > target:
+        # Stock etcd does not start on a storage version above its own.
+        rows[STORAGE_VERSION] = str(target).encode()
     if target < V3_5:
         # etcd before 3.5 would not update these, and a later version would trust stale values.
         rows.pop(TERM, None)
