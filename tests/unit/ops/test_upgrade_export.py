@@ -8,10 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.export import Export
 from kvorum.ops.upgrade.migration import check_export
 from kvorum.ops.upgrade.process_lookup import Directories, Process
-from kvorum.proto.versions import NEWEST_STOCK
+from kvorum.proto.versions import NEWEST_STOCK, Version
 from kvorum.storage.bbolt import is_bolt
 from tests.network.namespace import why_not
 from tests.unit.server.members import put, rows, running
@@ -44,6 +45,16 @@ async def test_export_is_repeated_if_stock_deletes_its_temporary_file(
     assert (is_bolt(snap / "db"), export.is_due()) == (True, False)
     async with running(tmp_path) as server:
         assert rows(server) == expected
+
+
+async def test_export_does_not_downgrade_an_only_member(tmp_path: Path) -> None:
+    async with running(tmp_path, emulated_version="3.6") as server:
+        await put(server, b"key", b"value")
+    export = Export(Directories(tmp_path, tmp_path / "member" / "wal"), "")
+    before = (database := tmp_path / "member" / "snap" / "db").read_bytes()
+    with pytest.raises(OperationError, match=r"cluster version is 3\.6, so etcd 3\.5 would not"):
+        export.run(Version(3, 5))
+    assert database.read_bytes() == before
 
 
 @pytest.mark.integration

@@ -16,12 +16,14 @@ from pathlib import Path
 from typing import Final
 
 from kvorum.datadir.migrate import migrate
+from kvorum.datadir.stopped import StoppedMember
 from kvorum.errors import ConfigError, KvorumError
 from kvorum.logs.logger import NO_LOG
 from kvorum.ops.errors import OperationError
 from kvorum.ops.upgrade.process_lookup import Directories, is_alive
-from kvorum.proto.versions import Version
+from kvorum.proto.versions import Version, parse_version
 from kvorum.storage.bbolt import is_bolt
+from kvorum.storage.buckets import CLUSTER, CLUSTER_VERSION
 from kvorum.storage.dirlock import FileLock
 
 ATTEMPTS_MAX: Final = 10
@@ -72,6 +74,7 @@ class Export:
         for attempt in range(1, ATTEMPTS_MAX + 1):
             try:
                 if self.is_due():
+                    self._check_no_downgrade(version)
                     migrate(
                         data_dir,
                         log=NO_LOG,
@@ -83,6 +86,16 @@ class Export:
             except (KvorumError, OSError) as error:
                 if attempt == ATTEMPTS_MAX or not _is_caused_by_a_start(error):
                     raise self._failure(error) from None
+
+    def _check_no_downgrade(self, version: Version) -> None:
+        """`migrate` would downgrade an only member that was upgraded after an interrupted run."""
+        with StoppedMember(self.directories.data_dir) as member, member.open_database() as file:
+            stored = file.get(CLUSTER.name, CLUSTER_VERSION)
+        if stored and (found := parse_version(stored.decode(errors="replace")).cluster) > version:
+            raise ConfigError(
+                f"its cluster version is {found.short}, so etcd {version.short} would not start;"
+                f" start Kvorum on it with --emulated-version={found.short}"
+            )
 
     def _failure(self, error: Exception) -> OperationError:
         return OperationError(f"{self.directories.data_dir} could not be exported: {error}")
