@@ -21,19 +21,24 @@ from tests.waiting import wait_until
 
 QUOTA_BYTES = 2 << 20
 VALUE = b"x" * (64 << 10)
-PUTS_MAX = 500  # the size is looked at when a batch has been written: more fits than the quota says
+FILLER = b"x" * 3000
+PUTS_MAX = 10_000  # the size is that of the last commit: more fits than the quota says
 RESOURCE_EXHAUSTED = 8
 STOCK_CLIENTS = ("stock3.5", "stock3.4")
 NO_SPACE = "etcdserver: mvcc: database space exceeded"
 
 
 def fill(server: Server) -> None:
-    """Put values until one is refused for want of space."""
+    """Put values until one is refused, and the database has reached the quota.
+
+    A put is refused if the size plus its cost reaches the quota. The size and the quota are whole
+    pages, so a put that costs less than a page is never refused below the quota.
+    """
     refused = (0, "")
     with Calls(server.target) as calls:
         for number in range(PUTS_MAX):
             try:
-                calls.put(b"big/%d" % number, VALUE)
+                calls.put(b"big/%d" % number, FILLER)
             except grpc.RpcError as error:
                 refused = status_of(error)
                 break
