@@ -14,7 +14,7 @@ from __future__ import annotations
 from typing import Final
 
 from kvorum.peer.buffer import PeerBuffer, block_of
-from kvorum.proto.raftpb import Message, MessageType
+from kvorum.proto.raftpb import EntryCache, Message, MessageType
 
 MESSAGE_BYTES_MAX: Final = 512 * 1024 * 1024
 
@@ -41,10 +41,11 @@ class MessageEncoder:
 class MessageDecoder:
     """Decodes one stream. It is unusable after an error."""
 
-    __slots__ = ("_buffer",)
+    __slots__ = ("_buffer", "_cache")
 
     def __init__(self) -> None:
         self._buffer = PeerBuffer()
+        self._cache = EntryCache()
 
     def feed(self, data: bytes) -> list[Message]:
         """Return the messages that `data` completes, without link heartbeats.
@@ -55,8 +56,10 @@ class MessageDecoder:
         self._buffer.add(data)
         messages = []
         while (block := self._buffer.block(MESSAGE_BYTES_MAX)) is not None:
-            message = Message.decode(block)
-            if not is_link_heartbeat(message):
+            message = Message.decode(block, self._cache)
+            if is_link_heartbeat(message):
+                self._cache.clear()  # frees the memory
+            else:
                 messages.append(message)
         return messages
 

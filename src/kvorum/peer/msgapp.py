@@ -17,7 +17,7 @@ from typing import Final
 from kvorum.errors import DecodeError
 from kvorum.peer.buffer import PeerBuffer, block_of, number_of
 from kvorum.peer.messages import MESSAGE_BYTES_MAX
-from kvorum.proto.raftpb import Entry, Message, MessageType
+from kvorum.proto.raftpb import Entry, EntryCache, Message, MessageType
 
 HEARTBEAT: Final = b"\x00"
 _ENTRIES: Final = b"\x01"
@@ -71,7 +71,17 @@ class MsgAppDecoder:
         local: this member's ID.
     """
 
-    __slots__ = ("_buffer", "_count", "_entries", "_form", "_index", "_local", "_remote", "_term")
+    __slots__ = (
+        "_buffer",
+        "_cache",
+        "_count",
+        "_entries",
+        "_form",
+        "_index",
+        "_local",
+        "_remote",
+        "_term",
+    )
 
     def __init__(self, *, remote: int, local: int) -> None:
         self._remote = remote
@@ -79,6 +89,7 @@ class MsgAppDecoder:
         self._term = 0
         self._index = 0
         self._buffer = PeerBuffer()
+        self._cache = EntryCache()
         self._form = 0
         """The form of the incomplete message; 0 between messages."""
         self._count: int | None = None
@@ -102,13 +113,15 @@ class MsgAppDecoder:
                     break
                 self._form = 0
                 messages.append(message)
+            else:
+                self._cache.clear()  # frees the memory
         return messages
 
     def _whole(self) -> Message | None:
         block = self._buffer.block(MESSAGE_BYTES_MAX)
         if block is None:
             return None
-        message = Message.decode(block)
+        message = Message.decode(block, self._cache)
         self._term = message.term
         self._index = message.entries[-1].index if message.entries else message.index
         return message

@@ -357,6 +357,25 @@ class ConfChangeV2:
         return change
 
 
+class EntryCache:
+    """The entries of a stream's last MsgApp, encoded and decoded.
+
+    A stock leader repeats a probe, with up to 1 MiB of entries, for every heartbeat response until
+    the probe is acknowledged, and every linearizable read sends a heartbeat. Decoding each copy
+    would delay the acknowledgement, and so cause more copies. A copy begins with the same bytes
+    of entries, so only those that the leader has added since are decoded.
+    """
+
+    __slots__ = ("encoded", "entries")
+
+    def __init__(self) -> None:
+        self.encoded = b""
+        self.entries: list[Entry] = []
+
+    def clear(self) -> None:
+        self.encoded, self.entries = b"", []
+
+
 class Message:
     """A Raft message: between members or, for the storage types, within one."""
 
@@ -445,8 +464,8 @@ class Message:
         return b"".join(parts)
 
     @classmethod
-    def decode(cls, data: bytes) -> Message:
-        message = _quick_message(data)
+    def decode(cls, data: bytes, cache: EntryCache | None = None) -> Message:
+        message = _quick_message(data, cache)
         if message is not None:
             return message
         message = cls()
@@ -479,14 +498,19 @@ def _head_values(head: bytes) -> tuple[int, ...]:
     return tuple([_int(value) for _, value in _fields(head)])
 
 
-def _quick_message(data: bytes) -> Message | None:
+def _quick_message(data: bytes, cache: EntryCache | None) -> Message | None:
     """Decode a message in etcd's encoding that is no rejection or snapshot, or return None."""
     head = _HEAD.match(data)
     if head is None:
         return None
     kind, to, from_, term, log_term = _head_values(head[1])
     index, offset = read_varint(data, head.end())
+    if kind != _APP:
+        cache = None  # the receiver of a MsgProp changes its entries
+    first = offset
     entries: list[Entry] = []
+    if cache is not None and data.startswith(cache.encoded, first):
+        entries, offset = cache.entries.copy(), first + len(cache.encoded)
     while offset < len(data) and data[offset] == 0x3A:
         size, start = read_varint(data, offset + 1)
         offset = start + size
@@ -496,10 +520,13 @@ def _quick_message(data: bytes) -> Message | None:
     tail = _TAIL.fullmatch(data, offset)
     if tail is None:
         return None
+    if cache is not None:
+        cache.encoded, cache.entries = data[first:offset], entries.copy()
     commit = read_varint(data, offset + 1)[0]
     return Message(kind, to, from_, term, log_term, index, entries, commit, None, False, 0, tail[1])
 
 
+_APP: Final[int] = MessageType.APP
 _NO_SNAPSHOT: Final = delimited(b"\x4a", Snapshot().encode())
 _VARINT: Final = b"[\x80-\xff]{0,9}[\0-\x7f]"
 _HEAD: Final = re.compile(b"(\x08V\x10V\x18V V[(]V)0".replace(b"V", _VARINT))
@@ -561,6 +588,7 @@ __all__ = [
     "ConfChangeV2",
     "ConfState",
     "Entry",
+    "EntryCache",
     "EntryType",
     "HardState",
     "Message",

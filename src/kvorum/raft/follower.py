@@ -43,11 +43,11 @@ def step(raft: Raft, message: Message) -> None:
 def _append(raft: Raft, message: Message) -> None:
     raft.follow(message.from_)
     log = raft.log
-    _check_run(message)
     if message.index < log.committed:
         # A stale message, or the leader lacks this member's progress: report the commit index.
         _acknowledge(raft, message.from_, log.committed)
         return
+    _check_run(message)  # only now: a stock leader repeats a large probe many times
     if not log.has(message.index, message.log_term):
         _refuse(raft, message)
         return

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import random
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -10,6 +12,7 @@ from kvorum.errors import DecodeError
 from kvorum.peer.messages import MessageDecoder, MessageEncoder
 from kvorum.peer.msgapp import ENTRIES_MAX, MsgAppDecoder, MsgAppEncoder
 from kvorum.proto.raftpb import Entry, Message, MessageType
+from tests.seeds import seeds
 
 LOCAL, REMOTE = 0x11, 0x22
 U64_MAX = 2**64 - 1
@@ -69,6 +72,58 @@ def test_msgapp_stream_round_trips(sent: list[Message], size: int, legacy: bool)
     decoder = MsgAppDecoder(remote=REMOTE, local=LOCAL)
     data = b"".join(encoder.encode(m) + encoder.heartbeat() for m in sent)
     assert [m for piece in pieces(data, size) for m in decoder.feed(piece)] == sent
+
+
+@pytest.fixture(params=["message", "msgapp"])
+def stream(request):
+    """The encoder and the decoder of either stream: a MsgApp can take both."""
+    if request.param == "message":
+        return MessageEncoder(legacy=True), MessageDecoder()
+    return MsgAppEncoder(legacy=True), MsgAppDecoder(remote=REMOTE, local=LOCAL)
+
+
+def probe(values, *, index=7, commit=7):
+    entries = [Entry(0, 2, index + n + 1, value) for n, value in enumerate(values)]
+    return Message(MessageType.APP, LOCAL, REMOTE, 2, 2, index, entries, commit)
+
+
+def test_repeated_probe_decodes_only_the_added_entries(stream):
+    encoder, decoder = stream
+    (first,) = decoder.feed(encoder.encode(probe([b"a", b"b"])))
+    longer = probe([b"a", b"b", b"c"], commit=9)
+    (second,) = decoder.feed(encoder.encode(longer))
+    assert second == longer
+    assert first == probe([b"a", b"b"])
+    assert second.entries[0] is first.entries[0]
+    assert second.entries[1] is first.entries[1]
+
+
+def test_link_heartbeat_frees_the_last_probe(stream):
+    encoder, decoder = stream
+    sent = probe([b"a"])
+    first, second = decoder.feed(encoder.encode(sent) + encoder.heartbeat() + encoder.encode(sent))
+    assert first == second == sent
+    assert second.entries[0] is not first.entries[0]
+
+
+def test_similar_probes_round_trip_although_the_receiver_changes_their_lists(stream):
+    encoder, decoder = stream
+    for seed in seeds(3):
+        rng, values = random.Random(seed), []
+        for _ in range(500):
+            del values[rng.randrange(len(values) + 3) :]
+            values += rng.choices([None, b"", b"a", b"b", b"ab", b":"], k=rng.randrange(3))
+            sent = probe(values, index=rng.choice([7, 7, 7, 8]), commit=rng.randrange(300))
+            (received,) = decoder.feed(encoder.encode(sent))
+            assert received == sent
+            received.entries.append(Entry())
+
+
+def test_equal_proposals_do_not_share_their_entries():
+    """The leader sets the term and index of each."""
+    sent = Message(MessageType.PROP, LOCAL, REMOTE, entries=[Entry(data=b"a")])
+    first, second = MessageDecoder().feed(2 * MessageEncoder(legacy=False).encode(sent))
+    assert first.entries[0] is not second.entries[0]
 
 
 def test_consecutive_entries_use_short_encoding() -> None:
