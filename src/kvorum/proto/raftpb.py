@@ -506,7 +506,7 @@ def _quick_message(data: bytes, cache: EntryCache | None) -> Message | None:
     kind, to, from_, term, log_term = _head_values(head[1])
     index, offset = read_varint(data, head.end())
     if kind != _APP:
-        cache = None  # the receiver of a MsgProp changes its entries
+        cache = None  # or each heartbeat between two probes would replace the entries
     first = offset
     entries: list[Entry] = []
     if cache is not None and data.startswith(cache.encoded, first):

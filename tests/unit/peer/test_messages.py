@@ -119,11 +119,11 @@ def test_similar_probes_round_trip_although_the_receiver_changes_their_lists(str
             received.entries.append(Entry())
 
 
-def test_equal_proposals_do_not_share_their_entries():
-    """The leader sets the term and index of each."""
-    sent = Message(MessageType.PROP, LOCAL, REMOTE, entries=[Entry(data=b"a")])
-    first, second = MessageDecoder().feed(2 * MessageEncoder(legacy=False).encode(sent))
-    assert first.entries[0] is not second.entries[0]
+def test_raft_heartbeat_between_two_probes_keeps_the_entries():
+    sent = [probe([b"a"]), Message(MessageType.HEARTBEAT, LOCAL, REMOTE, 2), probe([b"a"])]
+    received = MessageDecoder().feed(b"".join(map(MessageEncoder(legacy=False).encode, sent)))
+    assert received == sent
+    assert received[2].entries[0] is received[0].entries[0]
 
 
 def test_consecutive_entries_use_short_encoding() -> None:
