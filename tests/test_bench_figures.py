@@ -83,6 +83,13 @@ def test_timeout_of_the_previous_release_hides_no_regression():
     assert tables.regressions(result_of(archive=[40.0] * 6, previous=[math.inf] + [5.0] * 5))
 
 
+def test_regression_is_published_even_if_the_table_of_its_run_omits_the_figure(monkeypatch):
+    result = result_of("read p99, ms", archive=[2.0] * 6, previous=[1.0] * 6)
+    monkeypatch.setattr(tables, "read", lambda name: result)
+    assert not tables.shown_figures("production")
+    assert "\n| read p99, ms | 1" in tables.previous_release()
+
+
 def test_no_median_hides_a_lost_lease():
     table = result_of("lost", stock=[0, 0, 0], mine=[0, 7, 0]).table()
     assert table.endswith("| lost | 0 | 0 / 7 / 0 |")

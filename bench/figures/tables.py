@@ -100,12 +100,12 @@ def regressions(result: Result) -> list[str]:
 
 
 def previous_release() -> str:
-    """Return the headline rows, and every other shown figure whose ratio excludes 1."""
+    """Return the headline rows, and every other figure whose ratio excludes 1."""
     title = read("production").title
     rows = [["", title(PREVIOUS), title(ARCHIVE), "ratio (95% CI)"]]
     for name in README_RUNS:
         result = read(name)
-        for figure in shown_figures(name):
+        for figure in result.figures:
             ratio = result.ratio(ARCHIVE, PREVIOUS, figure)
             if (name, figure) in HEADLINE.values() or (ratio and not ratio.is_about_equal):
                 values = [result.summary(server, figure) for server in (PREVIOUS, ARCHIVE)]
