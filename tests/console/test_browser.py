@@ -209,12 +209,14 @@ def check_foreign_stores(tab: Tab, console: Console, foreign: Path, store: Path)
         path.write_text(json.dumps(json.loads(path.read_text()) | {"cluster_id": cluster_id}))
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict", "Not protected: these are backups of another history")
+    expect(tab.page.locator(".command")).to_have_count(1)
 
 
 def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) -> None:
     assert kvorum("backup", "--once", *flags).returncode == 0
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict.ok", re.compile("^Protected.*every revision is backed up.Restorable"))
+    check_refusal(tab, store)
     path = max(store.glob("*/manifest.json"))
     [snapshot] = path.parent.glob("full.db*")
     moved = snapshot.rename(snapshot.with_name("moved"))
@@ -227,6 +229,15 @@ def check_own_backup(tab: Tab, cluster: Cluster, flags: list[str], store: Path) 
         etcd.put("/after", "the backup")
     tab.page.clock.fast_forward(15_000)
     tab.sees(".verdict.warning", re.compile("are behind.*2 hours ago; 1 revision is not backed up"))
+
+
+def check_refusal(tab: Tab, store: Path) -> None:
+    """Beside a much larger lineage, the cluster looks as if it had come back empty."""
+    path = sorted(store.glob("*/manifest.json"))[-2]
+    path.write_text(json.dumps(json.loads(path.read_text()) | {"size_bytes": 10**9}))
+    tab.page.clock.fast_forward(15_000)
+    tab.sees(".alert", re.compile("choose a lineage.*a cluster that lost its data"))
+    expect(tab.page.locator(".command")).to_have_count(0)
 
 
 def check_lost_members(tab: Tab, console: Console, cluster: Cluster) -> None:

@@ -5,29 +5,25 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from kvorum.cli.kvorum.table import format_table
+from kvorum.ops.backup.catalog.choice import choose_lineage
 from kvorum.ops.backup.catalog.layout import Catalog, format_time
-from kvorum.ops.backup.catalog.lineage import (
-    Lineage,
-    concurrent_with,
-    format_ranges,
-    group_lineages,
-)
+from kvorum.ops.backup.catalog.lineage import Lineage, format_ranges, group_lineages
 from kvorum.ops.implementation import KVORUM
 from kvorum.ops.output import pluralize
 
 
 def catalog_text(catalog: Catalog) -> str:
     lineages = group_lineages(catalog.backups)
-    is_shared = bool(lineages and concurrent_with(lineages[-1], catalog.backups))
+    refusal = choose_lineage(catalog.backups).refusal if lineages else ""
     parts = [
-        "\n".join(_lineage_lines(lineage, is_newest=lineage is lineages[-1] and not is_shared))
+        "\n".join(_lineage_lines(lineage, is_newest=lineage is lineages[-1] and not refusal))
         for lineage in lineages
     ]
     parts += [
         f"{entry.directory}  cannot be restored: {entry.reason}" for entry in catalog.unusable
     ]
-    if is_shared:
-        parts.append("several clusters share this store, so a restore needs --lineage or --backup")
+    if refusal:
+        parts.append(f"{refusal}, so a restore needs --lineage or --backup")
     return "\n\n".join(parts) or "no complete backup"
 
 

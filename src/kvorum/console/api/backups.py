@@ -68,7 +68,8 @@ async def catalog(call: Call) -> Documents:
             "age_s": (unix_ms() - lineage.newest_ms) / 1000,
             "times": _times(lineage, max(2, TIMES_MAX // len(lineages))),
         }
-    report = {"store": url, **{name: rows[-BACKUPS_MAX:] for name, rows in document.items()}}
+    lists = {name: document[name][-BACKUPS_MAX:] for name in ("backups", "lineages", "unusable")}
+    report = {"store": url, **document, **lists}
     yield report
     if not wants_coverage:
         return

@@ -13,12 +13,12 @@ from __future__ import annotations
 import zlib
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass
-from itertools import chain, dropwhile, islice
+from itertools import chain, islice
 from typing import Final
 
 from kvorum.datadir.hashkv import live_rows
 from kvorum.mvcc.keyvalue import key_of, without_value
-from kvorum.mvcc.revision import first_row, is_tombstone, main_of, row_key
+from kvorum.mvcc.revision import TOMBSTONE_MARK, first_row, is_tombstone, main_of, row_key
 from kvorum.ops.backup.catalog.codec import ENCRYPTED
 from kvorum.ops.backup.catalog.layout import Backup
 from kvorum.ops.backup.catalog.position import Position
@@ -131,38 +131,18 @@ def _is_ahead(lineage: Lineage, lineages: Sequence[Lineage]) -> bool:
     current = Lineage(lineage.with_quorum)
     if superseded is None:  # written concurrently, or by an earlier release
         return current.newest > last.newest and current.newest_ms > last.newest_ms
-    return current.newest > max(last.newest, superseded)
-
-
-def concurrent_with(lineage: Lineage, backups: Sequence[Backup]) -> list[Lineage]:
-    """Return the latest lineage of each other cluster that has run since `lineage` began.
-
-    A restored cluster has a new ID too, but its predecessor has no quorum by then, and so no new
-    revisions. `backups` are in the order of writing. Segments have no place in that order, so for
-    them the clocks of two machines decide.
-    """
-    since = list(dropwhile(lambda backup: backup.lineage != lineage.id, backups))
-    clusters = {backup.cluster_id for backup in since if not backup.without_quorum}
-    clusters |= {one.cluster_id for one in backups if _last_segment_ms(one) > since[0].time_ms}
-    clusters.discard(lineage.last.cluster_id)
-    return [
-        group_lineages(backup for backup in backups if backup.cluster_id == cluster)[-1]
-        for cluster in sorted(clusters)
-    ]
-
-
-def _last_segment_ms(backup: Backup) -> int:
-    return max((one.end_ms for one in (*backup.segments[-1:], *backup.stranded)), default=0)
+    return current.newest > superseded and current.newest >= last.newest
 
 
 def superseded_by(backup: Backup, lineages: Iterable[Lineage]) -> dict[str, int]:
     """Return `Backup.supersedes` for a new backup."""
-    higher = [
+    reached = [
         (lineage.id, lineage.newest_known)
         for lineage in lineages
-        if lineage.id != backup.lineage and lineage.newest_known > backup.revision
+        if lineage.id != backup.lineage
+        and (lineage.with_quorum or lineage.newest_known > backup.revision)
     ]
-    return {} if backup.without_quorum else dict(higher[-SUPERSEDED_MAX:])
+    return {} if backup.without_quorum else dict(reached[-SUPERSEDED_MAX:])
 
 
 def format_ranges(spans: Iterable[Span]) -> str:
@@ -193,6 +173,11 @@ def _oldest_live_rows(snapshot: DatabaseFile, backup: Backup) -> list[bytes]:
     if len(alive) >= WITNESSES_MAX:
         return alive[:WITNESSES_MAX]
     return list(islice(live_rows(snapshot, backup.revision), WITNESSES_MAX))
+
+
+def stored_row(snapshot: DatabaseFile, row: bytes) -> bytes | None:
+    """Return the row that a witness names, which may be a deletion."""
+    return snapshot.get(KEY.name, row) or snapshot.get(KEY.name, row + TOMBSTONE_MARK)
 
 
 def witness_of(stored: bytes, file: str) -> int:
