@@ -14,7 +14,7 @@ from tests.cluster import start_cluster, start_member
 from tests.interop.params import extended
 from tests.runbook.background import background_runs, start_with_printed_flags
 from tests.runbook.commands import output_of
-from tests.runbook.ops_cli import NOT_CHECKED, answer_of, kvorum
+from tests.runbook.ops_cli import FAILED, NOT_CHECKED, answer_of, kvorum
 from tests.servers import free_port
 from tests.waiting import wait_until
 
@@ -108,3 +108,11 @@ def test_interrupted_recovery_says_how_to_resume(number: int, tmp_path: Path) ->
         resumed = kvorum(*words)
         assert "an earlier run was interrupted" in resumed.stderr
         assert "Verified at revision 2." in resumed.stdout
+
+
+@pytest.mark.extended
+def test_recover_quorum_names_the_offline_way_if_no_survivor_answers() -> None:
+    done = kvorum("recover-quorum", f"--endpoints=127.0.0.1:{free_port()}")
+    assert done.returncode == FAILED
+    assert "no endpoint is reachable" in done.stderr
+    assert "--data-dir=DIR --dry-run" in done.stderr

@@ -16,6 +16,7 @@ from kvorum.cli.kvorum.runner import (
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.pflag import PATH, STRINGS
+from kvorum.client import ConnectDeadlineError
 from kvorum.errors import ConfigError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.errors import OperationError
@@ -58,7 +59,15 @@ async def _print_steps(operation: Operation) -> None:
     """Print the surviving members and the recovery steps."""
     if operation.call.get_strings("wal-dir"):
         raise ConfigError("--wal-dir needs --data-dir")
-    view = await fetch_cluster_status(operation.client)
+    try:
+        view = await fetch_cluster_status(operation.client)
+    except ConnectDeadlineError:
+        operation.report_progress(
+            "A member that has restarted without a quorum does not answer clients. In that case, "
+            "stop the survivors, and compare them with `kvorum recover-quorum --data-dir=DIR "
+            "--dry-run`."
+        )
+        raise
     view.require_one_cluster()
     if view.has_quorum:
         operation.refuse(
