@@ -20,6 +20,7 @@ from kvorum.client.calls.dial import DIAL_TIMED_OUT
 from kvorum.client.calls.endpoint import Endpoint
 from kvorum.client.calls.limits import LIMITS, UNSENT_BYTES_MAX
 from kvorum.client.calls.status import CLOSED, PING_TIMED_OUT, describe_loss
+from kvorum.client.calls.token import Metadata
 from kvorum.client.options import KEEPALIVE_TIME_S_MIN, ClientOptions
 from kvorum.errors import ConfigError
 from kvorum.http2.client import PING_ACK_DELAY_S, ClientConnection, ResponseReceiver
@@ -60,6 +61,8 @@ class Connection(asyncio.Protocol):
         """The unexpected exception that ended the dial, if any."""
         self.member_ids: set[int] = set()
         """Who responds on it, once a call to a `MemberUrl` has asked."""
+        self.accepted_token: Metadata = ()
+        """The last auth token that is known to work on it."""
         self._pings, self._ping_interval_s = pings, pings.interval_s
         self.receive_bytes_max = options.receive_bytes_max
         self.is_closed_by_client = False

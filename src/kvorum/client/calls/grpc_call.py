@@ -60,6 +60,10 @@ class GrpcCall(CallState):
         self._set_timer()
 
     @property
+    def connection(self) -> Connection:
+        return self._connection
+
+    @property
     def silent_s(self) -> float:
         """The time since the last data, or since the start."""
         return self._connection.loop.time() - self._received_s

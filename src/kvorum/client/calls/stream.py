@@ -2,25 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from typing import TYPE_CHECKING, Generic
 
 from google.protobuf.message import DecodeError
 
 from kvorum.client.calls.methods import Method, RequestT, ResponseT
-from kvorum.client.errors import ConnectionLostError
+from kvorum.client.errors import ConnectionLostError, DeadlineExceededError
 from kvorum.errors import Code, StatusError, WireError
 
 if TYPE_CHECKING:
     from kvorum.client.calls.endpoint import Endpoint
     from kvorum.client.calls.grpc_call import GrpcCall
-    from kvorum.client.calls.token import Metadata
+    from kvorum.client.calls.token import Metadata, TokenSource
 
 
 class Stream(Generic[RequestT, ResponseT]):
     """An open stream. At most one task may send, and one may receive."""
 
-    __slots__ = ("_call", "_method", "_on_error", "endpoint", "token")
+    __slots__ = ("_call", "_is_new", "_method", "_tokens", "endpoint", "token")
 
     def __init__(
         self,
@@ -28,12 +27,14 @@ class Stream(Generic[RequestT, ResponseT]):
         method: Method[RequestT, ResponseT],
         call: GrpcCall,
         token: Metadata,
-        on_error: Callable[[WireError], None],
+        tokens: TokenSource,
     ) -> None:
         self.endpoint = endpoint
         self.token = token
         """The auth metadata that the stream was opened with."""
-        self._method, self._call, self._on_error = method, call, on_error
+        self._method, self._call, self._tokens = method, call, tokens
+        self._is_new = True
+        """It has had neither a response nor an error."""
 
     @property
     def silent_s(self) -> float:
@@ -67,14 +68,26 @@ class Stream(Generic[RequestT, ResponseT]):
         """
         try:
             message = await self._call.read()
+            if self._is_new:
+                self._is_new = False
+                self._tokens.on_response(self.token, self._call.connection, self._method.path)
             return None if message is None else decode(self._method, message)
         except WireError as error:
             self._call.cancel()
-            self._on_error(error)
+            if isinstance(error, DeadlineExceededError):
+                self.on_overdue()
+            self._is_new = False
+            self._tokens.on_error(self.token, error)
             raise
+
+    def on_overdue(self) -> None:
+        """Take note that the caller has given up waiting for a response."""
+        if self._is_new:
+            self._tokens.on_silence(self.token, self._call.connection)
 
     def cancel(self) -> None:
         """Cancel the RPC."""
+        self.on_overdue()
         self._call.cancel()
 
 

@@ -15,8 +15,8 @@ from kvorum.client.calls.balancer import Balancer
 from kvorum.client.calls.call_state import CallState, SilenceError
 from kvorum.client.calls.channels import Channels
 from kvorum.client.calls.classify import Kind, is_transient, kind_of
+from kvorum.client.calls.connection import Connection
 from kvorum.client.calls.endpoint import Endpoint, EndpointRing
-from kvorum.client.calls.grpc_call import GrpcCall
 from kvorum.client.calls.limits import SAME_ENDPOINT_FACTOR
 from kvorum.client.calls.methods import (
     AUTHENTICATE,
@@ -188,8 +188,9 @@ class Transport:
             target = self.next_endpoint(ring) if first is None else first.endpoint
             try:
                 if first is not None and first.error is not None:
-                    if isinstance(first.error, WireError):
-                        self._token.on_error(first.token, first.error)
+                    # The caller's own connection was dialed beside this one, to the same server.
+                    beside = self._channels.established(asyncio.get_running_loop(), target)
+                    self._review_token(first.token, beside, first.error)
                     raise first.error
                 if len(ring.endpoints) > 1:
                     target = await self.balancer.connect(target, deadline)
@@ -278,14 +279,25 @@ class Transport:
             endpoint, method.path, request, (*metadata, *asks), deadline, patience_s
         )
         try:
-            return decode(method, await call.read_only())
-        except SilenceError:
-            raise
+            response = await call.read_only()
         except BaseException as error:
-            call.cancel()
-            if isinstance(error, WireError):
-                self._token.on_error(metadata, error)
+            if not isinstance(error, SilenceError):
+                call.cancel()
+            self._review_token(metadata, call.connection, error)
             raise
+        if metadata:
+            self._token.on_response(metadata, call.connection, method.path)
+        return decode(method, response)
+
+    def _review_token(
+        self, token: Metadata, connection: Connection | None, error: BaseException
+    ) -> None:
+        """Report a failed attempt to the token's source. A caller's own timeout cancels it."""
+        is_silent = isinstance(error, (DeadlineExceededError, SilenceError, asyncio.CancelledError))
+        if is_silent and connection is not None:
+            self._token.on_silence(token, connection)
+        elif isinstance(error, WireError):
+            self._token.on_error(token, error)
 
     async def _metadata_for(self, endpoint: Endpoint, deadline: Deadline) -> Metadata:
         """Return the token. Connect before a login, so that a failed dial is reported as such."""
@@ -385,21 +397,12 @@ class Transport:
         except TransportError:
             self.ring.failed(endpoint)
             raise
-        return self._stream(endpoint, method, call, token)
+        return Stream(endpoint, method, call, token, self._token)
 
     def _stream_endpoint(self, ring: EndpointRing) -> Endpoint:
         if ring is not self.ring:
             return ring.current
         return self.balancer.choose(asyncio.get_running_loop(), ring.current)
-
-    def _stream(
-        self,
-        endpoint: Endpoint,
-        method: Method[RequestT, ResponseT],
-        call: GrpcCall,
-        token: Metadata,
-    ) -> Stream[RequestT, ResponseT]:
-        return Stream(endpoint, method, call, token, partial(self._token.on_error, token))
 
     def use_endpoints(self, texts: Sequence[str]) -> None:
         """Replace the endpoints. Calls and streams in flight are not moved.
@@ -453,7 +456,7 @@ class Transport:
         token = await self._metadata_for(endpoint, deadline)
         message = request.SerializeToString()
         call = await self._channels.start(endpoint, method.path, message, token, deadline)
-        stream = self._stream(endpoint, method, call, token)
+        stream = Stream(endpoint, method, call, token, self._token)
         try:
             return stream, await stream.next()
         except BaseException:

@@ -1,0 +1,145 @@
+"""After a restore, stock etcd neither accepts nor rejects an earlier simple token."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from unittest.mock import AsyncMock
+
+import pytest
+
+from kvorum.client import Client, ClientOptions, DeadlineExceededError
+from kvorum.client.calls.methods import AUTHENTICATE, LEASE_KEEP_ALIVE, PUT, RANGE, STATUS, WATCH
+from kvorum.client.calls.transport import FirstAttempt
+from kvorum.errors import NoLeaderError
+from kvorum.proto import rpc_pb2 as rpc
+from tests.unit.client.calls.test_token import GuardedMember
+from tests.unit.client.fakes import Proxy, serving
+
+SHORT_S = 0.05
+
+
+async def hang(*_):
+    await asyncio.Event().wait()
+
+
+class SilentMember(GuardedMember):
+    """Ignores every put, and each call with an unknown token except Status."""
+
+    def __init__(self):
+        super().__init__()
+        self.unary |= {PUT.path: hang, STATUS.path: AsyncMock(return_value=rpc.StatusResponse())}
+        self.streams = {WATCH.path: self.watch, LEASE_KEEP_ALIVE.path: self.keep_alive}
+
+    async def admit(self, context):
+        if dict(context.invocation_metadata())["token"] not in self.good:
+            await hang()
+
+    async def range(self, request, context):
+        await self.admit(context)
+        return rpc.RangeResponse()
+
+    async def watch(self, requests, context):
+        await self.admit(context)
+        async for request in requests:
+            yield rpc.WatchResponse(created=True, watch_id=request.create_request.watch_id)
+
+    async def keep_alive(self, requests, context):
+        await self.admit(context)
+        async for request in requests:
+            yield rpc.LeaseKeepAliveResponse(ID=request.ID, TTL=30)
+
+
+@pytest.fixture
+def member():
+    return SilentMember()
+
+
+@pytest.fixture
+async def client(member):
+    """Its token is older than its connection, on which only Status has had a response."""
+    options = ClientOptions(timeout_s=20, read_attempt_s=SHORT_S)
+    async with (
+        serving(member),
+        Proxy(member.endpoint) as proxy,
+        Client(proxy.endpoint, user="u", password="pw", options=options) as client,
+    ):
+        await client.kv.get(b"k")
+        proxy.cut()
+        await client.maintenance.status()
+        assert proxy.connections_count == 2
+        yield client
+
+
+async def time_out(client):
+    with pytest.raises(DeadlineExceededError):
+        await client.kv.put(b"k", b"v", timeout_s=SHORT_S)
+
+
+async def cancel(client):
+    with suppress(TimeoutError):
+        async with asyncio.timeout(SHORT_S):
+            await client.kv.get(b"k")
+
+
+async def time_out_in_callers_thread(client):
+    transport = client.transport
+    first = FirstAttempt(transport.ring.current, DeadlineExceededError(""), transport.cached_token)
+    with pytest.raises(DeadlineExceededError):
+        await transport.unary(RANGE, rpc.RangeRequest(), timeout_s=0, first=first)
+
+
+async def read_without_deadline(client):
+    await client.kv.get(b"k", timeout_s=None)
+
+
+async def watch(client):
+    async with client.watch(b"k") as watcher:
+        await watcher.wait_created()
+
+
+async def keep_alive(client):
+    async with client.leases.keep_alive(1) as kept:
+        await anext(kept)
+
+
+@pytest.mark.parametrize(
+    "use",
+    [
+        time_out,
+        cancel,
+        time_out_in_callers_thread,
+        read_without_deadline,
+        watch,
+        pytest.param(keep_alive, marks=pytest.mark.slow),
+    ],
+)
+async def test_ignored_token_is_replaced(member, client, use):
+    member.good.clear()
+    async with asyncio.timeout(20):
+        await use(client)
+        await client.kv.get(b"k")
+    assert member.tokens_count == 2
+
+
+async def test_timeouts_cause_one_login_per_connection(member, client):
+    for _ in range(3):
+        await time_out(client)
+        await client.maintenance.status()
+    assert member.tokens_count == 2
+
+
+async def test_timeout_after_a_response_causes_no_login(member, client):
+    await client.kv.get(b"k")
+    await time_out(client)
+    await client.kv.get(b"k")
+    assert member.tokens_count == 1
+
+
+@pytest.mark.parametrize(
+    "login", [AsyncMock(side_effect=NoLeaderError), pytest.param(hang, marks=pytest.mark.slow)]
+)
+async def test_serializable_read_without_a_quorum_keeps_its_token(member, client, login):
+    member.unary[AUTHENTICATE.path] = login
+    await time_out(client)
+    await client.kv.get(b"k", serializable=True, timeout_s=3)
