@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from tests.certificates import Certificates, Pair
-from tests.runbook.commands import output_of, own_address, running_etcd
+from tests.runbook.commands import etcdctl, output_of, own_address, running_etcd
 from tests.runbook.ops_cli import FAILED, kvorum
 from tests.servers import start_server
 
@@ -61,6 +62,23 @@ def test_tls_error_names_flag_to_change(
         shown(certificates.expired),
     ):
         assert "pass --cert and --key" in error_of(f"https://{secured}", ca, *flags)
+
+
+def test_doctor_names_expired_client_certificate(address: str, certificates: Certificates) -> None:
+    flags = f"--endpoints=https://{address}:{SECURED_PORT}", f"--cacert={certificates.ca}"
+    done = kvorum("doctor", *flags, *shown(certificates.expired))
+    assert "the client certificate has expired" in done.stderr
+
+
+def test_snapshot_save_without_a_certificate_logs_the_cause(
+    address: str, certificates: Certificates, tmp_path: Path
+) -> None:
+    flags = f"--endpoints=https://{address}:{SECURED_PORT}", f"--cacert={certificates.ca}"
+    done = etcdctl(*flags, "--command-timeout=2s", "snapshot", "save", str(tmp_path / "db"))
+    assert done.returncode == 5
+    assert "remote error: tls:" in done.stderr
+    assert "pass --cert and --key" in done.stderr
+    assert done.stderr.endswith("Error: context deadline exceeded\n")
 
 
 def test_dial_error_is_short(address: str) -> None:

@@ -33,7 +33,11 @@ _REASONS: Final = (
     ("remote error: tls: bad certificate", _WANTS_CERTIFICATE),
     ("remote error: tls: unknown certificate", _WANTS_CERTIFICATE),
     ("remote error: tls: revoked certificate", _WANTS_CERTIFICATE),
-    ("remote error: tls: expired certificate", _WANTS_CERTIFICATE),
+    (
+        "remote error: tls: expired certificate",
+        "the client certificate has expired, or is not valid yet: "
+        "renew it, and pass --cert and --key",
+    ),
 )
 
 

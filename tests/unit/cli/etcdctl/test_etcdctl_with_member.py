@@ -130,3 +130,11 @@ def test_options_command_lists_global_flags() -> None:
     assert reported.startswith("Global options:\n")
     assert "--max-recv-bytes" in reported
     assert "--prefix" not in reported
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("words", ["put k", "txn"])
+def test_input_beyond_64_mib_is_not_read(server: Server, words: str) -> None:
+    done = etcdctl(f"--endpoints={server.target}", *words.split(), stdin=bytes(2**26 + 1))
+    assert done.returncode == 1
+    assert done.stderr.startswith("Error: standard input has more than 67108864 bytes")

@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 
+from kvorum.cli.etcdctl.request_input import RequestInput
 from kvorum.cli.etcdctl.unary import run_unary
 from kvorum.cli.etcdctl.wire import PUT
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, STRING
 from kvorum.cli.shared.settings import load_settings
-from kvorum.cli.shared.stdio import stdin
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.values import GoParseError, parse_int
 from kvorum.static import Any
@@ -31,12 +31,16 @@ _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 @flag("ignore-value", BOOL, False, "keep the key's current value")
 @flag("ignore-lease", BOOL, False, "keep the key's current lease")
 def put(call: Context) -> None:
-    fields = put_fields(call.args, call.flag_set.values, may_read_stdin=True)
-    run_unary(load_settings(call), PUT, fields, lambda display, response: display.put(response))
+    # As in stock, wrong arguments are reported first, unless the input's limit is needed.
+    settings = load_settings(call) if len(call.args) == 1 else None
+    source = RequestInput(settings.max_request_bytes) if settings else None
+    fields = put_fields(call.args, call.flag_set.values, source)
+    settings = settings or load_settings(call)
+    run_unary(settings, PUT, fields, lambda display, response: display.put(response))
 
 
 def put_fields(
-    words: Sequence[str], flags: Mapping[str, Any], *, may_read_stdin: bool
+    words: Sequence[str], flags: Mapping[str, Any], source: RequestInput | None = None
 ) -> dict[str, Any]:
     """Return the PutRequest fields for the arguments and flags of `put`.
 
@@ -47,7 +51,7 @@ def put_fields(
         raise bad_args(_ARGUMENTS)
     if flags["ignore-value"] and len(words) > 1:
         raise bad_args("put command needs only 1 argument when 'ignore-value' is set")
-    value = b"" if flags["ignore-value"] else _value(words, may_read_stdin=may_read_stdin)
+    value = b"" if flags["ignore-value"] else _value(words, source)
     try:
         lease = parse_int(flags["lease"], 16)
     except GoParseError as error:
@@ -62,10 +66,10 @@ def put_fields(
     }
 
 
-def _value(words: Sequence[str], *, may_read_stdin: bool) -> bytes:
+def _value(words: Sequence[str], source: RequestInput | None) -> bytes:
     if len(words) > 1:
         return to_bytes(words[1])
-    value = stdin().read() if may_read_stdin else b""
+    value = source.read() if source else b""
     if not value:
         raise bad_args(_ARGUMENTS)
     return value

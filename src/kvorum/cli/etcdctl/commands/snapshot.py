@@ -11,6 +11,7 @@ from time import monotonic
 from typing import Final
 
 from kvorum.cli.etcdctl.commands.snapshot_file import SnapshotFile
+from kvorum.cli.etcdctl.connection_errors import describe_attempt
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Context, command
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
@@ -18,9 +19,10 @@ from kvorum.cli.shared.interrupts import cleanup_on_signal
 from kvorum.cli.shared.log import LogLine, Stamp
 from kvorum.cli.shared.progress import ProgressBar
 from kvorum.cli.shared.stdio import write_error, write_text
-from kvorum.client import describe
+from kvorum.client import ConnectDeadlineError, describe
 from kvorum.errors import WireError
 from kvorum.golang.text import format_size
+from kvorum.ops.connection_errors import reason_of
 
 _CLIENT: Final = "client"
 _UNITS: Final = ((3600, "hour"), (60, "minute"), (1, "second"))
@@ -70,6 +72,9 @@ async def _save(session: Session, file: SnapshotFile, timeout_s: float | None) -
                     file.write(part.blob)
                     bar.report(min(file.size_bytes, total_bytes), total_bytes)
     except WireError as error:
+        if isinstance(error, ConnectDeadlineError):  # its text names only the deadline
+            cause = {"error": describe_attempt(error), "cause": reason_of(error)}
+            _log(208, "failed to open snapshot stream", level="warn", logger=_CLIENT, **cause)
         raise CommandError(Exit.INTERRUPTED, describe(error)) from error
     _log(219, "completed snapshot read; closing", logger=_CLIENT)
     file.finish()
@@ -85,9 +90,11 @@ async def _save(session: Session, file: SnapshotFile, timeout_s: float | None) -
     return version
 
 
-def _log(line_number: int, message: str, *, logger: str = "", **fields: str) -> None:
+def _log(
+    line_number: int, message: str, *, level: str = "info", logger: str = "", **fields: str
+) -> None:
     place = "v3/maintenance.go" if logger else "snapshot/v3_snapshot.go"
-    line = LogLine("info", Stamp.SECONDS, logger=logger, caller=f"{place}:{line_number}")
+    line = LogLine(level, Stamp.SECONDS, logger=logger, caller=f"{place}:{line_number}")
     line.add("msg", message)
     for name, value in fields.items():
         line.add(name, value)

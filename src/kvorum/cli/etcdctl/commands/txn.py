@@ -7,6 +7,7 @@ failure operations.
 from __future__ import annotations
 
 from collections.abc import Callable
+from io import BytesIO
 from typing import TypeVar
 
 from kvorum.cli.etcdctl.commands.delete import delete, delete_request
@@ -14,18 +15,21 @@ from kvorum.cli.etcdctl.commands.get import get, range_fields
 from kvorum.cli.etcdctl.commands.put import put, put_fields
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
 from kvorum.cli.etcdctl.commands.typed_words import split_args
+from kvorum.cli.etcdctl.request_input import RequestInput
 from kvorum.cli.etcdctl.session import Session, run
 from kvorum.cli.shared.cobra import Command, Context, command, flag, flag_set_of
 from kvorum.cli.shared.exits import CommandError, Exit, bad_args
 from kvorum.cli.shared.helptext import usage_of
 from kvorum.cli.shared.pflag import BOOL, FlagError, FlagSet
-from kvorum.cli.shared.stdio import stdin, write_error, write_text
+from kvorum.cli.shared.stdio import write_error, write_text
 from kvorum.golang.quote import to_text
 from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
 
 ItemT = TypeVar("ItemT")
 
 _OPERATIONS: dict[str, Command] = {"del": delete, "get": get, "put": put}
+_EAGER_LINES = 1000
+"""Later lines are parsed at the end of their section, so that an endless one fails in seconds."""
 
 
 @command(
@@ -43,7 +47,8 @@ def txn(call: Context) -> None:
         raise bad_args("txn command does not accept argument")
 
     async def body(session: Session) -> None:
-        request = _read_transaction(interactive=call.get_bool("interactive"))
+        source = RequestInput(session.settings.max_request_bytes)
+        request = _read_transaction(source, interactive=call.get_bool("interactive"))
         # No timeout, as in stock.
         response = await session.client.kv.commit(request, timeout_s=None)
         session.display.txn(response)
@@ -51,32 +56,35 @@ def txn(call: Context) -> None:
     run(call, body)
 
 
-def _read_transaction(*, interactive: bool) -> TxnRequest:
+def _read_transaction(source: RequestInput, *, interactive: bool) -> TxnRequest:
     def ask(text: str) -> None:
         if interactive:
             write_text(f"{text}:\n")
 
     request = TxnRequest()
     ask("compares")
-    request.compare.extend(_read_section(parse_comparison))
+    request.compare.extend(_read_section(source, parse_comparison))
     ask("success requests (get, put, del)")
-    request.success.extend(_read_section(_parse_operation))
+    request.success.extend(_read_section(source, _parse_operation))
     ask("failure requests (get, put, del)")
-    request.failure.extend(_read_section(_parse_operation))
+    request.failure.extend(_read_section(source, _parse_operation))
     return request
 
 
-def _read_section(parse: Callable[[bytes], ItemT]) -> list[ItemT]:
+def _read_section(source: RequestInput, parse: Callable[[bytes], ItemT]) -> list[ItemT]:
     """Read lines up to an empty one."""
     items: list[ItemT] = []
-    while True:
-        line = stdin().readline()
-        if not line.endswith(b"\n"):
-            raise CommandError(Exit.INVALID_INPUT, "EOF")
-        line = line.strip()
-        if not line:
-            return items
-        items.append(parse(line))
+    deferred = BytesIO()
+    while (line := source.readline()).endswith(b"\n") and line.strip():
+        if len(items) < _EAGER_LINES:
+            items.append(parse(line.strip()))
+        else:
+            deferred.write(line)
+    deferred.seek(0)
+    items += (parse(later.strip()) for later in deferred)
+    if not line.endswith(b"\n"):
+        raise CommandError(Exit.INVALID_INPUT, "EOF")
+    return items
 
 
 def _parse_operation(line: bytes) -> RequestOp:
@@ -103,9 +111,7 @@ def _operation(name: str, flag_set: FlagSet) -> RequestOp:
     words, flags = flag_set.arguments, flag_set.values
     match name:
         case "put":
-            return RequestOp(
-                request_put=PutRequest(**put_fields(words, flags, may_read_stdin=False))
-            )
+            return RequestOp(request_put=PutRequest(**put_fields(words, flags)))
         case "get":
             return RequestOp(request_range=RangeRequest(**range_fields(words, flags)))
     return RequestOp(request_delete_range=delete_request(words, flags))
