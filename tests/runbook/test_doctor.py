@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import gzip
 import re
+import shutil
 import tarfile
 from collections.abc import Sequence
 from pathlib import Path
@@ -14,13 +15,15 @@ import pytest
 from kvorum.proto.rpc_pb2 import WatchCreateRequest
 from kvorum.server.api.metrics import IS_COMPILED
 from tests.cluster import is_kvorum, start_cluster
+from tests.forking import NEW_PROCESS
 from tests.interop.params import extended
 from tests.robustness.calls import Calls
 from tests.runbook.background import background_runs
-from tests.runbook.commands import get
+from tests.runbook.commands import get, output_of
 from tests.runbook.ops_cli import FAILED, WRONG_USE, answer_of, kvorum
 from tests.runbook.test_compaction_and_quota import QUOTA_BYTES, fill
 from tests.runbook.test_corruption import damage
+from tests.servers import free_port
 
 
 def told(report: dict[str, Any], *weights: str) -> dict[str, str]:
@@ -152,3 +155,44 @@ def test_doctor_reports_hot_key_and_slow_watcher(kind: str, tmp_path: Path) -> N
     assert 'hot keys: "popular" gets' in run.text
     assert "slow watchers: m1 has slow watchers: 1" in run.text
     assert b"popular" not in gzip.decompress(bundle.read_bytes())
+
+
+@pytest.mark.parametrize(
+    "kinds",
+    [("kvorum",), extended(("stock3.6",)), extended(("stock3.6", "kvorum", "kvorum"))],
+    ids="-".join,
+)
+def test_doctor_reports_stale_peer_url_until_its_remedy_is_run(kinds: Sequence[str]) -> None:
+    with start_cluster(kinds, env=NEW_PROCESS) as cluster:
+        at, moved = f"--endpoints={cluster.endpoints[0]}", cluster.members[-1]
+
+        def objections(code: int) -> list[dict[str, str]]:
+            findings = answer_of("doctor", at, "--sample-time=0", code=code)["findings"]
+            return [f for f in findings if f["check"] == "peer URL" and f["severity"] != "ok"]
+
+        cluster.stop(len(kinds) - 1)
+        old_url, moved.peer_port = moved.peer_url, free_port()  # the --initial flags stay
+        cluster.restart(len(kinds) - 1)
+        (finding,) = objections(FAILED if len(kinds) > 1 else 0)
+        assert finding["severity"] == ("problem" if len(kinds) > 1 else "warning")
+        assert all(word in finding["text"] for word in (moved.name, old_url, moved.peer_url))
+        output_of(at, *finding["remediation"].split("`")[1].split()[1:])
+        assert not objections(0)
+
+
+@pytest.mark.extended
+def test_doctor_reports_restore_by_old_etcdctl_with_a_remedy_that_works(tmp_path: Path) -> None:
+    with start_cluster(["kvorum"]) as cluster:
+        member, snapshot = cluster.members[0], str(tmp_path / "snapshot.db")
+        member.wait_versions()
+        output_of(f"--endpoints={member.target}", "snapshot", "save", snapshot)
+        cluster.stop(0)
+        at = f"--data-dir={member.data_dir}"
+        shutil.rmtree(member.data_dir)
+        output_of("snapshot", "restore", snapshot, at, client="stock3.4")
+        (remedy,) = told(answer_of("doctor", at, code=FAILED), "problem").values()
+        assert "again with Kvorum's `etcdutl snapshot restore`" in remedy
+        shutil.rmtree(member.data_dir)
+        output_of("snapshot", "restore", snapshot, at)
+        assert not told(answer_of("doctor", at), "problem")
+        cluster.restart(0)

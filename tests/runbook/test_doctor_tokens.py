@@ -1,13 +1,19 @@
 """`kvorum doctor` on members that do not accept each other's tokens."""
 
+from unittest.mock import AsyncMock
+
 import pytest
 
 from kvorum.client import Client
-from kvorum.ops.cluster_status import fetch_cluster_status
-from kvorum.ops.doctor import evidence
+from kvorum.client.calls.methods import AUTHENTICATE
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.doctor import evidence, tokens
 from kvorum.ops.doctor.checks import run_checks
 from kvorum.ops.doctor.findings import Severity
+from kvorum.proto.rpc_pb2 import AuthenticateResponse, StatusResponse
 from tests.cluster import start_cluster
+from tests.unit.client.calls.test_token import GuardedMember
+from tests.unit.client.fakes import client_of
 
 
 @pytest.mark.parametrize("keys", ["aa", "ab"])
@@ -33,3 +39,18 @@ async def test_different_jwt_keys_are_a_problem(tmp_path, monkeypatch, keys):
             )
     severities = [one.severity for one in run_checks(found) if "--auth-token" in one.remediation]
     assert severities == ([] if keys == "aa" else [Severity.PROBLEM])
+
+
+async def test_member_that_has_not_applied_the_login_yet_is_no_problem(monkeypatch):
+    member = GuardedMember()
+    login = member.unary[AUTHENTICATE.path] = AsyncMock(
+        side_effect=[AuthenticateResponse(token=token) for token in "12"]
+    )
+
+    async def catch_up(_):
+        member.good.add(str(login.await_count))
+
+    monkeypatch.setattr(tokens, "fetch_cluster_status", catch_up)
+    async with client_of(member, user="u", password="pw") as client:
+        lagging = MemberView(1, "m1", (), (), False, member.endpoint, StatusResponse())
+        assert await tokens.probe_token(client, ClusterView(1, (lagging,), 1, 1)) == {"m1": True}

@@ -65,6 +65,13 @@ def test_clusters_page(operator: Operator) -> None:
     operator.places[operator.pending[0].text.split()[-1]] = output.split()[1]  # the member's ID
     operator.run()
 
+    operator.open("clusters.md", "Change a member's address")
+    operator.run()
+    cluster.stop(learner)
+    cluster.members[learner].host = operator.places["10.0.0.7"]
+    cluster.restart(learner)
+    operator.run()
+
 
 def test_quorum_recovery_keeps_data(operator: Operator) -> None:
     cluster = operator.cluster

@@ -30,7 +30,7 @@ from kvorum.clock import monotonic_s
 from kvorum.cluster.ids import hex_id
 from kvorum.cluster.store import MembershipReader
 from kvorum.cluster.versions import check_not_downgraded
-from kvorum.datadir.stock_membership import MemoryBuckets, StockState, read_state
+from kvorum.datadir.stock_membership import MemoryBuckets, StockState, read_raft_log, read_state
 from kvorum.datadir.stored_state import (
     check_indexes,
     encode_conf_state,
@@ -136,6 +136,20 @@ def import_from_etcd(
     finally:
         if lock is not None:
             lock.release()
+
+
+def check_membership(options: ImportOptions) -> None:
+    """Read the membership as an import would, without changing a file.
+
+    Raises:
+        MembershipError: No member can import the directory, whatever its flags.
+    """
+    if not is_bolt(options.database):
+        return
+    snapshot, entries = read_raft_log(options.snap_dir, options.wal_dir)
+    with BoltFile.open(_database_of(options, snapshot), lock=False) as source:
+        index = index_of(source.get(META.name, CONSISTENT_INDEX), source.path)
+        read_state(0, snapshot, entries, index, _authoritative_membership(source))
 
 
 def remove_temp_files(snap_dir: Path) -> None:

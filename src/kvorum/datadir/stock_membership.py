@@ -37,6 +37,19 @@ _PLAIN: Final = frozenset(b"\x22\x2a\x32\x3a\x42\x4a\x52\x5a")
 A v2 request starts with field 1, so these need no decoding, which saves 1 µs each.
 """
 _HEADER_FIELDS: Final = frozenset({"header", "ID"})
+_RESTORE_AGAIN: Final = (
+    "If the directory has just been restored with an etcdctl before 3.5, move it away, and restore"
+    " the snapshot again with Kvorum's `etcdutl snapshot restore`"
+)
+_REPLACE: Final = "Replace this member, or restore a backup if the cluster has no healthy one"
+
+
+class MembershipError(DecodeError):
+    """The stored members are not those of Raft's configuration, which could split the quorum."""
+
+    def __init__(self, problem: str, advice: str) -> None:
+        super().__init__(f"{problem}; nothing was changed. {advice}")
+        self.problem, self.advice = problem, advice
 
 
 class MemoryBuckets:
@@ -98,9 +111,8 @@ def read_state(
     Raises:
         DecodeError: The snapshot or an entry is malformed, or they are inconsistent.
     """
-    rows = database_rows or MemoryBuckets()
-    cluster = Cluster(cluster_id, MembershipStore(rows))
-    state = StockState(cluster, rows, V2Data(None if snapshot is None else snapshot.data))
+    state = _new_state(cluster_id, snapshot, database_rows or MemoryBuckets())
+    cluster = state.cluster
     if database_rows is not None:
         cluster.restore()
         _check_roles(cluster, snapshot, log_entries)
@@ -123,22 +135,37 @@ def read_v2_data(snap_dir: Path, wal_dir: Path) -> V2Data:
     Raises:
         CorruptionError, DecodeError: The WAL or the Raft snapshot is corrupt.
     """
+    snapshot, log_entries = read_raft_log(snap_dir, wal_dir)
+    state = _new_state(0, snapshot, MemoryBuckets())
+    for entry in log_entries:
+        _take(state, entry, False, from_log=False)
+    return state.v2
+
+
+def _new_state(cluster_id: int, snapshot: Snapshot | None, rows: MemoryBuckets) -> StockState:
+    v2 = V2Data(None if snapshot is None else snapshot.data)
+    return StockState(Cluster(cluster_id, MembershipStore(rows)), rows, v2)
+
+
+def read_raft_log(snap_dir: Path, wal_dir: Path) -> tuple[Snapshot | None, list[Entry]]:
+    """Return the latest Raft snapshot and the entries after it, without changing a file."""
     snapshot, start = None, WalSnapshot()
     # `SnapshotFiles` would modify the directory
     for place in reversed(valid_snapshot_entries(wal_dir)):
         if (path := snap_dir / f"{place.term:016x}-{place.index:016x}.snap").exists():
             snapshot, start = read_snapshot(path), place
             break
-    return read_state(0, snapshot, read_wal(wal_dir, start).entries, 0, MemoryBuckets()).v2
+    return snapshot, read_wal(wal_dir, start).entries
 
 
 def _check_configuration(raft: ConfState, members: ConfState) -> None:
     """Require the snapshot's ConfState to match its members; a mismatch could split quorum."""
     if sorted(raft.voters) != members.voters or sorted(raft.learners) != members.learners:
-        raise DecodeError(
+        raise MembershipError(
             f"raft snapshot: its configuration (voters {_ids(raft.voters)}, learners"
             f" {_ids(raft.learners)}) is not that of its members (voters {_ids(members.voters)},"
-            f" learners {_ids(members.learners)})"
+            f" learners {_ids(members.learners)})",
+            _REPLACE,
         )
 
 
@@ -147,9 +174,11 @@ def _check_roles(cluster: Cluster, snapshot: Snapshot | None, log_entries: list[
 
     Stock has left rows of removed members, and made an updated learner a voter in its row alone
     (etcd PRs 20995 and 21736). Its Raft ignores the rows, but Kvorum's quorum would follow them.
+    An etcdctl before 3.5 restores the old cluster's rows, which may also be too few.
     """
     start = ConfState() if snapshot is None else snapshot.metadata.conf_state
     voters, learners = set(start.voters), set(start.learners)
+    missing = (voters | learners) - {member.id for member in cluster.members()}
     for entry in log_entries:
         if entry.type == EntryType.CONF_CHANGE and entry.data:
             change = ConfChange.decode(entry.data)
@@ -157,13 +186,21 @@ def _check_roles(cluster: Cluster, snapshot: Snapshot | None, log_entries: list[
                 voters.add(change.node_id)
             elif change.type == ConfChangeType.ADD_LEARNER_NODE:
                 learners.add(change.node_id)
+            elif change.type == ConfChangeType.REMOVE_NODE:
+                missing.discard(change.node_id)
     for member in cluster.members():
         if member.id not in (learners if member.is_learner else voters):
             name, role = hex_id(member.id), "learner" if member.is_learner else "voter"
-            raise DecodeError(
-                f"the database lists {name} as a {role}, but Raft does not; nothing was changed. "
-                f"Start the etcd that wrote it, and run `etcdctl member remove {name}`"
+            raise MembershipError(
+                f"the database lists {name} as a {role}, but Raft does not",
+                f"{_RESTORE_AGAIN}. Otherwise start the etcd that wrote it, and run"
+                f" `etcdctl member remove {name}`",
             )
+    if missing:
+        raise MembershipError(
+            f"Raft lists {hex_id(min(missing))} as a member, but the database does not",
+            f"{_RESTORE_AGAIN}. Otherwise replace this member",
+        )
 
 
 def _ids(numbers: list[int]) -> str:

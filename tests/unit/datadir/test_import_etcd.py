@@ -425,6 +425,24 @@ def test_import_of_36_with_a_member_row_that_contradicts_raft_is_rejected(
         opened(stock)
 
 
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_import_of_36_needs_a_row_for_each_member_of_raft(
+    stock: StockDirectory, is_removed: bool
+) -> None:
+    """Without the other's row, this member would be a quorum by itself."""
+    stock.snapshot_at = stock.change(add_change(0, OTHER))
+    stock.snapshot_conf.voters.append(OTHER.id)
+    if is_removed:
+        stock.change(remove_change(0, OTHER.id))
+    stock.rows = {MEMBERS: {member_key(OWN.id): OWN.encode()}, META: {STORAGE_VERSION: b"3.6.0"}}
+    stock.write()
+    if is_removed:
+        opened(stock).close()
+    else:
+        with refused(stock, CorruptionError, "Raft lists a2.*restore the snapshot again"):
+            opened(stock)
+
+
 def test_import_of_36_with_a_promoted_learner_keeps_it_a_voter(stock: StockDirectory) -> None:
     stock.snapshot_at = stock.change(add_change(0, replace(OTHER, is_learner=True)))
     stock.snapshot_conf.learners.append(OTHER.id)

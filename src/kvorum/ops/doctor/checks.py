@@ -246,6 +246,7 @@ def _disks(evidence: Evidence) -> Findings:
 
 
 def _network(evidence: Evidence) -> Findings:
+    yield from evidence.peer_urls
     for member_id, ping_s in evidence.ping_s.items():
         label, value = evidence.view.label_of(member_id), f"{ping_s * 1000:.1f} ms"
         text = f"{label} responds in {value}"

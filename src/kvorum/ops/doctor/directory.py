@@ -6,7 +6,8 @@ import shutil
 from pathlib import Path
 
 from kvorum.datadir.hashkv import file_hash_kv
-from kvorum.datadir.stock_membership import read_v2_data
+from kvorum.datadir.import_etcd import ImportOptions, check_membership
+from kvorum.datadir.stock_membership import MembershipError, read_v2_data
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.datadir.verify import verify_data_dir
 from kvorum.golang.text import format_size
@@ -42,13 +43,19 @@ def check_data_dir(data_dir: Path, wal_dir: Path | None) -> Findings:
         return
     text = "the database, the WAL and the Raft snapshots are consistent"
     yield Finding(Severity.OK, Check.FILES, target, "consistent", text)
+    wal_dir = wal_dir or data_dir / "member" / "wal"
+    try:
+        check_membership(ImportOptions(data_dir=data_dir, wal_dir=wal_dir))
+    except MembershipError as error:
+        text, fix = f"Kvorum does not start on it: {error.problem}", f"{error.advice}."
+        yield Finding(Severity.PROBLEM, Check.STORED_MEMBERS, target, "mismatch", text, fix)
     with StoppedMember(data_dir, read_only=True) as member, member.open_database() as database:
         alarms = [
             AlarmMember.FromString(key) for rows in database.rows(ALARM.name) for key, _ in rows
         ]
         version = database.get(CLUSTER.name, CLUSTER_VERSION)
         size_bytes = database.size_bytes
-        v2_keys = read_v2_data(member.snap_dir, wal_dir or data_dir / "member" / "wal").keys()
+        v2_keys = read_v2_data(member.snap_dir, wal_dir).keys()
     yield from alarm_findings(ClusterView(0, (), 0, 0, alarms=tuple(alarms)))
     hashed = file_hash_kv(member.database)
     value = f"{hashed.hash} at revision {hashed.hash_revision}"

@@ -12,6 +12,8 @@ from time import monotonic
 from kvorum.client import Client, TlsOptions, describe
 from kvorum.errors import WireError
 from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
+from kvorum.ops.doctor.findings import Finding
+from kvorum.ops.doctor.peer_urls import check_peer_urls
 from kvorum.ops.doctor.tokens import probe_token
 from kvorum.ops.errors import RefusedError
 from kvorum.ops.http_probes import HttpProbe, peer_certificate_until, probe_member
@@ -47,6 +49,8 @@ class Evidence:
     lenient: list[Lenient] = field(default_factory=list)
     accepts_token: dict[str, bool] = field(default_factory=dict)
     """By label; empty if the client has no token."""
+    peer_urls: list[Finding] = field(default_factory=list)
+    """Already judged, because what that check asks depends on the earlier answers."""
 
 
 async def collect_evidence(
@@ -81,6 +85,7 @@ async def collect_evidence(
     )
     pings = [await _ping_s(client, member) for member in reached]
     probes = {member.id: probe for member, probe in zip(reached, plain, strict=True)}
+    certificates = dict(zip(peer_urls, expiries, strict=True))
     return Evidence(
         view=view,
         probes=probes,
@@ -91,9 +96,10 @@ async def collect_evidence(
         else None,
         busiest=await _busiest(client, view, busy_s) if busy_s else NOT_REQUESTED,
         busy_s=busy_s,
-        peer_certificates=dict(zip(peer_urls, expiries, strict=True)),
+        peer_certificates=certificates,
         lenient=await exposed(client, view, await find_lenient(client, view, probes)),
         accepts_token=await probe_token(client, view) if view.leader_id else {},
+        peer_urls=await check_peer_urls(view, probes, certificates, tls, verify=verify),
     )
 
 

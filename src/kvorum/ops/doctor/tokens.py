@@ -12,7 +12,7 @@ from contextlib import suppress
 from kvorum.client import Client
 from kvorum.client.calls.methods import RANGE
 from kvorum.errors import InvalidAuthTokenError, PermissionDeniedError, WireError
-from kvorum.ops.cluster_status import ClusterView, MemberView
+from kvorum.ops.cluster_status import ClusterView, MemberView, fetch_cluster_status
 from kvorum.ops.command_line import flags_of
 from kvorum.ops.doctor.findings import CLUSTER, Check, Finding, Findings, Severity
 from kvorum.ops.member_reads import REQUEST_TIMEOUT_S
@@ -28,6 +28,10 @@ async def probe_token(client: Client, view: ClusterView) -> dict[str, bool]:
         return accepts
     # A restart or an idle time also ends a simple token on one member, so only a new one counts.
     async with client.at(*client.endpoints) as fresh:
+        with suppress(WireError):
+            await fresh.authenticate()
+            # Stock rejects a token until it has applied the login. This lets each member catch up.
+            await fetch_cluster_status(client)
         return await _send_token(fresh, view)
 
 

@@ -1,0 +1,40 @@
+"""Which signs make a peer URL stale, if it cannot be dialed from here."""
+
+import pytest
+
+from kvorum.ops.cluster_status import MemberView
+from kvorum.ops.doctor import peer_urls
+from kvorum.ops.doctor.findings import Severity
+from kvorum.ops.doctor.peer_urls import PeerSettings, judge
+
+OK, NOTE, _, WARNING, PROBLEM = Severity
+OLD, NEW, ANY = (f"http://{host}:2380" for host in ("10.0.0.1", "10.0.0.2", "0.0.0.0"))
+DIRECT, TUNNEL = "http://10.0.0.2:2379", "http://127.0.0.1:2379"
+
+# The stored URL, the listener, the advertised URL, the endpoint, the others' links, the verdict.
+CASES = {
+    "moved": (OLD, NEW, NEW, DIRECT, [], WARNING),
+    "moved, through a tunnel": (OLD, NEW, NEW, TUNNEL, [], WARNING),
+    "only the listener moved": (OLD, NEW, OLD, DIRECT, [], WARNING),
+    "moved, with a wildcard": (OLD, ANY, NEW, DIRECT, [], WARNING),
+    "restored with the default": ("http://localhost:2380", NEW, NEW, DIRECT, [], WARNING),
+    "updated": (NEW, NEW, OLD, TUNNEL, [], OK),
+    "updated, with a wildcard": (NEW, ANY, OLD, DIRECT, [], OK),
+    "updated, with a wildcard and a tunnel": (NEW, ANY, OLD, TUNNEL, [], NOTE),
+    "NAT and a tunnel": (OLD, NEW, OLD, TUNNEL, [], NOTE),
+    "unknown settings": (OLD, "", "", DIRECT, [], NOTE),
+    "nobody connects": (OLD, "", "", TUNNEL, [False, False], PROBLEM),
+    "one connects": (OLD, "", "", TUNNEL, [False, True], OK),
+    "the others connect through NAT": (OLD, NEW, OLD, DIRECT, [True, True], OK),
+    "updated to a wrong URL": (OLD, NEW, NEW, DIRECT, [True, True], PROBLEM),
+}
+
+
+@pytest.mark.parametrize("case", CASES)
+def test_peer_url_verdict(case, monkeypatch):
+    stored, listened, advertised, endpoint, links, severity = CASES[case]
+    monkeypatch.setattr(peer_urls, "fetch", lambda *_: b"")
+    member = MemberView(1, "m1", (stored,), (DIRECT,), False, endpoint)
+    settings = PeerSettings(tuple(listened.split()), tuple(advertised.split()))
+    by_label = dict(zip(("m2", "m3"), links, strict=False))
+    assert judge(member, settings, by_label, {}, 1 + len(links)).severity is severity
