@@ -370,3 +370,14 @@ def test_migrate_round_trip_works_with_systemd_unit(tmp_path):
     }
     assert lines <= set(done.stdout.splitlines()), done.stdout
     assert "with ETCD_FORCE_NEW_CLUSTER in /var/env, a restart removes" in done.stdout
+
+
+def test_migrate_refuses_the_marker_of_etcd_backup_restore():
+    with local_cluster(["stock3.6"]) as cluster:
+        (cluster.folder / "safe_guard").write_text("default")
+        done = kvorum(*migrate(cluster, "--local"))
+        assert done.returncode == REFUSED
+        assert "etcd-backup-restore" in done.stderr
+        assert "--skip-check=sidecar" in done.stderr
+        assert is_bolt(database_of(cluster.members[0]))
+        answer_of(*migrate(cluster, "--local", "--dry-run", "--skip-check=sidecar"))

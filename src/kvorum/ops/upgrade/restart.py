@@ -115,11 +115,12 @@ class MemberRestart:
             try:
                 await self._wait_for(entry.new, None if is_over else self.swap.check)
             except OperationError as error:
-                self._report(f"  {(failure := str(error))}")
+                failure = str(error)
             else:
                 return
             if is_up and await self._runs(entry.old):  # the restart had not begun
                 return
+            self._report(f"  {failure}")
         if obstacle := await self._rollback_obstacle():
             if await self._roll_forward(obstacle):
                 return
