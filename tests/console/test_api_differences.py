@@ -105,3 +105,11 @@ def test_yaml_formats_keep_any_language_readable(site: Site) -> None:
         assert [yaml.safe_load(one)["data"] for one in shown] == [text, text]
     assert all(f"  {line}\n" in one for line in lines for one in shown)
     site.etcd.delete(KEY)
+
+
+def test_history_shows_a_change_of_white_space(site: Site) -> None:
+    versions = versions_of(site, KEY, "a", "a ", "a\r\n")
+    assert [version["changes"] for version in versions[1:]] == [
+        ['white space: "a" → "a "'],
+        [r'white space: "a " → "a\r\n"'],
+    ]

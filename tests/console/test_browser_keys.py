@@ -433,6 +433,14 @@ def test_history_of_a_secret_says_that_hidden_data_changed_and_offers_no_restore
     site.etcd.delete(key)
 
 
+def test_diff_draws_changed_white_space(site: Site, tab: Tab) -> None:
+    for value in ("one\ntwo\n\nend", "one\r\ntwo \n\r\nend"):
+        site.etcd.put("/spaces", value)
+    tab.open(site.root, "keys", key="/spaces", tab="history")
+    tab.lists(".diff mark", ["␍", "·", "␍"])
+    site.etcd.delete("/spaces")
+
+
 def test_diff_marks_a_change_late_in_a_long_line(site: Site, tab: Tab) -> None:
     for word in ("старый", MARKUP):
         site.etcd.put("/marked", f"{'😀 ' * 2000}{word} end")

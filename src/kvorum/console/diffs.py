@@ -45,7 +45,8 @@ def compare(values: list[Value | None]) -> Document:
         old, old_marks = _joined([(changed, text) for changed, text, _ in runs])
         new, new_marks = _joined([(changed, text) for changed, _, text in runs])
         rows.append((is_changed, left and (left[0], old), right and (right[0], new)))
-        marks.append([old_marks, new_marks] if len(runs) > 1 else [[], []])
+        needs_marks = len(runs) > 1 or old.isspace() or new.isspace()
+        marks.append([old_marks, new_marks] if needs_marks else [[], []])
         size += json_size([rows[-1], marks[-1]])
     return {
         "rows": rows,

@@ -42,12 +42,17 @@ export const secretNote = (reveal) =>
 export const replayWarning = () =>
   page.cluster.may_be_stock && " For that, stock etcd loads its whole history, and delays writes.";
 
+const SYMBOLS = { " ": "·", "\t": "→", "\r": "␍" };
+
+/** Draws the white space of a change that has nothing else, and every carriage return. */
+const visible = (text) => text.replace(text.trim() ? /\r/g : /[ \t\r]/g, (char) => SYMBOLS[char]);
+
 /** `spans` are [start, end], in code points. */
 function withMarks(text, spans) {
   const chars = [...text];
   const part = (start, end) => chars.slice(start, end).join("");
   const marked = ([start, end], index) => [
-    h("mark", part(start, end)),
+    h("mark", visible(part(start, end))),
     part(end, spans[index + 1]?.[0]),
   ];
   return [part(0, spans[0]?.[0]), spans.map(marked)];
