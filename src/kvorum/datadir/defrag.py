@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from kvorum.datadir.ownership import copy_owner
 from kvorum.datadir.stopped import StoppedMember
 from kvorum.durable import discard, fsync_directory
 from kvorum.errors import ConfigError, CorruptionError
@@ -40,7 +41,7 @@ class DefragResult:
 
 
 def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
-    """Defragment the database in `data_dir`, keeping its format (LMDB or bbolt) and layout.
+    """Defragment the database in `data_dir`, keeping its owner, format (LMDB or bbolt) and layout.
 
     Raises:
         ConfigError: There is no database, it is in use, or there is no disk space for the copy.
@@ -63,6 +64,7 @@ def defrag(data_dir: Path, progress: Progress | None = None) -> DefragResult:
                     )
                 else:
                     _rewrite(source, temporary, progress)
+            copy_owner(path, temporary)
             os.rename(temporary, path)
         except BaseException:
             temporary.unlink(missing_ok=True)

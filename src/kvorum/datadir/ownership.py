@@ -10,6 +10,13 @@ WAL_SUFFIXES: Final = (".wal", ".tmp", ".broken")
 """Other files in a WAL directory do not belong to the member."""
 
 
+def copy_owner(original: Path, replacement: Path) -> None:
+    """If run as root, give `replacement` the owner and group of `original`."""
+    owner = original.stat()
+    if os.geteuid() == 0 and owner.st_uid != replacement.stat().st_uid:
+        os.chown(replacement, owner.st_uid, owner.st_gid, follow_symlinks=False)
+
+
 def chown_to_member(snap_dir: Path, wal_dir: Path, *others: Path) -> None:
     """If run as root, chown the files in these directories to the owner of `snap_dir`."""
     owner = snap_dir.stat()

@@ -1,5 +1,6 @@
 from __future__ import annotations
 
+import os
 import signal
 import sys
 import time
@@ -62,6 +63,17 @@ def test_defrag_shrinks_file_and_keeps_content(kind: str, tmp_path: Path) -> Non
     with open_database(database) as source:
         assert source.kind == kind
         assert source.check() == []
+
+
+@pytest.mark.integration
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root works on the files of another user")
+@pytest.mark.parametrize("kind", ["lmdb", "bbolt"])
+def test_defrag_as_root_keeps_the_owner(kind: str, tmp_path: Path) -> None:
+    database = make_member(tmp_path, kind, keys=10)
+    os.chown(database, 1234, 5678)
+    defrag(tmp_path)
+    statuses = [path.stat() for path in database.parent.iterdir()]
+    assert [(one.st_uid, one.st_gid) for one in statuses] == [(1234, 5678)]
 
 
 def test_running_members_database_is_rejected(tmp_path: Path) -> None:
