@@ -92,7 +92,9 @@ async def test_database_ahead_of_wal_is_rejected(tmp_path: Path) -> None:
         await put_many(server, 30)
     (copy / "member" / "snap" / "db").unlink()
     shutil.copy(tmp_path / "d" / "member" / "snap" / "db", copy / "member" / "snap" / "db")
-    with pytest.raises(CorruptionError, match=r"the WAL ends at index \d+, but the database"):
+    with pytest.raises(
+        CorruptionError, match=r"the WAL ends at index \d+, but the database.*replace this member"
+    ):
         open_at(copy)
 
 
