@@ -18,6 +18,7 @@ from __future__ import annotations
 
 import atexit
 import ctypes
+import fcntl
 import gc
 import importlib
 import json
@@ -33,6 +34,7 @@ import sys
 import threading
 from collections.abc import Callable, Mapping
 from functools import partial
+from itertools import pairwise
 from typing import Any, NoReturn
 
 import kvorum.cli
@@ -57,6 +59,7 @@ NEW_PROCESS = {"PYTHONFAULTHANDLER": "1"}
 """One of those, for a process that needs a command line and an environment of its own in /proc."""
 Mains = dict[str, Callable[[], None]]
 LIMITS = (resource.RLIMIT_NOFILE, resource.RLIMIT_FSIZE, resource.RLIMIT_AS)
+PASSED_FDS_MAX = 4
 _SIZE = struct.Struct("=I")
 _PR_SET_CHILD_SUBREAPER = 36
 
@@ -71,7 +74,7 @@ class Template:
         self.inherited = _inherited(os.environ)
 
     def fork(self, request: dict[str, Any], files: list[int]) -> int:
-        """Start a command with `files` as its standard streams, and return its pid."""
+        """Start a command with `files` as its standard streams and `pass_fds`. Return its pid."""
         data = json.dumps(request).encode()
         with self._lock:
             if self._socket is None:
@@ -115,8 +118,8 @@ class Popen(subprocess.Popen):
         argv = _forkable_argv(args)
         usual = (
             argv
-            and (executable, preexec, bool(close_fds), bool(pass_fds), bool(shell))
-            == (None, None, True, False, False)
+            and (executable, preexec, bool(close_fds), bool(shell)) == (None, None, True, False)
+            and len(pass_fds) <= PASSED_FDS_MAX
             and restore_signals
             and (gid, gids, uid, umask, new_session) == (None, None, None, -1, False)
             and group in ([], [-1])
@@ -127,7 +130,8 @@ class Popen(subprocess.Popen):
             super()._execute_child(args, *more)  # type: ignore[misc]
             return
         request = {"argv": argv, "cwd": os.fsdecode(cwd or os.getcwd()), "env": dict(env)}
-        self.pid = self.template.fork(request, files)
+        request["pass_fds"] = list(pass_fds)
+        self.pid = self.template.fork(request, [*files, *pass_fds])
         self._child_created = True
         self._close_pipe_fds(  # type: ignore[attr-defined]
             stdin_read, stdin_write, stdout_read, stdout_write, stderr_read, stderr_write
@@ -171,9 +175,12 @@ def _read_exactly(connection: socket.socket, size: int) -> bytes:
 
 def _run_command(mains: Mains, request: dict[str, Any], files: list[int]) -> NoReturn:
     """Run the requested command in this fork."""
-    for standard, given in enumerate(files):
-        os.dup2(given, standard)
-    os.closerange(3, os.sysconf("SC_OPEN_MAX"))
+    numbers = [0, 1, 2, *request["pass_fds"]]
+    copies = [fcntl.fcntl(given, fcntl.F_DUPFD, max(numbers) + 1) for given in files]
+    for number, copy in zip(numbers, copies, strict=True):
+        os.dup2(copy, number)
+    for kept, next_kept in pairwise([*sorted(set(numbers)), os.sysconf("SC_OPEN_MAX")]):
+        os.closerange(kept + 1, next_kept)
     signal.signal(signal.SIGINT, signal.default_int_handler)
     os.chdir(request["cwd"])
     os.environ.clear()
@@ -222,7 +229,7 @@ def _exit(code: int) -> NoReturn:
 def _serve(mains: Mains, connection: socket.socket) -> None:
     """Fork a command for each request."""
     while True:
-        head, files, _, _ = socket.recv_fds(connection, _SIZE.size, 3)
+        head, files, _, _ = socket.recv_fds(connection, _SIZE.size, 3 + PASSED_FDS_MAX)
         if not head:
             os._exit(0)
         request = json.loads(_read_exactly(connection, *_SIZE.unpack(head)))

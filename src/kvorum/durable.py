@@ -78,6 +78,7 @@ def discard(path: Path) -> bool:
     except OSError as error:
         import logging  # noqa: PLC0415 - a short command need not import it
 
+        error.filename = str(path)  # a pinned path has another form in system calls
         logging.getLogger(__name__).warning("failed to delete an obsolete file: %s", error)
         return False
     return True
@@ -92,4 +93,6 @@ def suggest_remedy(error: BaseException) -> str:
         return "raise the limit on open files"
     if number in {errno.EACCES, errno.EPERM}:
         return "correct the owner and mode of the files"
+    if number == errno.ENOENT:
+        return "put the files back"
     return "free disk space or repair the disk"

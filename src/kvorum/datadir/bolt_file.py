@@ -10,6 +10,7 @@ from typing import Final
 from kvorum.datadir.import_etcd import TEMP_PREFIX
 from kvorum.durable import fsync_directory
 from kvorum.errors import ConfigError
+from kvorum.pinned import replace_own
 from kvorum.storage.bbolt import write_bolt
 from kvorum.storage.buckets import BUCKETS, Bucket
 from kvorum.storage.files import DatabaseFile, Progress, Row
@@ -64,7 +65,7 @@ def write_temp_bolt(
 
 def replace_database(path: Path, database: Path) -> None:
     """Atomically and durably rename `path` to `database`."""
-    path.rename(database)
+    replace_own(path, database)
     fsync_directory(database.parent)
 
 

@@ -98,6 +98,7 @@ def export_to_etcd(
     force: bool,
     log: Logger,
     progress: Progress | None,
+    snap_dir: Path | None = None,
 ) -> None:
     """Convert a stopped member's data directory in place to stock etcd's format.
 
@@ -109,13 +110,14 @@ def export_to_etcd(
             `target` does not support.
         log: Receives progress messages.
         progress: Called with the bytes written.
+        snap_dir: The pinned path of its `member/snap`, if a member exports its own files.
 
     Raises:
         ConfigError: The directory is in use or cannot be exported. Nothing was changed.
         CorruptionError: The directory is corrupt.
     """
     started_s = monotonic_s()
-    with StoppedMember(data_dir) as member, member.open_database() as source:
+    with StoppedMember(data_dir, snap_dir=snap_dir) as member, member.open_database() as source:
         if not force:
             check_no_marker(member.snap_dir, _WITHOUT_V2_DATA)
         remove_temp_files(member.snap_dir)

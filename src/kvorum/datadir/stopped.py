@@ -23,13 +23,17 @@ class StoppedMember:
         database: The path of the database.
     """
 
-    def __init__(self, data_dir: Path, *, read_only: bool = False) -> None:
+    def __init__(
+        self, data_dir: Path, *, read_only: bool = False, snap_dir: Path | None = None
+    ) -> None:
         """Acquire the lock without waiting. With `read_only`, the disk need not be writable.
+
+        `snap_dir` is the pinned path of `member/snap`, if the caller has one.
 
         Raises:
             ConfigError: The database is missing, cannot be opened, or is in use.
         """
-        self.snap_dir = data_dir / "member" / "snap"
+        self.snap_dir = snap_dir or data_dir / "member" / "snap"
         self.database = self.snap_dir / "db"
         try:
             self._lock = FileLock(self.database, wait_s=0, create=False, shared=read_only)

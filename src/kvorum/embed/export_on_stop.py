@@ -10,44 +10,47 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import suppress
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from kvorum.datadir.export_etcd import export_to_etcd
 from kvorum.datadir.import_etcd import log_progress
 from kvorum.embed import sd_notify
 from kvorum.errors import KvorumError
 from kvorum.logs.logger import Logger
+from kvorum.pinned import name_files
 from kvorum.proto.versions import Version
-
-if TYPE_CHECKING:
-    from kvorum.config.config import Config
+from kvorum.server.bootstrap import MemberDirectories
 
 SLOWEST_BYTES_PER_S: Final = 10 * 1024 * 1024
 """Half the throughput measured on two CPUs at sixfold overload."""
 OTHER_WORK_S: Final = 60
 
 
-async def export_data_dir(config: Config, downgrade_target: Version | None, log: Logger) -> None:
+async def export_data_dir(
+    directories: MemberDirectories, downgrade_target: Version | None, log: Logger
+) -> None:
     """Export the data directory to etcd's format. The member must have closed its files.
 
     Args:
-        config: The member's configuration.
+        directories: The member's directories, which are still open.
         downgrade_target: The target version if a downgrade is enabled.
         log: Receives progress, and a warning if the export fails.
     """
-    _extend_stop_timeout((config.snap_path / "db").stat().st_size)
     try:
+        _extend_stop_timeout((directories.snap / "db").stat().st_size)
         # Use a thread, so that an embedding program's event loop keeps running.
         await asyncio.to_thread(
             export_to_etcd,
-            config.data_path,
-            config.wal_path,
+            directories.snap.parent.parent,
+            directories.wal,
             downgrade_target,
+            snap_dir=directories.snap,
             force=False,
             log=log,
             progress=log_progress(log, "exporting the database to etcd's format"),
         )
     except (KvorumError, OSError) as error:
+        name_files(error)
         log.warn(
             "failed to export the data directory; it stays in Kvorum's format, and stock etcd "
             "cannot start on it",

@@ -77,5 +77,8 @@ class FileLock:
         except FileNotFoundError:
             return False
 
+    def fileno(self) -> int:
+        return self._fd
+
     def release(self) -> None:
         os.close(self._fd)

@@ -18,7 +18,6 @@ Everything else runs on the backend's owner thread.
 from __future__ import annotations
 
 import contextlib
-import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from threading import Lock
@@ -26,6 +25,7 @@ from typing import Final
 
 import lmdb
 
+from kvorum.pinned import replace_own
 from kvorum.storage.batch import Batch
 from kvorum.storage.buckets import KEY, TABLES, Bucket
 from kvorum.storage.dirlock import FileLock
@@ -147,7 +147,7 @@ class Rewrite:
         with self._installing:
             if self.cancelled:
                 raise RewriteCancelledError
-            os.replace(self.path, path)
+            replace_own(self.path, path)
             self.installed = True
             self._copy.move_table(path)
             self._copy.refresh()

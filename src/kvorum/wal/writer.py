@@ -23,6 +23,7 @@ from typing import Final
 from kvorum.durable import fsync_directory, suggest_remedy
 from kvorum.errors import ConfigError, CorruptionError, KvorumError, describe_error
 from kvorum.histogram import SECONDS, Histogram
+from kvorum.pinned import name_files, pin
 from kvorum.proto.raftpb import Entry, HardState
 from kvorum.wal import segments as files
 from kvorum.wal.disposal import dispose
@@ -131,6 +132,7 @@ class Wal:
             if fsync:
                 fsync_directory(directory)
                 fsync_directory(directory.parent)
+            pin(Segment.named(directory, 0, 0).path, fd)
         except BaseException:
             os.close(fd)
             raise
@@ -186,6 +188,7 @@ class Wal:
                 if not repair:
                     raise CorruptionError(end.segment.path, end.offset, end.torn, ADVICE)
                 collector.contents.repaired = _keep_broken(end.segment.path, fsync=fsync)
+            pin(needed[-1].path, fd)
             _secure_end(fd, end, segment_bytes, fsync=fsync)
         except BaseException:
             for _, fd in locked:
@@ -259,6 +262,7 @@ class Wal:
     def _failed(self) -> WalFailedError:
         failure = self._failure
         assert failure is not None
+        name_files(failure)
         return WalFailedError(
             f"{self._locked[-1][0].path}: the WAL could not be written ({describe_error(failure)});"
             f" {suggest_remedy(failure)}, then restart the member"
@@ -282,6 +286,7 @@ class Wal:
             path.rename(segment.path)
             if self._fsync:
                 fsync_directory(self.directory)
+            pin(segment.path, fd)
         except BaseException:
             os.close(fd)
             raise
@@ -337,6 +342,7 @@ def purge_segments(directory: Path, max_wals: int) -> list[Path]:
                 break
             dispose(segment.path)
         except OSError as error:
+            name_files(error)
             _log.warning("failed to purge a WAL segment, so all later ones stay too: %s", error)
             break
         removed.append(segment.path)

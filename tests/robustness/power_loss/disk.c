@@ -48,6 +48,9 @@ static int path_of(int fd, char *path) {
 /* The path of a name that was given beside the descriptor of a folder, or AT_FDCWD. */
 static int path_at(int folder, const char *name, char *path) {
     char base[PATH_MAX] = "";
+    int pinned, prefix = 0; /* a member reaches its files through their folder's descriptor */
+    if (sscanf(name, "/proc/self/fd/%d/%n", &pinned, &prefix) == 1 && prefix > 0)
+        return path_at(pinned, name + prefix, path);
     if (name[0] != '/' && folder == AT_FDCWD && getcwd(base, sizeof base) == NULL)
         return 0;
     if (name[0] != '/' && folder != AT_FDCWD && !path_of(folder, base))

@@ -28,7 +28,7 @@ from typing import Any
 import bcrypt
 import lmdb
 
-from kvorum import clock, dialing, durable, stacks
+from kvorum import clock, dialing, durable, pinned, stacks
 from kvorum.client.calls import dial
 from kvorum.embed import listeners
 from kvorum.peer import service
@@ -49,7 +49,7 @@ PACKAGES = (
 )
 MODULES = (
     *("clock", "durable", "logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
-    "threads",
+    *("pinned", "threads"),
     *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
     *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
 )
@@ -139,6 +139,8 @@ def install(patches: Patches, kernel: Kernel, network: Network) -> None:
     patches.set(lmdb_open, "lmdb", _like(lmdb, open=partial(Lmdb, kernel)))
     patches.set(lmdb_file, "_pinned", partial(workers.pin_copy, kernel, lmdb_file._pinned))
     patches.set(disposal, "_check_unshared", lambda _: None)  # the disk keeps every file open
+    # As without /proc: the disk knows files by name, and workers have no descriptors of their own.
+    patches.set(pinned, "DESCRIPTORS", os.devnull)
     errors = SimpleNamespace(
         write=lambda text: kernel.thread.process.worker.stderr.write(text.encode())
     )

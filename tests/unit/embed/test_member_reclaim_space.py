@@ -125,7 +125,7 @@ async def leave_thin_pages(directory: Path, peers: dict[str, str]) -> None:
     async with member_of(directory, "m1", peers) as member, Client(member.client_urls) as client:
         for number in range(QUOTA // 4_096):
             await client.kv.put(b"k%d" % number, bytes(1_050))
-        path = member.server.state.backend.path
+        path = member.config.snap_path / "db"
     thin = path.with_name("thin")
     with LmdbFile.open(path) as source, BulkWriter(thin) as writer:
         for bucket in BUCKETS:

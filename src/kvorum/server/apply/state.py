@@ -101,7 +101,7 @@ class State:
         self.backend = opened.backend
         self.cluster = opened.cluster
         proposals.limit_to(self.usable_version)
-        self.v2 = V2Guard(options, log)
+        self.v2 = V2Guard(options, opened.directories.snap, log)
         self.headers = Headers(opened.cluster.id, opened.member_id)
         self.alarms = Alarms(self.backend)
         self.quota = Quota(
@@ -121,7 +121,7 @@ class State:
             checkpoint_persist=options.lease_checkpoint_persist,
         )
         self._open_users(options, emulates_36=rules is V3_6)
-        index = open_index(self.backend, rules, options.snap_path / saved_index.NAME, log)
+        index = open_index(self.backend, rules, opened.directories.snap / saved_index.NAME, log)
         # After the lessor: the store attaches keys to leases.
         self.store = Store(
             self.backend,

@@ -9,6 +9,8 @@ must not cost the cluster its quorum.
 
 from __future__ import annotations
 
+from pathlib import Path
+
 from kvorum.datadir.v2data import MARKER, SKIP_CHECK_ADVICE, V2Data, check_no_marker
 from kvorum.durable import replace_file
 from kvorum.logs.logger import Logger
@@ -19,8 +21,8 @@ from kvorum.server.options import V2_SKIP_CHECK, ServerOptions
 class V2Guard:
     """Tracks which v2 keys the cluster may hold."""
 
-    def __init__(self, options: ServerOptions, log: Logger) -> None:
-        self._snap_dir = options.snap_path
+    def __init__(self, options: ServerOptions, snap_dir: Path, log: Logger) -> None:
+        self._snap_dir = snap_dir
         self._may_drop = options.v2_deprecation == V2_SKIP_CHECK
         self._log = log
         self._data = V2Data(None, keeps_requests=False)

@@ -31,6 +31,7 @@ from kvorum.golang.text import duration_text
 from kvorum.logs.logger import Logger
 from kvorum.mvcc.saved_index import MARK_BYTES, Saving
 from kvorum.mvcc.store import Store
+from kvorum.pinned import name_files
 from kvorum.server.scheduling.time_budget import Background, next_turn
 from kvorum.shutdown import run_to_completion
 from kvorum.storage import CommitFailedError
@@ -167,6 +168,7 @@ class IndexSaver:
                 return
             await asyncio.to_thread(self._install, work)
         except (OSError, CommitFailedError) as error:
+            name_files(error)
             self._log.warn("failed to save the key index", path=str(self._path), error=error)
             return
         finally:

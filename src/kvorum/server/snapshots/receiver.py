@@ -191,9 +191,7 @@ class SnapshotInstaller:
             if _layout_of(received) == self.layout:
                 work = received
             else:
-                await self._workers.run_beside(
-                    _CONVERSION_WORKER, *map(os.fspath, (received, work)), str(self.layout)
-                )
+                await self._workers.run_beside(_CONVERSION_WORKER, received, work, str(self.layout))
             synced = asyncio.get_running_loop().run_in_executor(None, fsync_file, work)
             try:
                 stored = await self._read(work)

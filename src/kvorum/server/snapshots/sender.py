@@ -13,7 +13,6 @@ Followers do not count: each gets one snapshot at a time.
 from __future__ import annotations
 
 import asyncio
-import os
 import subprocess
 from collections.abc import Callable
 from typing import Final
@@ -26,6 +25,8 @@ from kvorum.logs.logger import Logger
 from kvorum.server.workers.output import WorkerOutput
 from kvorum.server.workers.pool import (
     OpeningGate,
+    check_database,
+    check_opened,
     failure_reason,
     start_worker,
     wait_committed,
@@ -246,11 +247,13 @@ class SnapshotSources:
         """
         if self._stopped:
             raise StoppedError
+        await check_database(self._backend)
         await wait_committed(self._backend, lambda: self._stopped)
         async with self._gate.opening():
             source = await self._spawn(ended, form)
             try:
                 await source.start()
+                await check_opened(self._backend)
             except BaseException:
                 await source.close()
                 raise
@@ -264,7 +267,7 @@ class SnapshotSources:
 
     async def _spawn(self, ended: Callable[[], None] | None, form: Format) -> SnapshotSource:
         process, reader, transport = await start_worker(
-            _MODULE, os.fspath(self._backend.path), form, output_bytes_max=_chunk_bytes(form)
+            _MODULE, self._backend.path, form, output_bytes_max=_chunk_bytes(form)
         )
         started_s = monotonic_s()
 

@@ -6,6 +6,7 @@ left for the member to replay. See `workers.pool` and `kvorum.storage.online_def
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable
 from contextlib import ExitStack
@@ -31,10 +32,11 @@ def _copy(used: Path, copy: Path, check: Callable[[], None]) -> None:
     with ExitStack() as stack:
         with LmdbFile.open(used, live=True) as source:
             writer = stack.enter_context(BulkWriter(copy, layout=source.layout))
+            original = used.stat()  # the member checks only this first opening
             signal_ready()
             newest = _copy_all(source, writer, check)
         for _ in range(PASSES_MAX):
-            count, newest = _copy_added(used, newest, writer, check)
+            count, newest = _copy_added(used, original, newest, writer, check)
             if count <= FEW_ROWS:
                 break
         writer.finish()
@@ -53,11 +55,17 @@ def _copy_all(source: LmdbFile, writer: BulkWriter, check: Callable[[], None]) -
 
 
 def _copy_added(
-    used: Path, newest: bytes, writer: BulkWriter, check: Callable[[], None]
+    used: Path,
+    original: os.stat_result,
+    newest: bytes,
+    writer: BulkWriter,
+    check: Callable[[], None],
 ) -> tuple[int, bytes]:
     """Copy the rows after `newest`. Returns their count and the new highest key."""
     count = 0
     with LmdbFile.open(used, live=True) as source:
+        if not os.path.samestat(original, used.stat()):
+            raise OSError(f"{used} was replaced during the copy")
         for rows in source.rows(KEY.name, newest + b"\0"):
             check()
             writer.add(KEY, rows)
