@@ -1,0 +1,30 @@
+"""Up to 0.6.0, a member sends a snapshot of whatever database is at its path."""
+
+import shutil
+
+import pytest
+
+from tests.compat.releases import RELEASES
+from tests.robustness.calls import Calls
+from tests.runbook.backups import backups_of
+from tests.runbook.ops_cli import FAILED, kvorum
+from tests.servers import start_server
+
+RELEASE_0_6 = RELEASES[6]
+
+
+@pytest.mark.extended
+def test_backup_fails_if_the_snapshot_lacks_acknowledged_writes(tmp_path):
+    with start_server(env=RELEASE_0_6.extract().variables) as server:
+        with Calls(server.target) as calls:
+            calls.put(b"early")
+        server.terminate()
+        older = shutil.copytree(server.data_dir, server.data_dir.with_name("older"))
+        server.restart()
+        with Calls(server.target) as calls:
+            calls.put(b"late")
+        shutil.rmtree(server.data_dir)
+        older.rename(server.data_dir)
+        done = kvorum("backup", "--once", f"--store={tmp_path}", f"--endpoints={server.target}")
+    assert (done.returncode, backups_of(str(tmp_path))) == (FAILED, [])
+    assert "ends at revision 2" in done.stderr
