@@ -21,6 +21,8 @@ from tests.waiting import wait_until
 
 STATES_OF_ONE = ("healthy", "force_new_cluster", "moved_data_dir")
 STATES = (*STATES_OF_ONE, "killed", "paused", "stalled", "cut_off", "wiped", "restored_alone")
+LOST_FILES = ("files_moved", "files_deleted", "files_replaced")
+"""The member runs on until it notices."""
 CALL_S = 30
 
 
@@ -120,6 +122,24 @@ class Subject:
         self.cluster.kill(victim)
         shutil.rmtree(self.cluster.members[victim].data_dir)
         self.cluster.start(victim)
+
+    def files_moved(self, victim):
+        self.cluster.move_leader((victim + 1) % len(self.intended))  # backups prefer a follower
+        self.cluster.members[victim].data_dir.rename(self.cluster.folder / "moved")
+
+    def files_deleted(self, victim):
+        self.files_moved(victim)
+        shutil.rmtree(self.cluster.folder / "moved", ignore_errors=True)
+
+    def files_replaced(self, victim):
+        """An older copy of the data directory takes its place."""
+        member = self.cluster.members[victim]
+        member.terminate()
+        older = shutil.copytree(member.data_dir, self.cluster.folder / "older")
+        self.cluster.restart(victim)
+        self.write(3)
+        self.files_moved(victim)
+        older.rename(member.data_dir)
 
     def restored_alone(self, victim):
         """Each member is restored from a snapshot of its own, and the victim's is older."""

@@ -7,14 +7,14 @@ from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 
-from tests.robustness.bad_states import subject_of
+from tests.robustness.bad_states import LOST_FILES, subject_of
 from tests.runbook.background import RUN_S, background_runs
 from tests.runbook.ops_cli import DONE
 
 COMMANDS = ("recover-quorum", "restore --store", "restore --from-data-dir")
 STATES = ("healthy", "killed", "paused", "stalled", "cut_off", "wiped", "restored_alone")
 DIVERGED = "restored_alone"
-"""In any other state a majority has all the data, so every command must succeed."""
+"""In any other state a majority has all the data, so every recovery must succeed."""
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,7 @@ def draw_recovery(random):
     return Recovery(
         random.choice(COMMANDS),
         kind=random.choice(("stock3.6", "kvorum3.6")),
-        state=random.choice(STATES),
+        state=random.choice((*STATES, *LOST_FILES)),
         victim=random.randrange(3),
         is_busy=random.random() < 0.5,
         kill_after_s=random.choice((None, 1.5 * random.random() ** 2)),
@@ -56,7 +56,7 @@ def check_recovery(case, tmp_path):
             endpoints = f"--endpoints={','.join(cluster.endpoints)}"
             code, text = _finish(begin("backup", "--once", store, endpoints))
             if code != DONE:
-                assert case.state == DIVERGED
+                assert case.state in {DIVERGED, *LOST_FILES}
                 return text
         for index in subject.intended:
             cluster.kill(index)
@@ -87,10 +87,9 @@ def _finish(run):
 
 
 def _words(case, cluster, store):
-    # An operator leaves out a directory that is empty.
-    kept = [
-        one for n, one in enumerate(cluster.members) if (case.state, n) != ("wiped", case.victim)
-    ]
+    # An operator leaves out a directory that is empty or gone.
+    is_gone = case.state in {"wiped", "files_moved", "files_deleted"}
+    kept = [one for n, one in enumerate(cluster.members) if not (is_gone and n == case.victim)]
     directories = ",".join(str(member.data_dir) for member in kept)
     if case.command == "recover-quorum":
         return ["recover-quorum", f"--data-dir={directories}"]

@@ -1,11 +1,13 @@
 """The life cycle of a backup store under random actions, against a model of each history.
 
 Whatever the store offers is restored and equals the model at that revision; whatever it does not
-offer is refused. While the service runs, no compaction loses a revision. The seed fixes the
-actions, but not their timing.
+offer is refused. While the service runs, no compaction loses a revision. Whatever the operator has
+done to a data directory, a backup that exits with 0 has every write that was acknowledged before it
+began. The seed fixes the actions, but not their timing.
 """
 
 import itertools
+import json
 import os
 import shutil
 import signal
@@ -30,20 +32,21 @@ from kvorum.ops.backup.catalog.layout import read_catalog
 from kvorum.ops.backup.catalog.lineage import group_lineages
 from kvorum.ops.backup.catalog.verification import verify_store
 from kvorum.ops.backup.stores.store import DirectoryStore
-from kvorum.ops.recovery.point_in_time import RestoreTarget
+from kvorum.ops.recovery.point_in_time import RestoreTarget, choose_backups
 from kvorum.ops.recovery.sources import StoreSource
 from kvorum.proto.lease_pb2 import Lease
 from tests.cluster import start_member
 from tests.interop.params import extended
 from tests.random_requests import Connection
 from tests.runbook.backups import backup_service
-from tests.runbook.ops_cli import answer_of, kvorum
-from tests.seeds import seeds
+from tests.runbook.ops_cli import DONE, answer_of, kvorum
+from tests.seeds import SEED, seeds
 from tests.waiting import wait_until
 
 STEPS = 14
 STEADY_S = 120.0
 SAMPLES = 6
+DEFAULT_TOKEN = "etcd-cluster"
 KEYS = [b"key%d" % number for number in range(8)]
 
 
@@ -56,6 +59,8 @@ class History:
     """One history of one cluster: `states[revision][key]` is value, create, mod, version, lease."""
 
     cluster_id: str
+    member: str
+    """Tells apart clusters that run with one ID."""
     begun_ms: int
     states: dict = field(default_factory=lambda: {1: {}})
     ttls: dict = field(default_factory=dict)
@@ -95,16 +100,16 @@ def contents_of(snapshot):
 class Site:
     """A cluster of one member, and the model of its present history."""
 
-    def __init__(self, world, *flags):
-        self.world, self.random = world, world.random
-        self.server = world.stack.enter_context(start_member(world.kind, *flags))
+    def __init__(self, world, *flags, name="m1"):
+        self.world, self.random, self.name = world, world.random, name
+        self.server = world.stack.enter_context(start_member(world.kind, f"--name={name}", *flags))
         self.begin()
 
     def begin(self, **inherited):
         self.member = self.world.stack.enter_context(Connection(self.server))
         cluster_id = f"{self.member.call('Status').header.cluster_id:x}"
         begun_ms = inherited.pop("begun_ms", 0)
-        self.history = History(cluster_id, begun_ms, **inherited)
+        self.history = History(cluster_id, self.name, begun_ms, **inherited)
         self.world.histories.append(self.history)
 
     def put(self):
@@ -154,6 +159,7 @@ class World:
         self.store = DirectoryStore(self.path)
         self.histories, self.numbers = [], itertools.count(1)
         self.site, self.other = Site(self), None
+        self.token, self.twins = DEFAULT_TOKEN, {}
         self.is_damaged = False
         self.counts = Counter()
         self._service_stack, self.service = stack.enter_context(ExitStack()), None
@@ -166,7 +172,8 @@ class World:
         self.service = self._service_stack.enter_context(running)
 
     def history_of(self, backup):
-        own = [one for one in self.histories if one.cluster_id == backup.cluster_id]
+        source = backup.cluster_id, backup.member
+        own = [one for one in self.histories if (one.cluster_id, one.member) == source]
         return [one for one in own if one.begun_ms <= backup.time_ms][-1]
 
     def offered(self):
@@ -254,35 +261,66 @@ class World:
 
     def restore_cluster(self):
         self.wait_steady()
+        self.replace_history(self.restore_directory)
 
-        def restore():
-            backup = self.random.choice(self.chains() or [None])
-            if backup is None:
-                return {}
-            old, server = self.site.history, self.site.server
-            revision = self.random.randint(backup.revision, backup.newest)
-            token = self.random.choice(("etcd-cluster", f"restored{next(self.numbers)}"))
-            answer_of(
-                "restore", f"--store={self.path}", f"--backup={backup.directory}",
-                f"--to-revision={revision}", f"--data-dir={server.data_dir}", "--name=m1",
-                f"--initial-cluster=m1={server.peer_url}", f"--initial-cluster-token={token}",
-                f"--initial-advertise-peer-urls={server.peer_url}",
-                *([f"--for-stock={self.kind[5:]}"] if self.kind != "kvorum" else []),
-            )  # fmt: skip
-            states = {number: old.states[number] for number in range(1, revision + 1)}
-            # Leases whose TTL was not recorded would expire under the test.
-            alive = {one[4] for one in states[revision].values()} - {0}
-            return {"states": states, "ttls": old.ttls, "alive": alive, "compacted": revision}
+    def move_directory(self):
+        self.replace_history(lambda: {}, while_running=self.move_away)
 
-        self.replace_history(restore)
+    def delete_directory(self):
+        self.replace_history(lambda: {}, while_running=self.delete)
 
-    def replace_history(self, make_directory):
-        """The service is paused, so that the new history may pass the old revision unseen."""
+    def replace_directory(self):
+        self.wait_steady()
+        remove = self.random.choice((self.move_away, self.delete))
+        self.replace_history(self.restore_directory, while_running=remove)
+
+    def move_away(self, path):
+        return path.rename(path.with_name(f"moved{next(self.numbers)}"))
+
+    def delete(self, path):
+        # In one step, and whatever the member creates there meanwhile.
+        shutil.rmtree(self.move_away(path), ignore_errors=True)
+
+    def restore_directory(self):
+        """Restore into the member's path, and return what the new history inherits."""
+        backup = self.random.choice(self.chains() or [None])
+        if backup is None:
+            return {}
+        old, server = self.site.history, self.site.server
+        revision = self.random.randint(backup.revision, backup.newest)
+        self.token = self.random.choice((DEFAULT_TOKEN, f"restored{next(self.numbers)}"))
+        answer_of(
+            "restore", f"--store={self.path}", f"--backup={backup.directory}",
+            f"--to-revision={revision}", f"--data-dir={server.data_dir}", "--name=m1",
+            f"--initial-cluster=m1={server.peer_url}", f"--initial-cluster-token={self.token}",
+            f"--initial-advertise-peer-urls={server.peer_url}",
+            *([f"--for-stock={self.kind[5:]}"] if self.kind != "kvorum" else []),
+        )  # fmt: skip
+        states = {number: old.states[number] for number in range(1, revision + 1)}
+        # Leases whose TTL was not recorded would expire under the test.
+        alive = {one[4] for one in states[revision].values()} - {0}
+        return {"states": states, "ttls": old.ttls, "alive": alive, "compacted": revision}
+
+    def replace_history(self, make_directory, while_running=None):
+        """The service is paused, so that the new history may pass the old revision unseen.
+
+        `while_running` removes the directory before the member is stopped, and a backup follows.
+        """
         site, reached = self.site, self.site.history.revision
         with self.paused():
-            site.server.kill9()
-            shutil.rmtree(site.server.data_dir)
-            begun_ms, inherited = unix_ms(), make_directory()
+            self.token = DEFAULT_TOKEN
+            if while_running:
+                site.burst()
+                while_running(site.server.data_dir)
+                inherited = make_directory()
+                self.back_up(site, may_fail=True)
+                if site.server.returncode is None:
+                    site.server.kill9()
+            else:
+                site.server.kill9()
+                shutil.rmtree(site.server.data_dir)
+                inherited = make_directory()
+            begun_ms = unix_ms()
             site.server.restart()
             site.begin(begun_ms=begun_ms, **inherited)
             history = site.history
@@ -304,18 +342,32 @@ class World:
             site = self.site
         before = group_lineages(read_catalog(self.store).backups)
         self._service_stack.close()  # else its lock forbids retention
-        done = kvorum(
-            "backup",
-            "--once",
-            "--keep=1",
-            f"--store={self.path}",
-            f"--endpoints={site.server.target}",
-        )
-        assert done.returncode == 0 or self.is_damaged, done.stderr
+        self.back_up(site, "--keep=1", may_fail=self.is_damaged)
         after = {one.id: one for one in group_lineages(read_catalog(self.store).backups)}
         for lineage in before:
             assert after[lineage.id].newest >= lineage.newest, "retention removed too much"
         self.start_service()
+
+    def back_up_twin(self):
+        """A second cluster with the same ID writes to the store, and the first one goes on."""
+        self.wait_steady()
+        if self.token not in self.twins:
+            url = self.site.server.peer_url
+            flags = f"--initial-cluster=twin={url}", f"--initial-advertise-peer-urls={url}"
+            token = f"--initial-cluster-token={self.token}"
+            self.twins[self.token] = Site(self, *flags, token, name="twin")
+        twin = self.twins[self.token]
+        assert twin.history.cluster_id == self.site.history.cluster_id
+        twin.burst()
+        self.back_up(twin)
+        self.wait_steady()
+        with self.paused():
+            try:
+                chosen = choose_backups(self.offered(), RestoreTarget())[0]
+            except KvorumError as error:
+                assert self.is_damaged or "; pass --lineage=" in str(error)  # noqa: PT017
+            else:
+                assert self.history_of(chosen) is self.site.history, "it takes the other cluster"
 
     def damage_file(self):
         self.wait_steady()
@@ -334,7 +386,18 @@ class World:
         self._service_stack.close()
         self.start_service()
 
-    # The invariant.
+    # The invariants.
+
+    def back_up(self, site, *flags, may_fail=False):
+        where = f"--store={self.path}", f"--endpoints={site.server.target}"
+        done = kvorum("backup", "--once", "--output=json", *where, *flags)
+        assert "Traceback" not in done.stderr
+        assert done.returncode == DONE or may_fail, done.stderr
+        if done.returncode == DONE:
+            history, name = site.history, json.loads(done.stdout)["name"]
+            keys = self.restored(RestoreTarget(backup=name, revision=history.revision))
+            assert keys == history.states[history.revision]
+        self.counts[f"backups with exit code {done.returncode}"] += 1
 
     def restored(self, goal):
         with tempfile.TemporaryDirectory(dir=self.folder) as place:
@@ -381,23 +444,31 @@ class World:
                 self.restored(RestoreTarget())
 
 
+MISTAKES = (
+    World.back_up_twin,
+    World.replace_directory,
+    World.move_directory,
+    World.delete_directory,
+    World.wipe_member,
+)
 ACTIONS = {
     World.traffic: 4,
     World.store_outage: 2,
     World.kill_service: 2,
     World.restart_member: 1,
-    World.wipe_member: 1,
     World.restore_cluster: 2,
     World.back_up_once: 2,
     World.damage_file: 1,
+    **dict.fromkeys(MISTAKES, 1),
 }
 
 
-def run(seed, kind, folder):
+def run(seed, kind, folder, actions=()):
     with ExitStack() as stack:
         world = World(seed, kind, folder, stack)
         try:
-            for action in world.random.choices(list(ACTIONS), list(ACTIONS.values()), k=STEPS):
+            drawn = world.random.choices(list(ACTIONS), list(ACTIONS.values()), k=STEPS)
+            for action in actions or drawn:
                 print(action.__name__, end=" ", flush=True)
                 action(world)
                 world.check()
@@ -418,3 +489,8 @@ def test_every_restore_equals_the_model_or_fails(kind, tmp_path):
         (folder := tmp_path / str(seed)).mkdir()
         run(f"{kind}/{seed}", kind, folder)
         shutil.rmtree(folder)
+
+
+@pytest.mark.extended
+def test_backups_equal_the_model_after_each_mistake_of_an_operator(tmp_path):
+    run(SEED, "kvorum", tmp_path, MISTAKES)

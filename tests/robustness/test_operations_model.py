@@ -343,6 +343,8 @@ def test_bad_state_is_named(case, text, tmp_path):
         extended(Recovery("recover-quorum", state="restored_alone"), "the members have diverged"),
         extended(Recovery("recover-quorum", state="cut_off", kill_after_s=0.2), "Verified"),
         extended(Recovery("restore --store", state="stalled", is_busy=True), "restored revision"),
+        extended(Recovery("restore --store", "kvorum3.6", "files_replaced"), "restored revision"),
+        extended(Recovery("recover-quorum", "kvorum3.6", "files_deleted"), "Verified"),
     ],
     ids=lambda value: value.command + "-" + value.state if isinstance(value, Recovery) else "",
 )
