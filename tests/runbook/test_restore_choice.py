@@ -30,9 +30,9 @@ def choices(store):
     refused = kvorum(*words)
     assert (refused.returncode, snapshot.exists()) == (WRONG_USE, False), refused.stderr
     for flag in re.findall(r"--(?:lineage|backup)=\S+", refused.stderr):
-        count = answer_of(*words, flag)["keys"]
+        done = kvorum(*words, flag)
         found[flag] = sorted(keys_in(snapshot))
-        assert count == len(found[flag])
+        assert f" has {len(found[flag])} key" in done.stderr
         snapshot.unlink()
     return found
 

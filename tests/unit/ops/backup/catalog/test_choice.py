@@ -174,6 +174,7 @@ CASES = {
     "an empty start after a restore": (f"{RESTORED}, E full", "BE"),
     "an empty start that overtakes": (f"{WIPED}, E segment 900, E shrink 1, E full", "AE"),
     "an empty start after three keys": ("A put 3, A full, E full", "AE"),
+    "one key after ten": ("A put 10, A full, E put 1, E full", "AE"),
     "an empty start after segments": ("A full, A segment 200, E put 1, E full", "AE"),
     "the same first write": (f"A put 1 setup, {LIVE}, E put 1 setup, E full", "AE"),
     "two empty starts": (f"{WIPED}, F put 1, F full", "AF"),
