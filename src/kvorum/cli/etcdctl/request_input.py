@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 from kvorum.cli.shared.exits import CommandError, Exit
 from kvorum.cli.shared.stdio import stdin
 
@@ -11,10 +13,10 @@ _CHUNK_BYTES = 1024 * 1024
 
 
 class RequestInput:
-    """Reads up to `MAX_INPUT_BYTES`, or `max_request_bytes` if that is more."""
+    """Reads up to `MAX_INPUT_BYTES`, or `max_request_bytes()` if that is more."""
 
-    def __init__(self, max_request_bytes: int) -> None:
-        self._limit_bytes = max(MAX_INPUT_BYTES, max_request_bytes)
+    def __init__(self, max_request_bytes: Callable[[], int]) -> None:
+        self._max_request_bytes = max_request_bytes
         self._read_bytes = 0
 
     def read(self) -> bytes:
@@ -33,10 +35,11 @@ class RequestInput:
 
     def _count(self, chunk: bytes) -> bytes:
         self._read_bytes += len(chunk)
-        if self._read_bytes > self._limit_bytes:
+        if self._read_bytes > MAX_INPUT_BYTES and self._read_bytes > self._max_request_bytes():
+            limit_bytes = max(MAX_INPUT_BYTES, self._max_request_bytes())
             raise CommandError(
                 Exit.ERROR,
-                f"standard input has more than {self._limit_bytes} bytes, so nothing was sent;"
+                f"standard input has more than {limit_bytes} bytes, so nothing was sent;"
                 " a larger request needs a larger --max-request-bytes",
             )
         return chunk

@@ -16,7 +16,7 @@ def test_txn_is_read_in_order_up_to_max_request_bytes(monkeypatch):
     stream = BytesIO(text * 2)
     monkeypatch.setattr(request_input, "stdin", lambda: stream)
     monkeypatch.setattr(request_input, "MAX_INPUT_BYTES", 10)
-    request = _read_transaction(RequestInput(len(text)), interactive=False)
+    request = _read_transaction(RequestInput(lambda: len(text)), interactive=False)
     assert [operation.request_delete_range.key for operation in request.success] == keys
     with pytest.raises(CommandError, match="standard input has more than"):
-        _read_transaction(RequestInput(len(text) - 1), interactive=False)
+        _read_transaction(RequestInput(lambda: len(text) - 1), interactive=False)

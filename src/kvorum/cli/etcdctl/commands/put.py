@@ -10,7 +10,7 @@ from kvorum.cli.etcdctl.wire import PUT
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL, STRING
-from kvorum.cli.shared.settings import load_settings
+from kvorum.cli.shared.settings import Settings, load_settings
 from kvorum.golang.quote import to_bytes
 from kvorum.golang.values import GoParseError, parse_int
 from kvorum.static import Any
@@ -31,12 +31,17 @@ _ARGUMENTS = "put command needs 1 argument and input from stdin or 2 arguments"
 @flag("ignore-value", BOOL, False, "keep the key's current value")
 @flag("ignore-lease", BOOL, False, "keep the key's current lease")
 def put(call: Context) -> None:
-    # As in stock, wrong arguments are reported first, unless the input's limit is needed.
-    settings = load_settings(call) if len(call.args) == 1 else None
-    source = RequestInput(settings.max_request_bytes) if settings else None
+    loaded: Settings | None = None
+
+    def settings() -> Settings:
+        """Load them late: stock reports wrong arguments before any warning about variables."""
+        nonlocal loaded
+        loaded = loaded or load_settings(call)
+        return loaded
+
+    source = RequestInput(lambda: settings().max_request_bytes)
     fields = put_fields(call.args, call.flag_set.values, source)
-    settings = settings or load_settings(call)
-    run_unary(settings, PUT, fields, lambda display, response: display.put(response))
+    run_unary(settings(), PUT, fields, lambda display, response: display.put(response))
 
 
 def put_fields(

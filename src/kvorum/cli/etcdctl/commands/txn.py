@@ -47,7 +47,7 @@ def txn(call: Context) -> None:
         raise bad_args("txn command does not accept argument")
 
     async def body(session: Session) -> None:
-        source = RequestInput(session.settings.max_request_bytes)
+        source = RequestInput(lambda: session.settings.max_request_bytes)
         request = _read_transaction(source, interactive=call.get_bool("interactive"))
         # No timeout, as in stock.
         response = await session.client.kv.commit(request, timeout_s=None)
