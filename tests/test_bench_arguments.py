@@ -51,12 +51,12 @@ def test_crowd_refuses_an_unknown_row(capsys):
 
 
 @pytest.mark.parametrize(
-    ("words", "unlimited"), [([], 5), (["--cpu-limit=0"], 6), (["--cpu-limit=0.4"], 0)]
+    ("words", "unlimited"), [([], 5), (["--cpu-limit=0"], 8), (["--cpu-limit=0.4"], 0)]
 )
 def test_crowd_states_its_conditions(words, unlimited):
     text = "\n".join(conditions(new_parser().parse_args(["--agents=5000", *words])))
     assert "5,000 agents" in text
-    assert (text.count("TTL"), text.count("CPU limit: none")) == (6, unlimited)
+    assert (text.count("TTL"), text.count("CPU limit: none")) == (8, unlimited)
 
 
 def test_sigterm_runs_the_cleanup():

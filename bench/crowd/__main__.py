@@ -17,7 +17,7 @@ from tests.certificates import Certificates
 from tests.servers import ServerError
 
 from bench.arguments import between, commands_of, run
-from bench.crowd.rows import OVERLOAD_CORES, ROWS, Measured, RampUpError
+from bench.crowd.rows import ROWS, Measured, RampUpError
 from bench.crowd.trial import new_trial
 from bench.loadgen import LoadError, build
 from bench.results import Figures
@@ -26,9 +26,10 @@ from bench.secured import certificates, issue_ecdsa_client
 
 SIZES = {
     "--agents": (2000, "failover and restart"),
+    "--limited-agents": (1000, "limited"),
     "--paused-clients": (1200, "pause"),
     "--waiters": (1000, "lock"),
-    "--holders": (50, "overload"),
+    "--holders": (50, "overload and flood"),
     "--leases": (500, "renewals"),
 }
 
@@ -51,7 +52,7 @@ def new_parser() -> argparse.ArgumentParser:
     add(
         "--cpu-limit",
         type=between(0.0, 1024.0),
-        help=f"cores for each member; 0: no limit (default: {OVERLOAD_CORES} in overload, else 0)",
+        help="cores for each member; 0: no limit (default: each row has its own)",
     )
     add("--timeout", type=between(1.0, 3600.0), default=65, help="of a wait (default: 65 s)")
     add(

@@ -50,8 +50,19 @@ class Crowd:
             time.sleep(POLL_S)
         return time.monotonic() - since_s
 
-    def wait_served(self) -> float:
-        return self.wait(lambda now: now.served == self.size, self.epoch_began_s)
+    def wait_served(self) -> tuple[float, float]:
+        """Return the time until all are served, and the longest in which their number stalled."""
+        most, grown_s, stalled_s = 0, self.epoch_began_s, 0.0
+
+        def are_served(now: Counters) -> bool:
+            nonlocal most, grown_s, stalled_s
+            stalled_s = max(stalled_s, time.monotonic() - grown_s)
+            if now.served > most:
+                most, grown_s = now.served, time.monotonic()
+            return now.served == self.size
+
+        took_s = self.wait(are_served, self.epoch_began_s)
+        return took_s, stalled_s
 
     def wait_settled(self) -> float:
         return self.wait(lambda now: now.settled == self.size, self.epoch_began_s)

@@ -9,6 +9,7 @@ from collections.abc import Callable, Generator, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import partial
+from typing import Any
 
 from tests.servers import Server, is_healthy
 from tests.waiting import wait_until
@@ -24,11 +25,16 @@ PAUSE_TTL_S, PAUSE_S = 30, 6
 LOCK_TTL_S, LOCK_RAMP_S, LOCK_S = 60, 3, 10
 QUEUED_SHARE = 0.99
 """Some waiters are always between two turns."""
-OVERLOAD_TTL_S, OVERLOAD_S, OVERLOAD_FACTOR, OVERLOAD_CORES = 10, 15, 2, 0.15
-CAPACITY_S, PUT_WORKERS, PUT_CONNECTIONS = 4, 480, 48
+OVERLOAD_TTL_S, OVERLOAD_S, OVERLOAD_FACTOR, OVERLOAD_CORES = 10, 60, 2, 0.15
+FIRST_S, LAST_S = 15, 20
+"""A FIFO queue serves for a few deadlines under any overload. Only the end shows what lasts."""
+FLOOD_S, FLOOD_FACTOR, FLOOD_CORES, FLOOD_CONNECTIONS, READ_EVERY_S = 30, 3, 0.1, 800, 3
+LIMITED_CORES = 0.15
+CAPACITY_S, WORKERS, CONNECTIONS = 4, 480, 48
 RENEWALS_TTL_S, RENEWALS_S, ROUND_TRIP_MS = 3600, 3, 30
 
 SERVED, LOST, UNKNOWN = "all served, s", "leases lost", "leases neither renewed nor lost"
+APPLIED_LATE = "puts applied after the last deadline, s"
 
 Measured = Generator[tuple[str, Figures], None, None]
 """The figures of one or more rows, each as soon as it is known."""
@@ -41,9 +47,11 @@ class RampUpError(Exception):
         self.figures = figures
 
 
-def ramp_up(trial: Trial, size: int, ttl_s: int, at: Server | None, watches: int = 0) -> Crowd:
+def ramp_up(
+    trial: Trial, size: int, ttl_s: int, at: Server | None, watches: int = 0, **flags: object
+) -> Crowd:
     ramp_s = size / STARTS_PER_S
-    crowd = trial.start_crowd(size, at, ttl=ttl_s, watches=watches, ramp=f"{ramp_s}s")
+    crowd = trial.start_crowd(size, at, ttl=ttl_s, watches=watches, ramp=f"{ramp_s}s", **flags)
     late_s = crowd.wait(lambda now: now.served == now.settled == size, time.monotonic() + ramp_s)
     if math.isinf(late_s):
         now = crowd.counters()
@@ -71,7 +79,7 @@ def recovery(trial: Trial, crowd: Crowd, event: Callable[[], None]) -> Figures:
     with trial.footprint(figures), leases(crowd, figures), trial.cpu(figures):
         event()
         crowd.begin_epoch()
-        figures[SERVED] = crowd.wait_served()
+        figures[SERVED], figures["longest stall, s"] = crowd.wait_served()
         figures["clients not served"] = crowd.size - crowd.counters().served
     return figures
 
@@ -102,6 +110,12 @@ def restart(trial: Trial, chosen: argparse.Namespace) -> Measured:
     yield "restart", recovery(trial, crowd, partial(restart_all, trial))
 
 
+def limited(trial: Trial, chosen: argparse.Namespace) -> Measured:
+    with trial.without_cpu_limit():
+        crowd = ramp_up(trial, chosen.limited_agents, AGENT_TTL_S, None, WATCHES)
+    yield "limited", recovery(trial, crowd, partial(restart_all, trial))
+
+
 def pause(trial: Trial, chosen: argparse.Namespace) -> Measured:
     follower = trial.follower()
     crowd = ramp_up(trial, chosen.paused_clients, PAUSE_TTL_S, follower.server)
@@ -125,20 +139,49 @@ def lock(trial: Trial, chosen: argparse.Namespace) -> Measured:
     yield "lock", figures
 
 
+def capacity_of(trial: Trial, job: str, at: Server | None, **flags: object) -> float:
+    flags |= {"clients": WORKERS, "warmup": WORKERS, "total": 10**7}
+    return float(trial.load(job, at, CONNECTIONS, seconds=CAPACITY_S, **flags)["per_second"])
+
+
 def overload(trial: Trial, chosen: argparse.Namespace) -> Measured:
-    closed_loop = {"clients": PUT_WORKERS, "warmup": PUT_WORKERS, "total": 10**7}
-    report = trial.load("put", None, PUT_CONNECTIONS, seconds=CAPACITY_S, **closed_loop)
-    capacity = report["per_second"]
+    capacity = capacity_of(trial, "put", None)
     crowd = ramp_up(trial, chosen.holders, OVERLOAD_TTL_S, None)
     figures: Figures = {"capacity, puts/s": capacity}
     with trial.footprint(figures), leases(crowd, figures), trial.cpu(figures):
         rate = OVERLOAD_FACTOR * capacity
-        report = trial.load("overload", None, PUT_CONNECTIONS, rate=rate, seconds=OVERLOAD_S)
+        times = {"seconds": OVERLOAD_S, "first": FIRST_S, "last": LAST_S}
+        timeout = f"{trial.timeout_s}s"
+        report = trial.load("overload", None, CONNECTIONS, rate=rate, timeout=timeout, **times)
         crowd.begin_epoch()
-        offered = report["extra"]["offered_per_second"]
-        for name, per_s in (("offered", offered), ("served", report["per_second"])):
-            figures |= {f"{name}, puts/s": float(per_s), f"{name} / capacity": per_s / capacity}
+        figures |= shares(report, capacity, "puts")
+        extra = report["extra"]
+        figures[f"served / capacity, first {FIRST_S} s"] = extra["first_per_second"] / capacity
+        figures[f"served / capacity, last {LAST_S} s"] = extra["last_per_second"] / capacity
+        figures[APPLIED_LATE] = float(extra.get("applied_late_seconds", math.inf))
     yield "overload", figures
+
+
+def flood(trial: Trial, chosen: argparse.Namespace) -> Measured:
+    follower = trial.follower().server
+    trial.load("fill", follower, 1, keys=1)
+    capacity = capacity_of(trial, "range", follower, key_space=1)
+    crowd = ramp_up(trial, chosen.holders, OVERLOAD_TTL_S, follower, read_every=f"{READ_EVERY_S}s")
+    figures: Figures = {"capacity, gets/s": capacity}
+    with trial.footprint(figures), leases(crowd, figures), trial.cpu(figures):
+        flags = {"gets": True, "key_space": 1, "rate": FLOOD_FACTOR * capacity, "seconds": FLOOD_S}
+        report = trial.load("overload", follower, FLOOD_CONNECTIONS, **flags)
+        crowd.begin_epoch()
+        figures |= shares(report, capacity, "gets")
+    yield "flood", figures
+
+
+def shares(report: dict[str, Any], capacity: float, calls: str) -> Figures:
+    figures: Figures = {}
+    offered = report["extra"]["offered_per_second"]
+    for name, per_s in (("offered", offered), ("served", report["per_second"])):
+        figures |= {f"{name}, {calls}/s": float(per_s), f"{name} / capacity": per_s / capacity}
+    return figures
 
 
 def renewals(trial: Trial, chosen: argparse.Namespace) -> Measured:
@@ -167,6 +210,11 @@ AGENTS = f"{{agents:,}} agents with {WATCHES} watches, TTL {AGENT_TTL_S} s"
 ROWS = {
     "failover": Row(failover, f"{AGENTS}; the leader is killed"),
     "restart": Row(restart, f"{AGENTS}; all members are killed and restarted"),
+    "limited": Row(
+        limited,
+        f"a restart with {{limited_agents:,}} agents, TTL {AGENT_TTL_S} s",
+        cores=LIMITED_CORES,
+    ),
     "pause": Row(
         pause,
         f"{{paused_clients:,}} clients, TTL {PAUSE_TTL_S} s; their follower stops for {PAUSE_S} s",
@@ -177,6 +225,12 @@ ROWS = {
         f"{{holders:,}} clients, TTL {OVERLOAD_TTL_S} s;"
         f" puts at {OVERLOAD_FACTOR} times the capacity for {OVERLOAD_S} s",
         cores=OVERLOAD_CORES,
+    ),
+    "flood": Row(
+        flood,
+        f"{{holders:,}} clients, TTL {OVERLOAD_TTL_S} s; {FLOOD_CONNECTIONS} connections send their"
+        f" follower gets at {FLOOD_FACTOR} times its capacity for {FLOOD_S} s",
+        cores=FLOOD_CORES,
     ),
     "renewals": Row(
         renewals,

@@ -53,8 +53,17 @@ class Trial:
         before_s = sum(os.times()[2:4])
         report = load(self.program, job, self._targets(at), **flags)
         self._job_cpu_s += sum(os.times()[2:4]) - before_s
-        self._job_connections += conns
+        self._job_connections += conns + (job == "overload")  # that job has an observer
         return report
+
+    @contextmanager
+    def without_cpu_limit(self) -> Iterator[None]:
+        cores = self.meters[0].cores
+        for meter in self.meters:
+            meter.cores = os.cpu_count() or 1  # with 0, a member that is stopped would stay so
+        yield
+        for meter in self.meters:
+            meter.cores = cores
 
     @contextmanager
     def cpu(self, figures: Figures) -> Iterator[None]:

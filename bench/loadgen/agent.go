@@ -4,10 +4,12 @@ import (
 	"context"
 	"strconv"
 	"sync/atomic"
+	"time"
 
 	"go.etcd.io/etcd/api/v3/mvccpb"
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.etcd.io/etcd/client/v3/concurrency"
+	"google.golang.org/grpc"
 )
 
 // An agent is one client of a crowd.
@@ -31,7 +33,7 @@ func newAgent(c *crowd, key string) *agent {
 func (a *agent) start(ctx context.Context, isWaiter bool) {
 	// Even without waiting for a connection, a starved process can miss the dial timeout.
 	create := func(context.Context) (err error) {
-		a.client, err = a.crowd.balancer.client()
+		a.client, err = a.crowd.balancer.client(grpc.WithContextDialer(a.crowd.openAfterObserver))
 		return err
 	}
 	if !retry(ctx, create) {
@@ -67,7 +69,14 @@ func (a *agent) callInEachEpoch(ctx context.Context) {
 		return err
 	}
 	for retry(ctx, get) {
-		<-a.wake
+		var due <-chan time.Time
+		if a.crowd.readEvery > 0 {
+			due = time.After(a.crowd.readEvery)
+		}
+		select {
+		case <-a.wake:
+		case <-due:
+		}
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
 	"os"
 	"runtime/debug"
 	"strconv"
@@ -14,6 +15,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/connectivity"
 )
 
 const (
@@ -31,6 +33,7 @@ type crowd struct {
 	agents    []*agent
 	prefixes  []string
 	ttl       int64
+	readEvery time.Duration
 	firstTerm int64
 
 	epoch, lost, turns, queued atomic.Int64
@@ -44,6 +47,7 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	watches := flags.Int("watches", 0, "prefixes that each client lists and watches")
 	lock := flags.Bool("lock", false, "the clients take turns on one lock")
 	ramp := flags.Duration("ramp", 0, "the clients start evenly within this time")
+	readEvery := flags.Duration("read-every", 0, "each client reads a key this often; 0: once in each epoch")
 	flags.Parse(args)
 	// Scanning the stacks of all clients takes CPU time from the members.
 	debug.SetGCPercent(400)
@@ -59,7 +63,7 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 	if err != nil {
 		return nil, err
 	}
-	all := &crowd{balancer: balancer, observer: observer, ttl: *ttl}
+	all := &crowd{balancer: balancer, observer: observer, ttl: *ttl, readEvery: *readEvery}
 	if all.firstTerm, err = raftTerm(ctx, observer); err != nil {
 		return nil, err
 	}
@@ -91,6 +95,21 @@ func runCrowd(ctx context.Context, args []string) (*report, error) {
 		}
 	}
 	return &report{Clients: c.clients, Conns: c.clients}, lines.Err()
+}
+
+// openAfterObserver lets the observer reconnect first. No agent counts as served before the
+// observer's write, so its place in the crowd would otherwise decide the result.
+func (c *crowd) openAfterObserver(ctx context.Context, address string) (net.Conn, error) {
+	observer := c.observer.ActiveConnection()
+	for state := observer.GetState(); state != connectivity.Ready; state = observer.GetState() {
+		if state == connectivity.Idle {
+			observer.Connect()
+		}
+		if !observer.WaitForStateChange(ctx, state) {
+			return nil, ctx.Err()
+		}
+	}
+	return c.balancer.open(ctx, address)
 }
 
 // rampUp slows down when the cluster does, so that the start is not an overload of its own.

@@ -32,7 +32,7 @@ var jobs = map[string]job{
 	"lease":      {"grant leases, then keep some of them alive", runLease},
 	"list":       {"range over a prefix: first pages, whole walks, or all at once", runList},
 	"login":      {"log in as --user, again and again", runLogin},
-	"overload":   {"put at a fixed rate, whatever the responses", runOverload},
+	"overload":   {"put or get at a fixed rate, whatever the responses", runOverload},
 	"put":        {"put single keys", runPut},
 	"range":      {"get single keys", runRange},
 	"ready":      {"wait for the first Range that succeeds", runReady},

@@ -49,7 +49,7 @@ func (b *balancer) client(options ...grpc.DialOption) (*clientv3.Client, error) 
 	return clientv3.New(clientv3.Config{
 		Endpoints:   b.members[:1],
 		DialTimeout: callTimeout,
-		DialOptions: append(options, grpc.WithContextDialer(b.open)),
+		DialOptions: append([]grpc.DialOption{grpc.WithContextDialer(b.open)}, options...),
 		Logger:      zap.NewNop(),
 		TLS:         b.tls,
 	})
