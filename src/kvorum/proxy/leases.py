@@ -20,6 +20,7 @@ from kvorum.clock import monotonic_s
 from kvorum.errors import LeaseNotFoundError, WireError, drop_tracebacks
 from kvorum.proto.rpc_pb2 import LeaseKeepAliveRequest, LeaseKeepAliveResponse, ResponseHeader
 from kvorum.proxy.connections import Caller
+from kvorum.rpc.services.lease import Renewed
 from kvorum.server.interfaces.coroutines import Deferred, shared_result
 
 FRESH_PART: Final = 20
@@ -33,7 +34,7 @@ _PendingResponse = asyncio.Future[LeaseKeepAliveResponse | None]
 
 
 class _Renewal(NamedTuple):
-    ttl: asyncio.Task[int]
+    result: asyncio.Task[Renewed]
     started_s: float
 
 
@@ -51,11 +52,11 @@ class Renewals:
         """Return the latest upstream response header, encoded as field 1 of a response."""
         return self._header
 
-    def lease_renew(self, lease_id: int) -> Awaitable[int]:
-        """Renew a lease when the result is awaited. That is its TTL, or 0 if it does not exist."""
+    def lease_renew(self, lease_id: int) -> Awaitable[Renewed]:
+        """Renew a lease when the result is awaited. Its TTL is 0 if it does not exist."""
         return Deferred(partial(self._shared_renewal, lease_id))
 
-    def _shared_renewal(self, lease_id: int) -> Awaitable[int]:
+    def _shared_renewal(self, lease_id: int) -> Awaitable[Renewed]:
         now_s = monotonic_s()
         known = self._known.get(lease_id)
         if known is None or not _is_fresh(known, now_s):
@@ -64,7 +65,7 @@ class Renewals:
             result = asyncio.create_task(self._renew(lease_id), name="kvorum-proxy-renewal")
             known = self._known[lease_id] = _Renewal(result, now_s)
         # One cancelled waiter must not cancel the shared renewal.
-        return shared_result(known.ttl)
+        return shared_result(known.result)
 
     def _forget_old(self, now_s: float) -> None:
         while self._known:
@@ -78,13 +79,13 @@ class Renewals:
         """Drop the cached renewal of a revoked lease."""
         self._known.pop(lease_id, None)
 
-    async def _renew(self, lease_id: int) -> int:
+    async def _renew(self, lease_id: int) -> Renewed:
         response = await self._stream.renew(lease_id)
         if response is None:
             try:
                 response = await self._leases.keep_alive_once(lease_id)
             except LeaseNotFoundError:
-                return 0
+                return Renewed(0)
             except WireError as error:
                 drop_tracebacks(error)
                 self.forget(lease_id)
@@ -92,7 +93,7 @@ class Renewals:
         header = ResponseHeader()
         header.CopyFrom(response.header)
         self._header = LeaseKeepAliveResponse(header=header).SerializeToString()
-        return response.TTL
+        return Renewed(response.TTL, self._header)
 
 
 class _SharedStream:
@@ -154,9 +155,9 @@ class _SharedStream:
 
 
 def _is_fresh(renewal: _Renewal, now_s: float) -> bool:
-    ttl = renewal.ttl
-    if not ttl.done():
+    task = renewal.result
+    if not task.done():
         return True
-    if ttl.cancelled() or ttl.exception() is not None:
+    if task.cancelled() or task.exception() is not None:
         return False
-    return now_s - renewal.started_s < ttl.result() / FRESH_PART
+    return now_s - renewal.started_s < task.result().ttl_s / FRESH_PART

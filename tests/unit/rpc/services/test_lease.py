@@ -145,3 +145,23 @@ async def test_renewals_that_end_together_finish_a_half_closed_call_once():
     for renewal in await async_wait_until(lambda: stream.running):
         renewal.set_result(None)
     assert await async_wait_until(lambda: stream.status) == [None]
+
+
+async def test_header_is_taken_before_the_renewal():
+    def send(frames):
+        revisions.append(LeaseKeepAliveResponse.FromString(frames[HEAD_BYTES:]).header.revision)
+
+    def header():
+        return LeaseKeepAliveResponse(header={"revision": len(stream.arrived)}).SerializeToString()
+
+    for seed in seeds(5):
+        rng, revisions = random.Random(seed), []
+        stream = Stream(lambda rng=rng: rng.random() < 0.7)
+        stream.header, stream.send = header, send
+        for _ in range(20):
+            stream.request(rng.randint(1, 4))
+        while len(revisions) < 20:
+            await asyncio.sleep(0)
+            if stream.running:
+                stream.running.pop().set_result(None)
+        assert revisions == [*range(20)]
