@@ -237,3 +237,24 @@ def test_stalled_member_ignores_timeout_now(sim):
     deliver(sim, MessageType.TIMEOUT_NOW, sim.leader, member, sim.leader.server.node.raw.term)
     sim.run(1.5)
     assert leader_and_terms(sim) == before
+
+
+@with_settings(
+    constants={
+        "peer.api_client.CONNECTIONS_MAX": CONNECTIONS_MAX,
+        "server.maintenance.lease_expiry.REVOKES_PER_ROUND_MAX": 1,
+    }
+)
+def test_renewals_of_expired_leases_hold_up_no_live_one(sim):
+    follower, lessor = sim.followers[0], sim.leader.server.state.lessor
+    live, expiring = KeepAlive(sim, follower), [sim.grant(3) for _ in range(30)]
+    late = [KeepAlive(sim, follower, lease_id) for lease_id in expiring[-2 * CONNECTIONS_MAX :]]
+    sim.run(3.1)
+    for one in late:
+        sim.spawn(one.renew())
+    sim.run(0.01)
+    renew(sim, live)
+    assert live.sent == 1
+    sim.run_until(lambda: all(one.responses for one in late), "the late renewals")
+    assert not any(one.responses[0].TTL or lessor.exists(one.lease_id) for one in late)
+    assert any(map(lessor.exists, expiring)), "the others keep their rate limit"

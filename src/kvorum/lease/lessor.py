@@ -286,6 +286,11 @@ class Lessor:
             self._plan_checkpoint(lease, now)
         return lease
 
+    def has_expired(self, lease_id: int) -> bool:
+        """Return whether a lease's TTL has run out on this leader, and it is not revoked yet."""
+        lease = self._leases.get(lease_id)
+        return self.is_leader and lease is not None and lease.expiry <= self._clock()
+
     def expired(self, limit: int) -> list[int]:
         """Return up to `limit` expired leases to revoke, earliest first.
 

@@ -302,3 +302,26 @@ async def test_renewal_returns_after_checkpoint_reset_is_applied(kept: Kept, clo
     assert not task.done()
     log.proposed[-1].set_result(b"")
     assert await task == TTL_S
+
+
+async def test_renewals_of_an_expired_lease_revoke_it_once_and_out_of_turn(clock, server):
+    for lease_id in (1, 2):
+        await grant(server, lease_id)
+    clock.now_s += TTL_S + 1
+    index = server.state.applied.index
+    assert await asyncio.gather(*(server.api.lease_renew(2) for _ in range(3))) == [0, 0, 0]
+    assert [server.state.lessor.exists(lease_id) for lease_id in (1, 2)] == [True, False]
+    assert (server.state.applied.index - index, server.maintenance.leases.expired_total) == (1, 1)
+
+
+async def test_deposed_leader_revokes_nothing_for_a_renewal(kept, clock):
+    keeper, lessor, log = kept
+    clock.now_s += TTL_S + 1
+    keeper._confirmed_s = clock()
+    renewal = asyncio.ensure_future(keeper.renew(1))
+    await async_wait_until(lambda: log.confirmations)
+    lessor.demote()
+    log.confirmations[0].set_result(None)
+    with pytest.raises(NotLeaderError):
+        await renewal
+    assert log.proposed == []
