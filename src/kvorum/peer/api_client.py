@@ -58,6 +58,10 @@ class HttpPeerApiClient:
         while self._pools:
             self._pools.popitem()[1].close()
 
+    def has_late_renewals(self) -> bool:
+        """Return whether the leader responds to renewals more slowly than they arrive."""
+        return any(pool.is_late for (_, kind), pool in self._pools.items() if kind == RENEWALS)
+
     async def members(self, urls: Sequence[str]) -> tuple[int, list[dict[str, Any]]]:
         """Fetch the cluster ID and the members' JSON records (`id`, `peerURLs`, …)."""
         response = await self._request(urls, "GET", "/members")
@@ -99,9 +103,12 @@ class HttpPeerApiClient:
         body = LeaseKeepAliveRequest(ID=lease_id).SerializeToString()
         response = await self._request(urls, "POST", "/leases", body, kind=RENEWALS)
         try:
-            return LeaseKeepAliveResponse.FromString(response.body).TTL
+            renewal = LeaseKeepAliveResponse.FromString(response.body)
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases is malformed: {error}") from None
+        if lease_id != renewal.ID:
+            raise PeerHttpError("the response of /leases is for another lease")
+        return renewal.TTL
 
     async def lease_time_to_live(
         self, urls: Sequence[str], lease_id: int, *, with_keys: bool
@@ -115,6 +122,8 @@ class HttpPeerApiClient:
             ttl = LeaseInternalResponse.FromString(response.body).LeaseTimeToLiveResponse
         except ProtobufDecodeError as error:
             raise PeerHttpError(f"the response of /leases/internal is malformed: {error}") from None
+        if lease_id != ttl.ID:
+            raise PeerHttpError("the response of /leases/internal is for another lease")
         return LeaseTtl(ttl.grantedTTL, ttl.TTL, tuple(ttl.keys))
 
     async def database(self, urls: Sequence[str], reason: DefragReason | None) -> DatabaseState:

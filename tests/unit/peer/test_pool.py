@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import socket
 import struct
+import time
 from collections import Counter
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
@@ -256,7 +257,7 @@ class Crowd:
 
     def respond(self, index):
         lease_id, writer = self.held.pop(index)
-        body = LeaseKeepAliveResponse(TTL=lease_id).SerializeToString()
+        body = LeaseKeepAliveResponse(ID=lease_id, TTL=lease_id).SerializeToString()
         writer.write(answer_head("200 OK", [f"Content-Length: {len(body)}"]) + body)
 
     def resume(self):
@@ -452,3 +453,46 @@ async def test_reset_before_the_response_leaves_no_cycle(is_stream):
                 await (connection.open("/") if is_stream else connection.request("GET", "/"))
             await asyncio.sleep(0)  # the loop holds the future that has woken this task
             assert not collect_cycles()
+
+
+async def test_response_for_another_lease_is_an_error():
+    async with crowded() as crowd:
+        (call,) = await crowd.occupy(1)
+        crowd.held[0] = 99, crowd.held[0][1]
+        crowd.resume()
+        with pytest.raises(PeerHttpError, match="for another lease"):
+            await call
+
+
+@pytest.mark.parametrize(
+    ("response_times_s", "connections"),
+    [((0.1, 0.12, 0.1), LIMIT), ((0.001, 0.12, 0.1), DIALS_MAX + 1)],
+    ids=["long link", "slow leader"],
+)
+async def test_pool_grows_at_once_only_if_the_leader_is_not_slow(
+    dials, monkeypatch, response_times_s, connections
+):
+    loop = asyncio.get_running_loop()
+    now_s = loop.time()
+
+    async def spin_until(condition):
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while not condition():
+            assert time.monotonic() < deadline_s
+            await asyncio.sleep(0)
+
+    async with crowded() as crowd:
+        with monkeypatch.context() as patch:
+            patch.setattr(loop, "time", lambda: now_s)
+            for took_s in response_times_s:
+                (call,) = crowd.renew(1)
+                await spin_until(lambda: crowd.held)
+                now_s += took_s
+                crowd.respond(0)
+                await call
+            crowd.renew(2 * LIMIT)
+            await spin_until(lambda: len(crowd.held) >= connections)
+            assert dials.started.total() == connections
+            assert not crowd.client.has_late_renewals()
+        await async_wait_until(lambda: len(crowd.held) == LIMIT)
+        await async_wait_until(crowd.client.has_late_renewals)
