@@ -33,7 +33,7 @@ def held(member: Machine) -> dict[str, object]:
         "long reads": (len(long._jobs), long._slots, len(long._joinable), len(long._placed)),
         "reads": (len(reads._waiting), len(reads._behind), len(node.read_rounds.queued)),
         "proposals": (len(server.proposals.pending), len(node._queue.batch)),
-        "backlog of proposals": (node._queue.backlog.count,),
+        "backlog of proposals": (len(node._queue.backlog),),
         "bytes of proposals": (node._queue._size_bytes, node.raw.raft.uncommitted_bytes),
         "WAL jobs": (node._appends_in_flight, server._disk._jobs_in_flight, len(node._saving)),
         "watch streams": (len(hub._streams), len(hub._progress_requests)),

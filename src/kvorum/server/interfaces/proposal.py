@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Generator, Sequence
+from math import inf
 from typing import Any
 
 ApplyMethod = Callable[[Any], bytes]
@@ -21,7 +22,7 @@ class Proposal:
     Attributes:
         method, request: `method(request)` is called when the entry is committed.
         deadline_s: the monotonic time at which it times out.
-        caller_deadline_s: the same, or the client's deadline if that is known to be earlier.
+        caller_deadline_s: the client's deadline if that is earlier, else infinite.
         term: the Raft term in which it left the proposal queue; 0 until then.
         is_done: it has completed or was cancelled.
         response, error: the result; `response` is valid if `error` is None.
@@ -46,7 +47,7 @@ class Proposal:
         self.method = method
         self.request = request
         self.deadline_s = deadline_s
-        self.caller_deadline_s = deadline_s
+        self.caller_deadline_s = inf
         self.term = 0
         self.is_done = False
         self.response = b""

@@ -7,9 +7,15 @@ same object, so a lookup costs one hash.
 from __future__ import annotations
 
 from collections.abc import Callable
-from math import inf
 
-from kvorum.errors import NoLeaderError, RequestTimeoutError, TimeoutLeaderFailError, WireError
+from kvorum.clock import monotonic_s
+from kvorum.errors import (
+    DeadlineError,
+    NoLeaderError,
+    RequestTimeoutError,
+    TimeoutLeaderFailError,
+    WireError,
+)
 from kvorum.server.interfaces.proposal import ApplyMethod, Proposal
 
 
@@ -33,10 +39,6 @@ class PendingTable:
 
     def has(self, data: bytes) -> bool:
         return data in self._by_data
-
-    def first_deadline_s(self) -> float:
-        """Return when the oldest proposal times out; infinite if there is none."""
-        return next(iter(self._by_data.values())).deadline_s if self._by_data else inf
 
     def add(self, data: bytes, proposal: Proposal) -> None:
         self._by_data[data] = proposal
@@ -74,7 +76,11 @@ class PendingTable:
     def awaited(self, data: bytes) -> Proposal | None:
         """Return the proposal of unsent `data`. If nobody waits for it, forget it instead."""
         pending = self._by_data.get(data)
-        if pending is not None and pending.is_done:
+        if pending is None:
+            return None
+        if pending.caller_deadline_s < monotonic_s():  # under overload, the sweep comes late
+            pending.fail(DeadlineError())
+        if pending.is_done:
             del self._by_data[data]
             return None
         return pending

@@ -17,20 +17,14 @@ most a round trip, and no fsync, so a slow disk does not shrink the group commit
 
 from __future__ import annotations
 
+from collections import deque
 from dataclasses import dataclass
 from typing import Final
 
-from kvorum.clock import monotonic_s
 from kvorum.errors import NotLeaderError, TooManyRequestsError
 from kvorum.server.replication.pending import PendingTable
-from kvorum.server.replication.proposal_backlog import ProposalBacklog
 
 WINDOW_MAX: Final = 1024
-SMALL_WINDOW_MAX: Final = 128
-"""For a member that lacks CPU time. Otherwise it would only cost throughput over a long link."""
-STALL_S: Final = 0.25
-DELAYED_S: Final = 1.0
-"""The window is small from an iteration of `STALL_S`, while any write is `DELAYED_S` old."""
 REOPEN_TICKS: Final = 5
 """A window also opens this often. The last one may be lost, and a long link has room for more."""
 
@@ -48,15 +42,13 @@ class ProposalQueue:
 
     Args:
         pending: the waiters of this member's own proposals.
-        timeout_s: how long they wait.
     """
 
-    def __init__(self, pending: PendingTable, timeout_s: float) -> None:
+    def __init__(self, pending: PendingTable) -> None:
         self.limits = ProposalLimits()
         self.batch: list[bytes] = []
-        self.backlog = ProposalBacklog(pending)
-        self._timeout_s = timeout_s
-        self._window_size = WINDOW_MAX
+        self.backlog: deque[bytes] = deque()
+        """The proposals that wait for a window, oldest first."""
         self._window = WINDOW_MAX
         """What is left of it. 0 while there is a backlog."""
         self._window_index = 0
@@ -82,11 +74,11 @@ class ProposalQueue:
             return
         backlog, limits = self.backlog, self.limits
         # Holding proposals back must not get others rejected, so it uses only half of the limits.
-        if backlog.count * 2 >= limits.count_max:
-            self.batch.append(backlog.pop())
-        while backlog.count and self._size_bytes * 2 > limits.size_bytes_max:
-            self.batch.append(backlog.pop())
-        backlog.add(data)
+        if len(backlog) * 2 >= limits.count_max:
+            self.batch.append(backlog.popleft())
+        while backlog and self._size_bytes * 2 > limits.size_bytes_max:
+            self.batch.append(backlog.popleft())
+        backlog.append(data)
 
     def add_bound(self, data: bytes, term: int) -> None:
         """Like `add`, for a proposal that fails unless this member leads `term` when it leaves."""
@@ -97,7 +89,7 @@ class ProposalQueue:
     def _reserve(self, data: bytes) -> None:
         limits = self.limits
         if (
-            len(self.batch) + self.backlog.count >= limits.count_max
+            len(self.batch) + len(self.backlog) >= limits.count_max
             or self._size_bytes + len(data) > limits.size_bytes_max
         ):
             raise TooManyRequestsError
@@ -108,15 +100,15 @@ class ProposalQueue:
         has_own = len(self.batch) > len(self._forwarded)  # forwarded ones may never run out
         if has_own or not (is_leader or last_index != self._window_index):
             return False
-        self._window, self._window_index = self._window_size, last_index
-        while self.backlog.count and self._window:
-            data = self.backlog.pop()
+        self._window, self._window_index = WINDOW_MAX, last_index
+        while self.backlog and self._window:
+            data = self.backlog.popleft()
             if self._pending.awaited(data) is None:
                 self._size_bytes -= len(data)
             else:
                 self._window -= 1
                 self.batch.append(data)
-        return self._window < self._window_size
+        return self._window < WINDOW_MAX
 
     def add_forwarded(self, data: bytes, term: int, deadline_s: float) -> None:
         """Queue a follower's proposal. The follower fails it at `deadline_s`, or after `term`."""
@@ -160,23 +152,16 @@ class ProposalQueue:
         self._remove_first(count)
         return awaited
 
-    def on_stall(self, took_s: float) -> None:
-        """Note that the event loop was late by `took_s`."""
-        if took_s >= STALL_S:
-            self._window_size = SMALL_WINDOW_MAX
-
     def tick(self, now_s: float) -> None:
         self._drop_abandoned(now_s)
-        waited_s = monotonic_s() - (self._pending.first_deadline_s() - self._timeout_s)
-        if waited_s < DELAYED_S:
-            self._window_size = WINDOW_MAX
         self._ticks += 1
         if self._ticks % REOPEN_TICKS == 0:
             self._window_index = -1
 
     def _drop_abandoned(self, now_s: float) -> None:
         """Free the oldest proposals once they have timed out, so that they reject no new one."""
-        self._size_bytes -= self.backlog.drop_abandoned()
+        while self.backlog and self._pending.awaited(self.backlog[0]) is None:
+            self._size_bytes -= len(self.backlog.popleft())
         count = 0
         for data in self.batch:
             until = self._forwarded.get(data)
@@ -186,7 +171,7 @@ class ProposalQueue:
         self._remove_first(count)
 
     def _remove_first(self, count: int) -> None:
-        if count == len(self.batch) and not self.backlog.count:
+        if count == len(self.batch) and not self.backlog:
             self.batch, self._size_bytes, self._leader_terms, self._forwarded = [], 0, {}, {}
             return
         for data in self.batch[:count]:

@@ -5,9 +5,9 @@ from random import Random
 
 import pytest
 
-from kvorum.errors import TooManyRequestsError
+from kvorum.errors import DeadlineError, TooManyRequestsError
 from kvorum.server.interfaces.proposal import Proposal
-from kvorum.server.replication import proposal_backlog, proposal_queue
+from kvorum.server.replication import pending, proposal_queue
 from kvorum.server.replication.pending import PendingTable
 from kvorum.server.replication.proposal_queue import (
     REOPEN_TICKS,
@@ -19,14 +19,14 @@ from tests.seeds import seeds
 pytestmark = pytest.mark.pure
 
 TIMEOUT_S = 5
-WINDOW_MAX, SMALL_WINDOW_MAX = 40, 10
+WINDOW_MAX = 40
 
 
 class Member:
     def __init__(self):
         self.now_s, self.last_index = 0, 0
         self.pending = PendingTable()
-        self.queue = ProposalQueue(self.pending, TIMEOUT_S)
+        self.queue = ProposalQueue(self.pending)
         self.proposals, self._ids = {}, itertools.count()
 
     def add(self, count):
@@ -46,10 +46,8 @@ class Member:
 @pytest.fixture
 def member(monkeypatch):
     monkeypatch.setattr(proposal_queue, "WINDOW_MAX", WINDOW_MAX)
-    monkeypatch.setattr(proposal_queue, "SMALL_WINDOW_MAX", SMALL_WINDOW_MAX)
     member = Member()
-    for module in (proposal_backlog, proposal_queue):
-        monkeypatch.setattr(module, "monotonic_s", lambda: member.now_s)
+    monkeypatch.setattr(pending, "monotonic_s", lambda: member.now_s)
     return member
 
 
@@ -67,7 +65,7 @@ def test_awaited_proposals_leave_once_in_order_and_a_window_at_a_time(member):
             del model[: len(taken)]
             assert step < 1000
         assert not member.iterate()
-        assert (member.queue.backlog.count, member.queue._size_bytes) == (0, 0)
+        assert (len(member.queue.backlog), member.queue._size_bytes) == (0, 0)
 
 
 def test_follower_waits_for_its_log_to_grow_or_for_some_ticks(member):
@@ -83,23 +81,27 @@ def test_follower_waits_for_its_log_to_grow_or_for_some_ticks(member):
     assert [forwarded(), forwarded()] == [WINDOW_MAX, 0]
 
 
-def test_under_lasting_overload_small_windows_leave_with_time_to_spare(member):
-    for _ in range(100):
-        member.add(2 * WINDOW_MAX)
-        member.now_s += 0.3
-        member.queue.on_stall(0.3)
-        member.pending.expire(member.now_s)
+def test_write_with_a_short_deadline_is_not_overtaken(member):
+    added, taken = member.add(10 * WINDOW_MAX), []
+    for _ in range(40):
+        added += member.add(WINDOW_MAX)
+        member.proposals[added[-1]].caller_deadline_s = member.now_s + 3
+        member.now_s += 0.2
         member.queue.tick(member.now_s)
-        left_s = [member.proposals[data].deadline_s - member.now_s for data in member.iterate()]
-        assert min(left_s) > 0.6 * TIMEOUT_S
-    assert len(left_s) == SMALL_WINDOW_MAX
-    member.pending.expire(member.now_s + TIMEOUT_S)
-    member.queue.tick(member.now_s)
-    assert not member.iterate()
-    assert member.add(WINDOW_MAX) == member.iterate()
+        taken += member.iterate()
+    assert taken == added[: 40 * WINDOW_MAX]
 
 
-def test_burst_after_a_pause_keeps_its_order_and_the_large_window(member):
+def test_write_whose_deadline_has_passed_does_not_leave(member):
+    added = member.add(2 * WINDOW_MAX)
+    for data in added[::2]:
+        member.proposals[data].caller_deadline_s = 1
+    member.now_s = 2
+    assert member.iterate() + member.iterate() == added[1::2]
+    assert {type(member.proposals[data].error) for data in added[::2]} == {DeadlineError}
+
+
+def test_burst_after_a_pause_keeps_its_order(member):
     burst, taken = [], []
     for _ in range(9):
         burst += member.add(WINDOW_MAX)
