@@ -6,6 +6,7 @@ import time
 
 monotonic_s = time.monotonic
 monotonic_ns = time.monotonic_ns
+cpu_s = time.process_time
 
 
 def since_boot_s() -> float:

@@ -55,6 +55,8 @@ class Sender:
         """The client's address, for the server log."""
         self.common_name = b""
         """Common name of the client's verified certificate, if any."""
+        self.arrived_s = float("inf")
+        """When the input that is being parsed was read, if the owner records that."""
         self.closing = False
         """Close once the output has been written."""
         self.streams: dict[int, Stream] = {}

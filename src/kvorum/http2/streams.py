@@ -100,6 +100,7 @@ class Stream:
     """
 
     __slots__ = (
+        "arrived_s",
         "connection",
         "half_closed",
         "held",
@@ -115,6 +116,8 @@ class Stream:
 
     def __init__(self, connection: Sender, stream_id: int, window: int) -> None:
         self.connection = connection
+        self.arrived_s: float = connection.arrived_s
+        """When the request's headers were read. Its deadline counts from then."""
         self.id = stream_id
         self.window = window
         self.receiver: Receiver | None = None

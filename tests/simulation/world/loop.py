@@ -141,23 +141,21 @@ class Loop(asyncio.AbstractEventLoop):
         (self.process.spawn if executor is None else executor.submit)(job)
         return future
 
-    def add_reader(self, listener: Any, callback: Callable[..., object], *args: Any) -> None:
-        """Watch a listening socket."""
-
+    def add_reader(self, socket: Any, callback: Callable[..., object], *args: Any) -> None:
         def poll() -> None:
-            if listener.backlog and listener.on_readable is poll_soon:
+            if socket.is_readable and socket.on_readable is poll_soon:
                 callback(*args)
                 poll_soon()
 
         def poll_soon() -> None:
-            if listener.backlog:
+            if socket.is_readable:
                 self.call_soon(poll)
 
-        listener.on_readable = poll_soon
+        socket.on_readable = poll_soon
         poll_soon()
 
-    def remove_reader(self, listener: Any) -> None:
-        listener.on_readable = lambda: None
+    def remove_reader(self, socket: Any) -> None:
+        socket.on_readable = lambda: None
 
     async def create_connection(self, make_protocol: Any, sock: Any) -> tuple[Transport, Any]:
         protocol = make_protocol()

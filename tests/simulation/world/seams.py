@@ -49,7 +49,7 @@ PACKAGES = (
 )
 MODULES = (
     *("clock", "durable", "logs.logger", "rpc.acceptor", "rpc.listener", "rpc.metrics.busiest"),
-    *("pinned", "threads"),
+    *("pinned", "rpc.admission", "threads"),
     *(f"client.{name}" for name in ("keepalive", "lease", "pages", "watch_stream")),
     *(f"client.calls.{name}" for name in ("balancer", "connection", "dial", "endpoint", "retry")),
 )
@@ -167,6 +167,7 @@ def _clocks(kernel: Kernel) -> list[tuple[object, object]]:
 
     clocks = {
         "monotonic": monotonic,
+        "process_time": lambda: monotonic() / 2,
         "monotonic_ns": lambda: int(monotonic() * 1e9),
         "clock_gettime": lambda _: kernel.thread.process.since_boot(),
         "time_ns": lambda: int((EPOCH_S + kernel.thread.process.since_boot()) * 1e9),

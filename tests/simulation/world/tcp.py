@@ -96,6 +96,10 @@ class Socket(_Descriptor):
         """Whether the other end has read all that was sent."""
         return self._room_bytes == self._window_bytes
 
+    @property
+    def is_readable(self) -> bool:
+        return bool(self.received or self.has_ended or self.error)
+
     # System calls.
 
     def send(self, data: bytes) -> int:
@@ -126,7 +130,7 @@ class Socket(_Descriptor):
 
     def recv(self, size: int, flags: int) -> bytes:
         assert flags == socket.MSG_PEEK
-        if not (self.received or self.has_ended or self.error):
+        if not self.is_readable:
             raise BlockingIOError
         return b"".join(self.received)[:size]
 
@@ -234,6 +238,10 @@ class ListeningSocket(_Descriptor):
         self.backlog: deque[Socket] = deque()
         network.listeners[self.address] = self
         self.process.resources[self] = self.close
+
+    @property
+    def is_readable(self) -> bool:
+        return bool(self.backlog)
 
     def accept(self) -> tuple[Socket, tuple[str, int]]:
         if not self.backlog:

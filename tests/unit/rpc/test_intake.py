@@ -1,17 +1,32 @@
 """Bursts of requests, on a clock that advances by a fixed amount for each slice of input."""
 
 import asyncio
-import itertools
+from collections import Counter
 from random import Random
 
 import pytest
 
+from kvorum.http2.frames import PREFACE
+from kvorum.proto.rpc_pb2 import RangeRequest
+from kvorum.rpc import intake
 from kvorum.rpc import listener as module
+from kvorum.rpc.grpc import calls, unary
 from kvorum.rpc.intake import INTAKE_S
 from tests.seeds import seeds
-from tests.unit.rpc.peer import DATA, ECHO, LATER, grpc_frame
+from tests.unit.rpc.peer import (
+    DATA,
+    ECHO,
+    HEADERS,
+    LATER,
+    SETTINGS,
+    STREAM,
+    grpc_frame,
+    http2_frame,
+)
 from tests.unit.rpc.test_listener import greet, serving
-from tests.waiting import TIMEOUT_S
+from tests.waiting import TIMEOUT_S, async_wait_until
+
+pytestmark = pytest.mark.pure
 
 SLICE_BYTES, SLICES = 200, 2
 
@@ -19,7 +34,16 @@ SLICE_BYTES, SLICES = 200, 2
 @pytest.fixture(autouse=True)
 def slow_member(monkeypatch):
     monkeypatch.setattr(module, "SLICE_BYTES", SLICE_BYTES)
-    monkeypatch.setattr(module, "monotonic_s", itertools.count(0, 0.6 * INTAKE_S).__next__)
+    monkeypatch.setattr(intake, "SLICE_BYTES", SLICE_BYTES)
+    times_s = [0.0]
+
+    def advance():
+        times_s[0] += 0.6 * INTAKE_S
+        return times_s[0]
+
+    monkeypatch.setattr(module, "monotonic_s", advance)
+    for reader in (calls, unary):
+        monkeypatch.setattr(reader, "monotonic_s", lambda: times_s[0])
 
 
 async def test_burst_is_spread_over_iterations_and_holds_up_no_other_connection():
@@ -56,3 +80,97 @@ async def test_every_request_of_random_bursts_is_answered_in_order():
         async with serving() as (_, _, connect):
             clients = [await greet(connect) for _ in range(4)]
             await asyncio.gather(*(run(one, Random(seed * 4 + n)) for n, one in enumerate(clients)))
+
+
+def burst(client, count):
+    client.send(b"".join(client.raw.request(2 * number + 1, LATER) for number in range(count)))
+
+
+async def test_light_client_does_not_wait_for_a_round_of_busy_ones():
+    async with serving() as (methods, _, connect), asyncio.timeout(TIMEOUT_S):
+        light, *busy = [await greet(connect) for _ in range(61)]
+        for client in busy:
+            burst(client, 100)
+        for stream in range(1, 10, 2):
+            before, request = len(methods.futures), light.raw.request(stream, ECHO, bytes(80))
+            light.send(request)
+            await light.read_until(DATA)
+            assert len(methods.futures) - before < 2 * len(busy)  # a round has 6 of each
+
+
+async def test_busy_connection_makes_progress_beside_endless_light_ones():
+    def keep_sending(kind, size):
+        def take_turn():
+            taken[kind] += sum(len(data) for data, _ in shared.take(queued))
+            shared.charge(INTAKE_S / 10)
+            if taken.total() < 100 * SLICE_BYTES:
+                shared.put(queued, bytes(size), 1)
+                shared.request_turn(queued, take_turn)
+
+        queued = intake.QueuedInput()
+        take_turn()
+
+    for seed in seeds(5):
+        shared, taken, rng = intake.Intake(reads_ahead=True), Counter(), Random(seed)
+        keep_sending("busy", 2 * SLICE_BYTES)
+        for _ in range(10):
+            keep_sending("light", rng.randint(1, 20))
+        await async_wait_until(lambda done=shared: not done._by_age)
+        assert taken["busy"] > taken.total() / 5
+
+
+@pytest.mark.parametrize("path", [ECHO, STREAM])
+@pytest.mark.parametrize(("grpc_timeout", "is_executed"), [("50m", False), ("1H", True)])
+async def test_deadline_counts_from_the_arrival(path, grpc_timeout, is_executed):
+    async with serving() as (_, _, connect):
+        client = await greet(connect)
+        earlier = b"".join(client.raw.request(stream, LATER) for stream in range(1, 999, 2))
+        message = grpc_frame(RangeRequest(key=b"k").SerializeToString())
+        headers = client.raw.open(999, path, grpc_timeout=grpc_timeout)
+        client.send(earlier + headers + http2_frame(DATA, 1, 999, message))
+        *_, block = await client.read_until(HEADERS)
+        assert (b"deadline exceeded" not in block) == is_executed
+
+
+async def test_connections_read_ahead_in_rotation_and_within_one_bound(monkeypatch):
+    class Transport(asyncio.Transport):
+        is_reading = True
+        write = set_write_buffer_limits = lambda *_, **__: None
+
+        def is_closing(self):
+            return False
+
+        def pause_reading(self):
+            self.is_reading = False
+
+        def resume_reading(self):
+            self.is_reading = True
+
+    async def read_all(pairs):
+        for protocol, transport in pairs:
+            if transport.is_reading:
+                protocol.data_received(ignored)
+        await asyncio.sleep(0)
+        assert sum(transport.is_reading for _, transport in pairs) <= 2
+
+    monkeypatch.setattr(intake, "READ_AHEADS_MAX", 1)
+    monkeypatch.setattr(intake, "READ_AHEAD_BYTES_MAX", 20_000)
+    ignored = http2_frame(0xEE, 0, 0, bytes(991))
+    for seed in seeds(3):
+        async with serving() as (_, listener, _):
+            rng, pairs = Random(seed), [(listener.connect(), Transport()) for _ in range(5)]
+            for protocol, transport in pairs:
+                protocol.connection_made(transport)
+                protocol.data_received(PREFACE + http2_frame(SETTINGS, 0, 0) + ignored)
+            while not listener.intake.is_full:
+                await read_all(pairs)
+            for _, transport in pairs:
+                transport.resume_reading()  # as uvloop does after a TLS handshake
+            for _ in range(50):
+                await read_all(pairs)
+                assert listener.intake.held_bytes < 20_000 + 4 * len(ignored) * len(pairs)
+            pairs.pop(rng.randrange(5))[0].connection_lost(None)
+            await async_wait_until(lambda shared=listener.intake: shared.held_bytes == 0)
+            for protocol, transport in pairs:
+                assert transport.is_reading
+                protocol.connection_lost(None)

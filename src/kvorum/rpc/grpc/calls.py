@@ -331,7 +331,10 @@ class StreamCall:
             self._server.check_leader(self.metadata, self._metrics.path)
             timeout = self.metadata.raw(b"grpc-timeout")
             if timeout:
-                timeout_s = parse_timeout_s(timeout)
+                waited_s = max(0.0, monotonic_s() - self._stream.arrived_s)
+                timeout_s = parse_timeout_s(timeout) - waited_s
+                if timeout_s < 0:
+                    raise DeadlineError
                 self._timer = asyncio.get_running_loop().call_later(timeout_s, self._expired)
             self._metrics.started += 1
             self._start_s = monotonic_s()

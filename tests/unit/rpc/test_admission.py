@@ -1,0 +1,190 @@
+"""The admission window on real sockets, with clocks that only the test advances."""
+
+import asyncio
+import socket
+from random import Random
+
+import pytest
+
+from kvorum.config.config import Config
+from kvorum.rpc import acceptor, admission
+from kvorum.rpc.acceptor import Acceptor
+from kvorum.rpc.admission import (
+    CPU_S_PER_CLIENT,
+    CYCLE_S,
+    OVERDUE_S,
+    WAIT_S_MAX,
+    WINDOW_MAX,
+    WINDOW_MIN,
+)
+from kvorum.rpc.listener import Listener, bind
+from kvorum.tls.handshakes import HANDSHAKE, Secured
+from tests.seeds import seeds
+from tests.unit.rpc.test_acceptor import Client, answer
+from tests.unit.server.fakes import recording_log
+from tests.waiting import TIMEOUT_S, async_wait_until
+
+CONNECTIONS_MAX = 250
+only_tls = pytest.mark.parametrize("member", ["tls"], indirect=True)
+
+
+class Member:
+    """A listener that is behind until the test says otherwise."""
+
+    now_s = cpu_s = 0.0
+    is_behind = True
+
+    async def start(self, has_tls):
+        self.port, self.sockets = bind("127.0.0.1", 0), []
+        log, self.events = recording_log()
+        self.acceptor = Acceptor(log, CONNECTIONS_MAX, is_behind=lambda: self.is_behind)
+        secured = {self.port: Secured(None, allows_plain=True)} if has_tls else {}
+        self.listener = Listener(
+            [self.port],
+            answer,
+            None,
+            config=Config(),
+            acceptor=self.acceptor,
+            secured=secured,
+            log=log,
+        )
+        await self.listener.start()
+
+    def ask(self, count):
+        clients = [Client(self.port) for _ in range(count)]
+        self.sockets += [client.socket for client in clients]
+        return clients
+
+    def stall(self, count, sent=b""):
+        for _ in range(count):
+            self.sockets.append(socket.create_connection(self.port.getsockname()))
+            self.sockets[-1].sendall(sent)
+            self.sockets[-1].setblocking(False)
+        return self.sockets[-count:]
+
+    async def queue(self, count):
+        """Return the clients that fill the first window, and `count` that wait behind them."""
+        admitted, waiting = self.ask(WINDOW_MIN), self.ask(count)
+        await all_answered(admitted)
+        await async_wait_until(lambda: self.acceptor.waiting_count == count)
+        return admitted, waiting
+
+
+@pytest.fixture(params=["plaintext", "tls"])
+async def member(request, monkeypatch):
+    member = Member()
+    monkeypatch.setattr(admission, "monotonic_s", lambda: member.now_s)
+    monkeypatch.setattr(admission, "cpu_s", lambda: member.cpu_s)
+    monkeypatch.setattr("kvorum.rpc.listener.monotonic_s", lambda: member.now_s)
+    await member.start(request.param == "tls")
+    yield member
+    if member.port.fileno() >= 0:
+        await member.listener.stop()
+    for client in member.sockets:
+        client.close()
+
+
+async def all_answered(clients):
+    for client in clients:
+        assert await client.is_answered()
+
+
+async def is_closed(client):
+    try:
+        async with asyncio.timeout(TIMEOUT_S):
+            return not await asyncio.get_running_loop().sock_recv(client, 1)
+    except ConnectionResetError:
+        return True
+
+
+async def test_crowd_waits_until_the_member_has_caught_up(member):
+    _, waiting = await member.queue(40)
+    assert not any(client.has_answer() for client in waiting)
+    member.is_behind = False
+    await all_answered(waiting)
+
+
+async def test_member_that_stays_behind_admits_the_newest(member):
+    _, waiting = await member.queue(3 * WINDOW_MIN)
+    while waiting:
+        member.now_s += OVERDUE_S + 0.1
+        await all_answered([waiting.pop() for _ in range(WINDOW_MIN)])
+        assert member.acceptor.waiting_count == len(waiting)
+
+
+async def test_window_grows_on_a_fast_member_and_shrinks_on_a_slow_one(member):
+    await member.queue(240)
+    sizes = []
+    for took_s in (0, 0, 0, 0, 0, 2 * CYCLE_S, 20 * CYCLE_S):
+        before = member.acceptor.waiting_count
+        member.now_s += took_s
+        member.cpu_s += (WINDOW_MAX + 1) * CPU_S_PER_CLIENT
+        await async_wait_until(lambda count=before: member.acceptor.waiting_count < count)
+        sizes.append(before - member.acceptor.waiting_count)
+    assert sizes == [8, 16, 32, WINDOW_MAX, WINDOW_MAX, 32, WINDOW_MIN]
+
+
+async def test_client_that_connects_for_each_request_never_waits(member):
+    for _ in range(5 * WINDOW_MIN):
+        (client,) = member.ask(1)
+        assert await client.is_answered()
+        client.socket.close()
+
+
+async def test_clients_that_reconnect_at_once_starve_no_waiting_one(member):
+    admitted, waiting = await member.queue(10)
+    for seed in seeds(20):
+        admitted.pop(Random(seed).randrange(WINDOW_MIN)).socket.close()
+        waiting += member.ask(1)
+        admitted.append(waiting.pop(0))
+        assert await admitted[-1].is_answered()
+
+
+async def test_silent_clients_take_no_place_and_queue_when_they_speak(member):
+    silent = member.stall(20)
+    await all_answered(member.ask(WINDOW_MIN))
+    for client in silent:
+        client.sendall(b"GET")
+    await async_wait_until(lambda: member.acceptor.waiting_count == len(silent))
+
+
+async def test_stalled_clients_do_not_keep_the_window_shut(member, monkeypatch):
+    monkeypatch.setattr(acceptor, "HANDSHAKES_MAX", 8)
+    _, waiting = await member.queue(1)
+    member.stall(20, bytes([HANDSHAKE]))
+    await async_wait_until(lambda: member.acceptor.waiting_count == 21)
+    member.is_behind = False
+    await all_answered(waiting)
+    assert len(member.acceptor._handshakes) <= 8
+
+
+async def test_waiting_clients_count_against_the_limit_and_time_out(member):
+    _, waiting = await member.queue(CONNECTIONS_MAX - WINDOW_MIN)
+    beyond = member.ask(1)
+    await async_wait_until(lambda: member.events.messages)
+    assert "connection limit reached" in member.events.messages[0]
+    member.now_s += WAIT_S_MAX + 1
+    for client in waiting:
+        assert await is_closed(client.socket)
+    await all_answered(beyond)
+
+
+@only_tls
+async def test_silent_client_makes_room_at_the_limit(member):
+    silent = member.stall(CONNECTIONS_MAX)
+    await all_answered(member.ask(1))
+    assert await is_closed(silent[0])
+
+
+async def test_silent_client_times_out(member, monkeypatch):
+    monkeypatch.setattr(acceptor, "HANDSHAKE_S_MAX", 0.01)
+    monkeypatch.setattr(acceptor, "PREFACE_S_MAX", 0.01)
+    assert await is_closed(*member.stall(1))
+
+
+async def test_stop_closes_the_silent_and_the_waiting(member):
+    silent = member.stall(3)
+    _, waiting = await member.queue(3)
+    await member.listener.stop()
+    for client in (*silent, *(one.socket for one in waiting)):
+        assert await is_closed(client)
