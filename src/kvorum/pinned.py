@@ -53,7 +53,7 @@ class PinnedDirectory:
     def __init__(self, name: Path) -> None:
         self.name = name
         self.fd: int | None = None
-        self._absolute = name.absolute()
+        self._absolute = _make_absolute(name)
         self._route = os.fspath(name)
         self._anchor: _Anchor | None = None
         self._is_closed = False
@@ -208,6 +208,19 @@ def name_files(error: BaseException) -> None:
     for field in ("filename", "filename2"):
         if isinstance(name := getattr(error, field, None), str):
             setattr(error, field, name_directories(name))
+
+
+def _make_absolute(path: Path) -> Path:
+    """Return an absolute path that keeps its links, which may be redirected later.
+
+    A leading `..` is resolved, because `../data` is not lost with the working directory.
+    """
+    if path.is_absolute():
+        return path
+    start = Path.cwd()
+    while path.parts[:1] == ("..",):
+        start, path = start.parent, Path(*path.parts[1:])
+    return start / path
 
 
 def _hold(path: str | Path) -> int:

@@ -78,3 +78,20 @@ def test_error_names_the_directory(directory: PinnedDirectory) -> None:
         (directory.path / "missing").stat()
     name_files(caught.value)
     assert str(caught.value).endswith(f"'{directory.name}/missing'")
+
+
+def test_deleted_working_directory_is_no_loss_of_files_outside_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (release := tmp_path / "releases" / "1").mkdir(parents=True)
+    monkeypatch.chdir(release)
+    with closing(PinnedDirectory(Path("../../snap"))) as directory:
+        directory.path.mkdir()
+        with (directory.path / "db").open("w") as file:
+            pin(directory.path / "db", file.fileno())
+        release.rmdir()
+        release.parent.rmdir()
+        directory.check()
+        (tmp_path / "snap").rename(tmp_path / "moved")
+        with pytest.raises(FilesLostError, match=f"{tmp_path}/snap was"):
+            directory.check()
