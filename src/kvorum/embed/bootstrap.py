@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -74,7 +75,8 @@ async def resolve_initial_cluster(config: Config, security: Security, log: Logge
     else:
         named = await _configured_members(config, log)
         if joins:
-            joined = await _join(config, named, queries, log)
+            with closing(queries):
+                joined = await _join(config, named, queries, log)
             return lambda: joined
     cluster, own = await _resolving(partial(build_new_cluster, config, named=named, token=token))
     await _check_not_bootstrapped(cluster, own, queries)

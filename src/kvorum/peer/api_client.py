@@ -15,6 +15,7 @@ from google.protobuf.message import DecodeError as ProtobufDecodeError
 from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
 from kvorum.peer.pipeline import connection_to
+from kvorum.peer.poller import Poller
 from kvorum.peer.pool import ConnectionPool, PeerRequest, exchange
 from kvorum.proto.lease_pb2 import LeaseInternalRequest, LeaseInternalResponse
 from kvorum.proto.rpc_pb2 import (
@@ -28,6 +29,7 @@ from kvorum.server.interfaces.peers import DatabaseState, DefragReason, PeerRefu
 CONNECTIONS_MAX: Final = 256
 """Connections for renewals to one peer: 8,500 renewals per second at a round trip of 30 ms."""
 RENEWALS: Final = "renewals"
+VERSION_PATH: Final = "/version"
 
 
 class HttpPeerApiClient:
@@ -50,11 +52,13 @@ class HttpPeerApiClient:
         self._timeout_s = timeout_s
         self._connections_max = min(connections_max, CONNECTIONS_MAX)
         self._pools: dict[tuple[str, str], ConnectionPool] = {}
+        self._poller = Poller(options, timeout_s)
         self._is_closed = False
 
     def close(self) -> None:
         """Close the pooled connections, and stop pooling."""
         self._is_closed = True
+        self._poller.close()
         while self._pools:
             self._pools.popitem()[1].close()
 
@@ -76,7 +80,7 @@ class HttpPeerApiClient:
 
     async def versions(self, urls: Sequence[str]) -> dict[str, str]:
         """Fetch `/version`: `etcdserver` and `etcdcluster`."""
-        value = _object((await self._request(urls, "GET", "/version")).body)
+        value = _object((await self._request(urls, "GET", VERSION_PATH)).body)
         return {name: text for name, text in value.items() if isinstance(text, str)}
 
     async def downgrade_enabled(self, urls: Sequence[str]) -> bool:
@@ -163,7 +167,9 @@ class HttpPeerApiClient:
 
     async def _send(self, url: str, kind: str, request: PeerRequest) -> PeerResponse:
         timeout_s = self._timeout_s
-        if kind and not self._is_closed:
+        if request.path == VERSION_PATH:  # the leader polls it
+            response, _ = await self._poller.request(url, request)
+        elif kind and not self._is_closed:
             response = await self._pool(url, kind).request(request)
         else:
             with closing(connection_to(url, self._options, io_timeout_s=timeout_s)) as connection:

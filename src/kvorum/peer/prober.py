@@ -10,18 +10,22 @@ import json
 from datetime import datetime
 from typing import Final
 
-from kvorum.clock import monotonic_s, unix_ms
+from kvorum.clock import unix_ms
 from kvorum.histogram import Histogram
 from kvorum.logs.logger import Logger
 from kvorum.peer.http import PeerHttpError, PeerResponse
 from kvorum.peer.options import PeerOptions
-from kvorum.peer.pipeline import connection_to
+from kvorum.peer.poller import Poller
+from kvorum.peer.pool import PeerRequest
 from kvorum.peer.urls import UrlPicker
 from kvorum.server.metrics.families import ROUND_TRIP_SECONDS
 
 PROBING_PATH: Final = "/raft/probing"
 INTERVAL_S: Final = 4.0
 CLOCK_DIFFERENCE_S_MAX: Final = 1.0
+SAMPLE_WEIGHT: Final = 1 / 8
+"""A probe's share in the smoothed round trip. Raw samples would let one late probe raise alerts."""
+_PROBE: Final = PeerRequest("GET", PROBING_PATH, (), b"")
 
 
 class Prober:
@@ -30,31 +34,28 @@ class Prober:
     def __init__(self, peer_id: int, urls: UrlPicker, options: PeerOptions, log: Logger) -> None:
         self._peer_id = peer_id
         self._urls = urls
-        self._options = options
+        self._poller = Poller(options, options.config.raft_read_timeout_s)
         self._log = log
         self.is_healthy = True
         self.round_trips_s = Histogram(ROUND_TRIP_SECONDS)
+        self._smoothed_s = 0.0
         self._logged_clock_drift = False
         self._task = asyncio.ensure_future(self._run())
 
     def stop(self) -> None:
         self._task.cancel()
+        self._poller.close()
 
     async def _run(self) -> None:
         while True:
             await asyncio.sleep(INTERVAL_S)
-            connection = connection_to(self._urls.pick(), self._options)
             try:
-                started = monotonic_s()
-                response = await connection.request("GET", PROBING_PATH)
-                took_s = monotonic_s() - started
+                response, took_s = await self._poller.request(self._urls.pick(), _PROBE)
                 ahead_s = _time_of(response) - unix_ms() / 1000 + took_s / 2
             except (PeerHttpError, ValueError) as error:
                 self._note_failure(error)
             else:
                 self._note(took_s, ahead_s)
-            finally:
-                connection.close()
 
     def _note_failure(self, error: Exception) -> None:
         if self.is_healthy:
@@ -67,7 +68,8 @@ class Prober:
 
     def _note(self, took_s: float, ahead_s: float) -> None:
         self.is_healthy = True
-        self.round_trips_s.observe(took_s)
+        self._smoothed_s += SAMPLE_WEIGHT * (took_s - self._smoothed_s)
+        self.round_trips_s.observe(self._smoothed_s)
         if abs(ahead_s) > CLOCK_DIFFERENCE_S_MAX and not self._logged_clock_drift:
             self._log.warn(
                 "prober found high clock drift",
