@@ -235,3 +235,17 @@ async def test_downgrade_from_35_by_restart_as_34(tmp_path: Path) -> None:
         assert server.state.cluster.downgrade_target is None
     async with running(tmp_path, emulated_version="3.4") as server:
         assert server.state.cluster.version == V3_4
+
+
+@pytest.mark.parametrize(("emulated", "is_v2"), [("3.6", True), ("3.7", False)])
+async def test_initial_cluster_version_is_a_v2_request_only_before_3_7(
+    tmp_path: Path, emulated: str, is_v2: bool
+) -> None:
+    async with running(tmp_path, emulated_version=emulated) as server:
+        with open_cluster(voter(1), voter(2)) as cluster:
+            announcer, _ = told(server, FakePeerApi(), cluster)
+            announcer._propose_v2 = AsyncMock()
+            announcer._state = AsyncMock(usable_version=Version(3, 0))
+            await announcer._agree()
+    assert announcer._propose_v2.called == is_v2
+    assert announcer._state.propose.called != is_v2
