@@ -68,7 +68,7 @@ def load_yaml(content: bytes) -> Any:
 
 
 class _Builder:
-    """Builds values from events. Aliases share their anchor's value, so they cannot blow up."""
+    """Builds values from events. Aliases share their anchor's value; only a merge copies."""
 
     def __init__(self, events: Iterator[yaml.Event]) -> None:
         self._events = events

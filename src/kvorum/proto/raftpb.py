@@ -465,6 +465,11 @@ class Message:
 
     @classmethod
     def decode(cls, data: bytes, cache: EntryCache | None = None) -> Message:
+        """Decode a peer's message.
+
+        Field 14 (`responses`) is skipped. Only a member's messages to its own storage have it, and
+        its nesting would cost memory in the square of the size.
+        """
         message = _quick_message(data, cache)
         if message is not None:
             return message
@@ -480,8 +485,6 @@ class Message:
                 message.reject = bool(_int(value))
             elif number == 12:
                 message.context = _bytes(value)
-            elif number == 14:
-                message.responses.append(Message.decode(_bytes(value)))
             elif number in _MESSAGE_SCALARS:
                 setattr(message, _MESSAGE_SCALARS[number], _int(value))
         return message

@@ -86,17 +86,17 @@ class _Operator:
     of_bools: bool | None
     """Whether the operands are booleans; None allows either type if both match."""
     gives_bool: bool
-    work: Callable[[Operand, Operand], Value]
+    work: Callable[[Value, Operand], Value]
 
 
-def _eager(work: Callable[[float, float], Value]) -> Callable[[Operand, Operand], Value]:
+def _eager(work: Callable[[float, float], Value]) -> Callable[[Value, Operand], Value]:
     """Wrap an operator that evaluates both operands, as all but `||` and `&&` do."""
-    return lambda left, right: work(left(), right())
+    return lambda left, right: work(left, right())
 
 
 _OPERATORS = {
-    "||": _Operator(1, True, True, lambda left, right: left() or right()),
-    "&&": _Operator(2, True, True, lambda left, right: left() and right()),
+    "||": _Operator(1, True, True, lambda left, right: left or right()),
+    "&&": _Operator(2, True, True, lambda left, right: left and right()),
     "==": _Operator(3, None, True, _eager(operator.eq)),
     "!=": _Operator(3, None, True, _eager(operator.ne)),
     "<": _Operator(3, False, True, _eager(operator.lt)),
@@ -109,6 +109,16 @@ _OPERATORS = {
     "/": _Operator(5, False, False, _eager(operator.truediv)),
     "%": _Operator(5, False, False, _eager(math.fmod)),
 }
+
+
+def _evaluate_chain(
+    first: _Node, steps: list[tuple[_Operator, _Node]], variables: Variables
+) -> Value:
+    """Apply operators from left to right, in a loop: a long chain would overflow the stack."""
+    value = first.value(variables)
+    for by, right in steps:
+        value = by.work(value, partial(right.value, variables))
+    return value
 
 
 class Rule:
@@ -161,27 +171,28 @@ class _Parser:
 
     def _expression(self, level: int) -> _Node:
         """Parse an expression whose operators have at least the precedence `level`."""
-        left = self._operand()
+        first = self._operand()
+        is_bool = first.is_bool
+        steps: list[tuple[_Operator, _Node]] = []
         while self._tokens:
             name = self._tokens[0]
             found = _OPERATORS.get(name)
             if found is None or found.level < level:
                 break
             del self._tokens[0]
-            left = self._binary(name, found, left, self._expression(found.level + 1))
-        return left
+            right = self._expression(found.level + 1)
+            self._check_types(name, found, is_bool, right.is_bool)
+            steps.append((found, right))
+            is_bool = found.gives_bool
+        return _Node(partial(_evaluate_chain, first, steps), is_bool) if steps else first
 
-    def _binary(self, name: str, by: _Operator, left: _Node, right: _Node) -> _Node:
-        wanted = left.is_bool if by.of_bools is None else by.of_bools
-        if {left.is_bool, right.is_bool} != {wanted}:
+    def _check_types(
+        self, name: str, by: _Operator, is_left_bool: bool, is_right_bool: bool
+    ) -> None:
+        wanted = is_left_bool if by.of_bools is None else by.of_bools
+        if {is_left_bool, is_right_bool} != {wanted}:
             kinds = {None: "the same kind", True: "comparisons", False: "numbers"}
             raise self._error(f"{name} needs {kinds[by.of_bools]} on both sides")
-        return _Node(
-            lambda variables: by.work(
-                partial(left.value, variables), partial(right.value, variables)
-            ),
-            by.gives_bool,
-        )
 
     def _operand(self) -> _Node:
         """Parse a number, a variable, a parenthesized expression or a unary operation."""

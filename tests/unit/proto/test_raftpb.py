@@ -139,3 +139,10 @@ def test_arbitrary_bytes_decode_or_raise_decode_error(data: bytes) -> None:
 def test_truncated_or_invalid_records_are_rejected(data: bytes) -> None:
     with pytest.raises(DecodeError):
         HardState.decode(data)
+
+
+def test_nested_responses_are_not_decoded() -> None:
+    nested = b""
+    for _ in range(2000):
+        nested = raftpb.delimited(b"\x72", nested)
+    assert Message.decode(Message(term=7).encode() + nested) == Message(term=7)

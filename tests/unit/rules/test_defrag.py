@@ -72,3 +72,8 @@ def test_division_by_zero_is_reported() -> None:
 
 def test_quota_usage_is_zero_without_quota() -> None:
     assert not Rule("dbQuotaUsage > 0 || dbSize > dbQuota*80/100").holds(Sizes(1, 1, math.inf))
+
+
+def test_long_chain_of_operators_does_not_overflow_the_stack() -> None:
+    assert Rule("2000" + " - 1" * 2000 + " == 0").holds(SIZES)
+    assert Rule("false || true && true == (" * DEPTH_MAX + "true" + ")" * DEPTH_MAX).holds(SIZES)

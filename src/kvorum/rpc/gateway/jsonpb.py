@@ -190,6 +190,8 @@ def _unquoted(text: str) -> Any:
 
 
 def _enum_reader(enum: EnumDescriptor, old: bool) -> Reader:
+    # Protobuf's own mapping ends a name at a NUL, and fails on a lone surrogate.
+    numbers = {value.name: int(value.number) for value in enum.values}
     go_name = enum.full_name
     if old and enum.containing_type is not None:
         go_name = f"{enum.containing_type.full_name}_{enum.name}"
@@ -200,12 +202,12 @@ def _enum_reader(enum: EnumDescriptor, old: bool) -> Reader:
     def read(value: Any) -> int:
         if type(value) is not str:
             return int(read_number(value))
-        known = enum.values_by_name.get(value)
+        known = numbers.get(value)
         if known is None:
             # Newer versions include the JSON quotes in the quoted text.
             shown = quote(value if old else f'"{value}"')
             raise JsonError(f"unknown value {shown} for enum {go_name}")
-        return int(known.number)
+        return known
 
     return read
 

@@ -209,13 +209,14 @@ def _whole(sign: str, digits: str, fraction: str | None, exponent: str | None) -
 
 
 def _enum_reader(enum: EnumDescriptor) -> Scalar:
+    # Protobuf's own mapping ends a name at a NUL.
+    numbers = {value.name: int(value.number) for value in enum.values}
     read_number = _integer_reader(-(2**31), 2**31 - 1)
 
     def read(value: Any) -> Any:
         if type(value) is not str:
             return read_number(value)
-        known = enum.values_by_name.get(value)
-        return _UNKNOWN if known is None else known.number
+        return numbers.get(value, _UNKNOWN)
 
     return read
 

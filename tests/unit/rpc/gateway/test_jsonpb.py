@@ -341,3 +341,9 @@ def test_chunks_of_a_nested_response_are_short() -> None:
     raw = rpc.TxnResponse(responses=[{"response_txn": {"responses": [deleted]}}])
     chunks = json_chunks(rpc.TxnResponse, [raw.SerializeToString()])
     assert max(map(len, chunks)) < 2 * encode.STEP_BYTES
+
+
+@for_each("text", ["\udcff", r"\ud800", r"1\udfff", r"DESCEND\u0000x"])
+def test_invalid_text_in_enum_or_number_is_rejected(text: str) -> None:
+    assert "unknown value" in refusal(rpc.RangeRequest, f'{{"sort_order":"{text}"}}')
+    assert "invalid character" in refusal(rpc.RangeRequest, f'{{"limit":"{text}"}}')

@@ -130,3 +130,7 @@ def test_deep_nesting_is_rejected() -> None:
     depth = 100_000
     text = '{"success":[{"request_txn":' * depth + "{}" + "}]}" * depth
     assert refusal(text, rpc.TxnRequest) == "exceeded max depth"
+
+
+def test_enum_name_with_a_nul_is_unknown() -> None:
+    assert not read_message(rpc.RangeRequest, r'{"sort_order":"DESCEND\u0000x"}').sort_order
