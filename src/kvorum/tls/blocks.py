@@ -10,13 +10,16 @@ import binascii
 import os
 import re
 import stat
+from collections import namedtuple
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from pathlib import Path
-from typing import Final, NamedTuple
 
 from kvorum.errors import ConfigError
+from kvorum.static import TYPE_CHECKING, Final
 from kvorum.tls import der
+
+if TYPE_CHECKING:
+    from pathlib import Path
 
 CERTIFICATE: Final = "CERTIFICATE"
 
@@ -42,12 +45,13 @@ _SYSTEM_DIRECTORIES: Final = "/etc/ssl/certs:/etc/pki/tls/certs"
 _drained_pipes: dict[tuple[str, int], bytes] = {}
 
 
-class Block(NamedTuple):
-    """A decoded PEM block."""
+class Block(namedtuple("Block", "label content headers", defaults=[b""])):
+    """A decoded PEM block. Importing `typing.NamedTuple` would slow etcdctl down."""
 
+    __slots__ = ()
     label: str
     content: bytes
-    headers: bytes = b""
+    headers: bytes
 
     def encode(self) -> bytes:
         """Encode the block as canonical PEM, which every library accepts."""
@@ -65,13 +69,18 @@ def read_file(path: str | Path) -> bytes:
     try:
         status = os.stat(path)
         if not stat.S_ISFIFO(status.st_mode):
-            return Path(path).read_bytes()
+            return _read_bytes(path)
         pipe = (str(path), status.st_ino)
         if pipe not in _drained_pipes:
-            _drained_pipes[pipe] = Path(path).read_bytes()
+            _drained_pipes[pipe] = _read_bytes(path)
         return _drained_pipes[pipe]
     except OSError as error:
         raise ConfigError(f"open {path}: {(error.strerror or str(error)).lower()}") from None
+
+
+def _read_bytes(path: str | Path) -> bytes:
+    with open(path, "rb") as file:
+        return file.read()
 
 
 def decode(data: bytes) -> Iterator[Block]:

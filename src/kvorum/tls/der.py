@@ -4,15 +4,20 @@
 without `CA:TRUE`, soon the serial number 0), warns about others, and compares names by value where
 Go compares bytes. So certificates are split here, and only the needed fields are decoded.
 
+A short run of etcdctl loads this module to read its key, so slow imports wait for a certificate.
+
 Source: RFC 5280, section 4.1; Go crypto/x509.
 """
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from collections import namedtuple
 from functools import lru_cache
-from ipaddress import ip_address
-from typing import Final, NamedTuple
+
+from kvorum.static import TYPE_CHECKING, Final
+
+if TYPE_CHECKING:
+    from datetime import datetime
 
 BOOLEAN, INTEGER, BIT_STRING, OCTET_STRING, NULL, OID, SEQUENCE = 1, 2, 3, 4, 5, 6, 0x30
 EMAIL, DNS_NAME, URI, IP_ADDRESS = 0x81, 0x82, 0x86, 0x87
@@ -41,9 +46,10 @@ _NAME_ATTRIBUTES: Final = {
 }
 
 
-class Element(NamedTuple):
+class Element(namedtuple("Element", "tag value")):
     """An ASN.1 tag and value."""
 
+    __slots__ = ()
     tag: int
     value: bytes
 
@@ -100,9 +106,10 @@ def dotted(oid: Element) -> str:
     return ".".join(map(str, (first, both - 40 * first, *rest)))
 
 
-class Extension(NamedTuple):
+class Extension(namedtuple("Extension", "is_critical value")):
     """An undecoded certificate extension."""
 
+    __slots__ = ()
     is_critical: bool
     value: bytes
 
@@ -165,6 +172,8 @@ class Cert(Outline):
             self.extensions[name] = Extension(any(map(_is_true, critical)), value.value)
 
     def _decode_extensions(self) -> None:
+        from ipaddress import ip_address  # noqa: PLC0415 - see the top
+
         names = self.members(ALT_NAMES)
         self.dns_names = tuple(value.decode("ascii") for tag, value in names if tag == DNS_NAME)
         self.addresses = tuple(str(ip_address(value)) for tag, value in names if tag == IP_ADDRESS)
@@ -211,6 +220,8 @@ def _is_true(element: Element) -> bool:
 
 
 def _time(element: Element) -> datetime:
+    from datetime import UTC, datetime  # noqa: PLC0415 - see the top
+
     text = element.value.decode("ascii")
     if element.tag == _UTC_TIME:
         text = ("19" if text >= "5" else "20") + text

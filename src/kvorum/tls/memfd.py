@@ -5,7 +5,8 @@ from __future__ import annotations
 import errno
 import os
 from functools import cache
-from typing import Any, Final
+
+from kvorum.static import Any, Final
 
 _MFD_CLOEXEC: Final = 1
 _SYSCALL_NUMBERS: Final = {"x86_64": 319, "aarch64": 279, "ppc64le": 360, "s390x": 350}

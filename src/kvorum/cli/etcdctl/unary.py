@@ -14,8 +14,8 @@ from collections.abc import Callable, Mapping
 from time import monotonic, perf_counter_ns
 
 from kvorum.cli.etcdctl.plain import EndpointHealth, PlainDisplay
-from kvorum.cli.etcdctl.wire import ALARM_GET, RANGE, Rpc
-from kvorum.cli.shared.settings import Settings, tls_options
+from kvorum.cli.etcdctl.wire import ALARM_GET, MEMBER_LIST, RANGE, Rpc
+from kvorum.cli.shared.settings import Settings, TlsPaths, asks_for_tls
 from kvorum.client.calls.blocking import BlockingConnection, optional_step_timeout_s
 from kvorum.client.calls.call_state import SilenceError
 from kvorum.client.calls.limits import READ_ATTEMPT_S, RECEIVE_BYTES_MAX, SEND_BYTES_MAX
@@ -80,7 +80,8 @@ def _run_with_library(
         response = await session.client.transport.unary(
             method, method.request(**fields), timeout_s=session.timeout_s, first=first
         )
-        await session.learn_version("table")
+        if rpc is MEMBER_LIST:  # no other has a table
+            await session.learn_version("table")
         show(session.display, response)
 
     run_with(settings, body)
@@ -118,11 +119,14 @@ def _dial(settings: Settings, endpoint: str) -> BlockingConnection | None:
     scheme, authority, host, port = parts.groups()
     context = None
     try:
-        if (options := tls_options(settings)) is not None:
-            from kvorum.client.calls.tls import ClientTls  # noqa: PLC0415 - only TLS needs it
+        if asks_for_tls(settings):
+            from kvorum.client.calls import tls_context  # noqa: PLC0415 - only TLS needs it
 
-            tls = ClientTls(options, verify=not settings.insecure_skip_tls_verify)
-            context = None if scheme == "http" else tls.context
+            files, verify = TlsPaths(settings), not settings.insecure_skip_tls_verify
+            roots, pair = tls_context.read_files(files, verify=verify)
+            context = tls_context.new_context(files, roots, pair, "h2")
+            if scheme == "http":  # invalid files are an error even so
+                context = None
         elif scheme == "https":
             return None
     except (OSError, ConfigError):

@@ -27,6 +27,11 @@ _MEMBER: Schema = {
 }
 
 
+def _int64(value: int = 0) -> int:
+    """Convert a signed field. In a schema, `int` marks an unsigned one."""
+    return value - 2**64 if value >= 2**63 else value
+
+
 class Rpc:
     """A unary method.
 
@@ -89,6 +94,13 @@ PUT = Rpc(
     {2: ("prev_kv", _KV)},
     is_read=False,
 )
+DELETE_RANGE = Rpc(
+    "DELETE_RANGE",
+    "KV/DeleteRange",
+    "key range_end prev_kv",
+    {2: ("deleted", _int64), 3: ("prev_kvs", [_KV])},
+    is_read=False,
+)
 MEMBER_LIST = Rpc("MEMBER_LIST", "Cluster/MemberList", "linearizable", {2: ("members", [_MEMBER])})
 ALARM_GET = Rpc("ALARM_GET", "Maintenance/Alarm", "", {2: ("alarms", [{}])})
 
@@ -122,9 +134,11 @@ class _Message:
 
 
 def _convert(kind: Any, value: int | bytes) -> object:
-    if (kind is int) != isinstance(value, int):
+    if (kind in (int, _int64)) != isinstance(value, int):
         raise ValueError("a field of the wrong type")
-    if isinstance(value, int) or kind is bytes:
+    if isinstance(value, int):
+        return kind(value)
+    if kind is bytes:
         return value
     return value.decode() if kind is str else _Message(kind, value)
 

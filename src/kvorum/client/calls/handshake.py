@@ -9,7 +9,8 @@ from __future__ import annotations
 import ssl
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any
+
+from kvorum.static import Any
 
 VerifyChain = Callable[[Sequence[bytes], str], None]
 """Raises PermissionError unless it accepts a chain, as DER, for a host."""

@@ -8,6 +8,7 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -16,6 +17,7 @@ from kvorum.cli.etcdctl import wire
 from kvorum.cli.etcdctl.wire import BY_HAND_BYTES_MAX
 from kvorum.client.calls import methods
 from kvorum.errors import StatusError
+from tests.certificates import Certificates
 from tests.programs import run_program
 from tests.runbook.commands import etcdctl, output_of
 from tests.servers import Server, start_server
@@ -123,12 +125,13 @@ def test_unprocessed_write_is_retried(server: Server, first: bytes) -> None:
         assert len(seen) == 2
 
 
-def test_write_with_unknown_outcome_is_not_retried(server: Server) -> None:
+@pytest.mark.parametrize("line", ["put z 2", "del z"])
+def test_write_with_unknown_outcome_is_not_retried(server: Server, line: str) -> None:
     requests: list[bytes] = []
     program = f"{NO_FALLBACK}; from kvorum.cli.etcdctl import main; main()"
     command = [sys.executable, "-c", program, *LONG_TIMEOUTS]
     with spoiled(server, answering(HALF, requests)) as (address, seen):
-        done = run_program(*command, f"--endpoints={address}", "put", "z", "2")
+        done = run_program(*command, f"--endpoints={address}", *line.split())
     assert requests
     assert (done.returncode, len(seen)) == (1, 1)
     assert done.stderr.endswith("Error: connection closed\n")
@@ -143,12 +146,24 @@ def test_unanswered_lookup_delays_neither_the_command_nor_its_exit(server: Serve
     assert "asyncio" in imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=silent_once)
 
 
-@pytest.mark.parametrize("line", ["get a", "put z 1", "member list", "endpoint health"])
+@pytest.mark.parametrize("line", ["get a", "put z 1", "del z", "member list", "endpoint health"])
 def test_successful_call_needs_no_slow_import(server: Server, line: str) -> None:
     slow = {"asyncio", "dataclasses", "google", "json", "logging", "ssl", "urllib"}
     slow |= {"contextlib", "csv", "selectors", "socket", "typing"}
     words = f"--endpoints={server.target}", *line.split()
     assert not imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=NO_FALLBACK) & slow
+
+
+def test_call_with_certificates_needs_no_slow_import(tmp_path: Path) -> None:
+    certs = Certificates(tmp_path)
+    flags = [f"--cert-file={certs.server.cert}", f"--key-file={certs.server.key}"]
+    flags.append(f"--trusted-ca-file={certs.ca}")
+    files = f"--cacert={certs.ca}", f"--cert={certs.client.cert}", f"--key={certs.client.key}"
+    with start_server(extra_flags=flags, client_schemes=("http", "https")) as server:
+        words = f"--endpoints=https://{server.target}", *files, "get", "a"
+        imported = imported_by("etcdctl", *LONG_TIMEOUTS, *words, prelude=NO_FALLBACK)
+    assert "ssl" in imported
+    assert not imported & {"asyncio", "dataclasses", "datetime", "ipaddress", "pathlib", "typing"}
 
 
 @pytest.mark.parametrize(
@@ -222,7 +237,9 @@ def printed(message: Any, schema: wire.Schema) -> list[object]:
 
 
 @pytest.mark.parametrize(
-    "rpc", [wire.RANGE, wire.PUT, wire.MEMBER_LIST, wire.ALARM_GET], ids=lambda rpc: rpc.name
+    "rpc",
+    [wire.RANGE, wire.PUT, wire.DELETE_RANGE, wire.MEMBER_LIST, wire.ALARM_GET],
+    ids=lambda rpc: rpc.name,
 )
 def test_hand_written_codec_matches_protobuf(rpc: wire.Rpc) -> None:
     rng, method = random.Random(rpc.name), getattr(methods, rpc.name)

@@ -5,16 +5,17 @@ from __future__ import annotations
 import sys
 from collections.abc import Mapping, Sequence
 from time import sleep
-from typing import Any
 
 from kvorum.cli.etcdctl.commands.key_range import key_range
-from kvorum.cli.etcdctl.session import Session, run
+from kvorum.cli.etcdctl.unary import run_unary
+from kvorum.cli.etcdctl.wire import DELETE_RANGE
 from kvorum.cli.shared.cobra import Context, command, flag
 from kvorum.cli.shared.exits import bad_args
 from kvorum.cli.shared.pflag import BOOL
+from kvorum.cli.shared.settings import load_settings
 from kvorum.cli.shared.stdio import write_error
 from kvorum.golang.quote import quote
-from kvorum.proto.rpc_pb2 import DeleteRangeRequest
+from kvorum.static import Any
 
 KEY_WORDS_MAX = 2
 PAUSE_S = 2
@@ -30,15 +31,11 @@ PAUSE_S = 2
 @flag("prev-kv", BOOL, False, "print the deleted key-value pairs")
 @flag("range", BOOL, False, "delete a range without the warning and pause on a terminal")
 def delete(call: Context) -> None:
-    request = delete_request(call.args, call.flag_set.values)
+    fields = delete_fields(call.args, call.flag_set.values)
     if len(call.args) == KEY_WORDS_MAX and not call.get_bool("range"):
         _warn(call.args)
-
-    async def body(session: Session) -> None:
-        response = await session.client.kv.delete_range(request, timeout_s=session.timeout_s)
-        session.display.delete(response)
-
-    run(call, body)
+    settings = load_settings(call)
+    run_unary(settings, DELETE_RANGE, fields, lambda display, response: display.delete(response))
 
 
 def _warn(words: Sequence[str]) -> None:
@@ -52,8 +49,8 @@ def _warn(words: Sequence[str]) -> None:
     sleep(PAUSE_S)
 
 
-def delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> DeleteRangeRequest:
-    """Build the request from the arguments and flags of `del`.
+def delete_fields(words: Sequence[str], flags: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the DeleteRangeRequest fields for the arguments and flags of `del`.
 
     Raises:
         CommandError: They are invalid.
@@ -66,4 +63,4 @@ def delete_request(words: Sequence[str], flags: Mapping[str, Any]) -> DeleteRang
     if prefix and from_key:
         raise bad_args("`--prefix` and `--from-key` cannot be set at the same time, choose one")
     key, range_end = key_range(words, prefix=prefix, from_key=from_key)
-    return DeleteRangeRequest(key=key, range_end=range_end, prev_kv=flags["prev-kv"])
+    return {"key": key, "range_end": range_end, "prev_kv": flags["prev-kv"]}

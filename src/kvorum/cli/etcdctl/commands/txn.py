@@ -10,7 +10,7 @@ from collections.abc import Callable
 from io import BytesIO
 from typing import TypeVar
 
-from kvorum.cli.etcdctl.commands.delete import delete, delete_request
+from kvorum.cli.etcdctl.commands.delete import delete, delete_fields
 from kvorum.cli.etcdctl.commands.get import get, range_fields
 from kvorum.cli.etcdctl.commands.put import put, put_fields
 from kvorum.cli.etcdctl.commands.txn_comparison import parse_comparison
@@ -23,7 +23,7 @@ from kvorum.cli.shared.helptext import usage_of
 from kvorum.cli.shared.pflag import BOOL, FlagError, FlagSet
 from kvorum.cli.shared.stdio import write_error, write_text
 from kvorum.golang.quote import to_text
-from kvorum.proto.rpc_pb2 import PutRequest, RangeRequest, RequestOp, TxnRequest
+from kvorum.proto.rpc_pb2 import DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest
 
 ItemT = TypeVar("ItemT")
 
@@ -114,7 +114,7 @@ def _operation(name: str, flag_set: FlagSet) -> RequestOp:
             return RequestOp(request_put=PutRequest(**put_fields(words, flags)))
         case "get":
             return RequestOp(request_range=RangeRequest(**range_fields(words, flags)))
-    return RequestOp(request_delete_range=delete_request(words, flags))
+    return RequestOp(request_delete_range=DeleteRangeRequest(**delete_fields(words, flags)))
 
 
 def _operation_name(word: str) -> str | None:

@@ -27,7 +27,6 @@ from kvorum.proto.rpc_pb2 import (
     AuthStatusResponse,
     AuthUserGetResponse,
     AuthUserListResponse,
-    DeleteRangeResponse,
     DowngradeResponse,
     LeaseGrantResponse,
     LeaseKeepAliveResponse,
@@ -47,9 +46,6 @@ from kvorum.proto.rpc_pb2 import (
 
 class SimpleDisplay(PlainDisplay, Display):
     r"""Prints keys and values one per line, raw or (with `is_hex`) as `\x61`."""
-
-    def delete(self, response: DeleteRangeResponse) -> None:
-        write(b"%d\n" % response.deleted + b"".join(map(self._kv, response.prev_kvs)))
 
     def txn(self, response: TxnResponse) -> None:
         write(b"SUCCESS\n" if response.succeeded else b"FAILURE\n")
