@@ -68,6 +68,8 @@ def probe_member(endpoint: str, tls: TlsOptions | None, *, verify: bool = True) 
 
 def fetch(endpoint: str, path: str, tls: TlsOptions | None, *, verify: bool = True) -> bytes:
     """Return the body of a GET; empty if it fails. Blocks."""
+    if parse_endpoint(endpoint).problem:
+        return b""
     try:
         with closing(http_connection(endpoint, tls, verify=verify, timeout_s=TIMEOUT_S)) as opened:
             return _get(opened, path)[0]
@@ -79,6 +81,8 @@ def peer_certificate_until(
     url: str, tls: TlsOptions | None, *, verify: bool = True
 ) -> datetime | str:
     """Return when the certificate at a peer URL expires, or why that is not known. Blocks."""
+    if problem := parse_endpoint(url).problem:
+        return problem
     connection = http_connection(url, tls, verify=verify, timeout_s=TIMEOUT_S)
     try:
         try:
